@@ -50,6 +50,8 @@ pub const ENDS_SINCE_VERSION: u32 = 3;
 pub const FLUSHES_SINCE_VERSION: u32 = 4;
 /// Nodes promise keys to commands that change them by what they were since this version of the protocol.
 pub const CLAIMS_SINCE_VERSION: u32 = 5;
+/// Nodes pass on published messages since this version of the protocol.
+pub const MESSAGES_SINCE_VERSION: u32 = 5;
 /// Nodes show a key of another database than 0 as such since this version of the protocol.
 pub const DATABASES_SINCE_VERSION: u32 = 5;
 /// "annulus: " and "holdings"; only for telling lists apart.
@@ -141,10 +143,8 @@ struct Member {
     announced: Clock,
     /// Its greatest incarnation.
     incarnation: u16,
-    /// It has not said that it knows that versions end.
-    keeps_all: bool,
-    /// It knows nothing of claims.
-    promises_nothing: bool,
+    /// The version of the protocol that it has announced; 0 before it has.
+    version: u32,
     /// It was removed, and has said before that it holds nothing: it left with its hints handed over.
     is_retired: bool,
 }
@@ -269,8 +269,7 @@ impl Holdings {
                 digest: announced.map_or(0, |announced| announced.holdings.digest),
                 announced: entry.announced_at().map_or(Clock::ZERO, |stamp| stamp.clock),
                 incarnation: entry.incarnation_most(),
-                keeps_all: announced.is_none_or(|announced| announced.version < ENDS_SINCE_VERSION),
-                promises_nothing: announced.is_none_or(|announced| announced.version < CLAIMS_SINCE_VERSION),
+                version: announced.map_or(0, |announced| announced.version),
                 is_retired: entry.role() == Role::Removed
                     && announced.is_some_and(|announced| !is_silent && !announced.holdings.is_any()),
             }
@@ -279,7 +278,7 @@ impl Holdings {
             map.iter().map(|(node, entry)| (node, member(node, entry))).collect();
         // The map may still have what this node announced before it was upgraded.
         members.entry(self.own).and_modify(|member| {
-            (member.silent, member.keeps_all, member.promises_nothing) = (None, false, false);
+            (member.silent, member.version) = (None, u32::MAX);
         });
         members
     }
@@ -431,13 +430,17 @@ impl Holdings {
     /// Whether every member knows that versions end.
     #[must_use]
     pub fn knows_ends(&self) -> bool {
-        !self.members.values().any(|member| member.keeps_all && !member.is_removed)
+        self.all_speak(ENDS_SINCE_VERSION)
     }
 
     /// Whether every member can promise a key.
     #[must_use]
     pub fn knows_claims(&self) -> bool {
-        !self.members.values().any(|member| member.promises_nothing && !member.is_removed)
+        self.all_speak(CLAIMS_SINCE_VERSION)
+    }
+
+    fn all_speak(&self, version: u32) -> bool {
+        self.members.values().all(|member| member.version >= version || member.is_removed)
     }
 
     /// Every node that may keep hints.

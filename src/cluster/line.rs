@@ -6,89 +6,105 @@
 //! The store shows a stamped write from the next event on. So a line moves up by one write an event, never by two: the second
 //! stamp would not see the first (rule S2).
 //!
+//! Commands that claim a key wait for each other here as well. So there may be as many lines as commands, and every command looks whether
+//! its key has one.
+//!
 //! Invariant: at most one write of a key is on its way to its stamp; the commands behind it go on in the order of arrival.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::slab::{Handle, Kind};
 
-/// The lines of a core. Few writes are ever on their way at a time, so they are looked for one by one.
+/// The lines of a core, by their keys' hashes.
 #[derive(Debug, Default)]
 pub(crate) struct Line {
-    ahead: Vec<(u128, Handle)>,
-    waiting: VecDeque<(u128, Handle)>,
+    keys: BTreeMap<u128, Row>,
     /// Keys whose line moves up with the next event.
     moving: VecDeque<u128>,
+}
+
+/// The line of one key.
+#[derive(Debug, Default)]
+struct Row {
+    ahead: Option<Handle>,
+    waiting: VecDeque<Handle>,
+    is_moving: bool,
+}
+
+impl Row {
+    fn is_taken(&self) -> bool {
+        self.ahead.is_some() || self.is_moving
+    }
 }
 
 impl Line {
     /// Whether a command for the key has to wait.
     pub(crate) fn is_taken(&self, hash: u128) -> bool {
-        self.ahead.iter().any(|(other, _)| *other == hash) || self.moving.contains(&hash)
+        self.keys.get(&hash).is_some_and(Row::is_taken)
     }
 
     /// A write is on its way, if it was not before.
     pub(crate) fn enter(&mut self, hash: u128, write: Handle) {
-        debug_assert!(!self.waiting.iter().any(|(_, other)| *other == write), "nobody waits for itself");
-        let ahead = self.ahead.iter().find(|(other, _)| *other == hash);
-        match ahead {
-            Some((_, other)) => assert!(*other == write, "one write of a key at a time"),
-            None => self.ahead.push((hash, write)),
-        }
+        let row = self.keys.entry(hash).or_default();
+        debug_assert!(!row.waiting.contains(&write), "nobody waits for itself");
+        assert!(*row.ahead.get_or_insert(write) == write, "one write of a key at a time");
     }
 
     /// The write takes the place of the claim that it was made for.
-    pub(crate) fn pass(&mut self, claim: Handle, write: Handle) {
-        let ahead = self.ahead.iter_mut().find(|(_, other)| *other == claim);
-        ahead.expect("a claim holds its key").1 = write;
+    pub(crate) fn pass(&mut self, hash: u128, claim: Handle, write: Handle) {
+        let ahead = self.keys.get_mut(&hash).and_then(|row| row.ahead.replace(write));
+        assert!(ahead == Some(claim), "a claim holds its key");
     }
 
     /// The write of the key that is on its way, or its claim.
     pub(crate) fn ahead(&self, hash: u128) -> Option<Handle> {
-        self.ahead.iter().find(|(other, _)| *other == hash).map(|(_, write)| *write)
+        self.keys.get(&hash)?.ahead
     }
 
     /// Whether a command of the key waits.
     pub(crate) fn has_behind(&self, hash: u128) -> bool {
-        self.waiting.iter().any(|(other, _)| *other == hash)
+        self.keys.get(&hash).is_some_and(|row| !row.waiting.is_empty())
     }
 
     /// Whether the line of a key has a claim, or commands to be passed on, which only wait for claims.
     pub(crate) fn has_claims(&self, hash: u128) -> bool {
-        let is_one =
-            |(other, command): &(u128, Handle)| *other == hash && matches!(command.kind, Kind::Claim | Kind::Forward);
-        self.ahead.iter().any(is_one) || self.waiting.iter().any(is_one)
+        let is_one = |command: &Handle| matches!(command.kind, Kind::Claim | Kind::Forward);
+        self.keys.get(&hash).is_some_and(|row| row.ahead.iter().chain(&row.waiting).any(is_one))
     }
 
     /// Whether a plain command of the key waits.
     pub(crate) fn has_plain_behind(&self, hash: u128) -> bool {
-        self.waiting.iter().any(|(other, command)| *other == hash && command.kind != Kind::Claim)
+        self.keys.get(&hash).is_some_and(|row| row.waiting.iter().any(|command| command.kind != Kind::Claim))
     }
 
     /// A command waits.
     pub(crate) fn wait(&mut self, hash: u128, command: Handle) {
-        assert!(self.is_taken(hash), "a command waits for somebody, or it would wait for ever");
-        self.waiting.push_back((hash, command));
+        let row = self.keys.entry(hash).or_default();
+        assert!(row.is_taken(), "a command waits for somebody, or it would wait for ever");
+        row.waiting.push_back(command);
     }
 
     /// A write is stamped, or a command has ended.
     pub(crate) fn leave(&mut self, hash: u128, command: Handle) {
-        if let Some(index) = self.ahead.iter().position(|(_, other)| *other == command) {
-            self.ahead.swap_remove(index);
-            if self.waiting.iter().any(|(other, _)| *other == hash) {
+        let Some(row) = self.keys.get_mut(&hash) else { return };
+        if row.ahead == Some(command) {
+            row.ahead = None;
+            if !row.waiting.is_empty() {
                 self.hold(hash);
             }
         } else {
-            self.waiting.retain(|(_, other)| *other != command);
+            row.waiting.retain(|other| *other != command);
         }
+        self.forget_idle(hash);
     }
 
     /// Nothing more of the key before the next event, unless a write is on its way, which is then waited for.
     pub(crate) fn hold(&mut self, hash: u128) {
-        if !self.is_taken(hash) {
+        let row = self.keys.entry(hash).or_default();
+        if !row.is_taken() {
+            row.is_moving = true;
             self.moving.push_back(hash);
         }
-        debug_assert!(self.waiting.iter().all(|(other, _)| self.is_taken(*other)), "nobody is left behind");
     }
 
     /// How many lines are to move up: those of earlier events come first.
@@ -98,23 +114,33 @@ impl Line {
 
     /// The key of the line that is to move up first.
     pub(crate) fn take_moving(&mut self) -> Option<u128> {
-        self.moving.pop_front()
+        let hash = self.moving.pop_front()?;
+        self.keys.get_mut(&hash).expect("a line that moves is there").is_moving = false;
+        self.forget_idle(hash);
+        Some(hash)
     }
 
     /// The command that goes on next.
     pub(crate) fn next(&mut self, hash: u128) -> Option<Handle> {
-        let index = self.waiting.iter().position(|(other, _)| *other == hash)?;
-        self.waiting.remove(index).map(|(_, command)| command)
+        let command = self.keys.get_mut(&hash)?.waiting.pop_front();
+        self.forget_idle(hash);
+        command
+    }
+
+    fn forget_idle(&mut self, hash: u128) {
+        if self.keys.get(&hash).is_some_and(|row| !row.is_taken() && row.waiting.is_empty()) {
+            self.keys.remove(&hash);
+        }
     }
 
     /// Whether some command waits or is waited for.
     pub(crate) fn has_commands(&self) -> bool {
-        !self.ahead.is_empty() || !self.waiting.is_empty()
+        self.keys.values().any(|row| row.ahead.is_some() || !row.waiting.is_empty())
     }
 
     /// Whether nothing waits and nothing is waited for.
     pub(crate) fn is_empty(&self) -> bool {
-        self.ahead.is_empty() && self.waiting.is_empty() && self.moving.is_empty()
+        self.keys.is_empty()
     }
 }
 

@@ -135,59 +135,10 @@ impl Promises {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::{Range, RangeInclusive};
-
     use annulus_object::Actor;
 
     use super::*;
-    use crate::event::Key;
-    use crate::ids::Home;
-    use crate::store::{HintCursor, Targets, Versions};
-
-    /// A store whose clock is this.
-    struct Clocked(Clock);
-
-    impl Store for Clocked {
-        fn versions(&self, _: Home, _: &Key<'_>, _: &mut Versions) {}
-        fn hinted_for(&self, _: &Key<'_>, _: &mut Targets) {}
-        fn stamp(&mut self, _: u64, _: Clock) -> Option<Dot> {
-            None
-        }
-        fn hints(&self, _: NodeId, _: HintCursor, _: usize, _: &mut dyn FnMut(PartitionId, u128, Dot)) {}
-        fn hint_targets(&self, _: &mut dyn FnMut(NodeId)) {}
-        fn hint_count(&self, _: NodeId) -> usize {
-            0
-        }
-        fn partition_from(&self, _: PartitionId) -> Option<PartitionId> {
-            None
-        }
-        fn open_epoch(&mut self, _: u64, _: u32) {}
-        fn root_at(&self, _: PartitionId, _: u64) -> u128 {
-            0
-        }
-        fn leaf_bits_at(&self, _: PartitionId, _: u64) -> u32 {
-            0
-        }
-        fn sums_at(&self, _: PartitionId, _: u64, _: u32, _: Range<u32>, _: &mut Vec<u64>) {}
-        fn visit_versions(
-            &self,
-            _: PartitionId,
-            _: RangeInclusive<u64>,
-            _: usize,
-            _: &mut dyn FnMut(u128, &Versions),
-        ) -> Option<u64> {
-            None
-        }
-        fn is_stable(&self, _: &Key<'_>) -> bool {
-            true
-        }
-        fn takes_writes(&self) -> bool {
-            true
-        }
-        fn clock(&self) -> Clock {
-            self.0
-        }
-    }
+    use crate::store::example::Stamps;
 
     fn ballot(clock: u64, node: u64) -> Dot {
         Dot::new(Clock::from_raw(clock).unwrap(), Actor::new(node, 1))
@@ -195,7 +146,7 @@ mod tests {
 
     #[test]
     fn an_older_ballot_is_refused_also_when_its_promise_is_forgotten() {
-        let (mut store, mut promises) = (Clocked(Clock::from_raw(100).unwrap()), Promises::default());
+        let (mut store, mut promises) = (Stamps(Actor::new(1, 1), 100), Promises::default());
         let ahead = |clock: u64| Err(Clock::from_raw(clock).unwrap());
         assert_eq!(promises.give((&mut store, 0), 7, ballot(100, 1)), ahead(100), "before the start");
         assert_eq!(promises.give((&mut store, 0), 7, ballot(110, 2)), Ok(()));

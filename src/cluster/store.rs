@@ -4,6 +4,9 @@
 //!
 //! Invariant: an answer includes every write whose [`crate::effect::Effect::Store`] was carried out, durable or not (rule S2).
 
+#[cfg(test)]
+pub(crate) mod example;
+
 use std::ops::{Range, RangeInclusive};
 
 use annulus_object::{Clock, Dot};

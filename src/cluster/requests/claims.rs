@@ -70,7 +70,7 @@ impl Requests {
         put.begin(turn, command);
         turn.common.request_bytes += put.bytes;
         put.grant = Some(grant);
-        self.line.pass(claim_id, id);
+        self.line.pass(hash, claim_id, id);
         self.end_claim(turn, claim_id);
         self.puts.get(id).expect("it is under way").start(turn, id, Some(&command.write));
         self.after_put(turn, id);
@@ -158,7 +158,7 @@ impl Requests {
         let renewed = self.claims.renew(id);
         let hash = self.claims.get(renewed).expect("it is under way").hash;
         if self.line.ahead(hash) == Some(id) {
-            self.line.pass(id, renewed);
+            self.line.pass(hash, id, renewed);
         }
         renewed
     }

@@ -12,6 +12,8 @@
 //! Invariant: every command here is answered once; while one that writes reads its key, no other command of this core runs on
 //! that key.
 
+use std::rc::Rc;
+
 use annulus_cluster::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::event::{Event, Get, Put, Quorum};
 use annulus_cluster::ids::ClientToken;
@@ -41,10 +43,10 @@ enum Stage {
     /// The value of a GET is read; the reply may carry the key's context.
     Get { protocol: Protocol, with_context: bool },
     /// Its key is read, or claimed, and then it runs again; with `holds` no other command writes the key meanwhile.
-    Asked { parked: Parked, holds: bool, claims: bool, tries: u8 },
+    Asked { parked: Rc<Parked>, holds: bool, claims: bool, tries: u8 },
     /// Its write is on its way; this is the reply, which an attribute with the key's context may go before. The command itself is kept
     /// where it may have to run again.
-    Sent { reply: ReplyBytes, with_context: bool, again: Option<(Parked, u8)> },
+    Sent { reply: ReplyBytes, with_context: bool, again: Option<(Rc<Parked>, u8)> },
     /// DYN.GET.
     Reading,
     /// DYN.PUT, DYN.DEL: answered with the key's context.
@@ -59,8 +61,8 @@ const TRIES_MAX: u8 = 16;
 pub(super) struct Known<'a> {
     /// What was read for it; `None` the first time.
     object: Option<&'a [u8]>,
-    /// Its claim of the key.
-    claim: Option<ClientToken>,
+    /// Its claim of the key, and the command itself, should it have to run again.
+    claim: Option<(ClientToken, &'a Rc<Parked>)>,
     /// How often it has run in vain.
     tries: u8,
 }
@@ -140,7 +142,6 @@ impl<D: Disk> Execution<D> {
         let has_one_copy = core.cluster.is_alone || core.cluster.view.wanted == 1;
         let may_swap = has_one_copy || core.runtime.relaxed_commands;
         let is_exclusive = claims_key(command, request.args) && core.cluster.view.routes.knows_claims();
-        let claims = is_exclusive && may_claim(core, request);
         let mut data = Data {
             keys: ReplicatedKeys::new(object, may_swap, is_exclusive),
             now_ms: core.now.unix_ms,
@@ -157,7 +158,7 @@ impl<D: Disk> Execution<D> {
         core.note_failure(command, &out[start..]);
         match outcome {
             Outcome::Done(None) => {
-                if let Some(claim) = claim {
+                if let Some((claim, _)) = claim {
                     self.tell(core, Event::Release { claim, hash: request.the_key().hash });
                 }
                 core.time_command(command, request.args);
@@ -166,11 +167,17 @@ impl<D: Disk> Execution<D> {
             Outcome::Ask => {
                 core.start_timing();
                 // Claims of a key wait for each other by themselves, and plain commands for them.
+                let claims = is_exclusive && may_claim(core, request);
                 let holds = request.row.writes() && !claims;
                 if holds {
                     self.busy_keys.hold(request.the_key().hash);
                 }
-                self.ask_owners(core, request, Stage::Asked { parked: request.park(to), holds, claims, tries }, to)
+                self.ask_owners(
+                    core,
+                    request,
+                    Stage::Asked { parked: Rc::new(request.park(to)), holds, claims, tries },
+                    to,
+                )
             }
             Outcome::Sent => {
                 core.time_command(command, request.args);
@@ -217,7 +224,7 @@ impl<D: Disk> Execution<D> {
         // What was read includes what this connection has written before.
         let own = if context.is_some() { None } else { self.own_last(core, client, key.hash) };
         let with_context = request.carries_context();
-        let again = known.claim.map(|_| (request.park(to), known.tries + 1));
+        let again = known.claim.map(|(_, parked)| (Rc::clone(parked), known.tries + 1));
         let stage = Stage::Sent { reply: ReplyBytes::from_slice(reply), with_context, again };
         assert!(
             intended.write.value_dot.is_none() || context.is_some(),
@@ -235,7 +242,7 @@ impl<D: Disk> Execution<D> {
             quorum: quorum(core, request.asker),
             deadline_us: deadline_us(core, intended.write.value_bytes()),
         };
-        self.tell(core, known.claim.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }));
+        self.tell(core, known.claim.map_or(Event::Put(put), |(claim, _)| Event::ClaimedPut { claim, put }));
         Reply::Later
     }
 
@@ -271,15 +278,15 @@ impl<D: Disk> Execution<D> {
             (Stage::Asked { parked, claims: true, tries, .. }, Err(Failure::NoReplicas))
                 if tries < TRIES_MAX && !may_claim(core, &Request::of(&parked, &parked.arguments())) =>
             {
-                self.run_again(core, answers, parked, tries + 1);
+                self.run_again(core, answers, &parked, tries + 1);
             }
             (Stage::Asked { parked, holds, claims, tries }, found) => {
-                let claim = claims.then_some(token);
+                let claim = claims.then_some((token, &parked));
                 let known = found.map(|object| Known { object: Some(object), claim, tries });
                 self.go_on(core, answers, &parked, (holds.then_some(hash), known));
             }
             (Stage::Sent { again: Some((parked, tries)), .. }, Err(Failure::NotCoordinating)) if tries < TRIES_MAX => {
-                self.run_again(core, answers, parked, tries);
+                self.run_again(core, answers, &parked, tries);
             }
             (_, Err(failure)) => fail(core, answers, failure, to),
             (Stage::Get { protocol, with_context }, Ok(object)) => {
@@ -320,10 +327,10 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Nothing was written for a command: it runs from the beginning, behind whoever holds its key now.
-    fn run_again<A: Answers>(&mut self, core: &mut Core, answers: &mut A, parked: Parked, tries: u8) {
+    fn run_again<A: Answers>(&mut self, core: &mut Core, answers: &mut A, parked: &Parked, tries: u8) {
         match parked.key_hash().filter(|hash| self.busy_keys.is_held(*hash)) {
-            Some(hash) => self.busy_keys.wait(hash, parked),
-            None => self.go_on(core, answers, &parked, (None, Ok(Known { tries, ..Known::default() }))),
+            Some(hash) => self.busy_keys.wait(hash, Request::of(parked, &parked.arguments()).park(parked.to)),
+            None => self.go_on(core, answers, parked, (None, Ok(Known { tries, ..Known::default() }))),
         }
     }
 

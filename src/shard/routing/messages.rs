@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use annulus_cluster::holdings::MESSAGES_SINCE_VERSION;
 use annulus_cluster::membership::Role;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
@@ -29,8 +30,6 @@ use crate::node::metrics::Metric;
 use crate::node::slot;
 use crate::peers::core_inbox::PeerCore;
 
-/// Nodes pass messages on since this version of the protocol; older ones are sent none.
-const SINCE_VERSION: u32 = 5;
 /// A number that is this far from the last one belongs to another life of the sender: each begins with a random one.
 const NUMBERS_APART: u64 = 1 << 32;
 
@@ -147,7 +146,7 @@ impl<D: Disk> Dispatch<'_, D> {
 /// The core of another node that passes on what this core's clients publish: always the same, so that messages keep their order.
 /// `None` of a node that is no member any more, or does not know messages yet.
 fn receiver(member: &MemberView, own_core: u16) -> Option<PeerCore> {
-    let announced = member.announced.as_ref().filter(|announced| announced.version >= SINCE_VERSION)?;
+    let announced = member.announced.as_ref().filter(|announced| announced.version >= MESSAGES_SINCE_VERSION)?;
     let core = own_core.checked_rem(announced.cores)?;
     (member.role != Role::Removed).then_some(PeerCore { node: member.node, core })
 }
@@ -163,7 +162,7 @@ mod tests {
     fn only_members_that_know_messages_are_sent_any() {
         let mut other = member(3, 2, Role::Joining, true);
         assert_eq!(receiver(&other, 1), None, "it has an older version");
-        other.announced.as_mut().unwrap().version = SINCE_VERSION;
+        other.announced.as_mut().unwrap().version = MESSAGES_SINCE_VERSION;
         assert_eq!(receiver(&other, 1), Some(PeerCore { node: NodeId::new(3), core: 1 }));
         assert_eq!(receiver(&other, 4), Some(PeerCore { node: NodeId::new(3), core: 0 }), "it has two cores");
         other.role = Role::Removed;
