@@ -1,0 +1,94 @@
+//! Errors on their way to the script or to the client.
+//!
+//! Redis raises two kinds: messages, which are strings, and error replies, which are tables with a field `err`.
+//! `mlua` raises a Rust error as a userdata, so [`caught`] converts the error before a script sees it.
+
+use crate::sandbox::SCRIPT_NAME;
+use mlua::{Error, IntoLua, Lua, Result, Value};
+
+/// The text of a raised error is cut after this many bytes.
+const TEXT_BYTES_MAX: usize = 16 << 10;
+/// How far up the stack the script's own code is looked for.
+const FRAMES_MAX: usize = 8;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ErrorReply(String);
+
+/// An error whose text begins with its own prefix, such as `ERR` or `WRONGTYPE`.
+pub fn error_reply(text: impl AsRef<[u8]>) -> Error {
+    Error::external(ErrorReply(shortened(text.as_ref())))
+}
+
+/// The line of the script that runs now.
+pub fn current_line(lua: &Lua) -> Option<usize> {
+    let line_at = |level| {
+        lua.inspect_stack(level, |frame| {
+            frame.current_line().filter(|_| frame.source().source.as_deref() == Some(SCRIPT_NAME))
+        })
+    };
+    (0..FRAMES_MAX).map_while(line_at).flatten().next()
+}
+
+/// A message that begins with the current line of the script, as the messages of Lua's own functions do.
+pub fn located(lua: &Lua, message: impl std::fmt::Display) -> Error {
+    match current_line(lua) {
+        Some(line) => Error::runtime(format!("user_script:{line}: {message}")),
+        None => Error::runtime(message),
+    }
+}
+
+/// What a script gets when it catches `raised`.
+pub fn caught(lua: &Lua, raised: Value) -> Result<Value> {
+    match raised {
+        Value::Error(error) if is_reply(&error) => lua.create_table_from([("err", message(&error))]).map(Value::Table),
+        Value::Error(error) => message(&error).into_lua(lua),
+        other => Ok(other),
+    }
+}
+
+/// The error for a value that a script has raised and not caught.
+pub fn uncaught(lua: &Lua, raised: Value) -> Error {
+    match raised {
+        Value::Error(error) => *error,
+        Value::Table(table) => match table.raw_get("err") {
+            Ok(Value::String(text)) if !text.as_bytes().is_empty() => error_reply(text.as_bytes()),
+            _ => Error::runtime("unknown error"),
+        },
+        Value::Boolean(truth) => Error::runtime(truth),
+        other => match lua.coerce_string(other.clone()) {
+            Ok(Some(text)) => Error::runtime(shortened(&text.as_bytes())),
+            _ => Error::runtime(other.type_name()),
+        },
+    }
+}
+
+/// The text for the client, with a prefix.
+pub fn reply_text(error: &Error) -> String {
+    if is_reply(error) { message(error) } else { format!("ERR {}", message(error)) }
+}
+
+/// The words of an error without what `mlua` adds.
+pub fn message(error: &Error) -> String {
+    match cause(error) {
+        Error::RuntimeError(message) | Error::MemoryError(message) | Error::SyntaxError { message, .. } => {
+            shortened(message.split("\nstack traceback:").next().unwrap_or_default().as_bytes())
+        }
+        other => other.to_string(),
+    }
+}
+
+fn is_reply(error: &Error) -> bool {
+    cause(error).downcast_ref::<ErrorReply>().is_some()
+}
+
+fn cause(mut error: &Error) -> &Error {
+    while let Error::CallbackError { cause, .. } = error {
+        error = cause;
+    }
+    error
+}
+
+fn shortened(text: &[u8]) -> String {
+    String::from_utf8_lossy(&text[..text.len().min(TEXT_BYTES_MAX)]).into_owned()
+}

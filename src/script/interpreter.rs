@@ -1,0 +1,116 @@
+//! The Lua state of one core, its compiled functions, and one run from start to reply.
+
+use crate::run::{Run, Stop};
+use crate::sandbox::{self, Sandbox};
+use crate::{Call, Ended, Host, Script, Sha, failure, reply, sha_to_hex};
+use annulus_net::resp::writer;
+use mlua::{Lua, LuaOptions, RegistryKey, StdLib, Value};
+use std::collections::HashMap;
+use std::rc::Rc;
+
+/// Room for a few values of the largest size. Garbage counts until Lua has collected it.
+const MEMORY_BYTES_MAX: usize = 256 << 20;
+/// A state that is larger after a run is dropped, so that an idle core does not hold the garbage.
+const IDLE_BYTES_MAX: usize = 32 << 20;
+const CACHED_SCRIPTS_MAX: usize = 1024;
+const CACHED_SOURCE_BYTES_MAX: usize = 4 << 20;
+
+const OVERDUE: &str = "BUSY The script ran longer than busy-reply-threshold, was ended and has changed nothing";
+
+/// Runs scripts, one at a time. Each core has one interpreter, which makes its Lua state at the first use.
+#[derive(Default)]
+pub struct Interpreter {
+    state: Option<State>,
+}
+
+impl Interpreter {
+    /// Checks that the script compiles, and keeps the result for later runs. The error is the text of an error reply.
+    pub fn compile(&mut self, script: &Script) -> Result<(), String> {
+        self.state_with(script).map(drop)
+    }
+
+    /// Runs the script, after compiling it if necessary. Appends exactly one RESP reply to `out`, however the run ends.
+    pub fn run(&mut self, script: &Script, call: Call<'_>, host: &mut dyn Host, out: &mut Vec<u8>) -> Ended {
+        let state = match self.state_with(script) {
+            Ok(state) => state,
+            Err(text) => {
+                writer::error(out, &text);
+                return Ended::Failed;
+            }
+        };
+        let ended = state.answer(script, call, host, out);
+        if state.lua.used_memory() > IDLE_BYTES_MAX {
+            self.state = None;
+        }
+        ended
+    }
+
+    fn state_with(&mut self, script: &Script) -> Result<&State, String> {
+        let state = match &mut self.state {
+            Some(state) => state,
+            none => none.insert(State::new().map_err(|error| failure::reply_text(&error))?),
+        };
+        state
+            .compile(script)
+            .map_err(|error| format!("ERR Error compiling script (new function): {}", failure::message(&error)))?;
+        Ok(state)
+    }
+}
+
+struct State {
+    /// Registry keys and not `Function`s: `mlua` has only 8,000 handles, and the arguments of a command need them.
+    compiled: HashMap<Sha, RegistryKey>,
+    compiled_source_bytes: usize,
+    sandbox: Sandbox,
+    run: Rc<Run>,
+    lua: Lua,
+}
+
+impl State {
+    fn new() -> mlua::Result<Self> {
+        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
+        let run = Rc::new(Run::default());
+        let sandbox = Sandbox::new(&lua, &run)?;
+        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+        Ok(Self { compiled: HashMap::new(), compiled_source_bytes: 0, sandbox, run, lua })
+    }
+
+    fn compile(&mut self, script: &Script) -> mlua::Result<()> {
+        if self.compiled.contains_key(script.sha()) {
+            return Ok(());
+        }
+        let function = sandbox::compile(&self.lua, script.code(), self.sandbox.globals())?;
+        // Only clients that generate scripts fill the cache. Compiling the scripts in use again costs little beside that.
+        if self.compiled.len() >= CACHED_SCRIPTS_MAX || self.compiled_source_bytes >= CACHED_SOURCE_BYTES_MAX {
+            self.compiled.clear();
+            self.compiled_source_bytes = 0;
+            self.lua.expire_registry_values();
+        }
+        self.compiled.insert(*script.sha(), self.lua.create_registry_value(function)?);
+        self.compiled_source_bytes += script.source().len();
+        Ok(())
+    }
+
+    fn answer(&self, script: &Script, call: Call<'_>, host: &mut dyn Host, out: &mut Vec<u8>) -> Ended {
+        let start = out.len();
+        let result = self.run.with_host(&self.lua, host, || {
+            let value: Value = self.sandbox.enter(&self.lua, &self.compiled[script.sha()], call)?;
+            reply::write(&self.run, &value, call.protocol, out)
+        });
+        let (ended, text) = match (self.run.stop(), result) {
+            (None, Ok(())) => return Ended::Returned,
+            (None, Err(error)) => (Ended::Failed, failure::reply_text(&error) + &self.place_of_failure(script)),
+            (Some(Stop::Exhausted), _) => (Ended::Failed, "ERR not enough memory, or stack overflow".into()),
+            (Some(Stop::Overdue), _) => (Ended::Overdue, OVERDUE.into()),
+        };
+        out.truncate(start);
+        writer::error(out, &text);
+        ended
+    }
+
+    fn place_of_failure(&self, script: &Script) -> String {
+        let hex = sha_to_hex(script.sha());
+        let place = |line| format!(" script: {}, on {}:{line}.", hex.escape_ascii(), sandbox::SCRIPT_NAME);
+        self.run.failed_line.get().map(place).unwrap_or_default()
+    }
+}

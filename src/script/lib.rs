@@ -1,0 +1,56 @@
+//! Runs the Lua scripts of Redis clients in a sandbox. The crate knows no command and no clock: a [`Host`] has both.
+//!
+//! * `script`: a source, its SHA-1 and its flags.
+//! * `interpreter`: the Lua state of one core, its compiled functions, and one run from start to reply.
+//! * `sandbox`: the globals that a script sees.
+//! * `run`: the connection from a running script to its host, and the time limit.
+//! * `reply`: RESP replies to Lua values and back.
+//! * `failure`: errors on their way to the script or to the client.
+//! * `native`: what all Lua functions that are written in Rust have in common.
+//! * `library`: those functions.
+
+mod failure;
+mod interpreter;
+mod library;
+mod native;
+mod reply;
+mod run;
+mod sandbox;
+mod script;
+#[cfg(test)]
+mod tests;
+
+pub use annulus_net::resp::Protocol;
+pub use interpreter::Interpreter;
+pub use script::{Script, Sha, sha, sha_from_hex, sha_to_hex};
+
+/// The server, as a running script sees it.
+pub trait Host {
+    /// Runs a command for `redis.call` or `redis.pcall`; `args` is never empty. Appends exactly one RESP reply to `out`.
+    fn call(&mut self, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>);
+
+    /// Asked every few thousand instructions, so never for a short script. `true` ends the script.
+    fn is_overdue(&mut self) -> bool;
+}
+
+/// What a client gives to one run of a script.
+#[derive(Debug, Clone, Copy)]
+pub struct Call<'a> {
+    /// The script's `KEYS`.
+    pub keys: &'a [&'a [u8]],
+    /// The script's `ARGV`.
+    pub arguments: &'a [&'a [u8]],
+    /// The protocol of the reply to the client.
+    pub protocol: Protocol,
+}
+
+/// How a run ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ended {
+    /// The script returned a value, which may be an error table.
+    Returned,
+    /// The script did not compile, raised an error, or exceeded a limit of memory or of the reply.
+    Failed,
+    /// [`Host::is_overdue`] ended the script.
+    Overdue,
+}

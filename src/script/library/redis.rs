@@ -1,0 +1,138 @@
+//! The table `redis`: commands, replies and the log.
+
+use crate::failure::error_reply;
+use crate::native::{Library, Native, as_number};
+use crate::reply::{self, tagged};
+use crate::run::Command;
+use crate::{Protocol, sha, sha_to_hex};
+use annulus_net::resp::reader;
+use mlua::{BorrowedBytes, Result, Value};
+
+/// The version that the server names in INFO and HELLO.
+const VERSION: &str = "7.2.4";
+const CONSTANTS: &[(&str, i64)] = &[
+    ("REDIS_VERSION_NUM", 0x07_02_04),
+    ("LOG_DEBUG", 0),
+    ("LOG_VERBOSE", 1),
+    ("LOG_NOTICE", 2),
+    ("LOG_WARNING", 3),
+    ("REPL_NONE", 0),
+    ("REPL_AOF", 1),
+    ("REPL_SLAVE", 2),
+    ("REPL_REPLICA", 2),
+    ("REPL_ALL", 3),
+];
+const LOG_BYTES_MAX: usize = 1024;
+const WRONG_ARGUMENTS: &str = "ERR wrong number or type of arguments";
+
+pub fn install(library: &Library<'_>) -> Result<()> {
+    library.table.raw_set("REDIS_VERSION", VERSION)?;
+    CONSTANTS.iter().try_for_each(|(name, value)| library.table.raw_set(*name, *value))?;
+    library.define("call", |native| call(native, |text| Err(error_reply(text))))?;
+    library.define("pcall", |native| call(native, |text| tagged(native.lua, "err", native.string(text)?)))?;
+    library.define("error_reply", error_table)?;
+    library.define("status_reply", status_table)?;
+    library.define("sha1hex", sha1hex)?;
+    library.define("log", log)?;
+    library.define("setresp", set_protocol)?;
+    library.define("set_repl", check_replication_flags)?;
+    library.define("replicate_commands", |_| Ok(true))?;
+    library.define("acl_check_cmd", |_| Ok(true))?;
+    library.define("breakpoint", |_| Ok(false))?;
+    library.define("debug", |_| Ok(()))
+}
+
+fn call(native: &Native<'_>, on_error: impl FnOnce(&[u8]) -> Result<Value>) -> Result<Value> {
+    if native.arguments.is_empty() {
+        return on_error(b"ERR Please specify at least one argument for this redis lib call");
+    }
+    let mut command = Command::new();
+    for argument in &native.arguments {
+        command.push(match (argument, as_number(argument)) {
+            (Value::String(string), _) => string.as_bytes(),
+            (_, Some(number)) => native.lua.create_string(exact_text(number))?.as_bytes(),
+            _ => return on_error(b"ERR Lua redis lib command arguments must be strings or integers"),
+        });
+    }
+    native.check_growth(0, command.iter().map(|argument| argument.len()).sum())?;
+    native.run.call(command, |reply| reader::read_error(reply).map_or_else(|| reply::read(native, reply), on_error))
+}
+
+/// Text that reads back as the same number. An integer of 64 bits has all its digits, because INCRBY needs them.
+fn exact_text(number: f64) -> String {
+    if number.fract() == 0.0 && number.abs() < i64::MAX as f64 {
+        (number as i64).to_string()
+    } else {
+        format!("{number:?}").to_lowercase()
+    }
+}
+
+fn only_string(native: &Native<'_>) -> Option<BorrowedBytes> {
+    native.value(1).as_string().filter(|_| native.arguments.len() == 1).map(|string| string.as_bytes())
+}
+
+fn error_table(native: &Native<'_>) -> Result<Value> {
+    let Some(text) = only_string(native) else { return tagged(native.lua, "err", WRONG_ARGUMENTS) };
+    let text = text.strip_prefix(b"-").unwrap_or(&text);
+    // The first of several words is taken as the prefix.
+    let mut whole = if text.contains(&b' ') { Vec::new() } else { b"ERR ".to_vec() };
+    native.append(&mut whole, text.strip_suffix(b"\r\n").unwrap_or(text))?;
+    tagged(native.lua, "err", native.string(whole)?)
+}
+
+fn status_table(native: &Native<'_>) -> Result<Value> {
+    match only_string(native) {
+        Some(_) => tagged(native.lua, "ok", native.value(1)),
+        None => tagged(native.lua, "err", WRONG_ARGUMENTS),
+    }
+}
+
+fn sha1hex(native: &Native<'_>) -> Result<Value> {
+    if native.arguments.len() != 1 {
+        return Err(error_reply("ERR wrong number of arguments"));
+    }
+    let bytes = native.bytes(1);
+    let bytes = bytes.as_deref().unwrap_or_default();
+    native.run.spend_bytes(bytes.len())?;
+    native.string(sha_to_hex(&sha(bytes)))
+}
+
+fn log(native: &Native<'_>) -> Result<()> {
+    if native.arguments.len() < 2 {
+        return Err(error_reply("ERR redis.log() requires two arguments or more."));
+    }
+    let level = native.integer(1).map_err(|_| error_reply("ERR First argument must be a number (log level)."))?;
+    let mut line = Vec::new();
+    for word in (2..=native.arguments.len()).filter_map(|position| native.bytes(position).ok()) {
+        line.extend(word.iter().chain(b" ").take(LOG_BYTES_MAX - line.len()));
+    }
+    let text = String::from_utf8_lossy(line.trim_ascii_end());
+    match level {
+        0 => tracing::trace!(?text, "a script logs"),
+        1 => tracing::debug!(?text, "a script logs"),
+        2 => tracing::info!(?text, "a script logs"),
+        3 => tracing::warn!(?text, "a script logs"),
+        _ => return Err(error_reply("ERR Invalid debug level.")),
+    }
+    Ok(())
+}
+
+fn set_protocol(native: &Native<'_>) -> Result<()> {
+    if native.arguments.len() != 1 {
+        return Err(error_reply("ERR redis.setresp() requires one argument."));
+    }
+    native.run.protocol.set(match native.integer(1) {
+        Ok(2) => Protocol::Resp2,
+        Ok(3) => Protocol::Resp3,
+        _ => return Err(error_reply("ERR RESP version must be 2 or 3.")),
+    });
+    Ok(())
+}
+
+/// The flags have no effect: every write is stored and replicated.
+fn check_replication_flags(native: &Native<'_>) -> Result<()> {
+    match native.integer(1)? {
+        0..=3 => Ok(()),
+        _ => Err(error_reply("ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")),
+    }
+}

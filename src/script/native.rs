@@ -1,0 +1,106 @@
+//! What all Lua functions that are written in Rust have in common: arguments, errors in Lua's words, and limits.
+
+use crate::failure;
+use crate::run::Run;
+use mlua::{BorrowedBytes, Error, IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
+use std::fmt::Display;
+use std::rc::Rc;
+
+/// The longest reply, command or string that Rust builds for a script. Lua's memory limit does not count such buffers.
+pub const BUFFER_BYTES_MAX: usize = 64 << 20;
+
+/// A table that is being filled with functions.
+pub struct Library<'a> {
+    pub lua: &'a Lua,
+    pub run: &'a Rc<Run>,
+    pub table: Table,
+}
+
+impl Library<'_> {
+    pub fn define<R: IntoLuaMulti>(
+        &self,
+        name: &'static str,
+        body: impl Fn(&Native<'_>) -> Result<R> + 'static,
+    ) -> Result<()> {
+        let run = Rc::clone(self.run);
+        let function = self.lua.create_function(move |lua, arguments: MultiValue| {
+            run.spend(arguments.len())?;
+            body(&Native { lua, run: &run, name, arguments })
+        })?;
+        self.table.raw_set(name, function)
+    }
+}
+
+/// One call of a function. Positions of arguments count from 1, as in Lua's messages.
+pub struct Native<'a> {
+    pub lua: &'a Lua,
+    pub run: &'a Run,
+    pub arguments: MultiValue,
+    name: &'static str,
+}
+
+impl Native<'_> {
+    pub fn value(&self, position: usize) -> &Value {
+        self.arguments.get(position - 1).unwrap_or(&Value::Nil)
+    }
+
+    pub fn bytes(&self, position: usize) -> Result<BorrowedBytes> {
+        let string = self.lua.coerce_string(self.value(position).clone())?;
+        string.map(|string| string.as_bytes()).ok_or_else(|| self.expected(position, "string"))
+    }
+
+    pub fn number(&self, position: usize) -> Result<f64> {
+        self.lua.coerce_number(self.value(position).clone())?.ok_or_else(|| self.expected(position, "number"))
+    }
+
+    /// Saturates at 32 bits, so that sums of arguments cannot overflow.
+    pub fn integer(&self, position: usize) -> Result<i64> {
+        Ok(i64::from(self.number(position)? as i32))
+    }
+
+    pub fn error(&self, message: impl Display) -> Error {
+        failure::located(self.lua, message)
+    }
+
+    pub fn bad_argument(&self, position: usize, why: impl Display) -> Error {
+        self.error(format!("bad argument #{position} to '{}' ({why})", self.name))
+    }
+
+    fn expected(&self, position: usize, wanted: &str) -> Error {
+        let got = self.arguments.get(position - 1).map_or("no value", type_name);
+        self.bad_argument(position, format!("{wanted} expected, got {got}"))
+    }
+
+    /// Checks size and time before a buffer of `length` bytes grows by `more`.
+    pub fn check_growth(&self, length: usize, more: usize) -> Result<()> {
+        if length.saturating_add(more) > BUFFER_BYTES_MAX {
+            return Err(self.error(format!("'{}' needs more than {BUFFER_BYTES_MAX} bytes", self.name)));
+        }
+        self.run.spend_bytes(more)
+    }
+
+    pub fn append(&self, buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {
+        self.check_growth(buffer.len(), bytes.len())?;
+        buffer.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    pub fn string(&self, bytes: impl AsRef<[u8]>) -> Result<Value> {
+        self.run.spend_bytes(bytes.as_ref().len())?;
+        self.lua.create_string(bytes).map(Value::String)
+    }
+}
+
+/// What Lua's `type` says.
+pub fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Integer(_) => "number",
+        Value::LightUserData(_) => "userdata",
+        other => other.type_name(),
+    }
+}
+
+/// Lua 5.1 has one type of number, which `mlua` shows as two.
+pub fn as_number(value: &Value) -> Option<f64> {
+    value.as_number().or(value.as_integer().map(|integer| integer as f64))
+}

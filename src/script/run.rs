@@ -1,0 +1,125 @@
+//! The connection from a running script to its host, and the time limit.
+//!
+//! Lua code is counted by a hook. Functions in Rust count their own work with [`Run::spend`]. One instruction, or one
+//! function of Lua's C library, cannot be interrupted; its work is bounded by the memory limit.
+//!
+//! Invariant: after a stop the host is not used again, and every function that catches errors raises the stop again.
+
+use crate::{Host, Protocol};
+use mlua::{BorrowedBytes, Error, Function, HookTriggers, Lua, Result, VmState};
+use smallvec::SmallVec;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+/// Instructions, or steps of a similar cost, between two questions to the host.
+const STEPS_PER_CHECK: usize = 2000;
+const BYTES_PER_STEP: usize = 32;
+const STEPS_PER_COMMAND: usize = 100;
+const KEPT_REPLY_BYTES_MAX: usize = 16 << 10;
+
+/// The name and the arguments of a command.
+pub type Command = SmallVec<[BorrowedBytes; 6]>;
+
+/// Why a script must end, whatever errors it catches.
+#[derive(Clone, Copy)]
+pub enum Stop {
+    Overdue,
+    /// The script has left too little memory or stack to ask the host.
+    Exhausted,
+}
+
+/// The state of the current run. [`Run::with_host`] resets it.
+#[derive(Default)]
+pub struct Run {
+    /// What the script chose with `redis.setresp`.
+    pub protocol: Cell<Protocol>,
+    /// The state of `math.random`, once the script has used it.
+    pub random: Cell<Option<u64>>,
+    /// The line of the error that the script did not catch.
+    pub failed_line: Cell<Option<usize>>,
+    stop: Cell<Option<Stop>>,
+    steps: Cell<usize>,
+    /// A scoped function, because that is the safe way to lend the host to functions that outlive the run.
+    /// The function runs `command` if there is one, and else tells whether the script is overdue.
+    host: RefCell<Option<Function>>,
+    command: Cell<Option<Command>>,
+    reply: RefCell<Vec<u8>>,
+}
+
+impl Run {
+    /// Begins a run, and lends it `host` until `body` returns.
+    pub fn with_host(self: &Rc<Self>, lua: &Lua, host: &mut dyn Host, body: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.protocol.set(Protocol::Resp2);
+        self.random.set(None);
+        self.failed_line.set(None);
+        self.stop.set(None);
+        self.steps.set(0);
+        // Setting the hook restarts Lua's count. Coroutines inherit only a global hook.
+        let run = Rc::clone(self);
+        let triggers = HookTriggers::new().every_nth_instruction(STEPS_PER_CHECK as u32);
+        lua.set_global_hook(triggers, move |_, _| run.check_time().map(|()| VmState::Continue))?;
+        lua.scope(|scope| {
+            self.host.replace(Some(scope.create_function_mut(|_, ()| Ok(self.serve(host)))?));
+            let result = body();
+            self.host.take();
+            result
+        })
+    }
+
+    fn serve(&self, host: &mut dyn Host) -> bool {
+        let Some(command) = self.command.take() else { return host.is_overdue() };
+        let args: SmallVec<[&[u8]; 8]> = command.iter().map(|argument| &**argument).collect();
+        host.call(&args, self.protocol.get(), &mut self.reply.borrow_mut());
+        false
+    }
+
+    fn use_host(&self, command: Option<Command>) -> Result<()> {
+        self.raise_stop()?;
+        self.command.set(command);
+        self.stop.set(match self.host.borrow().as_ref().map(|host| host.call(())) {
+            Some(Ok(false)) => None,
+            Some(Ok(true)) => Some(Stop::Overdue),
+            Some(Err(_)) | None => Some(Stop::Exhausted),
+        });
+        self.raise_stop()
+    }
+
+    /// Lets the host run a command, and gives the reply to `read`.
+    pub fn call<T>(&self, command: Command, read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
+        self.spend(STEPS_PER_COMMAND)?;
+        let served = self.use_host(Some(command));
+        let mut reply = self.reply.take();
+        let value = served.and_then(|()| read(&reply));
+        if reply.capacity() <= KEPT_REPLY_BYTES_MAX {
+            reply.clear();
+            self.reply.replace(reply);
+        }
+        value
+    }
+
+    /// Counts work that Lua's hook does not see. Fails if the script is overdue.
+    #[inline]
+    pub fn spend(&self, steps: usize) -> Result<()> {
+        self.steps.set(self.steps.get().saturating_add(steps));
+        if self.steps.get() < STEPS_PER_CHECK { Ok(()) } else { self.check_time() }
+    }
+
+    /// Counts one step that copies or reads `bytes`.
+    pub fn spend_bytes(&self, bytes: usize) -> Result<()> {
+        self.spend(1 + bytes / BYTES_PER_STEP)
+    }
+
+    /// Asks the host now. Fails if the script is overdue.
+    pub fn check_time(&self) -> Result<()> {
+        self.steps.set(0);
+        self.use_host(None)
+    }
+
+    pub fn stop(&self) -> Option<Stop> {
+        self.stop.get()
+    }
+
+    pub fn raise_stop(&self) -> Result<()> {
+        self.stop().map_or(Ok(()), |_| Err(Error::runtime("the script was ended")))
+    }
+}

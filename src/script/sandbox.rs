@@ -1,0 +1,66 @@
+//! The globals that a script sees. `sandbox.lua` chooses and protects them; this file gives it the parts in Rust.
+
+use crate::native::{Library, Native};
+use crate::run::Run;
+use crate::script::SOURCE_BYTES_MAX;
+use crate::{Call, failure, library};
+use mlua::chunk::ChunkMode;
+use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, RegistryKey, Result, Table, Value};
+use std::rc::Rc;
+
+/// The name of every script in messages.
+pub const SCRIPT_NAME: &str = "@user_script";
+
+pub struct Sandbox {
+    globals: Table,
+    enter: Function,
+    /// The parser of Lua 5.1 does not protect the name from the garbage collector (CVE-2025-49844). This handle does.
+    _script_name: LuaString,
+}
+
+impl Sandbox {
+    pub fn new(lua: &Lua, run: &Rc<Run>) -> Result<Self> {
+        library::install(lua, run)?;
+        let helpers = Library { lua, run, table: lua.create_table()? };
+        helpers.define("loadstring", load_string)?;
+        helpers.define("check_time", |native| native.run.check_time())?;
+        helpers.define("caught", |native| {
+            native.run.raise_stop()?;
+            failure::caught(native.lua, native.value(1).clone())
+        })?;
+        helpers.define("note_line", |native| {
+            native.run.failed_line.set(failure::current_line(native.lua));
+            Ok(native.value(1).clone())
+        })?;
+        let (globals, enter) = lua.load(include_str!("sandbox.lua")).set_name("@sandbox").call(helpers.table)?;
+        Ok(Self { globals, enter, _script_name: lua.create_string(SCRIPT_NAME)? })
+    }
+
+    pub fn globals(&self) -> &Table {
+        &self.globals
+    }
+
+    /// Calls a compiled script and returns its first result.
+    pub fn enter(&self, lua: &Lua, script: &RegistryKey, call: Call<'_>) -> Result<Value> {
+        let list = |strings: &[&[u8]]| lua.create_sequence_from(strings.iter().map(LuaString::wrap));
+        let (has_returned, value) = self.enter.call((script, list(call.keys)?, list(call.arguments)?))?;
+        if has_returned { Ok(value) } else { Err(failure::uncaught(lua, value)) }
+    }
+}
+
+/// Compiles source text. Bytecode is refused, because Lua does not verify it.
+pub fn compile(lua: &Lua, code: &[u8], globals: &Table) -> Result<Function> {
+    lua.load(code).set_name(SCRIPT_NAME).set_mode(ChunkMode::Text).set_environment(globals.clone()).into_function()
+}
+
+fn load_string(native: &Native<'_>) -> Result<MultiValue> {
+    let code = native.bytes(1)?;
+    if code.len() > SOURCE_BYTES_MAX {
+        return Err(native.bad_argument(1, "source too long"));
+    }
+    native.run.spend(code.len())?;
+    match compile(native.lua, &code, &native.lua.convert(native.value(2))?) {
+        Ok(function) => function.into_lua_multi(native.lua),
+        Err(error) => (Value::Nil, failure::message(&error)).into_lua_multi(native.lua),
+    }
+}

@@ -1,0 +1,95 @@
+//! A script as a node stores it: the source, its SHA-1 and the flags of its `#!lua` line.
+
+/// The SHA-1 of a source. Clients name scripts by it.
+pub type Sha = [u8; 20];
+
+/// The time limit cannot interrupt the compiler, so its input is limited.
+pub(crate) const SOURCE_BYTES_MAX: usize = 1 << 20;
+
+/// The SHA-1 of `source`.
+pub fn sha(source: &[u8]) -> Sha {
+    sha1_smol::Sha1::from(source).digest().bytes()
+}
+
+/// Hexadecimal digits in lower case.
+pub fn sha_to_hex(sha: &Sha) -> [u8; 40] {
+    std::array::from_fn(|at| {
+        let digit = if at % 2 == 0 { sha[at / 2] >> 4 } else { sha[at / 2] & 15 };
+        b"0123456789abcdef"[usize::from(digit)]
+    })
+}
+
+/// Reads exactly 40 hexadecimal digits in any case.
+pub fn sha_from_hex(hex: &[u8]) -> Option<Sha> {
+    let hex: &[u8; 40] = hex.try_into().ok()?;
+    let mut sha = Sha::default();
+    for (at, digit) in hex.iter().enumerate() {
+        sha[at / 2] = sha[at / 2] << 4 | char::from(*digit).to_digit(16)? as u8;
+    }
+    Some(sha)
+}
+
+/// A script that all cores can share. Each core compiles the script for itself.
+#[derive(Debug)]
+pub struct Script {
+    sha: Sha,
+    source: Box<[u8]>,
+    shebang_bytes: usize,
+    may_write: bool,
+}
+
+impl Script {
+    /// Checks the size and the `#!lua` line, but not the Lua code. The error is the text of an error reply.
+    pub fn new(source: &[u8]) -> Result<Self, String> {
+        if source.len() > SOURCE_BYTES_MAX {
+            return Err(format!("ERR The script is longer than {SOURCE_BYTES_MAX} bytes"));
+        }
+        let (shebang_bytes, may_write) = if source.starts_with(b"#!") {
+            let end = source.iter().position(|byte| *byte == b'\n').ok_or("ERR Invalid script shebang")?;
+            (end, allows_writes(&String::from_utf8_lossy(&source[..end]))?)
+        } else {
+            (0, true)
+        };
+        Ok(Self { sha: sha(source), source: source.into(), shebang_bytes, may_write })
+    }
+
+    /// The SHA-1 of the whole source.
+    pub fn sha(&self) -> &Sha {
+        &self.sha
+    }
+
+    /// The source as the client sent it.
+    pub fn source(&self) -> &[u8] {
+        &self.source
+    }
+
+    /// `false` if the script has the flag `no-writes`. The host enforces the flag.
+    pub fn may_write(&self) -> bool {
+        self.may_write
+    }
+
+    /// The Lua code. The line feed of the `#!lua` line is kept, so that errors name the right line.
+    pub(crate) fn code(&self) -> &[u8] {
+        &self.source[self.shebang_bytes..]
+    }
+}
+
+fn allows_writes(shebang: &str) -> Result<bool, String> {
+    let mut words = shebang.split_ascii_whitespace();
+    let engine = words.next().unwrap_or_default();
+    if engine != "#!lua" {
+        return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
+    }
+    let mut may_write = true;
+    for word in words {
+        let flags = word.strip_prefix("flags=").ok_or_else(|| format!("ERR Unknown lua shebang option: {word}"))?;
+        for flag in flags.split_terminator(',') {
+            match flag {
+                "no-writes" => may_write = false,
+                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                _ => return Err(format!("ERR Unexpected flag in script shebang: {flag}")),
+            }
+        }
+    }
+    Ok(may_write)
+}
