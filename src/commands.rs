@@ -23,13 +23,17 @@ pub mod info;
 pub mod keys;
 pub mod latency;
 pub mod messages;
+pub mod packed;
 pub mod scan_options;
+pub mod scripts;
 pub mod sentinel;
 pub mod server;
 pub mod session;
 pub mod slowlog;
 pub mod strings;
 pub mod table;
+pub mod transactions;
+pub mod unit;
 
 use annulus_engine::Key;
 
@@ -85,6 +89,10 @@ fn run_to_end<'v, K: Keys<'v>>(command: Command, data: &mut Data<'_, K>, key: &K
         Command::PExpireTime => expiry::ttl(data, key, expiry::Unit::Milliseconds, expiry::From::Epoch),
         Command::Persist => expiry::persist(data, key),
         Command::MemoryUsage => keys::memory_usage(data, key, args),
+        Command::Exec => unit::run(data, key, args),
+        Command::Eval | Command::EvalSha | Command::EvalRo | Command::EvalShaRo => {
+            scripts::eval(command, data, key, args)
+        }
         other => unreachable!("{other:?} is no data command"),
     }
 }

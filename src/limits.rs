@@ -64,6 +64,18 @@ pub const PATTERNS_MAX: usize = 1024;
 pub const CHANNEL_BYTES_MAX: usize = 4096;
 /// Bytes that wait for a core of another node above which messages to it are dropped, for replication needs the link as well.
 pub const MESSAGES_LINK_BYTES_MAX: usize = 8 << 20;
+/// Bytes of one transaction's commands and watched keys, with 64 more for each argument: about a million small SETs.
+pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
+/// Bytes of the replies to a transaction's commands on one key.
+pub const UNIT_REPLY_BYTES_MAX: usize = 128 << 20;
+/// Keys of one MSETNX, which sets them one after the other.
+pub const NEW_KEYS_MAX: usize = 10_000;
+/// Bytes of one script. A core does nothing else while it compiles one.
+pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
+/// Scripts that a node keeps.
+pub const SCRIPTS_MAX: usize = 10_000;
+/// Bytes of all of them.
+pub const SCRIPTS_BYTES_MAX: usize = 64 << 20;
 /// How long a core looks for completions before it sleeps.
 pub const SPIN: Duration = Duration::from_micros(10);
 /// How much good luck in looking is remembered.

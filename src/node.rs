@@ -20,6 +20,7 @@ pub mod metrics;
 pub mod operation;
 pub mod quorums;
 pub mod refilling;
+pub mod scripts;
 pub mod secrets;
 pub mod snapshot;
 pub mod topology;
@@ -46,6 +47,7 @@ use crate::node::latency::Latency;
 use crate::node::metrics::NodeMetrics;
 use crate::node::quorums::Quorums;
 use crate::node::refilling::Refilling;
+use crate::node::scripts::KnownScripts;
 use crate::node::topology::TopologyCache;
 use crate::peers::core_inbox::{self, CoreSenders};
 use crate::peers::dialer::Dialer;
@@ -101,6 +103,8 @@ pub struct Node {
     pub flushes: Flushes,
     /// Who listens to messages.
     pub audience: Audience,
+    /// The scripts that clients have sent.
+    pub scripts: Arc<KnownScripts>,
     /// How many keys each database has.
     pub databases: Databases,
     /// Which clients that do not speak the Redis protocol the log has named.
@@ -171,6 +175,7 @@ impl Node {
             refilling: Refilling::new(map.partitions()),
             flushes: Flushes::new(map.cores()),
             audience: Audience::new(map.cores()),
+            scripts: Arc::default(),
             databases: Databases::new(map.cores()),
             foreigners: RefusalLog::default(),
             founding: [AtomicU8::new(0), AtomicU8::new(0)],

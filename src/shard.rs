@@ -37,17 +37,15 @@ use std::time::Duration;
 use annulus_cluster::event::Event;
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::membership::Role;
-use annulus_engine::{Completion, Disk, Engine, Key, Work, WorkDone};
-use annulus_net::limits::Limits as RespLimits;
-use annulus_net::resp::{Parsed, Parser, Passing, writer};
+use annulus_engine::{Completion, Disk, Engine, Work, WorkDone};
+use annulus_net::resp::{Parser, Passing, writer};
 use annulus_net::ring::ConnectionId;
 use smallvec::SmallVec;
 
-use crate::commands::Args;
 use crate::commands::admin::write_plan;
 use crate::commands::consistency::{Asker, Consistency};
 use crate::commands::messages::Message;
-use crate::commands::table::{self, Route, Row};
+use crate::commands::table::Route;
 use crate::config::QuorumConfig;
 use crate::limits;
 use crate::node::cluster_view::ClusterView;
@@ -71,6 +69,7 @@ use housekeeping::Drain;
 use links::Links;
 use routing::Routing;
 use routing::dispatch::Dispatch;
+use routing::forwarded::{self, Forwarded};
 use routing::mesh::{self, Batch, Mesh, RequestFlags};
 
 pub use core::{Now, Outbox, SteadyClock};
@@ -110,7 +109,7 @@ impl<D: Disk> Shard<D> {
             routing: Routing::new(mesh),
             execution: Execution::new(&core, engine, life),
             links: Links::new(life.session, steady_clock() / 1000),
-            mesh_parser: mesh_parser(),
+            mesh_parser: forwarded::parser(),
             last_tick_ns: 0,
             last_slow_tick_ns: 0,
             flush: CoreFlush::default(),
@@ -333,6 +332,21 @@ impl<D: Disk> Shard<D> {
         for emptying in std::mem::take(&mut self.core.emptyings) {
             let (core, _, mut way) = self.rooms();
             way.reply(core, ReplyTo::Emptying { emptying }, b"");
+        }
+    }
+
+    /// Lets commands go on of which a round has ended.
+    fn go_on_with_rounds(&mut self) {
+        while let Some((session, number, replies)) = self.routing.next_ended_round() {
+            let Self { core, clients, routing, execution, links, .. } = self;
+            core.start_timing();
+            let requester = &mut clients.session(session).requester;
+            if let Some((to, reply)) = (Dispatch { core, routing, execution, links, requester }).go_on(number, replies)
+            {
+                let (core, _, mut way) = self.rooms();
+                way.reply(core, to, &reply);
+            }
+            self.run_due();
         }
     }
 
@@ -609,6 +623,7 @@ impl<D: Disk> Shard<D> {
         self.retry_stalled();
         self.execution.retry_scan_reads();
         self.take_ended();
+        self.go_on_with_rounds();
         self.resume_sessions();
         self.settle_protocol();
         if !more_comes {
@@ -629,7 +644,7 @@ impl<D: Disk> Shard<D> {
     /// How long the core may sleep when nothing happens: until its next housekeeping.
     pub fn sleep_at_most(&self) -> Duration {
         let is_flushed = self.routing.mesh.is_flushed() && !self.links.has_more();
-        let is_due = self.routing.has_due() || !self.core.emptyings.is_empty();
+        let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
         if !is_flushed || self.clients.has_ready() || is_due {
             return Duration::ZERO;
         }
@@ -673,50 +688,4 @@ impl<D: Disk> Shard<D> {
     pub fn mesh(&mut self) -> &mut Mesh {
         &mut self.routing.mesh
     }
-}
-
-/// A command that another core of this node has checked and sent.
-struct Forwarded<'a> {
-    row: &'static Row,
-    head: routing::mesh::Request<'a>,
-    to: ReplyTo,
-    args: SmallVec<[&'a [u8]; 6]>,
-    key: Option<Key<'a>>,
-}
-
-impl<'a> Forwarded<'a> {
-    fn parse(parser: &mut Parser, core: u16, head: routing::mesh::Request<'a>) -> Self {
-        let bytes = head.command;
-        let parsed = parser.parse(bytes, true);
-        let is_whole = matches!(parsed, Ok(Parsed::Command { consumed }) if consumed == bytes.len());
-        assert!(is_whole, "another core sends whole commands");
-        let args: SmallVec<[&[u8]; 6]> =
-            parser.arguments_in(bytes).expect("another core sends no inline command").collect();
-        let row = table::resolve(args[0], args.get(1).copied()).expect("another core sends known commands");
-        assert!(row.check_arity(args.len()), "another core has counted the arguments");
-        let to = match ReplyTo::from_token(head.token) {
-            ReplyTo::Nobody => ReplyTo::Nobody,
-            _ => ReplyTo::Core { core, token: head.token },
-        };
-        Self { row, head, to, args, key: None }
-    }
-
-    fn request(&self) -> Request<'_> {
-        let flags = self.head.flags;
-        let args: Args<'_> = &self.args;
-        Request {
-            row: self.row,
-            protocol: flags.protocol(),
-            asker: self.head.asker,
-            partition: flags.partition(),
-            database: flags.database(),
-            key: self.key,
-            args,
-        }
-    }
-}
-
-/// A parser for what other cores send, which was checked by them already.
-fn mesh_parser() -> Parser {
-    Parser::new(RespLimits { bulk_bytes_max: annulus_net::limits::BULK_BYTES_CEILING, ..RespLimits::PRODUCTION })
 }

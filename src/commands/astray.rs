@@ -1,12 +1,11 @@
-//! A client that was refused the state in which its next commands make sense: another database, a transaction, another user.
+//! A client that was refused the state in which its next commands make sense: another database, or another user.
 //!
-//! Many programs send SELECT or MULTI and do not look at the answer. What follows would then empty the wrong database, or run at
-//! once and half. So it is refused until the client has what it asked for, or says that it goes on without. Where Redis refuses the
+//! Many programs send SELECT and do not look at the answer. What follows would then empty the wrong database.
+//! So it is refused until the client has what it asked for, or says that it goes on without. Where Redis refuses the
 //! same, it also goes on as before, and so does Annulus: only a wrong password counts all the same.
 //!
 //! Invariant: nothing that reads or writes keys is carried out for a client that is astray.
 
-use super::client_state::ClientState;
 use super::table::{Route, Row, flag};
 
 /// What a client asked for and did not get: each until that is settled.
@@ -14,8 +13,6 @@ use super::table::{Route, Row, flag};
 pub struct Astray {
     /// SELECT of a database that older members of the cluster do not know.
     pub database: bool,
-    /// MULTI.
-    pub transaction: bool,
     /// AUTH as somebody else, or with a wrong password.
     pub user: bool,
 }
@@ -35,19 +32,8 @@ impl Astray {
         if row.route == Route::Session {
             return None;
         }
-        let of_transaction = "ERR nothing was done: MULTI was refused before, so this command would run at once and alone. DISCARD \
-            goes on without a transaction";
         let of_database = "ERR nothing was done: SELECT was refused before, so this command is meant for another database. \
             SELECT 0 goes on in database 0";
-        self.transaction.then_some(of_transaction).or(self.database.then_some(of_database))
-    }
-}
-
-/// A command is refused whatever its arguments are: what does the client take for granted now?
-pub fn on_refused(client: &mut ClientState, row: &Row) {
-    match row.name {
-        "multi" => client.astray.transaction = true,
-        "exec" | "discard" => client.astray.transaction = false,
-        _ => {}
+        self.database.then_some(of_database)
     }
 }

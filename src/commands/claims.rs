@@ -11,7 +11,10 @@ pub fn claims_key(command: Command, args: Args<'_>) -> bool {
         Command::Set => args.get(3..).is_some_and(|options| options.iter().any(|option| is_condition(option))),
         // Without an option it only reads.
         Command::GetEx => args.len() > 2,
+        Command::Exec => super::unit::claims(args),
         Command::SetNx
+        | Command::Eval
+        | Command::EvalSha
         | Command::GetSet
         | Command::GetDel
         | Command::Incr

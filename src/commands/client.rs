@@ -268,15 +268,24 @@ fn describe(client: &ClientState, buffers: &Buffers, now_ms: u64, text: &mut Str
     let (input, output) = (buffers.input_bytes, buffers.output_bytes);
     let mut flags = String::new();
     let is_subscriber = client.subscriptions.is_some();
-    let marks = [(is_subscriber, 'P'), (client.no_evict, 'e'), (client.no_touch, 'T'), (buffers.is_closing, 'c')];
+    let queued = client.transaction.as_ref().and_then(|transaction| transaction.queued.as_ref());
+    let multi = queued.map_or(-1, |queued| queued.len().cast_signed());
+    let multi_bytes = client.transaction.as_ref().map_or(0, |transaction| transaction.share.bytes());
+    let marks = [
+        (queued.is_some(), 'x'),
+        (is_subscriber, 'P'),
+        (client.no_evict, 'e'),
+        (client.no_touch, 'T'),
+        (buffers.is_closing, 'c'),
+    ];
     flags.extend(marks.iter().filter(|(set, _)| *set).map(|(_, mark)| mark));
     if flags.is_empty() {
         flags.push('N');
     }
     writeln!(
         text,
-        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi=-1 qbuf={input} \
-         qbuf-free={} argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl={output} oll=0 omem={output} tot-mem={} events=r cmd={} \
+        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={multi} qbuf={input} \
+         qbuf-free={} argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0 obl={output} oll=0 omem={output} tot-mem={} events=r cmd={} \
          user=default redir=-1 resp={resp} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
         client.id,
         client.peer,

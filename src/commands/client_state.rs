@@ -11,6 +11,7 @@ use super::astray::Astray;
 use super::consistency::{Asker, Consistency, Promised};
 use super::messages::Subscriptions;
 use super::table::Command;
+use super::transactions::Transaction;
 
 /// `CLIENT REPLY`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +55,8 @@ pub struct ClientState {
     pub astray: Astray,
     /// What it has subscribed to; `None` of a client without any subscription. Only the core changes it.
     pub subscriptions: Option<Box<Subscriptions>>,
+    /// `MULTI` and `WATCH`.
+    pub transaction: Option<Box<Transaction>>,
     /// `CLIENT SETNAME`.
     pub name: Vec<u8>,
     /// `CLIENT SETINFO LIB-NAME`.
@@ -99,6 +102,7 @@ impl ClientState {
             authenticated,
             astray: Astray::default(),
             subscriptions: None,
+            transaction: None,
             name: Vec::new(),
             driver_name: Vec::new(),
             driver_version: Vec::new(),

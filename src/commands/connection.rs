@@ -1,16 +1,18 @@
 //! Commands on the connection itself: greeting, authentication, leaving.
 
 use annulus_cluster::holdings::DATABASES_SINCE_VERSION;
+use annulus_cluster::ids::NodeId;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 
 use super::astray::Astray;
 use super::client_state::ReplyMode;
 use super::data::parse_integer;
-use super::session::{Answer, SessionCommand, not_an_integer, ok, syntax_error};
+use super::session::{Answer, SessionCommand, ok, syntax_error};
 use super::{Args, client, messages, table};
 use crate::commands::consistency::Consistency;
 use crate::config::{Announce, RuntimeConfig};
+use crate::node::Node;
 
 /// The version of Redis whose replies are given.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -54,6 +56,7 @@ pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
     client.consistency = Consistency::default();
     client.authenticated = context.runtime.requirepass.is_none();
     client.astray = Astray::default();
+    client.transaction = None;
     client.name.clear();
     client.reply_mode = ReplyMode::On;
     client.no_evict = false;
@@ -65,31 +68,50 @@ pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
 /// SELECT. Redis refuses it in cluster mode. Here every connection has databases: a client that knows of clusters never asks for one,
 /// and any other client may come to any node of a cluster.
 pub fn select(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
-    let Some(index) = parse_integer(args[1]).and_then(|index| i32::try_from(index).ok()) else {
-        not_an_integer(context.out);
-        return Answer::Done;
-    };
-    let Some(database) = u8::try_from(index).ok().and_then(Database::new) else {
-        writer::error(context.out, "ERR DB index is out of range");
-        return Answer::Done;
-    };
-    // A node of an older version would show stored names.
-    let is_zero = database == Database::ZERO;
-    let old = if is_zero { None } else { context.node.view.get().older_than(DATABASES_SINCE_VERSION) };
-    context.client.astray.database = old.is_some();
-    match old {
-        None => {
-            context.client.database = database;
+    match database_named(context.node, args[1]) {
+        Ok(database) => {
+            (context.client.database, context.client.astray.database) = (database, false);
             ok(context.out);
         }
-        Some(node) => writer::error(
-            context.out,
-            &format!(
-                "ERR databases other than 0 need all members to run this version, and node {node} is not upgraded yet"
-            ),
-        ),
+        Err(why) => {
+            context.client.astray.database |= matches!(why, NoDatabase::OldMember(_));
+            writer::error(context.out, &why.text());
+        }
     }
     Answer::Done
+}
+
+/// Why SELECT is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoDatabase {
+    /// Redis refuses it too, with this reply.
+    Wrong(&'static str),
+    /// This member runs an older version, and would show stored names.
+    OldMember(NodeId),
+}
+
+impl NoDatabase {
+    /// The error reply.
+    pub fn text(self) -> String {
+        match self {
+            Self::Wrong(text) => text.to_owned(),
+            Self::OldMember(node) => {
+                format!(
+                    "ERR databases other than 0 need all members to run this version, and node {node} is not upgraded yet"
+                )
+            }
+        }
+    }
+}
+
+/// The database that SELECT chooses with this argument.
+pub fn database_named(node: &Node, argument: &[u8]) -> Result<Database, NoDatabase> {
+    let index = parse_integer(argument).and_then(|index| i32::try_from(index).ok());
+    let index = index.ok_or(NoDatabase::Wrong("ERR value is not an integer or out of range"))?;
+    let database = u8::try_from(index).ok().and_then(Database::new);
+    let database = database.ok_or(NoDatabase::Wrong("ERR DB index is out of range"))?;
+    let old = if database == Database::ZERO { None } else { node.view.get().older_than(DATABASES_SINCE_VERSION) };
+    old.map_or(Ok(database), |node| Err(NoDatabase::OldMember(node)))
 }
 
 /// Whether a name and a password let a client in. There is one user, `default`; without a password anything does for it.

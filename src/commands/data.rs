@@ -4,6 +4,7 @@
 //! what the key's other owners have, it says so and is run again, from its first line, with that at hand; so it must look
 //! before it writes.
 
+mod draft;
 mod engine_keys;
 mod keys;
 mod replicated_keys;
@@ -11,8 +12,11 @@ mod replicated_keys;
 use annulus_engine::{Commit, Key, ReadPlan, Refusal};
 use annulus_net::resp::{Protocol, writer};
 
+use super::scripts::Scripts;
+
+pub use draft::Draft;
 pub use engine_keys::EngineKeys;
-pub use keys::{Deleted, Described, Keys, Looked, Made, Stop, ValueRef};
+pub use keys::{Deleted, Described, Keys, Looked, Made, Stop, ValueRef, Version};
 pub use replicated_keys::{Intended, ReplicatedKeys, live_siblings};
 
 /// How one run of a data command ended.
@@ -46,6 +50,8 @@ pub struct Data<'a, K> {
     pub hits: &'a mut u64,
     /// Counts reads of keys that are not.
     pub misses: &'a mut u64,
+    /// What runs scripts; `None` where no script can be called.
+    pub scripts: Option<&'a mut Scripts>,
     /// Where the reply goes.
     pub out: &'a mut Vec<u8>,
 }
@@ -62,6 +68,22 @@ pub enum Seen<T> {
 }
 
 impl<'v, K: Keys<'v>> Data<'_, K> {
+    /// The same run, on a draft of the key.
+    pub fn on<'d>(&mut self, draft: &'d mut Draft) -> Data<'_, &'d mut Draft> {
+        let Self { now_ms, protocol, value_bytes_max, .. } = *self;
+        let scripts = self.scripts.as_deref_mut();
+        Data {
+            keys: draft,
+            now_ms,
+            protocol,
+            value_bytes_max,
+            hits: self.hits,
+            misses: self.misses,
+            scripts,
+            out: self.out,
+        }
+    }
+
     /// Looks at the key's value through `look`, which may write the reply. The value is only lent: nothing is copied or
     /// counted for it.
     #[inline]

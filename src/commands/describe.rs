@@ -84,15 +84,20 @@ fn entry(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
 }
 
 fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
-    let Some(keys) = row.keys else {
-        write::set_header(out, protocol, 0);
-        return;
-    };
+    if row.keys.is_none() && row.route != table::Route::Script {
+        return write::set_header(out, protocol, 0);
+    }
     write::set_header(out, protocol, 1);
     write::map_header(out, protocol, 3);
     bulk(out, "flags");
     statuses(out, protocol, table::names(row.access, access::NAMES));
     bulk(out, "begin_search");
+    let Some(keys) = row.keys else {
+        // A script's second argument counts the keys behind it.
+        specification(out, protocol, "index", &[("index", 2)]);
+        bulk(out, "find_keys");
+        return specification(out, protocol, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+    };
     let first = i64::from(keys.first);
     specification(out, protocol, "index", &[("index", first)]);
     bulk(out, "find_keys");

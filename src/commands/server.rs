@@ -68,10 +68,22 @@ pub fn reset_statistics_part<D: Disk>(part: &mut CorePart<'_, D>) {
 
 /// TIME.
 pub fn time(context: &mut SessionCommand<'_>) {
-    let (seconds, micros) = (context.now_ms / 1000, context.now_ms % 1000 * 1000);
-    writer::array_header(context.out, 2);
-    for number in [seconds, micros] {
-        writer::bulk(context.out, number.to_string().as_bytes());
+    write_time(context.out, context.now_ms);
+}
+
+/// ROLE. Clients of Redis Sentinel ask it before they trust the node that they were sent to.
+pub fn role(context: &mut SessionCommand<'_>) {
+    writer::array_header(context.out, 3);
+    writer::bulk(context.out, b"master");
+    writer::integer(context.out, 0);
+    writer::array_header(context.out, 0);
+}
+
+/// The reply of TIME.
+pub fn write_time(out: &mut Vec<u8>, now_ms: u64) {
+    writer::array_header(out, 2);
+    for number in [now_ms / 1000, now_ms % 1000 * 1000] {
+        writer::bulk(out, number.to_string().as_bytes());
     }
 }
 

@@ -16,7 +16,7 @@ use super::slowlog::SlowLog;
 use super::table::{self, Command, Gather};
 use super::{
     Args, acknowledged, admin, client, cluster, connection, describe, info, latency, messages, sentinel, server,
-    slowlog,
+    slowlog, transactions,
 };
 use crate::config::RuntimeConfig;
 use crate::node::Node;
@@ -179,6 +179,7 @@ fn reply(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
         | Command::CommandList => describe::answer(context.out, context.client.protocol, command, args),
         Command::ConfigGet => server::config_get(context, args),
         Command::Info => info::info(context, args),
+        Command::Role => server::role(context),
         Command::Time => server::time(context),
         Command::DynConsistency => acknowledged::consistency(context, args),
         Command::LatencyHistogram => latency::histogram(context, args),
@@ -188,6 +189,9 @@ fn reply(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
         Command::PubSubNumSub => messages::subscribers(context, Kind::Channel, args),
         Command::PubSubShardNumSub => messages::subscribers(context, Kind::Shard, args),
         Command::PubSubNumPat => messages::patterns(context),
+        Command::Multi => transactions::multi(context),
+        Command::Discard => transactions::discard(context),
+        Command::Unwatch => transactions::unwatch(context),
         Command::Help => help(context.out, args),
         Command::Client
         | Command::Config
@@ -196,6 +200,7 @@ fn reply(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
         | Command::Module
         | Command::SlowLog
         | Command::PubSub
+        | Command::Script
         | Command::DynAdmin
         | Command::Cluster => {
             container_alone(context.out, args);
@@ -244,11 +249,6 @@ pub(super) fn ok(out: &mut Vec<u8>) {
 /// Redis' answer to arguments that make no sense.
 pub(crate) fn syntax_error(out: &mut Vec<u8>) {
     writer::error(out, "ERR syntax error");
-}
-
-/// Redis' answer to what should be an integer.
-pub(super) fn not_an_integer(out: &mut Vec<u8>) {
-    writer::error(out, "ERR value is not an integer or out of range");
 }
 
 fn help(out: &mut Vec<u8>, args: Args<'_>) {

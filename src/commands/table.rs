@@ -130,6 +130,12 @@ pub enum Route {
     Cursor,
     /// By who subscribes to what: on the connection's own core, and wherever a message goes.
     Messages,
+    /// In rounds, each on the cores of some keys.
+    Rounds,
+    /// On the core of the key that its arguments declare; without one, on the connection's own core.
+    Script,
+    /// With the interpreter of the connection's own core.
+    Scripts,
 }
 
 impl Route {
@@ -293,6 +299,11 @@ pub fn resolve(name: &[u8], first_argument: Option<&[u8]>) -> Result<&'static Ro
     }
 }
 
+/// The row of a unit ([`super::unit`]). No name resolves to it, so no client can send one.
+pub fn unit() -> &'static Row {
+    &messaging::UNIT[0]
+}
+
 /// As `resolve`, from a name in one piece: `get`, `CONFIG|GET`.
 pub fn resolve_full_name(name: &[u8]) -> Option<&'static Row> {
     match name.iter().position(|&byte| byte == b'|') {
@@ -327,7 +338,7 @@ impl Row {
     /// Whether it can change what is stored.
     #[inline]
     pub fn writes(&self) -> bool {
-        self.has(flag::WRITE)
+        self.has(flag::WRITE) || self.route == Route::Script && !self.has(flag::READONLY)
     }
 
     /// Positions of the keys among so many arguments, the name included. Positions past the end
@@ -346,7 +357,21 @@ impl Row {
 
     /// Which argument is the key of a command on one key, or of a part of a command on several, which stands there, too.
     pub fn key_argument(&self) -> Option<usize> {
+        if self.route == Route::Script {
+            return Some(super::scripts::KEY_ARGUMENT);
+        }
         self.route.is_on_keys().then(|| usize::from(self.keys.expect("a data command has a key").first))
+    }
+
+    /// The command that runs one key's part of a command on several keys.
+    pub fn on_one_key(&'static self) -> &'static Row {
+        let name: &[u8] = match self.command() {
+            Some(Command::MGet) => b"get",
+            Some(Command::MSet) => b"set",
+            Some(Command::MSetNx) => b"setnx",
+            _ => return self,
+        };
+        lookup(name).expect("the table has GET, SET and SETNX")
     }
 
     /// Its ACL categories, those that follow from the flags included.

@@ -56,6 +56,7 @@ pub(super) const KEYS: &[Key] = &[
     key("clients", "client-output-buffer-limit"),
     key("clients", "subscriber-output-buffer-limit"),
     key("clients", "relaxed-commands"),
+    key("clients", "busy-reply-threshold"),
     key("cores", "cores"),
     key("cores", "unpinned"),
     key("cores", "preempt-timer"),

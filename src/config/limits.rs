@@ -112,6 +112,10 @@ impl ConfigLimits {
     pub const OUTPUT_BYTES_MAX: u64 = 4096 * MIB;
     /// `slowlog-log-slower-than` in microseconds unless told.
     pub const SLOWLOG_US: i64 = 10_000;
+    /// `busy-reply-threshold` unless told.
+    pub const SCRIPT_MS: u32 = 50;
+    /// Largest `busy-reply-threshold`: a script has to end while its claim of the key holds.
+    pub const SCRIPT_MS_MAX: u32 = 250;
     /// `slowlog-max-len` unless told.
     pub const SLOWLOG_ENTRIES: u32 = 128;
     /// Largest `slowlog-max-len`.

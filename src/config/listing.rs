@@ -60,6 +60,7 @@ fn value(config: &Config, key: &str) -> String {
         "client-output-buffer-limit" => output_limit(runtime.output_limit),
         "subscriber-output-buffer-limit" => output_limit(runtime.subscriber_limit),
         "relaxed-commands" => runtime.relaxed_commands.to_string(),
+        "busy-reply-threshold" => runtime.script_ms_max.to_string(),
         "cores" => cores::format(&config.cores),
         "unpinned" => config.unpinned.to_string(),
         "background-load" => config.background_load.to_string(),

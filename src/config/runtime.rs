@@ -31,6 +31,8 @@ pub struct RuntimeConfig {
     pub subscriber_limit: OutputLimit,
     /// Commands that answer with a value and replace it are served although a key has several copies: as two steps.
     pub relaxed_commands: bool,
+    /// Milliseconds after which a script is ended.
+    pub script_ms_max: u32,
     /// Commands that took at least this many microseconds are kept in the slow log; below 0 = none.
     pub slowlog_slower_than_us: i64,
     /// Entries of the slow log.
@@ -87,6 +89,7 @@ impl Default for RuntimeConfig {
                 soft_seconds: Limits::SUBSCRIBER_SOFT_SECONDS,
             },
             relaxed_commands: false,
+            script_ms_max: Limits::SCRIPT_MS,
             slowlog_slower_than_us: Limits::SLOWLOG_US,
             slowlog_entries_max: Limits::SLOWLOG_ENTRIES,
             latency_tracking: true,
@@ -118,6 +121,7 @@ impl RuntimeConfig {
                 .get("subscriber-output-buffer-limit", parse::output_limit)?
                 .unwrap_or(default.subscriber_limit),
             relaxed_commands: sources.get("relaxed-commands", parse::boolean)?.unwrap_or(default.relaxed_commands),
+            script_ms_max: sources.get("busy-reply-threshold", parse::count)?.unwrap_or(default.script_ms_max),
             slowlog_slower_than_us: sources
                 .get("slowlog-log-slower-than", parse::integer)?
                 .unwrap_or(default.slowlog_slower_than_us),
@@ -137,6 +141,7 @@ impl RuntimeConfig {
         within("timeout", self.timeout_s.into(), 0, Limits::SECONDS_MAX.into())?;
         within("tcp-keepalive", self.tcp_keepalive_s.into(), 0, Limits::SECONDS_MAX.into())?;
         within("proto-max-bulk-len", self.bulk_bytes_max, Limits::BULK_BYTES_MIN, Limits::BULK_BYTES_MAX)?;
+        within("busy-reply-threshold", self.script_ms_max.into(), 1, Limits::SCRIPT_MS_MAX.into())?;
         within("slowlog-max-len", self.slowlog_entries_max.into(), 0, Limits::SLOWLOG_ENTRIES_MAX.into())?;
         if self.slowlog_slower_than_us < -1 {
             return Err(("slowlog-log-slower-than", "microseconds, or -1 for none".to_owned()));

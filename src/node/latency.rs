@@ -16,10 +16,12 @@ const FIRST_OCTAVE: u32 = 8;
 const LAST_OCTAVE: u32 = 35;
 const BUCKETS: usize = 1 + 4 * (LAST_OCTAVE - FIRST_OCTAVE + 1) as usize;
 /// Error prefixes that are counted by name; others together.
-const ERROR_PREFIXES: [&str; 17] = [
+const ERROR_PREFIXES: [&str; 20] = [
     "ERR",
     "BUSY",
     "CLUSTERDOWN",
+    "CROSSSLOT",
+    "EXECABORT",
     "INDOUBT",
     "LOADING",
     "MISCONF",
@@ -29,6 +31,7 @@ const ERROR_PREFIXES: [&str; 17] = [
     "NOPROTO",
     "NOQUORUM",
     "NOREPLICAS",
+    "NOSCRIPT",
     "OOM",
     "TRYAGAIN",
     "WRONGPASS",

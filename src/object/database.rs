@@ -61,6 +61,18 @@ impl Database {
         out.extend_from_slice(key);
     }
 
+    /// The stored name of any key.
+    #[must_use]
+    pub fn name(self, key: &[u8]) -> Vec<u8> {
+        let mut name = Vec::new();
+        if self.stores_plainly(key) {
+            name.extend_from_slice(key)
+        } else {
+            self.push_name(key, &mut name)
+        }
+        name
+    }
+
     /// The database and the user's key that a stored name stands for.
     #[inline]
     #[must_use]

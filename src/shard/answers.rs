@@ -29,6 +29,7 @@ impl Answers for WayBack<'_> {
             | ReplyTo::Gather { .. }
             | ReplyTo::Walk { .. }
             | ReplyTo::Emptying { .. }
+            | ReplyTo::Rounds { .. }
             | ReplyTo::Peer { .. } => {
                 let mut reply = Vec::new();
                 if write(core, &mut reply) == Reply::Ready {
@@ -56,13 +57,16 @@ impl WayBack<'_> {
         match to {
             ReplyTo::Nobody => {}
             ReplyTo::Gather { gather, part } => {
-                if let Some(whole) = self.routing.fill(gather, part, reply) {
-                    self.answer(core, whole.to(), |_, out| {
-                        whole.finish(out);
-                        Reply::Ready
-                    });
+                let Some(whole) = self.routing.fill(gather, part, reply) else { return };
+                if let ReplyTo::Rounds { number } = whole.to() {
+                    return self.routing.end_round(number, whole.into_parts());
                 }
+                self.answer(core, whole.to(), |_, out| {
+                    whole.finish(out);
+                    Reply::Ready
+                });
             }
+            ReplyTo::Rounds { .. } => unreachable!("the units of a round answer through a gather"),
             ReplyTo::Walk { walk } => {
                 if let Some((to, whole)) = self.routing.on_walk_answer(core, self.links, walk, reply) {
                     self.reply(core, to, &whole);

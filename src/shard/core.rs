@@ -6,11 +6,15 @@ use std::sync::{Arc, LazyLock};
 
 use annulus_cluster::event::Now as ProtocolNow;
 use annulus_cluster::ids::NodeId;
+use annulus_net::resp::Protocol;
 use annulus_net::ring::ConnectionId;
 
 use crate::commands::Args;
+use crate::commands::data::Data;
+use crate::commands::scripts::Scripts;
 use crate::commands::slowlog::SlowLog;
 use crate::commands::table::{self, Command, Group, Row};
+use crate::commands::transactions::Budget;
 use crate::config::{Config, LogLevel, QuorumConfig, RuntimeConfig, WhenCutOff};
 use crate::node::Node;
 use crate::node::cluster_view::ClusterView;
@@ -130,6 +134,10 @@ pub struct Core {
     pub outbox: Outbox,
     /// Which of its clients have subscribed to what.
     pub listeners: Listeners,
+    /// What runs scripts.
+    pub scripts: Scripts,
+    /// The memory of its clients' transactions.
+    pub transactions: Arc<Budget>,
     /// Emptyings that may begin.
     pub emptyings: Vec<u32>,
     /// Counters of the core.
@@ -168,6 +176,7 @@ fn family_of(row: &Row, command: Command) -> Family {
         (Group::Server, _) => Family::Server,
         (Group::Cluster, _) => Family::Cluster,
         (Group::Pubsub, _) => Family::Message,
+        (_, Command::Exec) => Family::Write,
         _ if row.writes() => Family::Write,
         (Group::String, _) => Family::Read,
         _ => Family::Key,
@@ -180,15 +189,26 @@ impl Core {
         usize::try_from(self.runtime.bulk_bytes_max).expect("checked with the configuration")
     }
 
+    /// What a data command sees in this turn.
+    #[inline]
+    pub fn data<'a, K>(&'a mut self, keys: K, protocol: Protocol, out: &'a mut Vec<u8>) -> Data<'a, K> {
+        let (now_ms, value_bytes_max) = (self.now.unix_ms, self.value_bytes_max());
+        let Self { hits, misses, scripts, .. } = self;
+        Data { keys, now_ms, protocol, value_bytes_max, hits, misses, scripts: Some(scripts), out }
+    }
+
     /// A core of a node, before its first turn.
     pub fn new(node: Arc<Node>, number: u16, steady_clock: SteadyClock) -> Self {
         assert!(number < node.map.cores(), "a core has a number below the node's number of cores");
         let runtime = node.config.runtime.clone();
         let mut slowlog = SlowLog::new(number, node.map.cores());
         slowlog.set_entries_max(runtime.slowlog_entries_max as usize);
+        let memory_bytes = node.config.memory_limit_bytes / u64::from(node.map.cores());
         Self {
             number,
             map: node.map.clone(),
+            scripts: Scripts::new(Arc::clone(&node.scripts), runtime.script_ms_max),
+            transactions: Budget::new(usize::try_from(memory_bytes / 4).unwrap_or(usize::MAX)),
             runtime,
             cluster: Surroundings::new(node.view.get(), &node.config, (&node.map, number)),
             now: Now::default(),

@@ -55,6 +55,7 @@ impl<D: Disk> Shard<D> {
         assert!(kill.is_empty() || is_about_clients(command), "other commands close nobody's connection");
         core.note_failure(command, &reply);
         core.time_command(command, request.args);
+        core.scripts.time_max_ms = core.runtime.script_ms_max;
         if core.runtime.log_level != level_before {
             core.outbox.log_level = Some(core.runtime.log_level);
         }

@@ -32,7 +32,7 @@ use annulus_replica_store::ReplicaStore;
 use super::core::{Core, Now};
 use super::slab::Slab;
 use crate::commands;
-use crate::commands::data::{Data, EngineKeys, Outcome};
+use crate::commands::data::{EngineKeys, Outcome};
 use crate::commands::table::Route;
 use crate::node::core_facts::{CoreFacts, LinkFact};
 use crate::node::logging::panics;
@@ -239,15 +239,7 @@ impl<D: Disk> Execution<D> {
         let command = request.row.command().expect("refused rows never get here");
         panics::enter_command(request.row.name);
         let start = out.len();
-        let mut data = Data {
-            keys: EngineKeys { engine: self.store.engine_mut(), fetched },
-            now_ms: core.now.unix_ms,
-            protocol: request.protocol,
-            value_bytes_max: core.value_bytes_max(),
-            hits: &mut core.hits,
-            misses: &mut core.misses,
-            out,
-        };
+        let mut data = core.data(EngineKeys { engine: self.store.engine_mut(), fetched }, request.protocol, out);
         let outcome = commands::run(command, &mut data, request.the_key(), request.args);
         core.note_failure(command, &out[start..]);
         match outcome {

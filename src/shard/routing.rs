@@ -5,6 +5,7 @@
 //!           ├─ mesh ──────▶ another core of this node
 //!           ├─ peer_parts ▶ cores of other nodes
 //!           ├─ gather, wide: one reply of many parts
+//!           ├─ rounds: transactions, key by key
 //!           └─ messages: to all who subscribe
 //! ```
 //!
@@ -12,11 +13,13 @@
 
 pub mod dispatch;
 pub mod emptying;
+pub mod forwarded;
 pub mod gather;
 pub mod mesh;
 pub mod messages;
 pub mod peer_parts;
 pub mod remote;
+pub mod rounds;
 pub mod wide;
 
 use std::collections::VecDeque;
@@ -24,7 +27,7 @@ use std::collections::VecDeque;
 use annulus_net::resp::{Protocol, writer};
 
 use super::core::Core;
-use super::execution::request::{Parked, ReplyTo, Request};
+use super::execution::request::{Parked, ReplyBytes, ReplyTo, Request};
 use super::slab::Slab;
 use crate::commands::Args;
 use crate::commands::consistency::Asker;
@@ -34,6 +37,7 @@ use emptying::Emptying;
 use gather::Gather;
 use mesh::{Mesh, RequestFlags};
 use peer_parts::PeerParts;
+use rounds::Rounds;
 use wide::Walk;
 
 /// See the module.
@@ -45,6 +49,9 @@ pub struct Routing {
     walks: Slab<Walk>,
     /// FLUSHDBs.
     emptyings: Slab<Emptying>,
+    /// Transactions and their like, and those of which a round has ended, with its replies.
+    rounds: Slab<Rounds>,
+    ended_rounds: VecDeque<(u32, Vec<ReplyBytes>)>,
     /// What other nodes' cores do for this one, and the other way round.
     pub parts: PeerParts,
     /// Operators that wait for the control plane.
@@ -65,6 +72,8 @@ impl Routing {
             gathers: Slab::default(),
             walks: Slab::default(),
             emptyings: Slab::default(),
+            rounds: Slab::default(),
+            ended_rounds: VecDeque::new(),
             parts: PeerParts::default(),
             operations: Slab::default(),
             due: VecDeque::new(),
@@ -130,6 +139,6 @@ impl Routing {
     #[cfg(test)]
     pub fn is_idle(&self) -> bool {
         let has_ended = self.gathers.is_empty() && self.walks.is_empty() && self.emptyings.is_empty();
-        has_ended && self.parts.is_idle()
+        has_ended && self.rounds.is_empty() && self.parts.is_idle()
     }
 }

@@ -18,6 +18,7 @@ mod nodes;
 mod pipelines;
 mod random;
 mod support;
+mod transactions;
 mod two_cores;
 mod wide;
 

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use annulus_engine::{Commit, Disk, Engine, Found, Key, ReadError, Record, Refusal};
 
 use super::Outcome;
-use super::keys::{Deleted, Described, Keys, Looked, Made, Stop, ValueRef, has_come};
+use super::keys::{Deleted, Described, Keys, Looked, Made, Stop, ValueRef, Version, has_come, version_of};
 
 /// See the module.
 pub struct EngineKeys<'a, D: Disk> {
@@ -68,6 +68,15 @@ impl<'v, D: Disk> Keys<'v> for EngineKeys<'_, D> {
                 Looked::Here(described, found.after)
             }
             None => Looked::Absent(self.absent_after(key, now_ms)),
+        }
+    }
+
+    fn version(&mut self, key: &Key<'_>, now_ms: u64) -> Result<Version, Stop> {
+        let fetched = self.fetched.map(Result::as_ref).transpose().map_err(|error| Stop::Unreadable(error.clone()))?;
+        match self.engine.find_with(key, now_ms, fetched) {
+            Found::Absent { .. } => Ok(Version::new()),
+            Found::Here { record, .. } => Ok(version_of(record.siblings(), now_ms)),
+            Found::OnDisk(plan) => Err(Stop::Again(Outcome::Read(plan))),
         }
     }
 

@@ -3,12 +3,14 @@
 //! ```text
 //!  a node alone ── EngineKeys ──────▶ the core's engine: found, described and written at once
 //!  a cluster ───── ReplicatedKeys ──▶ the object that R owners had, and the one write that is to go to W nodes
+//!  several as one ─ Draft ──────────▶ a copy of the value, over one of the two
 //! ```
 //!
 //! Invariant: a command looks before it writes, and a look that has to wait has changed nothing: it ends the run with
 //! [`Stop::Again`], and the command is run once more, from its first line.
 
 use annulus_engine::{Commit, Key, ReadError, Refusal};
+use annulus_object::SiblingRef;
 use smallvec::SmallVec;
 
 use super::Outcome;
@@ -43,6 +45,15 @@ pub struct Deleted {
 /// A value that a run has made. Numbers need no memory of their own.
 pub type Made = SmallVec<[u8; 24]>;
 
+/// What WATCH compares: the dots of a key's live siblings. The context would not do, because it shrinks while the key stays the same.
+pub type Version = SmallVec<[u8; 16]>;
+
+/// The version of a key with these siblings, which come in the order of their dots.
+pub(super) fn version_of<'a>(siblings: impl Iterator<Item = SiblingRef<'a>>, now_ms: u64) -> Version {
+    let dots = siblings.filter(|sibling| sibling.is_live(now_ms)).map(|sibling| sibling.dot);
+    dots.flat_map(|dot| [dot.clock.raw(), dot.actor.raw()]).flat_map(u64::to_be_bytes).collect()
+}
+
 /// Why a command ends before it could do what it wanted.
 #[derive(Debug)]
 pub enum Stop {
@@ -76,11 +87,14 @@ pub trait Keys<'v> {
     /// What is known of the key without its value.
     fn describe(&mut self, key: &Key<'_>, now_ms: u64) -> Looked<Described>;
 
+    /// The key's version; empty where the key is not there.
+    fn version(&mut self, key: &Key<'_>, now_ms: u64) -> Result<Version, Stop>;
+
     /// Stores a value that expires at `expires_at_ms` (0: never; ahead of now). What was read in this run is replaced; else
     /// the write is blind. Gives what the reply waits for.
     fn put(&mut self, key: &Key<'_>, value: &'v [u8], expires_at_ms: u64, now_ms: u64) -> Result<Option<Commit>, Stop>;
 
-    /// The same of a value that the run has made of what it read.
+    /// The same of a value that the run has made.
     fn put_made(&mut self, key: &Key<'_>, made: Made, expires_at_ms: u64, now_ms: u64) -> Result<Option<Commit>, Stop>;
 
     /// Deletes the key; nothing is written where it is not there.

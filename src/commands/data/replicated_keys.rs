@@ -14,7 +14,7 @@ use annulus_engine::{Commit, Key};
 use annulus_object::{Dot, ObjectView, SiblingRef, Write, shown};
 
 use super::Outcome;
-use super::keys::{Deleted, Described, Keys, Looked, Made, Stop, ValueRef, has_come};
+use super::keys::{Deleted, Described, Keys, Looked, Made, Stop, ValueRef, Version, has_come, version_of};
 
 /// What a command wants written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct ReplicatedKeys<'v> {
     pub is_claimed: bool,
     /// What the run wants written.
     pub write: Option<Intended<'v>>,
-    /// The same, where that is a value that the run has made of the one before; and when it expires.
+    /// The same, where that is a value that the run has made; and when it expires.
     pub made: Option<(Made, u64)>,
 }
 
@@ -112,6 +112,14 @@ impl<'v> Keys<'v> for ReplicatedKeys<'v> {
         self.look(now_ms, |seen| Described { expires_at_ms: seen.expires_at_ms, record_bytes })
     }
 
+    fn version(&mut self, _key: &Key<'_>, now_ms: u64) -> Result<Version, Stop> {
+        match self.object {
+            None => Err(Stop::Again(Outcome::Ask)),
+            Some([]) => Ok(Version::new()),
+            Some(object) => Ok(version_of(ObjectView::checked_before(object).siblings(), now_ms)),
+        }
+    }
+
     fn put(
         &mut self,
         _key: &Key<'_>,
@@ -130,10 +138,8 @@ impl<'v> Keys<'v> for ReplicatedKeys<'v> {
         expires_at_ms: u64,
         _now_ms: u64,
     ) -> Result<Option<Commit>, Stop> {
-        assert!(self.is_claimed, "who makes a value of another one asks first whether others may write the key");
-        assert!(self.object.is_some() && self.write.is_none(), "it is made of what was read, and written once");
         let before = self.made.replace((made, expires_at_ms));
-        assert!(before.is_none(), "a command writes its key once");
+        assert!(before.is_none() && self.write.is_none(), "a command writes its key once");
         Ok(None)
     }
 

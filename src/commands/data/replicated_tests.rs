@@ -39,6 +39,7 @@ fn run(text: &str, object: Option<&[u8]>, may_swap: bool) -> String {
         value_bytes_max: 1 << 20,
         hits: &mut hits,
         misses: &mut misses,
+        scripts: None,
         out: &mut out,
     };
     let outcome = commands::run(row.command().expect(text), &mut data, &key, &args);

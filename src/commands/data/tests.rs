@@ -74,6 +74,7 @@ impl Client {
             value_bytes_max: 1 << 20,
             hits: &mut self.hits,
             misses: &mut self.misses,
+            scripts: None,
             out: &mut out,
         };
         let outcome = commands::run(row.command().expect(text), &mut data, &key, &args);

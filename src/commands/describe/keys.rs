@@ -5,15 +5,15 @@ use annulus_net::resp::Protocol;
 use annulus_net::resp::writer as write;
 
 use super::statuses;
-use crate::commands::Args;
-use crate::commands::table::{self, Command, Row, access};
+use crate::commands::table::{self, Command, Route, Row, access};
+use crate::commands::{Args, scripts};
 
 /// Answers COMMAND GETKEYS; the arguments are the full command's.
 pub(super) fn keys(out: &mut Vec<u8>, args: Args<'_>) {
     match row_with_keys(args) {
         Err(error) => out.extend_from_slice(&error),
         Ok(row) => {
-            let positions = row.key_positions(args.len());
+            let positions = positions(row, args);
             write::array_header(out, positions.len());
             positions.for_each(|at| write::bulk(out, args[at]));
         }
@@ -25,7 +25,7 @@ pub(super) fn keys_and_flags(out: &mut Vec<u8>, protocol: Protocol, args: Args<'
     match row_with_keys(args) {
         Err(error) => out.extend_from_slice(&error),
         Ok(row) => {
-            let positions = row.key_positions(args.len());
+            let positions = positions(row, args);
             let access = access_of(row, args);
             write::array_header(out, positions.len());
             for at in positions {
@@ -35,6 +35,14 @@ pub(super) fn keys_and_flags(out: &mut Vec<u8>, protocol: Protocol, args: Args<'
             }
         }
     }
+}
+
+fn positions(row: &Row, args: Args<'_>) -> std::iter::StepBy<std::ops::Range<usize>> {
+    if row.route != Route::Script {
+        return row.key_positions(args.len());
+    }
+    let declared = scripts::declared_keys(args).map_or(0, <[_]>::len);
+    (scripts::KEY_ARGUMENT..scripts::KEY_ARGUMENT + declared).step_by(1)
 }
 
 /// The error is the reply.
@@ -51,7 +59,7 @@ fn row_with_keys(args: Args<'_>) -> Result<&'static Row, Vec<u8>> {
         table::refused(&mut reply, row);
         return Err(reply);
     }
-    if row.keys.is_none() || row.access == access::NOT_KEY {
+    if row.keys.is_none() && row.route != Route::Script || row.access == access::NOT_KEY {
         return Err(error("ERR The command has no key arguments"));
     }
     if !row.check_arity(args.len()) {

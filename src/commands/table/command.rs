@@ -29,7 +29,7 @@ commands! {
     ClientNoEvict ClientNoTouch
     Command CommandCount CommandDocs CommandGetKeys CommandGetKeysAndFlags CommandInfo CommandList
     Config ConfigGet ConfigSet ConfigResetStat
-    DbSize FlushAll FlushDb Info Time Shutdown
+    DbSize FlushAll FlushDb Info Time Role Shutdown
     Latency LatencyHistogram LatencyLatest
     Memory MemoryUsage
     Module ModuleList
@@ -45,6 +45,8 @@ commands! {
     DynAdminSync DynAdminWeight
     Publish SPublish Subscribe Unsubscribe PSubscribe PUnsubscribe SSubscribe SUnsubscribe
     PubSub PubSubChannels PubSubNumPat PubSubNumSub PubSubShardChannels PubSubShardNumSub
+    Multi Exec Discard Watch Unwatch MSetNx
+    Eval EvalRo EvalSha EvalShaRo Script ScriptExists ScriptFlush ScriptKill ScriptLoad
     Help
 }
 

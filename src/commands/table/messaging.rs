@@ -1,8 +1,11 @@
-//! Messages, which are served; transactions and scripts, which are refused.
+//! Messages, transactions and scripts.
 
+use super::access::{ACCESS, NOT_KEY, RO, RW, UPDATE};
 use super::build::rows;
-use super::refusals::{SCRIPTS, TRANSACTIONS, WATCHING};
-use super::{Command::*, Route::*, Row, access::NOT_KEY};
+use super::refusals::{DEBUGGER, FUNCTIONS};
+use super::{Command, Command::*, Route, Route::*, Row};
+
+const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 pub(super) static MESSAGING: &[Row] = rows! { Pubsub:
     "psubscribe" -2 () [PUBSUB NOSCRIPT LOADING STALE] "2.0.0"
@@ -38,25 +41,47 @@ pub(super) static MESSAGING: &[Row] = rows! { Pubsub:
 };
 
 pub(super) static TRANSACTION: &[Row] = rows! { Transactions:
-    "discard" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "2.0.0" => refused(TRANSACTIONS);
-    "exec" 1 () [NOSCRIPT LOADING STALE SKIP_SLOWLOG] "1.2.0" => refused(TRANSACTIONS);
-    "multi" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "1.2.0" => refused(TRANSACTIONS);
-    "unwatch" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "2.2.0" => refused(WATCHING);
-    "watch" -2 (1 -1 1) [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "2.2.0" => refused(WATCHING);
+    "discard" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "2.0.0"
+        => served(Discard, Session, "", "O(N) for N commands", "Drops the commands since MULTI, and ends all watching.");
+    "exec" 1 () [NOSCRIPT LOADING STALE SKIP_SLOWLOG] "1.2.0"
+        => served(Exec, Rounds, "", "That of the commands.", "Runs the commands since MULTI: those of one key as one, each key by itself.");
+    "multi" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "1.2.0"
+        => served(Multi, Session, "", "O(1)", "Begins a transaction: the next commands wait for EXEC.");
+    "unwatch" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "2.2.0"
+        => served(Unwatch, Session, "", "O(N) for N keys", "Ends all watching.");
+    "watch" -2 (1 -1 1) [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "2.2.0"
+        => served(Watch, Rounds, "key [key ...]", "O(N) for N keys", "Lets the next EXEC do nothing if one of these keys has changed.")
+        .access(RO);
+};
+
+pub(super) static UNIT: &[Row] = rows! { Transactions:
+    "exec-on-key" -3 (1 1 1) [WRITE] "1.2.0" => served(Exec, OneKey, "", "", "");
 };
 
 pub(super) static SCRIPTING: &[Row] = rows! { Scripting:
-    "eval" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "2.6.0" => refused(SCRIPTS);
+    "eval" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "2.6.0"
+        => served(Eval, Route::Script, "script numkeys [key] [arg [arg ...]]", "That of the script.",
+            "Runs a Lua script on one key: all of its changes are made, or none.")
+        .access(RW | ACCESS | UPDATE);
     "eval_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
-        => refused(SCRIPTS);
-    "evalsha" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "2.6.0" => refused(SCRIPTS);
+        => served(EvalRo, Route::Script, "script numkeys [key] [arg [arg ...]]", "That of the script.",
+            "Runs a Lua script that only reads its key.")
+        .access(RO | ACCESS);
+    "evalsha" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "2.6.0"
+        => served(EvalSha, Route::Script, "sha1 numkeys [key] [arg [arg ...]]", "That of the script.",
+            "Runs a script that this node knows, as EVAL does.")
+        .access(RW | ACCESS | UPDATE);
     "evalsha_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
-        => refused(SCRIPTS);
-    "fcall" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0" => refused(SCRIPTS);
+        => served(EvalShaRo, Route::Script, "sha1 numkeys [key] [arg [arg ...]]", "That of the script.",
+            "Runs a script that this node knows, as EVAL_RO does.")
+        .access(RO | ACCESS);
+    "fcall" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0" => refused(FUNCTIONS);
     "fcall_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
-        => refused(SCRIPTS);
-    "function" -2 () [] "7.0.0" => refused(SCRIPTS).container(FUNCTION);
-    "script" -2 () [] "2.6.0" => refused(SCRIPTS).container(SCRIPT);
+        => refused(FUNCTIONS);
+    "function" -2 () [] "7.0.0" => refused(FUNCTIONS).container(FUNCTION);
+    "script" -2 () [] "2.6.0"
+        => served(Command::Script, Session, "", "Depends on the subcommand.", "Holds the commands on the scripts that a node knows.")
+        .container(SCRIPT);
 };
 
 static PUBSUB: &[Row] = rows! { Pubsub:
@@ -78,22 +103,27 @@ static PUBSUB: &[Row] = rows! { Pubsub:
 };
 
 static FUNCTION: &[Row] = rows! { Scripting:
-    "function|delete" 3 () [WRITE NOSCRIPT] "7.0.0" => refused(SCRIPTS);
-    "function|dump" 2 () [NOSCRIPT] "7.0.0" => refused(SCRIPTS);
-    "function|flush" -2 () [WRITE NOSCRIPT] "7.0.0" => refused(SCRIPTS);
-    "function|help" 2 () [LOADING STALE] "7.0.0" => refused(SCRIPTS);
-    "function|kill" 2 () [NOSCRIPT ALLOW_BUSY] "7.0.0" => refused(SCRIPTS);
-    "function|list" -2 () [NOSCRIPT] "7.0.0" => refused(SCRIPTS);
-    "function|load" -3 () [WRITE DENYOOM NOSCRIPT] "7.0.0" => refused(SCRIPTS);
-    "function|restore" -3 () [WRITE DENYOOM NOSCRIPT] "7.0.0" => refused(SCRIPTS);
-    "function|stats" 2 () [NOSCRIPT ALLOW_BUSY] "7.0.0" => refused(SCRIPTS);
+    "function|delete" 3 () [WRITE NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
+    "function|dump" 2 () [NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
+    "function|flush" -2 () [WRITE NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
+    "function|help" 2 () [LOADING STALE] "7.0.0" => refused(FUNCTIONS);
+    "function|kill" 2 () [NOSCRIPT ALLOW_BUSY] "7.0.0" => refused(FUNCTIONS);
+    "function|list" -2 () [NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
+    "function|load" -3 () [WRITE DENYOOM NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
+    "function|restore" -3 () [WRITE DENYOOM NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
+    "function|stats" 2 () [NOSCRIPT ALLOW_BUSY] "7.0.0" => refused(FUNCTIONS);
 };
 
 static SCRIPT: &[Row] = rows! { Scripting:
-    "script|debug" 3 () [NOSCRIPT] "3.2.0" => refused(SCRIPTS);
-    "script|exists" -3 () [NOSCRIPT] "2.6.0" => refused(SCRIPTS);
-    "script|flush" -2 () [NOSCRIPT] "2.6.0" => refused(SCRIPTS);
-    "script|help" 2 () [LOADING STALE] "5.0.0" => refused(SCRIPTS);
-    "script|kill" 2 () [NOSCRIPT ALLOW_BUSY] "2.6.0" => refused(SCRIPTS);
-    "script|load" 3 () [NOSCRIPT STALE] "2.6.0" => refused(SCRIPTS);
+    "script|debug" 3 () [NOSCRIPT] "3.2.0" => refused(DEBUGGER);
+    "script|exists" -3 () [NOSCRIPT] "2.6.0"
+        => served(ScriptExists, Scripts, "sha1 [sha1 ...]", "O(N) for N digests", "Tells which of these scripts this node knows.")
+        .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]);
+    "script|flush" -2 () [NOSCRIPT] "2.6.0"
+        => served(ScriptFlush, Scripts, "[ASYNC | SYNC]", "O(N) for N scripts", "Lets this node forget its scripts.").tips(ALL_NODES);
+    "script|help" 2 () [LOADING STALE] "5.0.0" => help();
+    "script|kill" 2 () [NOSCRIPT ALLOW_BUSY] "2.6.0"
+        => served(ScriptKill, Scripts, "", "O(1)", "Answers NOTBUSY: a script that runs for too long ends by itself.");
+    "script|load" 3 () [NOSCRIPT STALE] "2.6.0"
+        => served(ScriptLoad, Scripts, "script", "O(N) for N bytes", "Gives this node a script, and returns its digest.").tips(ALL_NODES);
 };

@@ -16,9 +16,6 @@ macro_rules! refusals {
 }
 
 refusals! {
-    /// MSETNX.
-    SEVERAL_KEYS: "keys live on different cores and replicas, and none is kept for it while it looks at the others";
-        "send SET with NX for each";
     /// Commands that claim their key, while a member cannot promise it.
     OLD_MEMBER: "a member of the cluster runs an older version, and could change the key in between";
         "upgrade all members, then send it again";
@@ -89,12 +86,8 @@ refusals! {
     SKETCHES: "only plain strings are stored"; "keep the sketch of a library in the client as a value";
     /// Geographic indexes.
     PLACES: "only strings are stored, and keys have no order"; "put a geohash prefix into the key";
-    /// MULTI, EXEC, DISCARD.
-    TRANSACTIONS: "keys live on different cores and replicas and do not change as one";
-        "send the commands as one batch with pipeline(transaction=False)";
-    /// WATCH.
-    WATCHING: "replicas accept writes independently, so no change can depend on a key having stayed the same";
-        "let one writer own each key, and batch with pipeline(transaction=False)";
-    /// Scripts and functions.
-    SCRIPTS: "no code runs inside the server"; "run it in the client, batching with pipeline(transaction=False)";
+    /// FUNCTION and FCALL.
+    FUNCTIONS: "no code is stored in the cluster"; "send the code as a script, with EVAL or SCRIPT LOAD";
+    /// SCRIPT DEBUG.
+    DEBUGGER: "a script that waits would hold its core"; "use redis.log, or return what you want to see";
 }

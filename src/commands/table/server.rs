@@ -60,7 +60,7 @@ pub(super) static ROWS: &[Row] = rows! { Server:
     "replconf" -1 () [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY] "3.0.0" => refused(LEADERLESS);
     "replicaof" 3 () [ADMIN NOSCRIPT STALE NO_ASYNC_LOADING] "5.0.0" => refused(LEADERLESS);
     "role" 1 () [NOSCRIPT LOADING STALE FAST] "2.8.12"
-        => refused(LEADERLESS).categories_instead(ADMIN | DANGEROUS);
+        => served(Role, Session, "", "O(1)", "Answers master, because every node takes writes.").categories_instead(ADMIN | DANGEROUS);
     "slaveof" 3 () [ADMIN NOSCRIPT STALE NO_ASYNC_LOADING] "1.0.0" => refused(LEADERLESS);
     "sync" 1 () [ADMIN NOSCRIPT NO_ASYNC_LOADING NO_MULTI] "1.0.0" => refused(LEADERLESS);
     "lolwut" -1 () [READONLY FAST] "5.0.0" => refused(PICTURES);

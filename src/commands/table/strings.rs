@@ -2,7 +2,7 @@
 
 use super::access::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
 use super::build::rows;
-use super::refusals::{COMPARISON, SEVERAL_KEYS};
+use super::refusals::COMPARISON;
 use super::{Command::*, Gather::*, Route::*, Row};
 
 const MULTI_SHARD: &[&str] = &["request_policy:multi_shard"];
@@ -81,6 +81,9 @@ pub(super) static ROWS: &[Row] = rows! { String:
         => served(SetRange, OneKey, "key offset value", "O(N) for N bytes of the value",
             "Writes over a part of a value, and returns its length.")
         .access(RW | UPDATE);
-    "msetnx" -3 (1 -1 2) [WRITE DENYOOM] "1.0.1" => refused(SEVERAL_KEYS);
+    "msetnx" -3 (1 -1 2) [WRITE DENYOOM] "1.0.1"
+        => served(MSetNx, Rounds, "key value [key value ...]", "O(N) for N keys",
+            "Sets several keys, one after the other, if none of them is there.")
+        .access(OW | INSERT);
     "lcs" -3 (1 2 1) [READONLY] "7.0.0" => refused(COMPARISON);
 };

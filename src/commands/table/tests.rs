@@ -80,7 +80,7 @@ fn served_is_sane(row: &Row) {
     let name = row.name;
     assert!(row.summary.ends_with('.'), "{name}");
     assert!(!row.complexity.is_empty(), "{name}");
-    assert_eq!(row.keys.is_some(), row.access != 0, "{name}");
+    assert_eq!(row.keys.is_some() || row.route == Route::Script, row.access != 0, "{name}");
     assert!(!row.syntax.contains("  "), "{name}");
     if let Some(keys) = row.keys {
         // SUNSUBSCRIBE alone means all channels.
@@ -92,7 +92,8 @@ fn served_is_sane(row: &Row) {
         }
         (Route::Gather(_), Some(keys)) => assert_eq!(keys.last, -1, "{name}"),
         (Route::Slot, None) => assert!(row.check_arity(row.arity.unsigned_abs().max(3).into()), "{name}"),
-        (Route::Session | Route::EveryCore(_) | Route::Cursor, None) | (Route::Messages, _) => {}
+        (Route::Session | Route::EveryCore(_) | Route::Cursor | Route::Script | Route::Scripts, None)
+        | (Route::Messages | Route::Rounds, _) => {}
         (route, keys) => panic!("{name}: {route:?} and {keys:?}"),
     }
 }
@@ -194,9 +195,9 @@ fn errors_in_redis_words() {
 
 #[test]
 fn refusals_name_the_command_and_the_way_out() {
-    let multi = text(|out| refused(out, lookup(b"multi").expect("known")));
-    assert!(multi.starts_with("-ERR MULTI is not served by Annulus: keys live on different"), "{multi}");
-    assert!(multi.ends_with("pipeline(transaction=False)\r\n"), "{multi}");
+    let call = text(|out| refused(out, lookup(b"fcall").expect("known")));
+    assert!(call.starts_with("-ERR FCALL is not served by Annulus: no code is stored"), "{call}");
+    assert!(call.ends_with("with EVAL or SCRIPT LOAD\r\n"), "{call}");
     let tracking = resolve(b"client", Some(b"tracking")).expect("known");
     assert!(text(|out| refused(out, tracking)).starts_with("-ERR CLIENT TRACKING is not served"));
     let option = text(|out| refuse(out, "SET NX", &refusals::OLD_MEMBER));
@@ -208,7 +209,7 @@ fn the_readme_is_checked() {
     let table = markdown();
     assert!(table.contains("| GET | `key` | Returns the value of a key. |\n"));
     assert!(table.contains("| CLIENT NO-EVICT | `<ON \\| OFF>` |"));
-    assert!(table.contains("MULTI, EXEC") || table.contains("DISCARD, EXEC, MULTI"));
+    assert!(table.contains("FCALL, FCALL_RO, FUNCTION"));
     assert!(table.lines().all(|line| line.is_empty() || line.starts_with('|') && line.ends_with('|')));
     let good = format!("# Title\n<!-- commands:begin -->\n\n{table}\n<!-- commands:end -->\nmore");
     assert_eq!(check_readme(&good), Ok(()));

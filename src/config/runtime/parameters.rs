@@ -43,6 +43,11 @@ const PARAMETERS: &[Parameter] = &[
         "follows `durability`, which is fixed while the node runs",
     ),
     fixed("bind", |config, _| config.listen.ip().to_string(), RESTART),
+    hot(
+        "busy-reply-threshold",
+        |_, runtime| runtime.script_ms_max.to_string(),
+        |runtime, value| read_count(value, 1, Limits::SCRIPT_MS_MAX).map(|value| runtime.script_ms_max = value),
+    ),
     fixed("cache", |config, _| config.cache_bytes.to_string(), RESTART),
     hot("client-output-buffer-limit", |_, runtime| output_limit_text(runtime), set_output_limit),
     immutable("cluster-enabled", |config, _| yes_no(config.announce != Announce::Off)),

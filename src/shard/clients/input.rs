@@ -15,6 +15,7 @@ use annulus_net::resp::{Parsed, Parser, Passed, Passing, ProtocolError, writer};
 use smallvec::SmallVec;
 
 use super::session::{Blocked, Requester};
+use crate::commands::transactions;
 use crate::node::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
@@ -200,6 +201,8 @@ fn pass_over<D: Disk>(
 #[cold]
 pub fn refuse_long(core: &mut Core, requester: &mut Requester, text: &str) {
     core.counts.add(Metric::CommandErrors, 1);
+    requester.client.last_served = None;
+    transactions::on_refused(&mut requester.client);
     let peer = requester.client.peer;
     if core.node.foreigners.is_news(peer.ip(), "too long", Instant::now()) {
         tracing::warn!(%peer, "a command was refused: {text}");

@@ -49,7 +49,7 @@ pub struct Requester {
     pub replies: Replies,
     /// Whether one of its writes is in doubt, and which replies wait to tell.
     pub promises: Promises,
-    /// A FLUSHDB, or a FLUSHALL of the cluster, is under way: nothing else is run. It is begun when all earlier replies are there.
+    /// A FLUSHDB, a FLUSHALL of the cluster, or a command in several rounds is under way: nothing else is run.
     pub alone: Option<Alone>,
     /// No further command is run, and the connection is closed when every reply has been sent.
     pub closing: bool,

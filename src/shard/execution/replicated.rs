@@ -29,7 +29,7 @@ use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
 use super::{Answers, Execution};
 use crate::commands::claims::claims_key;
 use crate::commands::consistency::{Asker, Bounds};
-use crate::commands::data::{Data, Intended, Outcome, ReplicatedKeys};
+use crate::commands::data::{Intended, Outcome, ReplicatedKeys};
 use crate::commands::dynamo::{Circumstances, Parsed, Wanted};
 use crate::commands::table::Command;
 use crate::commands::{self, dynamo, failures};
@@ -142,19 +142,11 @@ impl<D: Disk> Execution<D> {
         let has_one_copy = core.cluster.is_alone || core.cluster.view.wanted == 1;
         let may_swap = has_one_copy || core.runtime.relaxed_commands;
         let is_exclusive = claims_key(command, request.args) && core.cluster.view.routes.knows_claims();
-        let mut data = Data {
-            keys: ReplicatedKeys::new(object, may_swap, is_exclusive),
-            now_ms: core.now.unix_ms,
-            protocol: request.protocol,
-            value_bytes_max: core.value_bytes_max(),
-            hits: &mut core.hits,
-            misses: &mut core.misses,
-            out,
-        };
+        let mut data = core.data(ReplicatedKeys::new(object, may_swap, is_exclusive), request.protocol, out);
         let outcome = commands::run(command, &mut data, request.the_key(), request.args);
         let ReplicatedKeys { write, made, .. } = data.keys;
         let made = made.as_ref().map(|(made, expires_at_ms)| Write::value(made, *expires_at_ms));
-        let intended = write.or(made.map(|write| Intended { write, has_read: true }));
+        let intended = write.or(made.map(|write| Intended { write, has_read: object.is_some() }));
         core.note_failure(command, &out[start..]);
         match outcome {
             Outcome::Done(None) => {
@@ -401,15 +393,7 @@ impl<D: Disk> Execution<D> {
 
 /// Runs a GET on what the owners have; the value is copied once, from there into the reply.
 fn answer_get(core: &mut Core, protocol: Protocol, object: &[u8], out: &mut Vec<u8>) -> Reply {
-    let mut data = Data {
-        keys: ReplicatedKeys::new(Some(object), false, false),
-        now_ms: core.now.unix_ms,
-        protocol,
-        value_bytes_max: core.value_bytes_max(),
-        hits: &mut core.hits,
-        misses: &mut core.misses,
-        out,
-    };
+    let mut data = core.data(ReplicatedKeys::new(Some(object), false, false), protocol, out);
     // The object is the key's: nothing more is looked up by it.
     let outcome = commands::strings::get(&mut data, &Key { bytes: b"", partition: 0, hash: 0 });
     assert!(matches!(outcome, Outcome::Done(None)), "a GET that has its value is answered");

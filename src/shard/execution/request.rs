@@ -8,6 +8,7 @@ use annulus_object::Database;
 use smallvec::SmallVec;
 
 use crate::commands::consistency::Asker;
+use crate::commands::packed::Packed;
 use crate::commands::table::Row;
 use crate::commands::{Args, dynamo};
 
@@ -58,6 +59,11 @@ pub enum ReplyTo {
         /// Index of the emptying.
         emptying: u32,
     },
+    /// A command of this core's that is carried out in rounds.
+    Rounds {
+        /// Index of the command.
+        number: u32,
+    },
     /// A core of another node, for which this core runs a part of a command.
     Peer {
         /// Index of what it asked for.
@@ -85,7 +91,7 @@ impl ReplyTo {
             }
             Self::Walk { walk } => TOKEN_WALK | u64::from(walk),
             Self::Nobody => TOKEN_NOBODY,
-            Self::Core { .. } | Self::Peer { .. } | Self::Emptying { .. } => {
+            Self::Core { .. } | Self::Peer { .. } | Self::Emptying { .. } | Self::Rounds { .. } => {
                 unreachable!("a request is forwarded once: the core it reaches has what it is about")
             }
         }
@@ -174,8 +180,7 @@ pub struct Parked {
     pub database: Database,
     /// Which argument is its key, and the key's hash.
     key: Option<(usize, u128)>,
-    bytes: Vec<u8>,
-    ends: SmallVec<[usize; 4]>,
+    args: Packed,
 }
 
 impl Parked {
@@ -183,18 +188,12 @@ impl Parked {
     pub fn new(request: &Request<'_>, to: ReplyTo) -> Self {
         let Request { row, protocol, asker, partition, database, key, args } = *request;
         assert!(!args.is_empty(), "a command has a name");
-        let mut bytes = Vec::with_capacity(args.iter().map(|argument| argument.len()).sum());
-        let mut ends = SmallVec::with_capacity(args.len());
-        for argument in args {
-            bytes.extend_from_slice(argument);
-            ends.push(bytes.len());
-        }
         let key = key.map(|key| {
-            let argument = usize::from(row.keys.expect("a command with a key says where the key is").first);
+            let argument = row.key_argument().expect("a command with a key says where the key is");
             assert_eq!(args[argument].len(), key.bytes.len(), "the key is one of the arguments");
             (argument, key.hash)
         });
-        Self { row, protocol, asker, to, partition, database, key, bytes, ends }
+        Self { row, protocol, asker, to, partition, database, key, args: Packed::of(args) }
     }
 
     /// The hash of its key, if it has one.
@@ -204,8 +203,7 @@ impl Parked {
 
     /// Its arguments.
     pub fn arguments(&self) -> SmallVec<[&[u8]; 4]> {
-        let mut start = 0;
-        self.ends.iter().map(|end| &self.bytes[std::mem::replace(&mut start, *end)..*end]).collect()
+        self.args.arguments()
     }
 }
 

@@ -10,9 +10,10 @@ use super::gather::Gather;
 use super::mesh::RequestFlags;
 use crate::commands::client_state::{Buffers, ClientState};
 use crate::commands::consistency::Asker;
+use crate::commands::data::Draft;
 use crate::commands::session::{self, Answer, SessionCommand};
 use crate::commands::table::{self, Command, Gather as GatherKind, Route, Row, Service, Unknown, flag};
-use crate::commands::{Args, astray, dynamo, messages};
+use crate::commands::{Args, dynamo, messages, scripts, transactions};
 use crate::config::QuorumConfig;
 use crate::limits;
 use crate::node::coverage::{CursorForm, Extent, Position};
@@ -85,7 +86,6 @@ impl<D: Disk> Dispatch<'_, D> {
         if !client.authenticated && !row.has(flag::NO_AUTH) {
             self.refuse("NOAUTH Authentication required.");
         } else if let Service::Refused(_) = row.service {
-            astray::on_refused(client, row);
             self.refuse_with(|out| table::refused(out, row));
         } else if !row.check_arity(args.len()) {
             self.refuse_with(|out| table::wrong_arity(out, row));
@@ -95,10 +95,12 @@ impl<D: Disk> Dispatch<'_, D> {
             && let Some(text) = messages::refusal_of_command(row)
         {
             self.refuse(&text);
-        } else if !self.core.cluster.has_owners && !matches!(row.route, Route::Session | Route::Messages) {
+        } else if !self.core.cluster.has_owners
+            && !matches!(row.route, Route::Session | Route::Messages | Route::Scripts)
+        {
             let text = self.core.node.why_unowned();
             self.refuse(&text);
-        } else {
+        } else if client.transaction.is_none() || !self.takes_into_transaction(row, args) {
             self.route(row, args, known);
         }
     }
@@ -131,7 +133,36 @@ impl<D: Disk> Dispatch<'_, D> {
             },
             Route::Cursor => self.route_cursor(row, args),
             Route::Messages => self.route_message(row, args),
+            Route::Rounds => self.route_rounds(row, args),
+            Route::Script | Route::Scripts => self.route_script(row, args, known.raw),
         }
+    }
+
+    /// SCRIPT, or a script: one with a key runs on the key's core, another one here.
+    fn route_script(&mut self, row: &'static Row, args: Args<'_>, raw: Option<&[u8]>) {
+        let (command, core) = (row.command().expect("refused rows were answered"), &mut *self.core);
+        let mut out = Vec::new();
+        if row.route == Route::Scripts {
+            core.scripts.manage(command, args, &mut out);
+        } else {
+            // The client's next command may name the script by its digest, on any core.
+            match (scripts::key_of(args), core.scripts.find(command, args)) {
+                (Err(text), _) => return self.refuse(text),
+                (_, Err(text)) => return self.refuse(&text),
+                (Ok(Some(_)), Ok(_)) => return self.route_key(row, args, raw),
+                (Ok(None), Ok(_)) => {
+                    let mut nothing = Draft::default();
+                    scripts::run(
+                        command,
+                        core.data(&mut nothing, self.requester.client.protocol, &mut out),
+                        None,
+                        args,
+                    );
+                }
+            }
+        }
+        self.answer_with(command, &out);
+        self.core.time_command(command, args);
     }
 
     /// Runs a command on a key of this core; in the common case the reply is in the client's output afterwards.
@@ -146,7 +177,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// One key: run here, or where the key's partition is.
     fn route_key(&mut self, row: &'static Row, args: Args<'_>, raw: Option<&[u8]>) {
-        let at = usize::from(row.keys.expect("a row on one key says where the key is").first);
+        let at = row.key_argument().expect("a row on one key says where the key is");
         let (key, database) = (args[at], self.requester.client.database);
         let is_plain = database.stores_plainly(key);
         if key.len() > key_bytes_max(is_plain) {
@@ -222,24 +253,12 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Several keys: a part of one key each, so that every part is a command that its core can run alone.
     fn route_keys(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) {
-        let keys = row.keys.expect("a row on several keys says where they are");
-        let step = usize::from(keys.step);
-        if !(args.len() - usize::from(keys.first)).is_multiple_of(step) {
-            return self.refuse_with(|out| table::wrong_arity(out, row));
+        let database = self.requester.client.database;
+        if let Err(text) = check_keys(database, row, args) {
+            return self.refuse(&text);
         }
         let positions = row.key_positions(args.len());
-        let parts = positions.len();
-        if parts > limits::GATHER_PARTS_MAX {
-            return self
-                .refuse(&format!("ERR {parts} keys in one command; at most {} are taken", limits::GATHER_PARTS_MAX));
-        }
-        let database = self.requester.client.database;
-        let most = |key: &[u8]| key_bytes_max(database.stores_plainly(key));
-        let is_long = |key: &&[u8]| key.len() > key_bytes_max(false) && key.len() > most(key);
-        if let Some(key) = positions.clone().map(|at| args[at]).find(is_long) {
-            return self.refuse(&format!("ERR a key has {} bytes; a key has at most {}", key.len(), most(key)));
-        }
-        let part_row = one_key_row(row);
+        let (parts, part_row) = (positions.len(), row.on_one_key());
         // Attributes belong to whole replies.
         let (protocol, mut asker) = self.requester.client.reply_as();
         asker.consistency.attributes = false;
@@ -249,8 +268,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let mut is_forwarded = false;
         let (mut reply, mut name) = (Vec::new(), std::mem::take(&mut self.routing.name));
         for (part, at) in positions.enumerate() {
-            let mut part_args: SmallVec<[&[u8]; 4]> =
-                std::iter::once(part_row.name.as_bytes()).chain(args[at..at + step].iter().copied()).collect();
+            let mut part_args = part_of((row, part_row), args, at);
             let partition = slot::partition(slot::of_key(args[at]), self.core.map.partitions());
             if !database.stores_plainly(args[at]) {
                 name.clear();
@@ -467,6 +485,7 @@ impl<D: Disk> Dispatch<'_, D> {
     /// The same, of an error that writes itself.
     fn refuse_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.core.counts.add(Metric::CommandErrors, 1);
+        transactions::on_refused(&mut self.requester.client);
         let mut error = Vec::new();
         write(&mut error);
         self.core.latency.record_rejection(self.requester.client.last_served.map(Command::index), &error);
@@ -488,12 +507,29 @@ fn partition_of(position: Position) -> u16 {
     u16::try_from(position.partition).expect("partitions are at most 16384")
 }
 
-/// The command that runs one part of a command on several keys.
-fn one_key_row(row: &'static Row) -> &'static Row {
-    let name: &[u8] = match row.command() {
-        Some(Command::MGet) => b"get",
-        Some(Command::MSet) => b"set",
-        _ => return row,
-    };
-    table::lookup(name).expect("the table has GET and SET")
+/// Checks the number and the lengths of a command's keys. The error is the reply.
+pub(super) fn check_keys(database: Database, row: &Row, args: Args<'_>) -> Result<(), String> {
+    if row.keys.is_some_and(|keys| !(args.len() - usize::from(keys.first)).is_multiple_of(keys.step.into())) {
+        return Err(format!("ERR wrong number of arguments for '{}' command", row.name));
+    }
+    let positions = row.key_positions(args.len());
+    if positions.len() > limits::GATHER_PARTS_MAX {
+        return Err(format!(
+            "ERR {} keys in one command; at most {} are taken",
+            positions.len(),
+            limits::GATHER_PARTS_MAX
+        ));
+    }
+    let most = |key: &[u8]| key_bytes_max(database.stores_plainly(key));
+    let is_long = |key: &&[u8]| key.len() > key_bytes_max(false) && key.len() > most(key);
+    match positions.chain(row.key_argument()).map(|at| args[at]).find(is_long) {
+        Some(key) => Err(format!("ERR a key has {} bytes; a key has at most {}", key.len(), most(key))),
+        None => Ok(()),
+    }
+}
+
+/// The part of a command on several keys that concerns the key at `at`, as a command of the row `part`.
+pub(super) fn part_of<'a>((row, part): (&Row, &Row), args: Args<'a>, at: usize) -> SmallVec<[&'a [u8]; 4]> {
+    let step = usize::from(row.keys.expect("a row on several keys says where they are").step);
+    std::iter::once(part.name.as_bytes()).chain(args[at..at + step].iter().copied()).collect()
 }

@@ -188,13 +188,8 @@ impl Routing {
         }
         let to = ReplyTo::Emptying { emptying: number };
         let gather = self.gathers.insert(Gather::new(GatherKind::Sum, (to, protocol), (keys.len(), true), 0));
-        let mut name = Vec::new();
         for (part, key) in (0..).zip(keys) {
-            name.clear();
-            match database.stores_plainly(key) {
-                true => name.extend_from_slice(key),
-                false => database.push_name(key, &mut name),
-            }
+            let name = database.name(key);
             let partition = slot::partition(slot::of_key(key), core.map.partitions());
             let args: [&[u8]; 2] = [b"DEL", &name];
             let request = Request { row: row(b"del"), protocol, asker, partition, database, key: None, args: &args };

@@ -64,6 +64,11 @@ impl Gather {
         self.protocol
     }
 
+    /// The parts' replies, each as it came.
+    pub fn into_parts(self) -> Vec<ReplyBytes> {
+        self.parts.into_iter().map(|part| part.expect("every part has answered")).collect()
+    }
+
     /// Appends the error of the whole command, if a part has failed.
     fn write_worst(&self, out: &mut Vec<u8>) -> bool {
         let parts = || self.parts.iter().flatten().map(|part| &part[..]);

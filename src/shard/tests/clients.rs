@@ -122,25 +122,6 @@ fn a_protocol_error_closes_behind_earlier_replies() {
     assert!(cluster.clients[client].closed && cluster.cores[0].shard.clients.sessions.is_empty());
 }
 
-/// Programs that do not look at the answer of MULTI.
-#[test]
-fn who_was_refused_a_transaction_changes_nothing_without_one() {
-    let mut cluster = Cluster::new(2, 0);
-    let client = cluster.connect(0);
-    cluster.expect(client, "SET session 1", &["+OK|"]);
-    // What Redis refuses, too, it ignores.
-    cluster.say(
-        client,
-        "SELECT 99; GET session; MULTI; SET n 1; DEL session; EXEC; GET n; MULTI; GET n; DISCARD; EXISTS session",
-    );
-    cluster.settle();
-    let replies = cluster.replies(client);
-    assert_eq!(replies[1], "$1|1|");
-    let is_stopped = |reply: &String| reply.starts_with("-ERR nothing was done: MULTI");
-    assert!(replies[3..5].iter().all(is_stopped) && is_stopped(&replies[8]), "{replies:?}");
-    assert_eq!((replies[6].as_str(), replies[10].as_str()), ("$-1|", ":1|"));
-}
-
 #[test]
 fn who_was_refused_as_another_user_does_not_go_on_as_the_one_before() {
     let mut cluster = Cluster::new(1, 0);

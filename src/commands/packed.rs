@@ -1,0 +1,37 @@
+//! Arguments with their own memory, for commands that are kept beyond the bytes in which they came.
+
+use smallvec::SmallVec;
+
+use super::Args;
+
+/// Arguments in one buffer.
+#[derive(Debug, Clone, Default)]
+pub struct Packed {
+    bytes: Vec<u8>,
+    ends: SmallVec<[usize; 4]>,
+}
+
+impl Packed {
+    /// A copy of these.
+    pub fn of(args: Args<'_>) -> Self {
+        let mut packed = Self::default();
+        packed.extend(args);
+        packed
+    }
+
+    /// Adds arguments at the end.
+    pub fn extend(&mut self, args: Args<'_>) {
+        self.bytes.reserve(args.iter().map(|argument| argument.len()).sum());
+        self.ends.reserve(args.len());
+        for argument in args {
+            self.bytes.extend_from_slice(argument);
+            self.ends.push(self.bytes.len());
+        }
+    }
+
+    /// The arguments.
+    pub fn arguments(&self) -> SmallVec<[&[u8]; 4]> {
+        let mut start = 0;
+        self.ends.iter().map(|end| &self.bytes[std::mem::replace(&mut start, *end)..*end]).collect()
+    }
+}

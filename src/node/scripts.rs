@@ -1,0 +1,80 @@
+//! The scripts that clients have given this node, by their digests. They are not stored: EVALSHA answers NOSCRIPT after a start, and
+//! clients then send the script again.
+//!
+//! Invariant: the scripts are bounded in number and bytes. The oldest one of EVAL goes first, so that a program which makes a new script
+//! for each call does not push out those of SCRIPT LOAD.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use annulus_script::{Script, Sha};
+
+use crate::limits;
+
+/// How a script came.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Came {
+    /// With EVAL.
+    Run = 0,
+    /// With SCRIPT LOAD.
+    Loaded = 1,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct KnownScripts(RwLock<Kept>);
+
+#[derive(Debug, Default)]
+struct Kept {
+    scripts: HashMap<Sha, Arc<Script>>,
+    /// By [`Came`], the oldest first.
+    order: [VecDeque<Sha>; 2],
+    bytes: usize,
+}
+
+impl KnownScripts {
+    /// The script with this digest.
+    pub fn get(&self, sha: &Sha) -> Option<Arc<Script>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).scripts.get(sha).cloned()
+    }
+
+    /// Keeps a script.
+    pub fn insert(&self, script: Arc<Script>, came: Came) {
+        let kept = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let (sha, bytes) = (*script.sha(), script.source().len());
+        if kept.scripts.contains_key(&sha) {
+            let [run, loaded] = &mut kept.order;
+            let place = run.iter().position(|other| came == Came::Loaded && *other == sha);
+            return loaded.extend(place.and_then(|place| run.remove(place)));
+        }
+        while kept.scripts.len() >= limits::SCRIPTS_MAX || kept.bytes + bytes > limits::SCRIPTS_BYTES_MAX {
+            let oldest = kept.order.iter_mut().find_map(VecDeque::pop_front).expect("one script alone fits");
+            kept.bytes -= kept.scripts.remove(&oldest).expect("the order names what is kept").source().len();
+        }
+        kept.bytes += bytes;
+        kept.order[came as usize].push_back(sha);
+        kept.scripts.insert(sha, script);
+    }
+
+    /// Forgets all.
+    pub fn clear(&self) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Kept::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scripts_that_are_run_once_do_not_push_out_loaded_ones() {
+        let known = KnownScripts::default();
+        let script = |number: usize| Arc::new(Script::new(format!("return {number}").as_bytes()).unwrap());
+        known.insert(script(0), Came::Loaded);
+        known.insert(script(1), Came::Run);
+        known.insert(script(1), Came::Loaded);
+        (2..=limits::SCRIPTS_MAX).for_each(|number| known.insert(script(number), Came::Run));
+        let is_kept = |number| known.get(script(number).sha()).is_some();
+        assert_eq!([0, 1, 2, 3, limits::SCRIPTS_MAX].map(is_kept), [true, true, false, true, true]);
+    }
+}

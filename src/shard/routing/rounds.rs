@@ -1,0 +1,171 @@
+//! Commands that are carried out in rounds of units: EXEC, WATCH, MSETNX. What one round has answered decides the next.
+//!
+//! ```text
+//! a round: units ─▶ their cores ─▶ all have answered ─▶ the next round, or the reply
+//! ```
+//!
+//! * `transaction`: the rounds of EXEC and WATCH.
+//! * `new_keys`: the rounds of MSETNX.
+//!
+//! Invariant: a command that has begun goes through all its rounds, also when its client has gone. The client's next command waits for
+//! that, unless the first round is all that the command does.
+
+mod new_keys;
+mod transaction;
+
+use annulus_engine::Disk;
+use annulus_net::resp::Protocol;
+use annulus_object::Database;
+
+use super::Routing;
+use super::dispatch::{Dispatch, Known};
+use super::gather::Gather;
+use crate::commands::Args;
+use crate::commands::client_state::ReplyMode;
+use crate::commands::consistency::Asker;
+use crate::commands::packed::Packed;
+use crate::commands::table::{self, Command, Gather as GatherKind, Row};
+use crate::commands::unit::Unit;
+use crate::node::slot;
+use crate::shard::clients::replies::Says;
+use crate::shard::clients::session::Alone;
+use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
+use new_keys::NewKeys;
+use transaction::Plan;
+
+/// A command that is under way.
+pub struct Rounds {
+    session: u32,
+    /// The place of its reply. A client that wants no reply has one too: it keeps the session.
+    slot: u32,
+    is_muted: bool,
+    reply_as: (Protocol, Asker),
+    job: Job,
+}
+
+enum Job {
+    Transaction(Plan),
+    NewKeys(NewKeys),
+}
+
+/// What follows a round.
+enum Next {
+    Round(Vec<Unit>),
+    End(Ending),
+}
+
+/// The reply of a command whose rounds have ended.
+#[derive(Default)]
+struct Ending {
+    reply: Vec<u8>,
+    /// Commands without a key, which run now. The reply goes on with theirs, and with the bytes behind each.
+    rest: Vec<(Packed, Vec<u8>)>,
+    /// An error within the reply says that a write is in doubt.
+    is_in_doubt: bool,
+}
+
+impl Next {
+    fn reply(reply: &[u8]) -> Self {
+        Self::End(Ending { reply: reply.to_vec(), ..Ending::default() })
+    }
+}
+
+impl Routing {
+    /// All units of a round have answered.
+    pub(in crate::shard) fn end_round(&mut self, number: u32, replies: Vec<ReplyBytes>) {
+        self.ended_rounds.push_back((number, replies));
+    }
+
+    /// True when a command may go on with its next round.
+    pub fn has_ended_round(&self) -> bool {
+        !self.ended_rounds.is_empty()
+    }
+
+    /// The next such command: its session, its number, and what the units have answered.
+    pub(in crate::shard) fn next_ended_round(&mut self) -> Option<(u32, u32, Vec<ReplyBytes>)> {
+        let (number, replies) = self.ended_rounds.pop_front()?;
+        Some((self.rounds.get_mut(number).session, number, replies))
+    }
+}
+
+impl<D: Disk> Dispatch<'_, D> {
+    /// EXEC, WATCH or MSETNX.
+    pub(super) fn route_rounds(&mut self, row: &'static Row, args: Args<'_>) {
+        match row.command() {
+            Some(Command::Exec) => self.exec(),
+            Some(Command::Watch) => self.watch(row, args),
+            Some(Command::MSetNx) => self.set_new_keys(row, args),
+            other => unreachable!("{other:?} has no rounds"),
+        }
+    }
+
+    /// Begins a command. With `holds_client` the client's next command waits for its end.
+    fn begin_rounds(&mut self, job: Job, first: &[Unit], holds_client: bool) {
+        let requester = &mut *self.requester;
+        let mut reply_as = requester.client.reply_as();
+        // Attributes belong to whole replies.
+        reply_as.1.consistency.attributes = false;
+        let (session, slot, is_muted) = (requester.index, requester.replies.reserve(), requester.client.is_muted());
+        assert!(requester.alone.is_none(), "a client that is held runs no command");
+        requester.alone = holds_client.then_some(Alone::Runs);
+        let number = self.routing.rounds.insert(Rounds { session, slot, is_muted, reply_as, job });
+        self.begin_round(number, first);
+    }
+
+    fn begin_round(&mut self, number: u32, units: &[Unit]) {
+        if units.is_empty() {
+            return self.routing.end_round(number, Vec::new());
+        }
+        let (protocol, asker) = self.routing.rounds.get_mut(number).reply_as;
+        let to = (ReplyTo::Rounds { number }, protocol);
+        let gather = self.routing.gathers.insert(Gather::new(GatherKind::Positions, to, (units.len(), true), 0));
+        for (part, unit) in (0..).zip(units) {
+            let (database, key) = Database::split(&unit.name);
+            let partition = slot::partition(slot::of_key(key), self.core.map.partitions());
+            let args = &unit.arguments();
+            let request = Request { row: table::unit(), protocol, asker, partition, database, key: None, args };
+            let core = self.core.map.core_of(partition);
+            self.routing.run_on(self.core, core, &request, ReplyTo::Gather { gather, part });
+        }
+    }
+
+    /// A round of the client's command has ended. After the last one, gives the reply and its place.
+    pub(in crate::shard) fn go_on(&mut self, number: u32, replies: Vec<ReplyBytes>) -> Option<(ReplyTo, Vec<u8>)> {
+        let next = match &mut self.routing.rounds.get_mut(number).job {
+            Job::Transaction(plan) => plan.next(replies, &mut self.requester.client),
+            Job::NewKeys(keys) => keys.next(&replies),
+        };
+        let ending = match next {
+            Next::End(ending) => ending,
+            Next::Round(units) => {
+                assert!(self.requester.alone.is_some(), "no later command of the client has overtaken this round");
+                self.begin_round(number, &units);
+                return None;
+            }
+        };
+        let Rounds { session, slot, is_muted, .. } = self.routing.rounds.remove(number);
+        if ending.is_in_doubt {
+            self.requester.promises.on_reply(&mut self.requester.replies, Says::InDoubt);
+        }
+        let to = ReplyTo::Session { session, slot };
+        if ending.rest.is_empty() {
+            return Some((to, if is_muted { Vec::new() } else { ending.reply }));
+        }
+        // A published message may stand behind the reserved place by now, and must not come between the parts of the reply.
+        self.reply_in_parts(&ending, is_muted);
+        Some((to, Vec::new()))
+    }
+
+    /// Answers EXEC, and runs its commands without a key as if the client sent them now.
+    fn reply_in_parts(&mut self, ending: &Ending, is_muted: bool) {
+        assert!(self.requester.alone.is_some(), "no later command of the client was answered");
+        let mode = if is_muted { ReplyMode::Off } else { ReplyMode::On };
+        let before = std::mem::replace(&mut self.requester.client.reply_mode, mode);
+        self.reply(|out| out.extend_from_slice(&ending.reply));
+        for (command, behind) in &ending.rest {
+            self.run(&command.arguments(), Known::default());
+            self.reply(|out| out.extend_from_slice(behind));
+        }
+        self.requester.client.reply_mode = before;
+    }
+}

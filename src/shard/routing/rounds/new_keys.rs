@@ -1,0 +1,133 @@
+//! MSETNX: sets several keys if none of them is there.
+//!
+//! ```text
+//! is any there? ─▶ SETNX, key after key ─▶ 1
+//!       └▶ 0             └ somebody was faster ─▶ read what was set ─▶ delete it, if it is unchanged ─▶ 0
+//! ```
+//!
+//! All clients set keys in the order of their names, so of two that want the same keys one gets all. Others may see the first keys
+//! before the last are set, or before they are deleted again.
+//!
+//! Invariant: no value of another client is replaced or deleted. Unless the reply is 1 or INDOUBT, none of the values stays.
+
+use std::collections::BTreeMap;
+
+use annulus_engine::Disk;
+use annulus_net::resp::reader;
+
+use super::{Job, Next};
+use crate::commands::Args;
+use crate::commands::table::Row;
+use crate::commands::unit::{Ran, Unit};
+use crate::limits;
+use crate::shard::execution::request::ReplyBytes;
+use crate::shard::routing::dispatch::{Dispatch, check_keys};
+
+const NO: &[u8] = b":0\r\n";
+const YES: &[u8] = b":1\r\n";
+const HALF_DONE: &[u8] =
+    b"-INDOUBT some keys of this command were written, and could not be deleted again: read before retrying\r\n";
+
+/// See the module.
+pub(super) struct NewKeys {
+    /// Stored names with their values, by name.
+    pairs: Vec<(Vec<u8>, Vec<u8>)>,
+    step: Step,
+}
+
+/// The round that runs.
+enum Step {
+    Looks,
+    /// The key with this number.
+    Sets(usize),
+    /// With the reply for when nothing stays.
+    Reads(ReplyBytes),
+    Deletes(ReplyBytes),
+}
+
+/// A unit of one command, whose key goes behind its name.
+fn unit(command: &[u8], name: &[u8], rest: Args<'_>) -> Unit {
+    let mut unit = Unit::new(name.to_vec());
+    unit.push(&[&[command, name], rest].concat());
+    unit
+}
+
+/// The reply to the only command of a unit; none if the key had changed.
+fn only(reply: &[u8]) -> &[u8] {
+    match Ran::of(reply) {
+        Ran::Done { replies, .. } => replies[0],
+        Ran::Failed(error) => error,
+        Ran::Changed => b"",
+    }
+}
+
+impl<D: Disk> Dispatch<'_, D> {
+    /// MSETNX.
+    pub(super) fn set_new_keys(&mut self, row: &'static Row, args: Args<'_>) {
+        let (database, keys) = (self.requester.client.database, args.len() / 2);
+        if let Err(text) = check_keys(database, row, args) {
+            return self.refuse(&text);
+        }
+        if keys > limits::NEW_KEYS_MAX {
+            return self.refuse(&format!("ERR {keys} keys in one MSETNX; at most {} are taken", limits::NEW_KEYS_MAX));
+        }
+        // Of a key that is named twice the last value counts.
+        let pairs: BTreeMap<_, _> =
+            args[1..].chunks(2).map(|pair| (database.name(pair[0]), pair[1].to_vec())).collect();
+        // SETNX looks at the first key by itself.
+        let looks: Vec<Unit> = pairs.keys().skip(1).map(|name| unit(b"exists", name, &[])).collect();
+        self.begin_rounds(
+            Job::NewKeys(NewKeys { pairs: pairs.into_iter().collect(), step: Step::Looks }),
+            &looks,
+            true,
+        );
+    }
+}
+
+impl NewKeys {
+    /// The round that ran has ended with these replies.
+    pub(super) fn next(&mut self, replies: &[ReplyBytes]) -> Next {
+        let mut said = replies.iter().map(|reply| only(reply));
+        match &self.step {
+            Step::Looks => match said.find(|reply| *reply != NO) {
+                None => self.set(0),
+                Some(YES) => Next::reply(NO),
+                Some(error) => Next::reply(error),
+            },
+            &Step::Sets(number) => match said.next().expect("one key is set at a time") {
+                YES => self.set(number + 1),
+                refusal => {
+                    self.step = Step::Reads(ReplyBytes::from_slice(refusal));
+                    let mut reads: Vec<Unit> =
+                        self.pairs[..number].iter().map(|(name, _)| unit(b"get", name, &[])).collect();
+                    reads.iter_mut().for_each(Unit::tell_version);
+                    Next::Round(reads)
+                }
+            },
+            Step::Reads(refusal) => {
+                let deletes: Vec<Unit> =
+                    self.pairs.iter().zip(replies).filter_map(|(pair, read)| take_back(pair, read)).collect();
+                let is_whole = deletes.len() == replies.len();
+                self.step = Step::Deletes(if is_whole { refusal.clone() } else { ReplyBytes::from_slice(HALF_DONE) });
+                Next::Round(deletes)
+            }
+            Step::Deletes(refusal) => Next::reply(if said.all(|reply| reply == YES) { refusal } else { HALF_DONE }),
+        }
+    }
+
+    fn set(&mut self, number: usize) -> Next {
+        self.step = Step::Sets(number);
+        match self.pairs.get(number) {
+            Some((name, value)) => Next::Round(vec![unit(b"setnx", name, &[value])]),
+            None => Next::reply(YES),
+        }
+    }
+}
+
+/// The unit that deletes a key again, if it still has the value that was set.
+fn take_back((name, value): &(Vec<u8>, Vec<u8>), read: &[u8]) -> Option<Unit> {
+    let Ran::Done { version, replies } = Ran::of(read) else { return None };
+    let mut delete = unit(b"del", name, &[]);
+    delete.expect_version(version);
+    (reader::read_bulk(replies[0]) == Some(value)).then_some(delete)
+}

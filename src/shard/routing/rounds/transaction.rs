@@ -1,0 +1,335 @@
+//! MULTI … EXEC, and WATCH: from queued commands to one unit for each key, and from the units' replies to the reply of EXEC.
+//!
+//! ```text
+//! 1  watched keys that are not written   have they changed?
+//! 2  the watched key that is written     its commands run if it has not changed: this decides
+//! 3  all other keys                      at once, each by itself
+//! 4  commands without a key              last, so that a message tells of what is stored
+//! ```
+//!
+//! Most transactions have only round 3. A transaction that writes two watched keys is refused: the second could turn out to have changed
+//! when the first is written already.
+//!
+//! Invariant: when EXEC answers null, nothing was written.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use annulus_engine::Disk;
+use annulus_net::resp::{Protocol, writer};
+use annulus_object::Database;
+
+use super::{Ending, Job, Next};
+use crate::commands::client_state::ClientState;
+use crate::commands::connection::database_named;
+use crate::commands::packed::Packed;
+use crate::commands::table::{Command, Gather as GatherKind, Route, Row, flag};
+use crate::commands::transactions::{self, Share, Transaction};
+use crate::commands::unit::{Ran, Unit};
+use crate::commands::{Args, scripts};
+use crate::shard::clients::replies::Says;
+use crate::shard::execution::request::{ReplyBytes, ReplyTo};
+use crate::shard::routing::dispatch::{Dispatch, check_keys, part_of};
+use crate::shard::routing::gather::Gather;
+
+const TWO_WATCHED: &str = "CROSSSLOT the transaction writes several keys that it watches, and two keys do not change as one; nothing was \
+                           changed: keep both values in one key, or watch one key that every such transaction writes";
+
+/// A unit, and the place of a command in it.
+type Place = (usize, usize);
+
+/// Where the reply to one command comes from.
+enum Source {
+    Known(Vec<u8>),
+    One(Place),
+    /// A command on several keys, and whether it writes.
+    Several(GatherKind, bool, Vec<Place>),
+    /// A command without a key.
+    Last(Packed),
+}
+
+/// The units of a transaction while they are put together.
+#[derive(Default)]
+struct Units {
+    units: Vec<Unit>,
+    by_name: BTreeMap<Vec<u8>, usize>,
+}
+
+impl Units {
+    fn of(&mut self, name: Vec<u8>) -> usize {
+        *self.by_name.entry(name).or_insert_with_key(|name| {
+            self.units.push(Unit::new(name.clone()));
+            self.units.len() - 1
+        })
+    }
+
+    fn push(&mut self, name: Vec<u8>, args: Args<'_>) -> Place {
+        let unit = self.of(name);
+        (unit, self.units[unit].push(args))
+    }
+
+    /// Adds a checked command on one key or several.
+    fn add(&mut self, database: Database, row: &'static Row, args: Args<'_>) -> Source {
+        let mut part = |at: usize| self.push(database.name(args[at]), &part_of((row, row.on_one_key()), args, at));
+        match (row.route, row.key_argument()) {
+            (Route::Gather(kind), _) => {
+                Source::Several(kind, row.writes(), row.key_positions(args.len()).map(part).collect())
+            }
+            (_, Some(at)) => Source::One(self.push(database.name(args[at]), args)),
+            // MSETNX of one key.
+            (_, None) => Source::One(part(1)),
+        }
+    }
+}
+
+/// Units that run side by side.
+#[derive(Default)]
+struct Round {
+    numbers: Vec<usize>,
+    units: Vec<Unit>,
+    /// Unless all of them have run, the transaction ends here.
+    decides: bool,
+}
+
+/// What the units are run for.
+enum Purpose {
+    /// EXEC. The transaction's memory is counted until its end.
+    Exec { _share: Share },
+    /// WATCH, or one read of watched keys: the versions of these units' keys are noted.
+    Watch(Vec<(usize, Vec<u8>)>),
+}
+
+/// A transaction that is under way.
+pub(super) struct Plan {
+    purpose: Purpose,
+    protocol: Protocol,
+    sources: Vec<Source>,
+    /// The first one runs.
+    rounds: VecDeque<Round>,
+    /// By unit.
+    replies: Vec<ReplyBytes>,
+}
+
+impl<D: Disk> Dispatch<'_, D> {
+    /// Takes a checked command of a client that has a transaction or watches keys. False if the command runs as it always does.
+    #[cold]
+    pub(in crate::shard::routing) fn takes_into_transaction(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+        let command = row.command().expect("refused rows were answered");
+        if transactions::is_never_queued(command) {
+            return false;
+        }
+        let Some(transaction) = transactions::open(&mut self.requester.client) else {
+            return self.reads_watched(row, args);
+        };
+        let room = match transactions::may_queue(row, command, args) {
+            true => transaction.share.grow(&self.core.transactions, args),
+            false => Err("ERR Command not allowed inside a transaction".to_owned()),
+        };
+        match room {
+            Ok(()) => {
+                transaction.queued.get_or_insert_default().push((row, Packed::of(args)));
+                self.reply(|out| out.extend_from_slice(writer::QUEUED));
+            }
+            Err(text) => self.refuse(&text),
+        }
+        true
+    }
+
+    /// WATCH.
+    pub(super) fn watch(&mut self, row: &'static Row, args: Args<'_>) {
+        let client = &mut self.requester.client;
+        if transactions::open(client).is_some() {
+            return self.reply(|out| writer::error(out, "ERR WATCH inside MULTI is not allowed"));
+        }
+        let (database, transaction) = (client.database, client.transaction.get_or_insert_default());
+        let mut units = Units::default();
+        let taken = check_keys(database, row, args).and_then(|()| {
+            let mut names =
+                args[1..].iter().map(|key| database.name(key)).filter(|name| !transaction.watched.contains_key(name));
+            names.try_for_each(|name| {
+                transaction.share.grow(&self.core.transactions, &[&name])?;
+                units.of(name);
+                Ok(())
+            })
+        });
+        if let Err(text) = taken {
+            return self.refuse(&text);
+        }
+        let noted = units.by_name.into_iter().map(|(name, unit)| (unit, name)).collect();
+        self.begin_watch(units.units, noted, Source::Known(writer::OK.to_vec()));
+    }
+
+    /// Runs a read of watched keys so that their versions are compared. In a cluster two reads may hear different copies: without this
+    /// WATCH and EXEC could both see a write that the GET between them has missed.
+    fn reads_watched(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+        let ClientState { database, transaction: Some(transaction), .. } = &self.requester.client else { return false };
+        let is_read = row.has(flag::READONLY) && matches!(row.route, Route::OneKey | Route::Gather(_));
+        if self.core.cluster.is_alone || !is_read || check_keys(*database, row, args).is_err() {
+            return false;
+        }
+        let mut units = Units::default();
+        let source = units.add(*database, row, args);
+        let watched = units.by_name.into_iter().filter(|(name, _)| transaction.watched.contains_key(name));
+        let noted: Vec<_> = watched.map(|(name, unit)| (unit, name)).collect();
+        if noted.is_empty() {
+            return false;
+        }
+        self.begin_watch(units.units, noted, source);
+        true
+    }
+
+    fn begin_watch(&mut self, mut units: Vec<Unit>, noted: Vec<(usize, Vec<u8>)>, source: Source) {
+        noted.iter().for_each(|(unit, _)| units[*unit].tell_version());
+        let round = Round { numbers: (0..units.len()).collect(), units, decides: true };
+        self.begin_plan(Purpose::Watch(noted), vec![source], VecDeque::from([round]));
+    }
+
+    /// EXEC.
+    pub(super) fn exec(&mut self) {
+        let client = &mut self.requester.client;
+        let Some(transaction) = client.transaction.take_if(|transaction| transaction.queued.is_some()) else {
+            return self.refuse("ERR EXEC without MULTI");
+        };
+        let (Transaction { queued, is_aborted, watched, is_outdated, share }, protocol) =
+            (*transaction, client.protocol);
+        if is_aborted {
+            return self.refuse("EXECABORT Transaction discarded because of previous errors.");
+        }
+        if is_outdated {
+            return self.reply(|out| writer::null_array(out, protocol));
+        }
+        let (mut units, mut database) = (Units::default(), client.database);
+        let sources =
+            queued.into_iter().flatten().map(|(row, command)| self.place(&mut units, &mut database, row, command));
+        let sources = match sources.collect() {
+            Ok(sources) => sources,
+            Err(text) => return self.refuse(&format!("EXECABORT Transaction discarded because of: {text}")),
+        };
+        for (name, version) in &watched {
+            let unit = units.of(name.clone());
+            units.units[unit].expect_version(version);
+        }
+        let mut rounds = [true, true, false].map(|decides| Round { decides, ..Round::default() });
+        for (number, unit) in units.units.into_iter().enumerate() {
+            let round = &mut rounds[if watched.contains_key(&unit.name) { usize::from(unit.writes) } else { 2 }];
+            round.numbers.push(number);
+            round.units.push(unit);
+        }
+        if rounds[1].units.len() > 1 {
+            return self.refuse(TWO_WATCHED);
+        }
+        let rounds = rounds.into_iter().filter(|round| !round.units.is_empty()).collect();
+        self.begin_plan(Purpose::Exec { _share: share }, sources, rounds);
+    }
+
+    /// Finds the place of a queued command. The error, for what only Annulus refuses, ends the transaction before anything is done.
+    fn place(
+        &mut self,
+        units: &mut Units,
+        database: &mut Database,
+        row: &'static Row,
+        packed: Packed,
+    ) -> Result<Source, String> {
+        let (command, args) = (row.command().expect("refused rows are not queued"), &packed.arguments()[..]);
+        let mut reply = Vec::new();
+        match row.route {
+            Route::OneKey | Route::Gather(_) | Route::Rounds => {
+                check_keys(*database, row, args)?;
+                return Ok(units.add(*database, row, args));
+            }
+            // A later command may name the script by its digest.
+            Route::Script => match (scripts::key_of(args)?, self.core.scripts.find(command, args)) {
+                (_, Err(text)) => writer::error(&mut reply, &text),
+                (None, Ok(_)) => {}
+                (Some(_), Ok(_)) => {
+                    check_keys(*database, row, args)?;
+                    return Ok(units.add(*database, row, args));
+                }
+            },
+            Route::Scripts if command == Command::ScriptLoad => self.core.scripts.manage(command, args, &mut reply),
+            _ if command == Command::Select => {
+                *database = database_named(&self.core.node, args[1]).map_err(|why| why.text())?
+            }
+            _ => {}
+        }
+        Ok(if reply.is_empty() { Source::Last(packed.clone()) } else { Source::Known(reply) })
+    }
+
+    fn begin_plan(&mut self, purpose: Purpose, sources: Vec<Source>, mut rounds: VecDeque<Round>) {
+        let has_last = sources.iter().any(|source| matches!(source, Source::Last(_)));
+        let holds_client = has_last || rounds.len() > 1 || matches!(purpose, Purpose::Watch(_));
+        let replies = vec![ReplyBytes::new(); rounds.iter().map(|round| round.units.len()).sum()];
+        let first = rounds.front_mut().map(|round| std::mem::take(&mut round.units)).unwrap_or_default();
+        let plan = Plan { purpose, protocol: self.requester.client.protocol, sources, rounds, replies };
+        self.begin_rounds(Job::Transaction(plan), &first, holds_client);
+    }
+}
+
+impl Plan {
+    /// The round that ran has ended with these replies.
+    pub(super) fn next(&mut self, replies: Vec<ReplyBytes>, client: &mut ClientState) -> Next {
+        let round = self.rounds.pop_front().unwrap_or_default();
+        assert_eq!(round.numbers.len(), replies.len(), "every unit answers");
+        for (unit, reply) in round.numbers.into_iter().zip(replies) {
+            if let Some(end) = round.decides.then(|| self.end_early(&reply)).flatten() {
+                if matches!(self.purpose, Purpose::Watch(_)) {
+                    client.transaction.get_or_insert_default().is_outdated = true;
+                }
+                return end;
+            }
+            self.replies[unit] = reply;
+        }
+        match self.rounds.front_mut() {
+            Some(round) => Next::Round(std::mem::take(&mut round.units)),
+            None => Next::End(self.end(client)),
+        }
+    }
+
+    /// The end of the transaction, if a unit that decides has not run.
+    fn end_early(&self, reply: &[u8]) -> Option<Next> {
+        match Ran::of(reply) {
+            Ran::Done { .. } => None,
+            Ran::Failed(error) => Some(Next::reply(error)),
+            Ran::Changed => {
+                let mut null = Vec::new();
+                writer::null_array(&mut null, self.protocol);
+                Some(Next::reply(&null))
+            }
+        }
+    }
+
+    fn end(&mut self, client: &mut ClientState) -> Ending {
+        let ran: Vec<Ran<'_>> = self.replies.iter().map(|reply| Ran::of(reply)).collect();
+        let is_in_doubt = self.replies.iter().any(|reply| Says::of(reply) == Says::InDoubt);
+        let mut ending = Ending { is_in_doubt, ..Ending::default() };
+        match &mut self.purpose {
+            Purpose::Exec { .. } => writer::array_header(&mut ending.reply, self.sources.len()),
+            Purpose::Watch(noted) => {
+                for (unit, name) in noted.drain(..) {
+                    let Ran::Done { version, .. } = ran[unit] else { unreachable!("the round has decided") };
+                    client.transaction.get_or_insert_default().note_version(name, version);
+                }
+            }
+        }
+        let reply_at = |(unit, place): Place| match &ran[unit] {
+            Ran::Done { replies, .. } => replies[place],
+            Ran::Failed(error) => error,
+            Ran::Changed => unreachable!("only units that decide expect a version"),
+        };
+        for source in self.sources.drain(..) {
+            let out = ending.rest.last_mut().map_or(&mut ending.reply, |(_, behind)| behind);
+            match source {
+                Source::Known(reply) => out.extend_from_slice(&reply),
+                Source::One(place) => out.extend_from_slice(reply_at(place)),
+                Source::Several(kind, writes, places) => {
+                    let mut gather = Gather::new(kind, (ReplyTo::Nobody, self.protocol), (places.len(), writes), 0);
+                    for (part, place) in (0..).zip(places) {
+                        gather.fill(part, reply_at(place));
+                    }
+                    gather.finish(out);
+                }
+                Source::Last(command) => ending.rest.push((command, Vec::new())),
+            }
+        }
+        ending
+    }
+}
