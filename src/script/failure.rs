@@ -3,7 +3,7 @@
 //! Redis raises two kinds: messages, which are strings, and error replies, which are tables with a field `err`.
 //! `mlua` raises a Rust error as a userdata, so [`caught`] converts the error before a script sees it.
 
-use crate::sandbox::SCRIPT_NAME;
+use crate::sandbox::{OWN_NAME, SCRIPT_NAME};
 use mlua::{Error, IntoLua, Lua, Result, Value};
 
 /// The text of a raised error is cut after this many bytes.
@@ -38,9 +38,19 @@ pub fn located(lua: &Lua, message: impl std::fmt::Display) -> Error {
     }
 }
 
+/// Lets a message that names a line of this crate's Lua code name the current line of the script.
+pub fn relocated(lua: &Lua, raised: &Value) -> Value {
+    let moved = raised.as_string().and_then(|text| {
+        let text = shortened(&text.as_bytes());
+        let (_line, message) = text.strip_prefix(&OWN_NAME[1..])?.strip_prefix(':')?.split_once(": ")?;
+        Some(Value::Error(Box::new(located(lua, message))))
+    });
+    moved.unwrap_or_else(|| raised.clone())
+}
+
 /// What a script gets when it catches `raised`.
 pub fn caught(lua: &Lua, raised: Value) -> Result<Value> {
-    match raised {
+    match relocated(lua, &raised) {
         Value::Error(error) if is_reply(&error) => lua.create_table_from([("err", message(&error))]).map(Value::Table),
         Value::Error(error) => message(&error).into_lua(lua),
         other => Ok(other),

@@ -29,7 +29,7 @@ pub trait Host {
     /// Runs a command for `redis.call` or `redis.pcall`; `args` is never empty. Appends exactly one RESP reply to `out`.
     fn call(&mut self, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>);
 
-    /// Asked every few thousand instructions, so never for a short script. `true` ends the script.
+    /// Asked every few thousand instructions, and more often during work on large values. `true` ends the script.
     fn is_overdue(&mut self) -> bool;
 }
 

@@ -1,13 +1,25 @@
 //! The Lua functions that are written in Rust.
 //!
 //! * `redis`: commands, replies and the log.
+//! * `json`, `msgpack`, `structs`, `bit`: the libraries that Redis adds to Lua.
+//! * `string`, `pattern`, `random`: replacements for functions of Lua that would escape the limits of a run.
 
+mod bit;
+mod json;
+mod msgpack;
+mod pattern;
+mod random;
 mod redis;
+mod string;
+mod structs;
 
 use crate::native::Library;
 use crate::run::Run;
 use mlua::{Lua, Result, Table};
 use std::rc::Rc;
+
+/// Tables inside tables in JSON and MessagePack. The conversions are recursive and use the stack of the core.
+const DEPTH_MAX: usize = 128;
 
 /// Adds the functions to the real globals. A function replaces Lua's own function of the same name.
 pub fn install(lua: &Lua, run: &Rc<Run>) -> Result<()> {
@@ -16,5 +28,11 @@ pub fn install(lua: &Lua, run: &Rc<Run>) -> Result<()> {
         lua.globals().raw_set(name, &table)?;
         Ok(Library { lua, run, table })
     };
+    bit::install(&library("bit")?)?;
+    json::install(&library("cjson")?)?;
+    msgpack::install(&library("cmsgpack")?)?;
+    random::install(&library("math")?)?;
+    string::install(&library("string")?)?;
+    structs::install(&library("struct")?)?;
     redis::install(&library("redis")?)
 }

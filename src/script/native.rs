@@ -8,6 +8,8 @@ use std::rc::Rc;
 
 /// The longest reply, command or string that Rust builds for a script. Lua's memory limit does not count such buffers.
 pub const BUFFER_BYTES_MAX: usize = 64 << 20;
+/// The stack of one Lua function holds no more values.
+const RESULTS_MAX: usize = 8000;
 
 /// A table that is being filled with functions.
 pub struct Library<'a> {
@@ -58,6 +60,10 @@ impl Native<'_> {
         Ok(i64::from(self.number(position)? as i32))
     }
 
+    pub fn integer_or(&self, position: usize, default: i64) -> Result<i64> {
+        if self.value(position).is_nil() { Ok(default) } else { self.integer(position) }
+    }
+
     pub fn error(&self, message: impl Display) -> Error {
         failure::located(self.lua, message)
     }
@@ -103,4 +109,33 @@ pub fn type_name(value: &Value) -> &'static str {
 /// Lua 5.1 has one type of number, which `mlua` shows as two.
 pub fn as_number(value: &Value) -> Option<f64> {
     value.as_number().or(value.as_integer().map(|integer| integer as f64))
+}
+
+/// Adds one of a number of results that the input decides.
+pub fn push_result(native: &Native<'_>, results: &mut MultiValue, value: Value) -> Result<()> {
+    if results.len() >= RESULTS_MAX {
+        return Err(native.error("too many results"));
+    }
+    results.push_back(value);
+    Ok(())
+}
+
+/// The keys of a table, as far as they decide between an array and a map.
+pub struct Shape {
+    pub pairs: usize,
+    /// The highest key, if all keys are positive integers. 0 for an empty table.
+    pub last_index: Option<usize>,
+}
+
+impl Shape {
+    pub fn of(run: &Run, table: &Table) -> Result<Self> {
+        let mut shape = Self { pairs: 0, last_index: Some(0) };
+        table.for_each(|key: Value, _: bool| {
+            let index = key.as_usize().filter(|index| *index > 0);
+            shape.pairs += 1;
+            shape.last_index = shape.last_index.zip(index).map(|(last, index)| last.max(index));
+            run.spend(1)
+        })?;
+        Ok(shape)
+    }
 }

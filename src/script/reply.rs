@@ -1,7 +1,7 @@
 //! RESP replies to Lua values and back, by the rules of Redis 7. No conversion calls a metamethod.
 
 use crate::Protocol;
-use crate::native::{BUFFER_BYTES_MAX, Native, as_number};
+use crate::native::{BUFFER_BYTES_MAX, Native, Shape, as_number};
 use crate::run::Run;
 use annulus_net::resp::{reader, writer};
 use mlua::{Error, IntoLua, Lua, Result, Table, Value};
@@ -117,10 +117,10 @@ impl Writer<'_> {
         {
             self.verbatim(&format.as_bytes(), &text.as_bytes())
         } else if let Value::Table(map) = table.raw_get("map")? {
-            writer::map_header(self.out, self.protocol, count_pairs(self.run, &map)?);
+            writer::map_header(self.out, self.protocol, Shape::of(self.run, &map)?.pairs);
             map.for_each(|key, value| self.value(&key, depth).and_then(|()| self.value(&value, depth)))
         } else if let Value::Table(set) = table.raw_get("set")? {
-            writer::set_header(self.out, self.protocol, count_pairs(self.run, &set)?);
+            writer::set_header(self.out, self.protocol, Shape::of(self.run, &set)?.pairs);
             set.for_each(|member, _: Value| self.value(&member, depth))
         } else {
             let length =
@@ -158,8 +158,4 @@ impl Writer<'_> {
         }
         self.run.spend_bytes(more)
     }
-}
-
-fn count_pairs(run: &Run, table: &Table) -> Result<usize> {
-    table.pairs::<bool, bool>().try_fold(0, |count, pair| pair.and_then(|_| run.spend(1)).map(|()| count + 1))
 }

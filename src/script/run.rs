@@ -1,7 +1,8 @@
 //! The connection from a running script to its host, and the time limit.
 //!
 //! Lua code is counted by a hook. Functions in Rust count their own work with [`Run::spend`]. One instruction, or one
-//! function of Lua's C library, cannot be interrupted; its work is bounded by the memory limit.
+//! function of Lua's C library, cannot be interrupted; its work is bounded by the memory limit. Nor can the compiler,
+//! whose time is quadratic in the length of a chain of `or`, `and` or `elseif`.
 //!
 //! Invariant: after a stop the host is not used again, and every function that catches errors raises the stop again.
 
@@ -13,6 +14,9 @@ use std::rc::Rc;
 
 /// Instructions, or steps of a similar cost, between two questions to the host.
 const STEPS_PER_CHECK: usize = 2000;
+const STEPS_PER_HOOK: usize = 100;
+/// In a larger state one instruction may copy for milliseconds, so each call of the hook asks the host.
+const LARGE_MEMORY_BYTES: usize = 8 << 20;
 const BYTES_PER_STEP: usize = 32;
 const STEPS_PER_COMMAND: usize = 100;
 const KEPT_REPLY_BYTES_MAX: usize = 16 << 10;
@@ -56,8 +60,11 @@ impl Run {
         self.steps.set(0);
         // Setting the hook restarts Lua's count. Coroutines inherit only a global hook.
         let run = Rc::clone(self);
-        let triggers = HookTriggers::new().every_nth_instruction(STEPS_PER_CHECK as u32);
-        lua.set_global_hook(triggers, move |_, _| run.check_time().map(|()| VmState::Continue))?;
+        let triggers = HookTriggers::new().every_nth_instruction(STEPS_PER_HOOK as u32);
+        lua.set_global_hook(triggers, move |lua, _| {
+            let steps = if lua.used_memory() > LARGE_MEMORY_BYTES { STEPS_PER_CHECK } else { STEPS_PER_HOOK };
+            run.spend(steps).map(|()| VmState::Continue)
+        })?;
         lua.scope(|scope| {
             self.host.replace(Some(scope.create_function_mut(|_, ()| Ok(self.serve(host)))?));
             let result = body();

@@ -114,6 +114,16 @@ function table.remove(t, position)
   return remove(t, position)
 end
 
+local function after_building(text)
+  if #text > 16 * LONG then check_time() end
+  return text
+end
+
+local format, concat = string.format, table.concat
+
+function string.format(...) return after_building(format(...)) end
+function table.concat(...) return after_building(concat(...)) end
+
 -- A callback in C runs no instructions, so a Lua function is put around each callback.
 local function counted(callback)
   return function(a, b) return callback(a, b) end

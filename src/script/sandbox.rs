@@ -10,6 +10,8 @@ use std::rc::Rc;
 
 /// The name of every script in messages.
 pub const SCRIPT_NAME: &str = "@user_script";
+/// The name of this crate's Lua code in messages.
+pub const OWN_NAME: &str = "@sandbox";
 
 pub struct Sandbox {
     globals: Table,
@@ -30,9 +32,9 @@ impl Sandbox {
         })?;
         helpers.define("note_line", |native| {
             native.run.failed_line.set(failure::current_line(native.lua));
-            Ok(native.value(1).clone())
+            Ok(failure::relocated(native.lua, native.value(1)))
         })?;
-        let (globals, enter) = lua.load(include_str!("sandbox.lua")).set_name("@sandbox").call(helpers.table)?;
+        let (globals, enter) = lua.load(include_str!("sandbox.lua")).set_name(OWN_NAME).call(helpers.table)?;
         Ok(Self { globals, enter, _script_name: lua.create_string(SCRIPT_NAME)? })
     }
 
