@@ -3,7 +3,6 @@
 use super::*;
 use annulus_net::resp::{reader, writer};
 
-#[derive(Default)]
 struct Mock {
     questions: usize,
     questions_max: usize,
@@ -55,4 +54,167 @@ fn a_run_ends_in_one_of_three_ways() {
     ] {
         assert_eq!(eval(&mut interpreter, source, Protocol::Resp2, 0), (ended, reply.into()));
     }
+}
+
+/// Runs all scripts in one interpreter. Each reply must contain the text beside its script.
+fn check(ended: Ended, questions_max: usize, cases: &[(&str, &str)]) {
+    let mut interpreter = Interpreter::default();
+    for (source, part) in cases {
+        let got = eval(&mut interpreter, source, Protocol::Resp2, questions_max);
+        assert!(got.0 == ended && got.1.contains(part), "{source}: {got:?}");
+        let next = eval(&mut interpreter, "return {redis.call('echo', 1), false}", Protocol::Resp2, 0);
+        assert_eq!(next.1, "*2 $1 1 $-1", "after {source}");
+    }
+}
+
+#[test]
+fn replies_are_those_of_redis() {
+    let mut interpreter = Interpreter::default();
+    let mut differences = Vec::new();
+    for case in include_str!("tests/redis.txt").split("\n\n").filter(|case| !case.starts_with('#')) {
+        let lines: Vec<&str> = case.lines().collect();
+        for (protocol, expected) in [(Protocol::Resp2, lines[1]), (Protocol::Resp3, lines[lines.len() - 1])] {
+            let (_, reply) = eval(&mut interpreter, lines[0], protocol, 1000);
+            if reply != expected {
+                differences.push(format!("{case}\nbut in {protocol:?}: {reply}"));
+            }
+        }
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n\n"));
+}
+
+#[test]
+fn patterns_match_as_in_lua() {
+    let source = include_str!("tests/patterns.lua");
+    let expected: String = mlua::Lua::new().load(source).eval().unwrap();
+    let (_, reply) = eval(&mut Interpreter::default(), source, Protocol::Resp2, usize::MAX);
+    let (length, lines) = reply.split_once(' ').unwrap();
+    lines.split(';').zip(expected.split(';')).for_each(|(line, expected)| assert_eq!(line, expected));
+    assert_eq!(length, format!("${}", expected.len()));
+}
+
+#[test]
+fn replies_of_commands_pass_through_a_script() {
+    let mut interpreter = Interpreter::default();
+    let unchanged =
+        ["+OK", "-NO", ":-1", "_", "#f", ",1.5", ",-inf", "(12", "=5 txt:a", "%1 $1 a *1 :1", "~1 :2", "*0"];
+    for (given, expected) in unchanged.map(|reply| (reply, reply)).into_iter().chain([("$-1", "#f"), ("*-1", "#f")]) {
+        let source = format!("redis.setresp(3) return redis.pcall('raw', (('{given} '):gsub(' ', '\\r\\n')))");
+        assert_eq!(eval(&mut interpreter, &source, Protocol::Resp3, 0), (Ended::Returned, expected.into()));
+    }
+}
+
+#[test]
+fn no_script_escapes_the_time_limit() {
+    let cases = [
+        "while true do pcall(spin) end",
+        "pcall(spin) redis.pcall('echo', 1) return 1",
+        "while true do xpcall(spin, spin) end",
+        "while true do xpcall(error, spin) end",
+        "while true do coroutine.resume(coroutine.create(spin)) end",
+        "while true do pcall(coroutine.wrap(spin)) end",
+        "while true do load(spin) end",
+        "while true do redis.pcall('echo', 1) end",
+        "local function f(n) for i = 1, n do coroutine.wrap(f)(n - 1) end end f(20)",
+        "string.find(('a'):rep(99), ('a*'):rep(20) .. 'b')",
+        "string.gsub('a', 'a', spin)",
+        "table.sort({('a'):rep(7000):byte(1, -1)}, rawequal)",
+        "return wide",
+        "cjson.encode(wide)",
+        "cmsgpack.pack(wide)",
+    ];
+    let start = "local function spin() while true do end end local wide for i = 1, 25 do wide = {wide, wide, wide} end";
+    let sources = cases.map(|case| format!("{start} {case}"));
+    check(Ended::Overdue, 10, &sources.each_ref().map(|source| (source.as_str(), "-BUSY")));
+}
+
+#[test]
+fn sizes_and_depths_are_limited() {
+    let cases = [
+        ("local s = ('a'):rep(2^25) return s .. s .. s .. s .. s .. s .. s .. s", "not enough memory"),
+        ("return ('a'):rep(2^40)", "'rep' needs more than"),
+        ("local s = ('a'):rep(2^25) return {s, s, s}", "larger than"),
+        ("local s = ('a'):rep(2^25) redis.call('count', s, s, s)", "'call' needs more than"),
+        ("local t = {} t[1] = t t[2] = t return t", "nested deeper than 30"),
+        ("local t = {} t.map = {a = t} return t", "nested deeper than 30"),
+        ("local t = {} t.a = t cjson.encode(t)", "excessive nesting"),
+        ("cjson.decode(('['):rep(1e5))", "too many nested"),
+        ("cmsgpack.unpack(('\\145'):rep(1e5))", "Too many nested"),
+        ("cmsgpack.unpack(('\\1'):rep(1e5))", "too many results"),
+        ("cmsgpack.unpack(('\\160'):rep(1e5))", "stack"),
+        ("string.find(('a'):rep(1e5), ('a?'):rep(1e5))", "pattern too complex"),
+        ("local function f() ('a'):gsub('a', f) end f()", "stack overflow"),
+        ("local function f() table.sort({1, 2}, f) end f()", "stack overflow"),
+        ("local function f() pcall(f) while true do end end f()", "stack overflow"),
+        ("table.insert({}, -2^31, 1)", "out of bounds"),
+        ("\x1bLua", "binary chunk"),
+    ];
+    check(Ended::Failed, 10_000, &cases);
+}
+
+#[test]
+fn large_but_allowed_work_succeeds() {
+    let cases = [
+        ("return ('aB'):upper() .. ('aB'):lower() .. ('aB'):reverse()", "ABabBa"),
+        ("return #redis.call('echo', ('a'):rep(2^25))", ":33554432"),
+        ("local t = {} for i = 1, 7900 do t[i] = 'a' end return redis.call('count', unpack(t))", ":7900"),
+        ("return #redis.call('raw', '*20000\\r\\n' .. ('+a\\r\\n'):rep(20000))", ":20000"),
+        ("return {redis.call('echo', 0.1), redis.call('echo', 1e17)}", "0.1 $18 100000000000000000"),
+    ];
+    check(Ended::Returned, 10_000, &cases);
+}
+
+#[test]
+fn every_reachable_table_is_read_only() {
+    let walk = "local seen = {[KEYS] = 1, [ARGV] = 1}
+        local function walk(t)
+          if type(t) ~= 'table' or seen[t] then return end
+          seen[t] = 1
+          assert(not pcall(rawset, t, 'a', 1) and not pcall(function() t.a = 1 end))
+          walk(getmetatable(t))
+          for _, inner in pairs(t) do walk(inner) end
+        end
+        walk(_G) walk(getmetatable('')) return seen[redis]";
+    let absent = "for name in ('os io debug require dofile loadfile getfenv setfenv newproxy print'):gmatch('%a+') do
+        assert(not rawget(_G, name), name) end return not string.dump";
+    check(Ended::Returned, 100, &[(walk, ":1"), (absent, ":1")]);
+}
+
+#[test]
+fn a_seed_ends_with_its_run() {
+    let mut interpreter = Interpreter::default();
+    let source = "local drawn = {math.random(1e9), math.random(1e9)} math.randomseed(1) return drawn";
+    let [_, second, third] = [(); 3].map(|()| eval(&mut interpreter, source, Protocol::Resp2, 0));
+    assert_ne!(second, third);
+}
+
+#[test]
+fn more_short_scripts_than_the_cache_holds_run_without_a_question() {
+    let mut interpreter = Interpreter::default();
+    for number in (0..1500).chain(0..10) {
+        assert_eq!(eval(&mut interpreter, &format!("return {number}"), Protocol::Resp2, 0).1, format!(":{number}"));
+    }
+}
+
+#[test]
+fn the_first_line_has_flags() {
+    for (source, expected) in [
+        ("return 1", Ok(true)),
+        ("#!lua flags=\n", Ok(true)),
+        ("#!lua flags=allow-oom,no-writes\r\n", Ok(false)),
+        ("#!lua", Err("ERR Invalid script shebang")),
+        ("#!js\n", Err("ERR Unexpected engine in script shebang: #!js")),
+        ("#!lua a\n", Err("ERR Unknown lua shebang option: a")),
+        ("#!lua flags=x\n", Err("ERR Unexpected flag in script shebang: x")),
+    ] {
+        assert_eq!(Script::new(source.as_bytes()).map(|script| script.may_write()), expected.map_err(String::from));
+    }
+}
+
+#[test]
+fn a_sha_is_read_in_any_case() {
+    let hex = b"e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    assert_eq!(&sha_to_hex(&sha(b"return 1")), hex);
+    assert_eq!(sha_from_hex(&hex.to_ascii_uppercase()), Some(sha(b"return 1")));
+    assert_eq!((sha_from_hex(&hex[1..]), sha_from_hex(&[b'g'; 40])), (None, None));
 }
