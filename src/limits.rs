@@ -70,8 +70,10 @@ pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 pub const UNIT_REPLY_BYTES_MAX: usize = 128 << 20;
 /// Keys of one MSETNX, which sets them one after the other.
 pub const NEW_KEYS_MAX: usize = 10_000;
-/// Bytes of one script. A core does nothing else while it compiles one.
-pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
+/// Commands that share one claim of their key.
+pub const SHARED_CLAIM_COMMANDS_MAX: usize = 1024;
+/// How long they may run together before the rest waits for the next claim.
+pub const SHARED_CLAIM_RUNS: Duration = Duration::from_millis(1);
 /// Scripts that a node keeps.
 pub const SCRIPTS_MAX: usize = 10_000;
 /// Bytes of all of them.

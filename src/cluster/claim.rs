@@ -28,7 +28,7 @@ use crate::get::GetCommand;
 use crate::ids::{Fingerprint, Home, NodeId};
 use crate::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
 use crate::mutation::{Mutation, mutated};
-use crate::promises::{Grant, guards, is_guard};
+use crate::promises::{Grant, guards, has_claimed, is_guard};
 use crate::put::{NODES_RETRY_US, PutCommand, merge_into, next_retry_us};
 use crate::slab::Handle;
 use crate::stamping::NotNow;
@@ -37,6 +37,8 @@ use crate::versions::VersionsView;
 
 /// So many ballots are tried at once; then it waits a while.
 const TRIES_MAX: u8 = 8;
+/// The guard that coordinates a claim is silent after so many times the wait for one answer: it asks others, and may have a line.
+const SILENT_AFTER: u64 = 3;
 /// How long it waits for this node itself.
 const STORE_RETRY_US: u64 = 2_000;
 
@@ -71,6 +73,8 @@ pub(crate) struct Claim {
     /// The guard that coordinates it, if that is another node; and those that have refused to.
     through: Option<NodeId>,
     refused_by: Nodes,
+    /// It has given up a guard that was silent. It does so once: over a slow network every guard seems silent.
+    has_turned_away: bool,
     partition: u16,
     key: Vec<u8>,
     own_last: Option<Dot>,
@@ -112,7 +116,7 @@ impl Claim {
         self.key.extend_from_slice(key.bytes);
         (self.own_last, self.quorum, self.deadline_us) = (command.own_last, command.quorum, command.deadline_us);
         (self.above, self.tries, self.retry_us) = (Clock::ZERO, 0, NODES_RETRY_US);
-        self.ballot = None;
+        (self.ballot, self.through, self.has_turned_away) = (None, None, false);
     }
 
     /// Waits behind another command of the key.
@@ -125,6 +129,12 @@ impl Claim {
         let is_new = matches!(self.phase, Phase::Done | Phase::Queued | Phase::Again);
         assert!(is_new, "a claim starts when it waits");
         let node = turn.common.node;
+        if turn.common.awaits_clocks && !self.origin.is_forward() {
+            // By a wrong clock the command would take a lock that has not expired.
+            self.wait();
+            self.awaits_store = true;
+            return;
+        }
         self.through =
             if self.origin.is_forward() { None } else { self.first_guard(turn).filter(|first| *first != node) };
         if let Some(first) = self.through {
@@ -170,8 +180,9 @@ impl Claim {
     /// The first guard that answers, in an order on which all nodes agree, but for those that have refused.
     fn first_guard(&self, turn: &Turn<'_>) -> Option<NodeId> {
         let guards = guards(turn, self.partition, self.quorum.n);
-        let left = || guards.iter().copied().filter(|guard| !self.refused_by.contains(guard));
-        left().find(|guard| turn.is_usable(*guard)).or_else(|| left().next())
+        let is_able = |guard: &NodeId| *guard != turn.common.node || turn.store.takes_writes();
+        let left = || guards.iter().copied().filter(|guard| !self.refused_by.contains(guard) && is_able(guard));
+        left().find(|guard| !turn.common.silent_guards.contains(guard)).or_else(|| left().next())
     }
 
     fn pass_on(&mut self, turn: &mut Turn<'_>, id: Handle, first: NodeId) {
@@ -189,7 +200,7 @@ impl Claim {
         let message = turn.write_message(self.partition, id.request(), &claim);
         turn.wait_for(first, id.request());
         turn.send(first, self.partition, &message);
-        self.late_us = turn.now.steady_us + turn.common.limits.reroute_after_us;
+        self.late_us = turn.now.steady_us + SILENT_AFTER * turn.common.limits.reroute_after_us;
         self.wake_us = self.deadline_us.min(self.late_us);
     }
 
@@ -338,7 +349,8 @@ impl Claim {
 
     /// A node will not answer; true when that changes something, at once.
     pub(crate) fn on_unreachable(&mut self, node: NodeId) -> bool {
-        let was_waiting = self.is_answered_by(node);
+        let was_written = self.phase == Phase::Writing && self.waiting.contains(&node);
+        let was_waiting = self.is_answered_by(node) || was_written;
         let was_fetched = self.phase == Phase::Asking && self.evidence.is_fetched(node);
         if was_fetched {
             self.lose(node);
@@ -348,8 +360,11 @@ impl Claim {
 
     /// Does what can be done with what is known now.
     fn proceed(&mut self, turn: &mut Turn<'_>, id: Handle) {
-        if self.phase == Phase::Asking && self.through.is_some() {
+        if let Some(guard) = self.through.filter(|_| self.phase == Phase::Asking) {
             if self.waiting.is_empty() {
+                self.refused_by.push(guard);
+                turn.common.silent_guards.retain(|silent| *silent != guard && turn.routes.is_up(*silent));
+                turn.common.silent_guards.push(guard);
                 self.begin_anew(Clock::ZERO);
             }
             return;
@@ -370,7 +385,10 @@ impl Claim {
         }
         let has_own = self.own_last.is_none_or(|own| self.evidence.covers(own));
         if self.promised.len() >= self.needed() && (has_own || self.waiting.is_empty()) {
-            let reach = if has_own { Reach::Owners } else { Reach::Nodes };
+            // A claimed write that fewer than most guards have may yet vanish. Whoever relies on it has to write it again.
+            let lacking = || self.evidence.stale(self.promised.iter().copied()).len();
+            let is_firm = !has_claimed(object) || self.promised.len() - lacking() >= self.needed();
+            let reach = if has_own && is_firm { Reach::Owners } else { Reach::Nodes };
             turn.answer_found((self.origin, self.partition), object, reach);
             turn.common.counters.claims += 1;
             self.hold(turn);
@@ -443,22 +461,26 @@ impl Claim {
                     let late: Nodes = self.waiting.clone();
                     late.into_iter().for_each(|node| turn.avoid(node));
                     self.wake_us = self.deadline_us;
+                    if self.through.is_some() && !self.has_turned_away {
+                        self.send_release(turn, id);
+                        self.waiting.clear();
+                        self.has_turned_away = true;
+                    }
                 }
                 self.proceed(turn, id);
             }
         }
     }
 
-    /// Whether this client, or this core of another node for one of its own, decides what to write.
-    pub(crate) fn is_held_by(&self, claimant: Origin) -> bool {
-        let is_same = match (self.origin, claimant) {
+    /// Whether it is the claim of this client, or of this core of another node.
+    pub(crate) fn is_of(&self, claimant: Origin) -> bool {
+        match (self.origin, claimant) {
             (Origin::Client(own), Origin::Client(other)) => own == other,
             (Origin::Forward { from, session, .. }, Origin::Forward { from: node, session: other, .. }) => {
                 from == node && session == other
             }
             _ => false,
-        };
-        self.phase == Phase::Held && is_same
+        }
     }
 
     /// What the client's write needs: the claim ends with it. `None` where the write goes through another guard.
@@ -498,10 +520,17 @@ impl Claim {
         turn.send(guard, self.partition, &message);
     }
 
-    /// The client writes nothing.
+    /// The client writes nothing, or the node that passed the claim on waits for it no longer.
     pub(crate) fn release(&mut self, turn: &mut Turn<'_>, id: Handle) {
-        assert!(self.phase == Phase::Held, "a client releases what it holds");
-        self.phase = Phase::Done;
+        if self.phase == Phase::Held {
+            self.phase = Phase::Done;
+            self.send_release(turn, id);
+        } else if self.origin.is_forward() {
+            self.fail(turn, Failure::NotCoordinating);
+        }
+    }
+
+    fn send_release(&self, turn: &mut Turn<'_>, id: Handle) {
         if let Some(guard) = self.through {
             let message = turn.write_message(self.partition, id.request(), &Message::Release { hash: self.hash });
             turn.send(guard, self.partition, &message);

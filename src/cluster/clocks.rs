@@ -18,6 +18,8 @@ use crate::turn::Turn;
 const ASK_EVERY_US: (u64, u64) = (1_000_000, 60_000_000);
 /// An answer that took longer says too little of now: it may be off by half of that.
 const ANSWER_US_MAX: u64 = 200_000;
+/// For so long after a start claims wait for the members' clocks. Not for ever: most guards of a key may answer where most members do not.
+const AWAITED_US: u64 = 500_000;
 /// How often it is looked whose clock is in the middle.
 const LOOK_EVERY_US: u64 = 100_000;
 /// Clocks that are no farther apart agree, in milliseconds: more than a network adds to what is measured, and far more than clocks differ
@@ -37,6 +39,8 @@ pub(crate) struct MemberClocks {
     own_ms: Option<i64>,
     asked_us: Option<u64>,
     looked_us: Option<u64>,
+    /// When the core first had others to ask.
+    began_us: Option<u64>,
 }
 
 impl MemberClocks {
@@ -44,6 +48,7 @@ impl MemberClocks {
     pub(crate) fn on_tick(&mut self, turn: &mut Turn<'_>) {
         if !turn.routes.knows_ends() {
             *self = Self::default();
+            turn.common.awaits_clocks = false;
             turn.store.settle(0);
             return;
         }
@@ -55,6 +60,13 @@ impl MemberClocks {
         let common_ms = self.middle_ms.map_or(0, |middle_ms| steady_ms.saturating_add_signed(middle_ms));
         turn.store.settle(if mutated(Mutation::OwnClockExpires) { turn.now.unix_ms } else { common_ms });
         self.ask(turn);
+        if self.began_us.is_none()
+            && turn.routes.members().iter().any(|node| *node != turn.common.node && turn.routes.is_up(*node))
+        {
+            self.began_us = Some(turn.now.steady_us);
+        }
+        let is_young = self.began_us.is_some_and(|began_us| turn.now.steady_us < began_us + AWAITED_US);
+        turn.common.awaits_clocks = is_young && self.middle_ms.is_none();
     }
 
     fn look(&mut self, now: Now, own: NodeId, members: &[NodeId]) {

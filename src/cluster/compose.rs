@@ -13,7 +13,9 @@
 //!
 //! Invariant: the object includes everything that this node had of the key when it was stamped.
 
-use annulus_object::{CONTEXT_ENTRIES_MAX, Clock, Context, Dot, ObjectView, SiblingRef, Version, Write, encode_object};
+use annulus_object::{
+    Actor, CONTEXT_ENTRIES_MAX, Clock, Context, Dot, ObjectView, SiblingRef, Version, Write, encode_object,
+};
 use smallvec::SmallVec;
 
 use crate::event::Key;
@@ -171,13 +173,15 @@ pub(crate) fn compose(
     }
     let lost_by = turn.routes.standing(write.key.partition).lost_by;
     let (at, place) = ((turn.now.unix_ms, above), (write.key.partition, is_owner, lost_by));
-    let ballot = ballot.filter(|_| !mutated(Mutation::BallotIsNoDot));
-    let stamped = match ballot {
-        Some(ballot) if ballot.clock > above && common.stamping.holds(ballot, place.0, lost_by) => Ok(ballot),
+    let stamped = match ballot.filter(|_| !mutated(Mutation::BallotIsNoDot)) {
+        Some(ballot) if ballot.clock > above => Ok(ballot),
         Some(_) => Err(NotNow),
         None => common.stamping.stamp(turn.store, at, place, turn.effects),
     };
-    let dot = stamped.map_err(|NotNow| Obstacle::NotNow)?;
+    let mut dot = stamped.map_err(|NotNow| Obstacle::NotNow)?;
+    if ballot.is_some() && !mutated(Mutation::OlderBallotStays) {
+        dot.actor = Actor::CLAIMS;
+    }
     assert!(!context.covers(dot), "a new dot is one that nobody has seen (rule S1)");
     assert!(!versions.siblings.iter().any(|known| known.dot == dot), "no two writes have one dot");
     if mutated(Mutation::ContextNotOnWire) {

@@ -44,6 +44,7 @@ pub enum Reach {
     /// As many owners as R have answered, and what the client wrote last is among it.
     Owners,
     /// As many nodes, but some of them stand in for owners; or what the client wrote last was not found. It may be stale.
+    /// Of a claim also: too few guards have what was found, so the client writes it again if it changes nothing.
     Nodes,
     /// Fewer nodes than R have answered in time: this is what is known. A command that relies on R must not use it.
     Fewer,

@@ -201,7 +201,7 @@ impl Holdings {
         let wanted = u8::try_from(ring.wanted()).expect("copies are counted in a byte");
         let mut holdings = Self::new(own, ring.partitions(), wanted);
         holdings.take_ring(ring);
-        let whole = Member { silent: Some(State::Whole), ..Member::default() };
+        let whole = Member { silent: Some(State::Whole), version: u32::MAX, ..Member::default() };
         holdings.members = ring.loads().map(|(member, _)| (member.node, whole)).collect();
         holdings.is_mixed = true;
         holdings

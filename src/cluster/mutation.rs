@@ -286,6 +286,8 @@ mutations! {
     PromisesForgotten = "promises-forgotten",
     /// A claimed write is stamped anew: its dot is not the ballot that was promised.
     BallotIsNoDot = "ballot-is-no-dot",
+    /// A claimed write replaces only what it has seen: one that ended in doubt comes back beside it.
+    OlderBallotStays = "older-ballot-stays",
     /// A guard takes a claimed write though it has promised a newer ballot.
     PromisedWriteTaken = "promised-write-taken",
     /// Guards promise to nodes that know other guards.

@@ -7,7 +7,7 @@
 //! coordinator ── claim, ballot ──▶ guards     a guard that has promised no newer ballot promises this one, and tells its versions
 //!             ◀── versions ─────              from most guards: what was written last is among them
 //!             the command runs
-//!             ── write ───────────▶ owners    its dot is the ballot; a guard that has promised a newer one meanwhile refuses it
+//!             ── write ───────────▶ owners    its clock is the ballot's; a guard that has promised a newer one meanwhile refuses it
 //!             ◀── stored ──────               by most guards: it is carried out
 //! ```
 //!
@@ -15,6 +15,10 @@
 //! that write from then on. Whoever promises and whoever stores have to know the same guards, and since when each of them has everything:
 //! the mark of the partition says so ([`crate::route::Standing::mark`]). So the guards may change in between. Hints, and owners that are
 //! being filled, get the write and never count.
+//!
+//! A write that ended in doubt may lie on one guard that the next claim does not hear. It must not come back beside that claim's write. So
+//! all claimed writes have one actor ([`Actor::CLAIMS`]), and merging keeps only the one with the newest ballot. A clock is promised to one
+//! coordinator only, so no two writes of a key have one dot.
 //!
 //! Promises are in memory only. A start forgets them. So a ballot is promised only a little ahead of the wall clock, and after a start
 //! nothing is promised that is not further ahead. A ballot of a node whose clock is fast is promised once the store's own clock will be
@@ -25,7 +29,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_object::{Clock, Dot};
+use annulus_object::{Actor, Clock, Dot, ObjectView};
 
 use crate::evidence::Nodes;
 use crate::ids::{Fingerprint, NodeId, PartitionId};
@@ -62,6 +66,13 @@ fn guards_by(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) ->
 #[must_use]
 pub fn are_enough(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> bool {
     guards_by(routes, own, partition, n).len() >= usize::from(most_of(n))
+}
+
+/// Whether a checked object, empty where there is none, has a version that was written under a claim.
+#[must_use]
+pub fn has_claimed(object: &[u8]) -> bool {
+    !object.is_empty()
+        && ObjectView::checked_before(object).siblings().any(|sibling| sibling.dot.actor == Actor::CLAIMS)
 }
 
 /// Whether this node is a guard of a partition, for somebody who goes by the guards of this mark.
@@ -116,7 +127,12 @@ impl Promises {
             return Err(forgotten);
         }
         let known = self.newer.get(&hash).or_else(|| self.older.get(&hash)).copied();
-        if let Some(known) = known.filter(|known| *known > ballot && !mutated(Mutation::PromisesBroken)) {
+        // Whoever writes at a clock was promised it by most guards.
+        let is_rival =
+            |known: &Dot| known.clock == ballot.clock && ![known.actor, Actor::CLAIMS].contains(&ballot.actor);
+        if let Some(known) =
+            known.filter(|known| (known.clock > ballot.clock || is_rival(known)) && !mutated(Mutation::PromisesBroken))
+        {
             return Err(known.clock);
         }
         if ballot.clock > ahead && !store.keep_clock(ballot.clock) {
@@ -135,8 +151,6 @@ impl Promises {
 
 #[cfg(test)]
 mod tests {
-    use annulus_object::Actor;
-
     use super::*;
     use crate::store::example::Stamps;
 
@@ -151,11 +165,7 @@ mod tests {
         assert_eq!(promises.give((&mut store, 0), 7, ballot(100, 1)), ahead(100), "before the start");
         assert_eq!(promises.give((&mut store, 0), 7, ballot(110, 2)), Ok(()));
         assert_eq!(promises.give((&mut store, 0), 7, ballot(110, 2)), Ok(()), "it writes");
-        assert_eq!(
-            promises.give((&mut store, 0), 7, ballot(110, 1)),
-            ahead(110),
-            "of two with one clock the larger actor's"
-        );
+        assert_eq!(promises.give((&mut store, 0), 7, ballot(110, 3)), ahead(110), "a clock is promised once");
         assert_eq!(promises.give((&mut store, 0), 8, ballot(105, 1)), Ok(()), "another key");
         for number in 0..2 * KEPT_MAX as u64 {
             assert_eq!(promises.give((&mut store, 0), 1_000 + u128::from(number), ballot(200 + number, 1)), Ok(()));

@@ -327,7 +327,7 @@ impl Put {
         let stamped = self.stamped.expect("what is stored was stamped");
         assert!(self.phase == Phase::Copying, "a write does not end before its own copy has");
         let is_stored = result.is_ok();
-        if part == OWN_COPY && !is_stored && !mutated(Mutation::SameActorAfterFailedAppend) {
+        if part == OWN_COPY && !is_stored && self.grant.is_none() && !mutated(Mutation::SameActorAfterFailedAppend) {
             // Others have the write, and this node forgets it: its next stamp would seem to have seen it (rule S1).
             turn.common.stamping.retire(stamped.dot.actor, turn.effects);
         }

@@ -14,6 +14,7 @@ use crate::counters::Counters;
 use crate::custody::Custody;
 use crate::effect::{Effect, Effects, Failure};
 use crate::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
+use crate::evidence::Nodes;
 use crate::exchange::{DirtyPairs, Exchanges, Taking};
 use crate::floors::{Floors, mark_of};
 use crate::forward::once::Once;
@@ -98,6 +99,8 @@ impl Shard {
             counters: Counters::default(),
             stamping: Stamping::new(start.node, start.earlier_actor),
             promises: Promises::default(),
+            awaits_clocks: false,
+            silent_guards: Nodes::new(),
             repairs: Budget::new(limits.read_repairs_per_second),
             clock: HybridTime::default(),
             silent: SilentNodes::default(),
@@ -126,7 +129,7 @@ impl Shard {
         let turn = &mut Turn { now, store, routes, effects, common: &mut self.common };
         // Those behind them go on after this event: it may be the news that a stamp of theirs was lost.
         let mut lines = self.parts.requests.lines();
-        let is_release = matches!(event, Event::Release { .. });
+        let mut is_release = matches!(event, Event::Release { .. });
         match event {
             Event::Put(put) => self.parts.on_put(turn, &put),
             Event::Get(get) => self.parts.on_get(turn, &get),
@@ -135,7 +138,7 @@ impl Shard {
                 self.parts.on_claimed_put(turn, Origin::Client(claim), &command_of(&put))
             }
             Event::Release { claim, hash } => self.parts.requests.on_release(turn, Origin::Client(claim), hash),
-            Event::Message { from, bytes } => self.parts.on_message(turn, from, bytes),
+            Event::Message { from, bytes } => is_release = self.parts.on_message(turn, from, bytes),
             Event::Unreachable { peer } => self.parts.on_unreachable(turn, peer),
             Event::Unsent { to, message } => self.parts.on_unsent(turn, to, message),
             Event::Stored { token, result } => self.parts.on_stored(turn, token, result),
@@ -337,12 +340,15 @@ impl Parts {
         }
     }
 
-    fn on_message(&mut self, turn: &mut Turn<'_>, from: NodeId, bytes: &[u8]) {
+    /// True of a message that releases a claim.
+    fn on_message(&mut self, turn: &mut Turn<'_>, from: NodeId, bytes: &[u8]) -> bool {
         let checked = Unverified::new(bytes).check(turn.common.limits.message_bytes_max);
         let Ok((header, message)) = checked else {
             turn.common.counters.bad_messages += 1;
-            return;
+            return false;
         };
+        let is_release = matches!(message, Message::Release { .. });
+        turn.common.silent_guards.retain(|silent| *silent != from);
         turn.common.clock.observe(header.sent_ms, turn.now);
         let is_same = header.fingerprint == turn.routes.standing(header.partition).mark;
         turn.common.counters.ring_differs += u64::from(!is_same);
@@ -395,6 +401,7 @@ impl Parts {
             }
             reply => self.on_reply(turn, from, &header, &reply),
         }
+        is_release
     }
 
     /// Something that this core has asked for.

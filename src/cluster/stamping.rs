@@ -81,12 +81,6 @@ impl Stamping {
             || (actor.incarnation() <= lost_by && !mutated(Mutation::ReleasedActorStamps))
     }
 
-    /// Whether an owner may still write what it has stamped a while ago for a key of which nothing was written here since.
-    pub(crate) fn holds(&self, dot: Dot, partition: PartitionId, lost_by: u16) -> bool {
-        let is_retired = self.retired.is_some_and(|retired| dot.actor <= retired);
-        !is_retired && !self.has_forgotten(dot.actor, partition, lost_by)
-    }
-
     /// Whether a stamp could be had now. Costs nothing while all is well.
     pub(crate) fn is_possible(
         &mut self,

@@ -10,6 +10,7 @@ use crate::counters::Counters;
 use crate::custody::Custody;
 use crate::effect::{Answer, Effect, Effects, Failure, Reach, Span};
 use crate::event::{Key, Now};
+use crate::evidence::Nodes;
 use crate::exchange::{DirtyPairs, Taking};
 use crate::held::Held;
 use crate::ids::{ClientToken, Home, NodeId, PartitionId, RequestId, Session, StoreToken};
@@ -33,6 +34,11 @@ pub(crate) struct Common {
     pub(crate) counters: Counters,
     pub(crate) stamping: Stamping,
     pub(crate) promises: Promises,
+    /// The core has just begun, and most members have not told it the time yet.
+    pub(crate) awaits_clocks: bool,
+    /// Guards that have left a claim unanswered, until they are heard again. Claims do not go by `silent`: a guard that is only slow would
+    /// lose some nodes' claims and keep others, and two coordinators of a key put each other's writes in doubt.
+    pub(crate) silent_guards: Nodes,
     pub(crate) repairs: Budget,
     pub(crate) clock: HybridTime,
     /// Nodes that did not answer.

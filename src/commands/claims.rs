@@ -33,6 +33,26 @@ pub fn claims_key(command: Command, args: Args<'_>) -> bool {
     }
 }
 
+/// Whether a command is refused where too few copies answer for a claim. One that only sets or keeps an expiry goes on without: it never
+/// hides a claimed change ([`annulus_object::SiblingRef::newness`]), and sessions need it while machines are away.
+pub fn needs_claim(command: Command, args: Args<'_>) -> bool {
+    match command {
+        Command::Set => args[3..].iter().any(|option| is_condition(option) && !option.eq_ignore_ascii_case(b"KEEPTTL")),
+        Command::GetEx
+        | Command::Expire
+        | Command::PExpire
+        | Command::ExpireAt
+        | Command::PExpireAt
+        | Command::Persist => false,
+        _ => claims_key(command, args),
+    }
+}
+
+/// Whether a command can run on a draft that others have changed. A draft has no version to watch.
+pub fn may_share(command: Command, args: Args<'_>) -> bool {
+    command != Command::Exec || !super::unit::watches(args)
+}
+
 /// An option of SET after which the value that was there decides what happens, or is answered.
 fn is_condition(option: &[u8]) -> bool {
     [&b"NX"[..], b"XX", b"GET", b"KEEPTTL"].iter().any(|name| option.eq_ignore_ascii_case(name))

@@ -17,7 +17,6 @@ use super::data::{Data, Draft, Keys, Outcome, parse_integer};
 use super::table::refusals::OLD_MEMBER;
 use super::table::{self, Command, Route, Row, flag};
 use super::{Args, server, session};
-use crate::limits;
 use crate::node::scripts::{Came, KnownScripts};
 
 /// Which argument of EVAL is its first key.
@@ -52,12 +51,6 @@ impl Scripts {
     }
 
     fn learn(&mut self, source: &[u8], came: Came) -> Result<Arc<Script>, String> {
-        if source.len() > limits::SCRIPT_BYTES_MAX {
-            let (bytes, most) = (source.len(), limits::SCRIPT_BYTES_MAX);
-            return Err(format!(
-                "ERR the script has {bytes} bytes; a script has at most {most}: pass data as arguments"
-            ));
-        }
         let script = Arc::new(Script::new(source)?);
         self.interpreter.compile(&script)?;
         self.known.insert(Arc::clone(&script), came);

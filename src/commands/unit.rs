@@ -121,15 +121,20 @@ fn is_blind(command: Command, args: Args<'_>) -> bool {
     matches!(command, Command::Set | Command::SetEx | Command::PSetEx) && !claims_key(command, args)
 }
 
+/// Whether a unit tells or expects its key's version.
+pub fn watches(args: Args<'_>) -> bool {
+    !args[2].is_empty()
+}
+
 /// Whether anything in a unit depends on what its key was. After a plain SET nothing does.
 fn looks(args: Args<'_>) -> bool {
-    !args[2].is_empty() || !commands(args).next().is_some_and(|(command, args)| is_blind(command, args))
+    watches(args) || !commands(args).next().is_some_and(|(command, args)| is_blind(command, args))
 }
 
 /// Whether a unit claims its key. One that only reads, or only replaces the value, is as available as GET, SET and DEL are.
 pub fn claims(args: Args<'_>) -> bool {
     let deletes_first = matches!(commands(args).next(), Some((Command::Del | Command::Unlink, _)));
-    !args[2].is_empty() || looks(args) && !deletes_first && commands(args).any(|(_, args)| row_of(args).writes())
+    watches(args) || looks(args) && !deletes_first && commands(args).any(|(_, args)| row_of(args).writes())
 }
 
 /// Runs a unit on the core of its key.

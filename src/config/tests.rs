@@ -64,6 +64,7 @@ subscriber-output-buffer-limit = "64mb 16mb 5"
 shutdown-timeout = "3s"
 slowlog-log-slower-than = -1
 slowlog-max-len = 7
+busy-reply-threshold = 20
 latency-tracking = "no"
 relaxed-commands = true
 announce-host = "db-1.example.org"
@@ -103,6 +104,7 @@ replace-dead-after = "2h"
     let runtime = &config.runtime;
     assert!(runtime.requirepass.as_ref().unwrap().matches(b"secret"));
     assert_eq!((runtime.maxclients, runtime.timeout_s, runtime.tcp_keepalive_s), (20, 30, 0));
+    assert_eq!(runtime.script_ms_max, 20);
     assert_eq!((runtime.slowlog_slower_than_us, runtime.slowlog_entries_max), (-1, 7));
     assert_eq!((runtime.latency_tracking, runtime.log_level), (false, LogLevel::Debug));
     assert!(runtime.relaxed_commands);

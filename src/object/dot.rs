@@ -23,6 +23,10 @@ const EPOCH_UNIX_MS: u64 = 1_577_836_800_000;
 pub struct Actor(u64);
 
 impl Actor {
+    /// The actor of all writes that have claimed their key, whichever node coordinates them; no node has the id 0. A context has one
+    /// clock for each actor, so such a write replaces every claimed write of its key with an older ballot, seen or not.
+    pub const CLAIMS: Actor = Actor::new(0, 1);
+
     /// The actor of `node` (below 2^48, asserted) in `incarnation`.
     #[must_use]
     pub const fn new(node: u64, incarnation: u16) -> Actor {

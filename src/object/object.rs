@@ -25,7 +25,7 @@ pub struct Sibling {
     pub expires_at_ms: u64,
     /// The value; `None` is a tombstone.
     pub value: Option<Vec<u8>>,
-    /// Of a write that only gave a value another expiry: the write that made the value, which is an earlier one. `None` where
+    /// Of a write that only gave a value another expiry, or changed it as INCR does: the write that made the value, which is an earlier one. `None` where
     /// that is the write itself, and of tombstones. It tells readers which sibling is the newest, so that touching an old value
     /// does not hide a newer one that was written meanwhile. Causality never asks for it.
     pub value_dot: Option<Dot>,

@@ -22,7 +22,7 @@ pub struct Write<'a> {
     pub value: Option<&'a [u8]>,
     /// Unix milliseconds; 0 = never.
     pub expires_at_ms: u64,
-    /// Of a write that only gives a value which was read another expiry: the write that made the value, which its context
+    /// Of a write that only gives a value which was read another expiry, or changes it as INCR does: the write that made the value, which its context
     /// covers. See [`crate::Sibling::value_dot`].
     pub value_dot: Option<Dot>,
 }

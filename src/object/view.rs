@@ -66,10 +66,11 @@ impl<'a> SiblingRef<'a> {
     }
 
     /// What orders siblings by how new their values are, the newest last. Of one value that was touched twice the later
-    /// touch counts.
+    /// touch counts, and a claimed change before any other: an expiry that was set without a claim must not hide an increment.
     #[must_use]
     pub fn newness(&self) -> (Dot, Dot) {
-        (self.made_by(), self.dot)
+        let is_claimed = self.dot.actor == Actor::CLAIMS;
+        (self.made_by(), if is_claimed { Dot::new(Clock::MAX, Actor::CLAIMS) } else { self.dot })
     }
 
     /// Whether it has a value that has not expired.

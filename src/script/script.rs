@@ -4,7 +4,7 @@
 pub type Sha = [u8; 20];
 
 /// The time limit cannot interrupt the compiler, so its input is limited.
-pub(crate) const SOURCE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const SOURCE_BYTES_MAX: usize = 128 << 10;
 
 /// The SHA-1 of `source`.
 pub fn sha(source: &[u8]) -> Sha {

@@ -323,6 +323,11 @@ impl Core {
         self.command_started_ns = (self.steady_clock)();
     }
 
+    /// The steady clock now, in nanoseconds.
+    pub fn steady_ns(&self) -> u64 {
+        (self.steady_clock)()
+    }
+
     /// A command has run; counts it, and how long it took.
     pub fn time_command(&mut self, command: Command, args: Args<'_>) {
         let threshold = self.runtime.slowlog_slower_than_us;

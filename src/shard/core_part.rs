@@ -25,7 +25,7 @@ fn is_about_clients(command: Command) -> bool {
 impl<D: Disk> Shard<D> {
     /// Runs the part, and answers it.
     pub(super) fn run_core_part(&mut self, request: &Request<'_>, to: ReplyTo) {
-        let command = request.row.command().expect("refused rows never get here");
+        let command = request.command();
         panics::enter_command(request.row.name);
         let Self { core, clients, execution, links, .. } = self;
         if command == Command::ConfigResetStat {

@@ -11,6 +11,7 @@
 //!
 //! Invariant: every command that waits is answered once; within a key, commands run in the order in which they came here.
 
+mod claimed;
 pub mod own_writes;
 pub mod replicated;
 pub mod replication;
@@ -236,7 +237,7 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Reply {
-        let command = request.row.command().expect("refused rows never get here");
+        let command = request.command();
         panics::enter_command(request.row.name);
         let start = out.len();
         let mut data = core.data(EngineKeys { engine: self.store.engine_mut(), fetched }, request.protocol, out);
@@ -307,12 +308,18 @@ impl<D: Disk> Execution<D> {
         held: Option<u128>,
         go_on: impl FnOnce(&mut Self, &mut Core, &mut A),
     ) {
-        let waiting = held.map(|hash| self.busy_keys.release(hash));
+        let mut waiting = held.map(|hash| self.busy_keys.release(hash)).unwrap_or_default();
         // What has stalled meanwhile came later than those that wait for this key.
         let mut later = std::mem::take(&mut self.stalled);
         go_on(self, core, answers);
-        for parked in waiting.into_iter().flatten() {
-            self.run_parked(core, answers, &parked);
+        while let Some(hash) = held.filter(|_| !waiting.is_empty()) {
+            if self.busy_keys.is_held(hash) {
+                // All at once: one by one, a long line would be copied again for each of its commands.
+                std::mem::swap(self.busy_keys.waiting(hash), &mut waiting);
+                assert!(waiting.is_empty(), "nobody has come since the key was held again");
+            } else if let Some(parked) = waiting.pop_front() {
+                self.run_parked(core, answers, &parked);
+            }
         }
         self.stalled.append(&mut later);
     }

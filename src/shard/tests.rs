@@ -5,6 +5,7 @@
 //! after its close) and asserts it.
 
 mod admin;
+mod claims;
 mod clients;
 mod cluster;
 mod databases;

@@ -68,6 +68,11 @@ fn names(reply: &Reply) -> BTreeSet<String> {
     reply.items().iter().map(|name| String::from_utf8_lossy(name.bytes()).into_owned()).collect()
 }
 
+/// Whether no Redis server has a command: SENTINEL is another program's.
+fn is_own(name: &str) -> bool {
+    name.starts_with("dyn.") || name.starts_with("sentinel")
+}
+
 /// What ends the conversation, blocks, or changes what comes after.
 const NOT_ASKED: [&str; 12] = [
     "shutdown",
@@ -118,7 +123,7 @@ fn every_redis_command_is_known() {
         }
     }
     for name in served.iter().filter(|name| !all.contains(*name)) {
-        if !name.starts_with("dyn.") && !SINCE_7_2.contains(&name.as_str()) {
+        if !is_own(name) && !SINCE_7_2.contains(&name.as_str()) {
             wrong.push(format!("{name} is listed, and Redis does not know it"));
         }
     }
@@ -134,7 +139,7 @@ fn command_info_agrees_with_redis() {
     let (mut ours, mut theirs) = (node.client(), Client::connect(mirror.port));
     let mut wrong = Vec::new();
     let mut compared = 0;
-    for name in names(&ours.words("COMMAND LIST")).iter().filter(|name| !name.starts_with("dyn.")) {
+    for name in names(&ours.words("COMMAND LIST")).iter().filter(|name| !is_own(name)) {
         let question: [&[u8]; 3] = [b"COMMAND", b"INFO", name.as_bytes()];
         let (found, expected) = (ours.command(&question), theirs.command(&question));
         if expected.items()[0].is_null() && SINCE_7_2.contains(&name.as_str()) {

@@ -43,7 +43,9 @@ impl Requests {
     /// The client writes what it has claimed.
     pub(crate) fn on_claimed_put(&mut self, turn: &mut Turn<'_>, claimant: Origin, command: &PutCommand<'_>) {
         let (hash, asker) = (command.write.key.hash, (command.origin, command.write.key.partition));
-        let Some(claim_id) = self.held_by(hash, claimant) else {
+        let claim = self.ahead_of_line(hash, claimant);
+        let Some(claim_id) = claim.filter(|id| self.claims.get(*id).is_some_and(|claim| claim.phase == Phase::Held))
+        else {
             return turn.answer_failed(asker, Failure::NotCoordinating);
         };
         let bytes = command.write.key.bytes.len() + command.write.wanted.value.map_or(0, <[u8]>::len);
@@ -78,15 +80,15 @@ impl Requests {
 
     /// The client leaves a key as it is.
     pub(crate) fn on_release(&mut self, turn: &mut Turn<'_>, claimant: Origin, hash: u128) {
-        if let Some(id) = self.held_by(hash, claimant) {
-            self.claims.get(id).expect("it is held").release(turn, id);
+        if let Some(id) = self.ahead_of_line(hash, claimant) {
+            self.claims.get(id).expect("it is ahead").release(turn, id);
             self.after_claim(turn, id);
         }
     }
 
-    fn held_by(&mut self, hash: u128, claimant: Origin) -> Option<Handle> {
+    fn ahead_of_line(&mut self, hash: u128, claimant: Origin) -> Option<Handle> {
         let id = self.line.ahead(hash).filter(|ahead| ahead.kind == Kind::Claim)?;
-        self.claims.get(id).is_some_and(|claim| claim.is_held_by(claimant)).then_some(id)
+        self.claims.get(id).is_some_and(|claim| claim.is_of(claimant)).then_some(id)
     }
 
     /// The guard that coordinates a claim has answered.

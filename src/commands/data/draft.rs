@@ -16,9 +16,11 @@ use super::{Data, Outcome, Seen};
 enum Changed {
     #[default]
     Nothing,
-    /// The value is then no newer than it was (rule S10).
     Expiry,
+    /// The value follows from the one that was read.
     Value,
+    /// The value was set or deleted.
+    All,
 }
 
 /// See the module. The default is for commands that do not look at the key.
@@ -53,6 +55,7 @@ impl Draft {
             (Changed::Nothing, _) => Ok(self.read_after),
             (_, None) => data.keys.delete(key, now_ms).map(|deleted| deleted.after),
             (Changed::Value, Some((value, expires_at_ms))) => data.keys.put_made(key, value, expires_at_ms, now_ms),
+            (Changed::All, Some((value, expires_at_ms))) => data.keys.put_new(key, value, expires_at_ms, now_ms),
             (Changed::Expiry, Some((_, instant))) => match data.keys.change_expiry(key, now_ms, |_| Some(instant)) {
                 Looked::Here(_, after) => Ok(after),
                 Looked::Stop(stop) => Err(stop),
@@ -87,11 +90,16 @@ impl<'v> Keys<'v> for &mut Draft {
     }
 
     fn version(&mut self, _key: &Key<'_>, _now_ms: u64) -> Result<Version, Stop> {
-        unreachable!("only a unit asks for a version, and no unit runs within another one")
+        unreachable!("a unit that watches its key shares no draft")
     }
 
     fn put(&mut self, key: &Key<'_>, value: &'v [u8], expires_at_ms: u64, now_ms: u64) -> Result<Option<Commit>, Stop> {
-        self.put_made(key, Made::from_slice(value), expires_at_ms, now_ms)
+        self.put_new(key, Made::from_slice(value), expires_at_ms, now_ms)
+    }
+
+    fn put_new(&mut self, key: &Key<'_>, made: Made, expires_at_ms: u64, now_ms: u64) -> Result<Option<Commit>, Stop> {
+        self.changed = Changed::All;
+        self.put_made(key, made, expires_at_ms, now_ms)
     }
 
     fn put_made(
@@ -102,12 +110,12 @@ impl<'v> Keys<'v> for &mut Draft {
         now_ms: u64,
     ) -> Result<Option<Commit>, Stop> {
         assert!(!has_come(expires_at_ms, now_ms), "a value that has expired is deleted instead");
-        (self.value, self.changed) = (Some((made, expires_at_ms)), Changed::Value);
+        (self.value, self.changed) = (Some((made, expires_at_ms)), self.changed.max(Changed::Value));
         Ok(None)
     }
 
     fn delete(&mut self, _key: &Key<'_>, _now_ms: u64) -> Result<Deleted, Stop> {
-        self.changed = Changed::Value;
+        self.changed = Changed::All;
         Ok(Deleted { existed: self.value.take().is_some(), after: None })
     }
 
@@ -124,7 +132,7 @@ impl<'v> Keys<'v> for &mut Draft {
         *expires_at_ms = instant;
         self.changed = self.changed.max(Changed::Expiry);
         if has_come(instant, now_ms) {
-            self.value = None;
+            (self.value, self.changed) = (None, Changed::All);
         }
         Looked::Here(true, None)
     }

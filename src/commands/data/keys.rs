@@ -94,8 +94,14 @@ pub trait Keys<'v> {
     /// the write is blind. Gives what the reply waits for.
     fn put(&mut self, key: &Key<'_>, value: &'v [u8], expires_at_ms: u64, now_ms: u64) -> Result<Option<Commit>, Stop>;
 
-    /// The same of a value that the run has made.
+    /// The same of a value that the run has made of what it read. It counts as no newer than that, so that it does not hide a SET which
+    /// came at the same time.
     fn put_made(&mut self, key: &Key<'_>, made: Made, expires_at_ms: u64, now_ms: u64) -> Result<Option<Commit>, Stop>;
+
+    /// The same of a value that does not follow from the one before.
+    fn put_new(&mut self, key: &Key<'_>, made: Made, expires_at_ms: u64, now_ms: u64) -> Result<Option<Commit>, Stop> {
+        self.put_made(key, made, expires_at_ms, now_ms)
+    }
 
     /// Deletes the key; nothing is written where it is not there.
     fn delete(&mut self, key: &Key<'_>, now_ms: u64) -> Result<Deleted, Stop>;

@@ -10,6 +10,7 @@
 
 use std::cmp::Reverse;
 
+use annulus_cluster::promises::has_claimed;
 use annulus_engine::{Commit, Key};
 use annulus_object::{Dot, ObjectView, SiblingRef, Write, shown};
 
@@ -39,12 +40,34 @@ pub struct ReplicatedKeys<'v> {
     pub write: Option<Intended<'v>>,
     /// The same, where that is a value that the run has made; and when it expires.
     pub made: Option<(Made, u64)>,
+    /// The write whose value that one follows from.
+    made_of: Option<Dot>,
 }
 
 impl<'v> ReplicatedKeys<'v> {
     /// For a run with this object, `None` for a first run.
     pub fn new(object: Option<&'v [u8]>, may_swap: bool, is_claimed: bool) -> Self {
-        Self { object, may_swap, is_claimed, write: None, made: None }
+        Self { object, may_swap, is_claimed, write: None, made: None, made_of: None }
+    }
+
+    /// What the run wants written, wherever its value is.
+    pub fn intended(&self) -> Option<Intended<'_>> {
+        let made = self
+            .made
+            .as_ref()
+            .map(|(made, expires_at_ms)| Write { value_dot: self.made_of, ..Write::value(made, *expires_at_ms) });
+        self.write.or(made.map(|write| Intended { write, has_read: self.object.is_some() }))
+    }
+
+    /// Lets a run that has changed nothing write again what an earlier claim has left: too few nodes have that yet.
+    pub fn confirm(&mut self, now_ms: u64) {
+        let Some(object) = self.object.filter(|object| self.intended().is_none() && has_claimed(object)) else {
+            return;
+        };
+        self.intend(newest_live(object, now_ms).map_or(Write::DELETE, |(seen, made_by)| Write {
+            value_dot: Some(made_by),
+            ..Write::value(seen.value, seen.expires_at_ms)
+        }));
     }
 
     /// The key's value, and the write that made it; `Err` where nothing was read yet.
@@ -131,7 +154,13 @@ impl<'v> Keys<'v> for ReplicatedKeys<'v> {
         Ok(None)
     }
 
-    fn put_made(
+    fn put_made(&mut self, key: &Key<'_>, made: Made, expires_at_ms: u64, now_ms: u64) -> Result<Option<Commit>, Stop> {
+        assert!(self.is_claimed, "who makes a value of another one asks first whether others may write the key");
+        self.made_of = self.live(now_ms)?.map(|(_, made_by)| made_by);
+        self.put_new(key, made, expires_at_ms, now_ms)
+    }
+
+    fn put_new(
         &mut self,
         _key: &Key<'_>,
         made: Made,

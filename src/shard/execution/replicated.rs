@@ -5,25 +5,22 @@
 //! to look, the protocol reads its key, and it runs again with what was found. What it then writes is handed to the protocol, and
 //! its reply is held until enough nodes have the write.
 //!
-//! A command that changes a key by what it was claims it (`commands::claims`): it reads what nobody else changes until it has written. If
-//! somebody did all the same, nothing was sent, and it runs again from the beginning. With `relaxed-commands` it does without a claim while
-//! too few owners answer for one.
+//! A command that changes a key by what it was claims it instead of reading it: see `claimed`.
 //!
 //! Invariant: every command here is answered once; while one that writes reads its key, no other command of this core runs on
 //! that key.
-
-use std::rc::Rc;
 
 use annulus_cluster::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::event::{Event, Get, Put, Quorum};
 use annulus_cluster::ids::ClientToken;
 use annulus_cluster::limits::carrying_us;
-use annulus_cluster::promises::are_enough;
+use annulus_cluster::promises::has_claimed;
 use annulus_cluster::route::Routes;
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::{Dot, ObjectView, Write};
 
+use super::claimed::{Claiming, can_claim, must_claim};
 use super::own_writes::OwnWrites;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
 use super::{Answers, Execution};
@@ -39,32 +36,30 @@ use crate::shard::core::Core;
 use crate::shard::slab::Slab;
 
 /// How far a command is.
-enum Stage {
+pub(super) enum Stage {
     /// The value of a GET is read; the reply may carry the key's context.
     Get { protocol: Protocol, with_context: bool },
-    /// Its key is read, or claimed, and then it runs again; with `holds` no other command writes the key meanwhile.
-    Asked { parked: Rc<Parked>, holds: bool, claims: bool, tries: u8 },
-    /// Its write is on its way; this is the reply, which an attribute with the key's context may go before. The command itself is kept
-    /// where it may have to run again.
-    Sent { reply: ReplyBytes, with_context: bool, again: Option<(Rc<Parked>, u8)> },
+    /// Its key is read, and then it runs again; with `holds` no other command writes the key meanwhile.
+    Asked { parked: Box<Parked>, holds: bool, is_unclaimed: bool },
+    /// Its write is on its way; this is the reply, which an attribute with the key's context may go before.
+    Sent { reply: ReplyBytes, with_context: bool },
+    /// Its key is claimed, and then it runs again.
+    Claiming(Box<Claiming>),
+    /// What it writes under its claim is on its way.
+    ClaimedWrite(Box<Claiming>),
     /// DYN.GET.
     Reading,
     /// DYN.PUT, DYN.DEL: answered with the key's context.
     Writing,
 }
 
-/// So often a command runs again because others have written its key in between.
-const TRIES_MAX: u8 = 16;
-
 /// What a run of a command has to go on.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Known<'a> {
     /// What was read for it; `None` the first time.
-    object: Option<&'a [u8]>,
-    /// Its claim of the key, and the command itself, should it have to run again.
-    claim: Option<(ClientToken, &'a Rc<Parked>)>,
-    /// How often it has run in vain.
-    tries: u8,
+    pub(super) object: Option<&'a [u8]>,
+    /// Its claim has failed, and it goes on without one.
+    pub(super) is_unclaimed: bool,
 }
 
 /// A command that the protocol is at work on.
@@ -96,7 +91,7 @@ pub struct Replicated {
     commands: Slab<Underway>,
     /// What all of them write.
     value_bytes: usize,
-    own_writes: OwnWrites,
+    pub(super) own_writes: OwnWrites,
 }
 
 impl Replicated {
@@ -108,6 +103,11 @@ impl Replicated {
     fn insert(&mut self, underway: Underway) -> ClientToken {
         self.value_bytes += underway.value_bytes;
         ClientToken(u64::from(self.commands.insert(underway)))
+    }
+
+    /// A command that is under way has come so far.
+    pub(super) fn set_stage(&mut self, client: ClientToken, stage: Stage) {
+        self.commands.get_mut(u32::try_from(client.0).expect("a command's name is its number")).stage = stage;
     }
 
     fn remove(&mut self, client: ClientToken) -> Underway {
@@ -129,8 +129,8 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Reply {
-        let Known { object, claim, tries } = known;
-        let command = request.row.command().expect("refused rows never get here");
+        let Known { object, is_unclaimed } = known;
+        let command = request.command();
         panics::enter_command(request.row.name);
         if command == Command::Get && object.is_none() {
             // Without its value there is nothing to run. It is timed here, where its arguments are known.
@@ -144,37 +144,40 @@ impl<D: Disk> Execution<D> {
         let is_exclusive = claims_key(command, request.args) && core.cluster.view.routes.knows_claims();
         let mut data = core.data(ReplicatedKeys::new(object, may_swap, is_exclusive), request.protocol, out);
         let outcome = commands::run(command, &mut data, request.the_key(), request.args);
-        let ReplicatedKeys { write, made, .. } = data.keys;
-        let made = made.as_ref().map(|(made, expires_at_ms)| Write::value(made, *expires_at_ms));
-        let intended = write.or(made.map(|write| Intended { write, has_read: object.is_some() }));
+        let keys = data.keys;
         core.note_failure(command, &out[start..]);
+        let may_claim =
+            |core: &Core| !is_unclaimed && (can_claim(core, request) || is_exclusive && must_claim(core, request));
         match outcome {
             Outcome::Done(None) => {
-                if let Some((claim, _)) = claim {
-                    self.tell(core, Event::Release { claim, hash: request.the_key().hash });
-                }
                 core.time_command(command, request.args);
                 Reply::Ready
             }
+            Outcome::Ask if is_exclusive && may_claim(core) => self.claim(core, request, to),
             Outcome::Ask => {
                 core.start_timing();
-                // Claims of a key wait for each other by themselves, and plain commands for them.
-                let claims = is_exclusive && may_claim(core, request);
-                let holds = request.row.writes() && !claims;
+                let holds = request.row.writes();
                 if holds {
                     self.busy_keys.hold(request.the_key().hash);
                 }
                 self.ask_owners(
                     core,
                     request,
-                    Stage::Asked { parked: Rc::new(request.park(to)), holds, claims, tries },
+                    Stage::Asked { parked: Box::new(request.park(to)), holds, is_unclaimed },
                     to,
                 )
             }
+            // A DEL of a counter or a lock: without a claim, an increment of the same moment would undo it.
+            Outcome::Sent if object.is_some_and(has_claimed) && may_claim(core) => self.claim(core, request, to),
             Outcome::Sent => {
                 core.time_command(command, request.args);
-                let intended = intended.expect("a command that has sent a write intended it");
-                self.write_to_owners(core, request, (intended, known), (to, &out[start..]))
+                let intended = keys.intended().expect("a command that has sent a write intended it");
+                let stage = Stage::Sent {
+                    reply: ReplyBytes::from_slice(&out[start..]),
+                    with_context: request.carries_context(),
+                };
+                self.write_to_owners(core, request, (intended, known, None), (to, stage));
+                Reply::Later
             }
             Outcome::Done(Some(_)) | Outcome::Read(_) | Outcome::Stall | Outcome::Snapshot => {
                 unreachable!("a command over the protocol touches no engine")
@@ -183,29 +186,32 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Has a command's key read.
-    fn ask_owners(&mut self, core: &Core, request: &Request<'_>, stage: Stage, to: ReplyTo) -> Reply {
+    pub(super) fn ask_owners(&mut self, core: &Core, request: &Request<'_>, stage: Stage, to: ReplyTo) -> Reply {
         let (client, key) = (request.asker.client, request.the_key());
-        let claims = matches!(stage, Stage::Asked { claims: true, .. });
+        let (claims, deadline_us) = match &stage {
+            Stage::Claiming(claiming) => (true, claiming.deadline_us),
+            _ => (false, deadline_us(core, 0)),
+        };
         let token = self.replicated.insert(Underway::reading(to, client, key.hash, stage));
         let get = Get {
             client: token,
             key: *key,
             own_last: self.own_last(core, client, key.hash).map(|(dot, _)| dot),
             quorum: quorum(core, request.asker),
-            deadline_us: deadline_us(core, 0),
+            deadline_us,
         };
         self.tell(core, if claims { Event::Claim(get) } else { Event::Get(get) });
         Reply::Later
     }
 
     /// Has a command's write kept by W nodes; it replaces what is known, if it has looked.
-    fn write_to_owners(
+    pub(super) fn write_to_owners(
         &mut self,
         core: &Core,
         request: &Request<'_>,
-        (intended, known): (Intended<'_>, Known<'_>),
-        (to, reply): (ReplyTo, &[u8]),
-    ) -> Reply {
+        (intended, known, claim): (Intended<'_>, Known<'_>, Option<ClientToken>),
+        (to, stage): (ReplyTo, Stage),
+    ) -> ClientToken {
         let (client, key) = (request.asker.client, request.the_key());
         let seen = known.object.filter(|_| intended.has_read);
         // Of a key that nobody has there is nothing to replace, and still it was looked at.
@@ -215,9 +221,6 @@ impl<D: Disk> Execution<D> {
         });
         // What was read includes what this connection has written before.
         let own = if context.is_some() { None } else { self.own_last(core, client, key.hash) };
-        let with_context = request.carries_context();
-        let again = known.claim.map(|(_, parked)| (Rc::clone(parked), known.tries + 1));
-        let stage = Stage::Sent { reply: ReplyBytes::from_slice(reply), with_context, again };
         assert!(
             intended.write.value_dot.is_none() || context.is_some(),
             "a value keeps its name only where it was read"
@@ -234,11 +237,11 @@ impl<D: Disk> Execution<D> {
             quorum: quorum(core, request.asker),
             deadline_us: deadline_us(core, intended.write.value_bytes()),
         };
-        self.tell(core, known.claim.map_or(Event::Put(put), |(claim, _)| Event::ClaimedPut { claim, put }));
-        Reply::Later
+        self.tell(core, claim.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }));
+        token
     }
 
-    fn own_last(&self, core: &Core, client: u64, hash: u128) -> Option<(Dot, bool)> {
+    pub(super) fn own_last(&self, core: &Core, client: u64, hash: u128) -> Option<(Dot, bool)> {
         self.replicated.own_writes.get(client, hash, core.now.unix_ms)
     }
 
@@ -254,34 +257,30 @@ impl<D: Disk> Execution<D> {
         let found = match answer {
             // Fewer than R have told: that is no answer to whoever asked for R.
             Answer::Found { reach: Reach::Fewer, .. } => Err(Failure::ReadTimeout),
-            Answer::Found { object, .. } => Ok(effects.bytes(object)),
+            Answer::Found { object, reach } => Ok((effects.bytes(object), *reach)),
             Answer::Failed(failure) => Err(*failure),
             Answer::Written { dot, is_alone, context } => {
                 self.replicated.own_writes.insert(client, hash, (*dot, *is_alone), expires_at_ms);
-                assert!(
-                    !matches!(stage, Stage::Get { .. } | Stage::Asked { .. } | Stage::Reading),
-                    "a read writes nothing"
-                );
                 let written = (*dot, *is_alone, effects.bytes(context));
-                return answer_written(core, answers, (&stage, to), written, hash);
+                return match stage {
+                    Stage::ClaimedWrite(claiming) => {
+                        self.on_claimed_written(core, answers, claiming, (written, expires_at_ms))
+                    }
+                    _ => answer_written(core, answers, (&stage, to), written, hash),
+                };
             }
         };
         match (stage, found) {
-            (Stage::Asked { parked, claims: true, tries, .. }, Err(Failure::NoReplicas))
-                if tries < TRIES_MAX && !may_claim(core, &Request::of(&parked, &parked.arguments())) =>
-            {
-                self.run_again(core, answers, &parked, tries + 1);
+            (Stage::Claiming(claiming), Ok(found)) => self.on_claimed(core, answers, (token, claiming), found),
+            (Stage::Claiming(claiming) | Stage::ClaimedWrite(claiming), Err(failure)) => {
+                self.on_claim_failed(core, answers, claiming, failure)
             }
-            (Stage::Asked { parked, holds, claims, tries }, found) => {
-                let claim = claims.then_some((token, &parked));
-                let known = found.map(|object| Known { object: Some(object), claim, tries });
+            (Stage::Asked { parked, holds, is_unclaimed }, found) => {
+                let known = found.map(|(object, _)| Known { object: Some(object), is_unclaimed });
                 self.go_on(core, answers, &parked, (holds.then_some(hash), known));
             }
-            (Stage::Sent { again: Some((parked, tries)), .. }, Err(Failure::NotCoordinating)) if tries < TRIES_MAX => {
-                self.run_again(core, answers, &parked, tries);
-            }
             (_, Err(failure)) => fail(core, answers, failure, to),
-            (Stage::Get { protocol, with_context }, Ok(object)) => {
+            (Stage::Get { protocol, with_context }, Ok((object, _))) => {
                 answers.answer(core, to, |core, out| {
                     if with_context {
                         dynamo::write_found_attribute(out, object, hash);
@@ -289,16 +288,18 @@ impl<D: Disk> Execution<D> {
                     answer_get(core, protocol, object, out)
                 });
             }
-            (Stage::Reading, Ok(object)) => answers.answer(core, to, |core, out| {
+            (Stage::Reading, Ok((object, _))) => answers.answer(core, to, |core, out| {
                 dynamo::write_found(out, object, hash, core.now.unix_ms);
                 Reply::Ready
             }),
-            (Stage::Sent { .. } | Stage::Writing, Ok(_)) => unreachable!("writes are answered with dots"),
+            (Stage::Sent { .. } | Stage::ClaimedWrite(_) | Stage::Writing, Ok(_)) => {
+                unreachable!("writes are answered with dots")
+            }
         }
     }
 
     /// A command's key was read, or could not be: it runs again, and those that waited for the key behind it.
-    fn go_on<A: Answers>(
+    pub(super) fn go_on<A: Answers>(
         &mut self,
         core: &mut Core,
         answers: &mut A,
@@ -318,14 +319,6 @@ impl<D: Disk> Execution<D> {
         });
     }
 
-    /// Nothing was written for a command: it runs from the beginning, behind whoever holds its key now.
-    fn run_again<A: Answers>(&mut self, core: &mut Core, answers: &mut A, parked: &Parked, tries: u8) {
-        match parked.key_hash().filter(|hash| self.busy_keys.is_held(*hash)) {
-            Some(hash) => self.busy_keys.wait(hash, Request::of(parked, &parked.arguments()).park(parked.to)),
-            None => self.go_on(core, answers, parked, (None, Ok(Known { tries, ..Known::default() }))),
-        }
-    }
-
     /// Runs DYN.GET, DYN.PUT or DYN.DEL.
     pub(super) fn run_dynamo(
         &mut self,
@@ -334,7 +327,7 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Reply {
-        let command = request.row.command().expect("refused rows never get here");
+        let command = request.command();
         panics::enter_command(request.row.name);
         let circumstances = Circumstances {
             hash: request.the_key().hash,
@@ -416,27 +409,20 @@ fn answer_written(
                 out.extend_from_slice(reply);
             }
             Stage::Writing => dynamo::write_written(out, written, hash),
-            Stage::Get { .. } | Stage::Asked { .. } | Stage::Reading => unreachable!("reads are answered with objects"),
+            _ => unreachable!("reads are answered with objects"),
         }
         Reply::Ready
     });
 }
 
-fn fail(core: &mut Core, answers: &mut impl Answers, failure: Failure, to: ReplyTo) {
+pub(super) fn fail(core: &mut Core, answers: &mut impl Answers, failure: Failure, to: ReplyTo) {
     answers.answer(core, to, |_, out| {
         failures::write(out, failure);
         Reply::Ready
     });
 }
 
-/// Whether a command claims its key, or does without: an operator may want that where too few owners answer.
-fn may_claim(core: &Core, request: &Request<'_>) -> bool {
-    let view = &core.cluster.view;
-    let n = quorum(core, request.asker).n;
-    !core.runtime.relaxed_commands || are_enough(&*view.routes, view.own, request.partition, n)
-}
-
-fn quorum(core: &Core, asker: Asker) -> Quorum {
+pub(super) fn quorum(core: &Core, asker: Asker) -> Quorum {
     let quorum = asker.consistency.quorum(&core.cluster.quorums, core.cluster.view.copies);
     assert!(quorum.r > 0 && quorum.w > 0, "a read hears somebody, and a write is kept by somebody");
     assert!(quorum.r <= quorum.n && quorum.w <= quorum.n, "nobody waits for more nodes than have the key");
@@ -444,7 +430,7 @@ fn quorum(core: &Core, asker: Asker) -> Quorum {
 }
 
 /// Until when a command is answered that writes so many bytes.
-fn deadline_us(core: &Core, value_bytes: usize) -> u64 {
+pub(super) fn deadline_us(core: &Core, value_bytes: usize) -> u64 {
     let within_us = u64::try_from(core.node.config.quorums.deadline.as_micros()).expect("checked: seconds");
     assert!(within_us > 0, "a command that is late before it begins would never be carried out");
     core.now_us() + within_us + carrying_us(value_bytes)

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use crate::commands::consistency::Asker;
 use crate::commands::packed::Packed;
-use crate::commands::table::Row;
+use crate::commands::table::{Command, Row};
 use crate::commands::{Args, dynamo};
 
 /// A reply's bytes; short ones need no allocation.
@@ -144,6 +144,12 @@ impl<'a> Request<'a> {
         Self { row, protocol, asker, partition, database, key, args }
     }
 
+    /// The code behind its row.
+    #[inline]
+    pub fn command(&self) -> Command {
+        self.row.command().expect("refused rows never get here")
+    }
+
     /// The key of a command that has one (asserted).
     #[inline]
     pub fn the_key(&self) -> &Key<'a> {
@@ -164,7 +170,7 @@ impl<'a> Request<'a> {
 }
 
 /// A command with its own copy of its arguments.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Parked {
     /// Which command.
     pub row: &'static Row,
@@ -194,6 +200,11 @@ impl Parked {
             (argument, key.hash)
         });
         Self { row, protocol, asker, to, partition, database, key, args: Packed::of(args) }
+    }
+
+    /// Lends it as a request.
+    pub fn with<T>(&self, look: impl FnOnce(&Request<'_>) -> T) -> T {
+        look(&Request::of(self, &self.arguments()))
     }
 
     /// The hash of its key, if it has one.

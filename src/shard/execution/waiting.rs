@@ -90,6 +90,16 @@ impl BusyKeys {
         self.waiting.get_mut(&hash).expect("the key is held").push_back(parked);
     }
 
+    /// The commands that wait for a held key.
+    pub fn waiting(&mut self, hash: u128) -> &mut VecDeque<Parked> {
+        self.waiting.get_mut(&hash).expect("the key is held")
+    }
+
+    /// The first of them.
+    pub fn first_waiting(&self, hash: u128) -> Option<&Parked> {
+        self.waiting.get(&hash)?.front()
+    }
+
     /// Lets a key go: the commands that waited, to be run in this order.
     pub fn release(&mut self, hash: u128) -> VecDeque<Parked> {
         self.waiting.remove(&hash).expect("the key was held")

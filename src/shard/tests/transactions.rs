@@ -8,7 +8,7 @@ fn last(mut replies: Vec<String>) -> String {
 }
 
 /// Lets a client of each node say something at once; the last reply of each.
-fn race(fleet: &mut Fleet, clients: &[usize], commands: impl Fn(usize) -> String) -> Vec<String> {
+pub(super) fn race(fleet: &mut Fleet, clients: &[usize], commands: impl Fn(usize) -> String) -> Vec<String> {
     let mut said = vec![Vec::new(); clients.len()];
     clients.iter().enumerate().for_each(|(node, client)| fleet.nodes[node].say(*client, &commands(node)));
     for _ in 0..100_000 {
@@ -21,7 +21,7 @@ fn race(fleet: &mut Fleet, clients: &[usize], commands: impl Fn(usize) -> String
     panic!("not all were answered: {said:?}");
 }
 
-fn fleet_of(nodes: usize) -> (Fleet, Vec<usize>) {
+pub(super) fn fleet_of(nodes: usize) -> (Fleet, Vec<usize>) {
     let mut fleet = Fleet::new(nodes, 2);
     let clients = (0..nodes).map(|node| fleet.nodes[node].connect(node % 2)).collect();
     (fleet, clients)

@@ -308,6 +308,9 @@ impl Checkers {
         live: &[WriteIndex],
         context: &Context,
     ) -> Result<(), Violation> {
+        if self.model.claims {
+            claims::check_alone(&self.model, key, live)?;
+        }
         let (compared, unjust) = causality::check_state(&self.model, key, live, context)?;
         self.compared.add(Promise::Causality, compared);
         for write in unjust {

@@ -18,3 +18,15 @@ pub fn check(model: &Model, key: KeyIndex, write: WriteIndex) -> Result<u64, Vio
     }
     Ok(compared)
 }
+
+/// No state has two claimed writes side by side: the older one ended in doubt, and would be shown once the newer is deleted or has expired.
+pub fn check_alone(model: &Model, key: KeyIndex, live: &[WriteIndex]) -> Result<(), Violation> {
+    if live.len() <= 1 {
+        return Ok(());
+    }
+    Err(Violation::new(
+        Promise::Claims,
+        Some(key),
+        format!("{} stand side by side", model.names(key, live.iter().copied())),
+    ))
+}

@@ -8,7 +8,7 @@
 
 use annulus_cluster::ids::Home;
 use annulus_cluster::store::Versions;
-use annulus_object::{Dot, Object, Sibling};
+use annulus_object::{Actor, Dot, Object, Sibling};
 
 use super::copies::{Copies, is_refused};
 use super::{KeyIndex, Kind, Model, OpId, Outcome, Seen, Write, WriteIndex, op_of_delete, op_of_value};
@@ -65,13 +65,17 @@ impl Model {
     fn learn_write(&mut self, storing: &Storing<'_>, sibling: &Sibling) -> Result<WriteIndex, Violation> {
         let dot = sibling.dot;
         let broken = |promise, text: String| Err(Violation::new(promise, Some(storing.key), text));
-        if !self.stamps.contains(&(storing.node, storing.core, dot)) {
+        // A claimed write has the clock of its coordinator's stamp, and is the only one of its key at that clock.
+        let is_claimed = dot.actor == Actor::CLAIMS;
+        let stamp_of = |actor| (storing.node, storing.core, Dot::new(dot.clock, actor));
+        let last = if is_claimed { Actor::from_raw(u64::MAX) } else { dot.actor };
+        if self.stamps.range(stamp_of(dot.actor)..=stamp_of(last)).next().is_none() {
             let text = format!("n{} stores {dot:?}, which it has not stamped and nobody has stored", storing.node);
             return broken(Promise::NothingInvented, text);
         }
         let candidates = self.candidates(storing, sibling)?;
         let partition = self.key(storing.key).partition;
-        if let Some(other) = self.by_partition.insert((partition, dot), storing.key) {
+        if let Some(other) = self.by_partition.insert((partition, dot), storing.key).filter(|_| !is_claimed) {
             let other = self.key_name(other);
             return broken(Promise::Dots, format!("{dot:?} names a write of {other} in the same partition too"));
         }
