@@ -46,8 +46,31 @@ async function plain() {
   check((await redis.dbsize()) >= 1000, "dbsize");
   await expectError(redis.call("NOSUCH"), "unknown command", "unknown command");
   if (!plainOnly) await expectError(redis.lpush("p1", 1), "not served", "refused command");
+  await transactions(redis, "");
+  await watch(redis);
   await messages(redis, "");
   await redis.quit();
+}
+
+async function transactions(redis, label) {
+  const replies = JSON.stringify(await redis.multi().set("n", 1).incr("n").get("n").exec());
+  check(replies === '[[null,"OK"],[null,2],[null,"2"]]', `${label}multi ${replies}`);
+  const lua = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
+  redis.defineCommand("unlock", { numberOfKeys: 1, lua });
+  const lock = (token) => redis.set("lock", token, "PX", 100_000, "NX");
+  check((await lock("me")) === "OK" && (await lock("you")) === null, `${label}a lock has one holder`);
+  check((await redis.unlock("lock", "you")) === 0 && (await redis.unlock("lock", "me")) === 1, `${label}eval and evalsha`);
+}
+
+async function watch(redis) {
+  const rival = redis.duplicate();
+  await redis.watch("w");
+  await rival.set("w", 5);
+  check((await redis.multi().incr("w").exec()) === null, "watch of a key that changes");
+  await expectError(redis.multi().incr("w").call("NOSUCH").exec(), "EXECABORT", "multi with a wrong command");
+  await redis.watch("w");
+  check(JSON.stringify(await redis.multi().incr("w").exec()) === "[[null,6]]", "watch of a key that stays");
+  rival.disconnect();
 }
 
 // What a subscriber hears, at most 10 seconds long.
@@ -100,6 +123,7 @@ async function cluster() {
   for (let n = 0; n < 100; n += 1) pipeline.set(`{tag}${n}`, n);
   check((await pipeline.exec()).every(([error]) => error === null), "cluster: pipeline of one slot");
   check((await nodes.del("{tag}1", "{tag}2", "{tag}none")) === 2, "cluster: del of one slot");
+  await transactions(nodes, "cluster: ");
   await messages(nodes, "cluster: ");
   nodes.disconnect();
 }

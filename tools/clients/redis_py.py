@@ -90,6 +90,45 @@ def changes(r, label):
     check(r.append("log", "ab") == 2 and r.setrange("log", 1, "cd") == 3 and r.get("log") == b"acd", f"{label} append and setrange")
 
 
+def transactions(r, label):
+    r.flushall()
+    check(r.pipeline().set("n", 1).incr("n").expire("n", 100).get("n").execute() == [True, 2, True, b"2"], f"{label} multi")
+    replies = r.pipeline().mset({"a": 1, "b": "x"}).incr("a").mget("a", "b").execute()
+    check(replies == [True, 2, [b"2", b"x"]], f"{label} multi with several keys: {replies}")
+    error, length = r.pipeline().incr("b").append("b", "y").execute(raise_on_error=False)
+    check(isinstance(error, redis.ResponseError) and length == 2, f"{label} exec goes on after an error")
+    expect_error(r.pipeline().incr("n").execute_command("GET").execute, "wrong number", f"{label} multi with a wrong command")
+    check(r.get("n") == b"2", f"{label} an aborted transaction changes nothing")
+    seen = []
+
+    def double(pipe):
+        seen.append(int(pipe.get("n")))
+        assert len(seen) <= 2, "EXEC fails although the key has not changed"
+        if len(seen) == 1:
+            r.incr("n")
+        pipe.multi()
+        pipe.set("n", 2 * seen[-1])
+
+    r.transaction(double, "n")
+    check(seen == [2, 3] and r.get("n") == b"6", f"{label} watch notices another client's write: {seen}")
+
+
+def scripts(r, label):
+    r.flushall()
+    check(r.eval("return {KEYS[1], ARGV[1], 3}", 1, "k", "v") == [b"k", b"v", 3], f"{label} eval")
+    add = r.register_script("return redis.call('incrby', KEYS[1], ARGV[1])")
+    check(r.script_flush() and r.script_exists(add.sha) == [False], f"{label} script flush")
+    check([add([f"n{n}"], [n]) for n in range(10)] == list(range(10)), f"{label} a script is loaded after NOSCRIPT")
+    check(add(["n1"], [1], client=r.pipeline()).get("n1").execute() == [2, b"2"], f"{label} a script in a transaction")
+    expect_error(lambda: add(["n1"], ["x"]), "not an integer", f"{label} an error in a script")
+    lock, rival = r.lock("lock", timeout=100), r.lock("lock", timeout=100)
+    check(lock.acquire(blocking=False) and not rival.acquire(blocking=False), f"{label} a lock has one holder")
+    check(lock.extend(100) and r.ttl("lock") > 100 and lock.reacquire() and r.ttl("lock") <= 100, f"{label} extend and reacquire")
+    expect_error(lambda: rival.do_release("other"), "no longer owned", f"{label} release by a rival")
+    lock.release()
+    check(rival.acquire(blocking=False), f"{label} a released lock is free")
+
+
 def server(r, label):
     r.flushall()
     r.set("a", 1)
@@ -115,7 +154,6 @@ def server(r, label):
     expect_error(lambda: r.execute_command("NOSUCH"), "unknown command", f"{label} unknown command")
     if not PLAIN_ONLY:
         expect_error(lambda: r.lpush("a", 1), "not served", f"{label} refused command")
-        expect_error(lambda: r.pipeline(transaction=True).set("a", 1).execute(), "pipeline(transaction=False)", f"{label} MULTI says what instead")
 
 
 def messages(r, label):
@@ -198,7 +236,7 @@ async def asynchronous():
 def plain(protocol):
     label = f"RESP{protocol}"
     r = redis.Redis(host=HOST, port=PORT, protocol=protocol, client_name="redis-py")
-    for part in (strings, expiry, pipelines, changes, server, messages, databases):
+    for part in (strings, expiry, pipelines, changes, transactions, scripts, server, messages, databases):
         part(r, label)
     r.close()
 

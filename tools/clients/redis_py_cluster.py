@@ -12,7 +12,7 @@ import threading
 import time
 
 import redis
-from checks import attempt, check, finish, hear
+from checks import attempt, check, expect_error, finish, hear
 from redis.backoff import NoBackoff
 from redis.cluster import ClusterNode, RedisCluster
 from redis.retry import Retry
@@ -178,6 +178,21 @@ def across_nodes(r, label):
         if node(reader).get(key) != value or r.get(key) != value:
             check(False, f"{label} {key} written at node {writer} is not at node {reader}")
     check(True, f"{label} written at one node, read at another")
+
+
+def claims(r, label):
+    """Locks, scripts and transactions of the cluster client, with a plain client of each node as the rival."""
+    for n, key in enumerate(keys_of(f"{label}:c", 6)):
+        rival, lock = node(n % len(PORTS)), r.lock(key, timeout=100)
+        check(lock.acquire(blocking=False) and not rival.lock(key).acquire(blocking=False), f"{label} a lock has one holder")
+        lock.release()
+        check(r.pipeline(transaction=True).incr(key).expire(key, 100).execute() == [1, True], f"{label} multi")
+        with rival.pipeline() as pipe:
+            pipe.watch(key)
+            check(r.eval("return redis.call('incr', KEYS[1])", 1, key) == 2, f"{label} eval")
+            pipe.multi()
+            expect_error(pipe.set(key, 0).execute, "Watched variable changed", f"{label} watch")
+        check(r.getdel(key) == b"2", f"{label} a failed transaction changes nothing")
 
 
 def messages(r, label):
@@ -355,7 +370,7 @@ def verify(load, label):
 for protocol in (2, 3):
     label = f"RESP{protocol}"
     client = connect(protocol)
-    for part in (topology, strings, pipelines, expiry, scans, siblings, across_nodes, messages, forwards):
+    for part in (topology, strings, pipelines, expiry, scans, siblings, across_nodes, claims, messages, forwards):
         attempt(f"{label} {part.__name__}", lambda: part(client, label))
 attempt("failures", lambda: failures("a node dies:"))
 finish()
