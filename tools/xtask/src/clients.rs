@@ -1,9 +1,10 @@
 //! `cargo xtask clients`: clients of other languages, unmodified, against nodes with two cores: first a node alone, then
-//! a cluster of three, of which one is killed and comes back.
+//! a cluster of three, of which one is killed and comes back. On request `frameworks` does the same with web frameworks,
+//! and `exact` counts and locks on five nodes that are killed at random.
 //!
 //! [`install`] brings a client onto this machine, [`server`] runs what it talks to, and the scripts of `tools/clients` compare
-//! and count. In an automatic run (`ANNULUS_CI`) a client that cannot be installed is a failure; elsewhere it is skipped with
-//! a message.
+//! and count. A client that cannot be installed is a failure if it was asked for, or in an automatic run (`ANNULUS_CI`).
+//! Otherwise it is skipped with a message.
 //!
 //! Invariant: a run in which nothing was compared fails, of one script as of all.
 
@@ -11,98 +12,149 @@ mod install;
 mod server;
 
 use crate::shell;
+use install::Interpreter;
 use server::Server;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 #[derive(clap::Args, Default)]
 pub struct Arguments {
-    /// Only these: redis-py, ioredis, redis-cli; all of them unless told
+    /// Groups (libraries, frameworks, exact) or single checks, such as redis-py, django or locks; the libraries unless told
     names: Vec<String>,
     /// Against the binary that the tests were built with, instead of a release build
     #[arg(long)]
     of_tests: bool,
+    /// Against this binary; nothing is built
+    #[arg(long, conflicts_with = "of_tests")]
+    binary: Option<PathBuf>,
 }
 
 impl Arguments {
-    /// All clients, against the binary that the tests were built with.
+    /// The libraries, against the binary that the tests were built with.
     pub fn of_tests() -> Self {
-        Self { names: Vec::new(), of_tests: true }
+        Self { of_tests: true, ..Self::default() }
     }
-}
 
-/// What a client is checked with.
-struct Scripts {
-    node: Command,
-    cluster: Command,
+    fn wanted(&self) -> Result<Vec<&'static Client>, String> {
+        let default = [GROUPS[0].0.to_owned()];
+        let mut wanted = Vec::new();
+        for name in if self.names.is_empty() { &default[..] } else { &self.names } {
+            let before = wanted.len();
+            for (group, clients) in GROUPS {
+                wanted.extend(clients.iter().filter(|client| group == name || client.name == name));
+            }
+            if wanted.len() == before {
+                let known = GROUPS.map(|(group, clients)| {
+                    format!("{group}: {}", clients.iter().map(|client| client.name).collect::<Vec<_>>().join(", "))
+                });
+                return Err(format!("there is no client {name}; there are {}", known.join("; ")));
+            }
+        }
+        Ok(wanted)
+    }
+
+    fn built_binary(&self) -> Result<PathBuf, String> {
+        let binary = match &self.binary {
+            Some(binary) => binary.clone(),
+            None if self.of_tests => shell::target().join("debug/annulus"),
+            None => {
+                shell::run(&mut shell::cargo(&["build", "--release", "--locked"]))?;
+                shell::target().join("release/annulus")
+            }
+        };
+        binary.canonicalize().map_err(|error| format!("{}: {error}", binary.display()))
+    }
 }
 
 struct Client {
     name: &'static str,
-    install: fn(&Path) -> Result<Scripts, String>,
+    install: fn(&Path) -> Result<Interpreter, String>,
+    /// For each run: the number of nodes, and a script of `tools/clients` with its arguments.
+    runs: &'static [(u16, &'static str)],
 }
 
-const CLIENTS: &[Client] = &[
-    Client { name: "redis-py", install: install::python },
-    Client { name: "ioredis", install: install::node },
-    Client { name: "redis-cli", install: install::cli },
+/// The first group runs with every change. The others take minutes, and run on request.
+const GROUPS: [(&str, &[Client]); 3] = [("libraries", LIBRARIES), ("frameworks", FRAMEWORKS), ("exact", EXACT)];
+
+const LIBRARIES: &[Client] = &[
+    Client { name: "redis-py", install: install::python, runs: &[(1, "redis_py.py"), (3, "redis_py_cluster.py")] },
+    Client { name: "ioredis", install: install::node, runs: &[(1, "ioredis.mjs"), (3, "ioredis_cluster.mjs")] },
+    Client { name: "redis-cli", install: install::cli, runs: &[(1, "redis_cli.sh"), (3, "redis_cli_cluster.sh")] },
 ];
+
+const FRAMEWORKS: &[Client] = &[
+    Client { name: "django", install: install::python_web, runs: &one_and_three("django_site.py django") },
+    Client { name: "django-redis", install: install::python_web, runs: &one_and_three("django_site.py django-redis") },
+    Client { name: "flask-limiter", install: install::python_web, runs: &one_and_three("flask_site.py") },
+    Client { name: "laravel", install: install::php, runs: &one_and_three("laravel.php phpredis") },
+    Client { name: "laravel-predis", install: install::php, runs: &one_and_three("laravel.php predis") },
+    Client { name: "rails", install: install::ruby, runs: &one_and_three("rails.rb") },
+    Client { name: "rate-limiter-flexible", install: install::node, runs: &one_and_three("rate_limiter.mjs") },
+];
+
+const EXACT: &[Client] = &[
+    Client { name: "counters", install: install::python_for_campaign, runs: &[(5, "exact.py counters")] },
+    Client { name: "locks", install: install::python_for_campaign, runs: &[(5, "exact.py locks")] },
+];
+
+const fn one_and_three(script: &str) -> [(u16, &str); 2] {
+    [(1, script), (3, script)]
+}
 
 /// Builds, installs, runs.
 pub fn run(arguments: &Arguments) -> Result<(), String> {
-    run_for_results(arguments).map(|_| ())
+    run_for_results(arguments).map(|results| println!("{}", results.join("\n")))
 }
 
-/// The same, with the scripts' result lines.
+/// The same, with the scripts' result lines. A script that fails does not stop the others.
 pub fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, String> {
-    let names = &arguments.names;
-    if let Some(unknown) = names.iter().find(|name| CLIENTS.iter().all(|client| client.name != *name)) {
-        let known: Vec<&str> = CLIENTS.iter().map(|client| client.name).collect();
-        return Err(format!("there is no client {unknown}; there are {}", known.join(", ")));
-    }
-    let is_wanted = |client: &&Client| names.is_empty() || names.iter().any(|name| name == client.name);
-    let binary = if arguments.of_tests {
-        shell::target().join("debug/annulus")
-    } else {
-        shell::run(&mut shell::cargo(&["build", "--release", "--locked"]))?;
-        shell::target().join("release/annulus")
-    };
-    let place = shell::target().join("clients");
+    let (wanted, binary) = (arguments.wanted()?, arguments.built_binary()?);
+    // The scripts run in other directories, and the path of the target directory may be relative.
+    let place = shell::root().join(shell::target()).join("clients");
     std::fs::create_dir_all(&place).map_err(|error| format!("{}: {error}", place.display()))?;
-    let mut results = Vec::new();
-    for Client { name, install } in CLIENTS.iter().filter(is_wanted) {
+    let (mut results, mut failures) = (Vec::new(), Vec::new());
+    for Client { name, install, runs } in wanted {
         match install(&place) {
-            Ok(Scripts { node, cluster }) => {
-                results.push(with_node(&binary, &place, name, node)?);
-                results.push(with_cluster(&binary, &place, name, cluster)?);
+            Ok(interpreter) => {
+                for &(nodes, script) in *runs {
+                    let (data, script) = (place.join(format!("data-{name}-{nodes}")), interpreter.command(script));
+                    let (against, result) = match nodes {
+                        1 => ("one node".into(), with_node(&binary, &data, script)),
+                        _ => (format!("{nodes} nodes"), with_cluster(&binary, &data, nodes, script)),
+                    };
+                    match result {
+                        Ok(line) => results.push(format!("{name}, {against}: {line}")),
+                        Err(why) => failures.push(format!("{name}, {against}: {why}")),
+                    }
+                }
             }
-            Err(why) if shell::is_ci() => return Err(format!("{name} could not be installed: {why}")),
+            Err(why) if shell::is_ci() || !arguments.names.is_empty() => {
+                failures.push(format!("{name} could not be installed: {why}"));
+            }
             Err(why) => println!("SKIPPED {name}: {why}"),
         }
+    }
+    if !failures.is_empty() {
+        println!("{}", results.join("\n"));
+        return Err(failures.join("\n"));
     }
     if results.is_empty() { Err("no client could be run".into()) } else { Ok(results) }
 }
 
 /// Runs a script against a fresh node.
-fn with_node(binary: &Path, place: &Path, name: &str, mut script: Command) -> Result<String, String> {
-    let data = place.join(format!("data-{name}"));
+fn with_node(binary: &Path, data: &Path, mut script: Command) -> Result<String, String> {
     let port = server::free_port()?;
-    script.env("ANNULUS_PORT", port.to_string());
-    checked(&data, || Server::node(binary, &data, port), script)
-        .map_err(|why| format!("{name}, one node: {why}"))
-        .map(|line| format!("{name}, one node: {line}"))
+    script.env("ANNULUS_PORT", port.to_string()).env_remove("ANNULUS_PORTS");
+    checked(data, || Server::node(binary, data, port), script)
 }
 
-/// Runs a script against a fresh cluster of three nodes, which it may hurt.
-fn with_cluster(binary: &Path, place: &Path, name: &str, mut script: Command) -> Result<String, String> {
-    let data = place.join(format!("cluster-{name}"));
-    let ports = server::free_ports_of_cluster()?;
-    script.env("ANNULUS_PORTS", ports.map(|port| port.to_string()).join(","));
+/// Runs a script against a fresh cluster, which the script may hurt.
+fn with_cluster(binary: &Path, data: &Path, nodes: u16, mut script: Command) -> Result<String, String> {
+    let ports = server::free_ports_of_cluster(nodes)?;
+    script.env("ANNULUS_PORTS", ports.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
     script.env("ANNULUS_CORES", server::cores().to_string());
-    script.env("ANNULUS_BINARY", binary).env("ANNULUS_DIR", &data);
-    checked(&data, || Server::cluster(binary, &data, ports[0]), script)
-        .map_err(|why| format!("{name}, three nodes: {why}"))
-        .map(|line| format!("{name}, three nodes: {line}"))
+    script.env("ANNULUS_BINARY", binary).env("ANNULUS_DIR", data);
+    checked(data, || Server::cluster(binary, data, &ports), script)
 }
 
 /// Starts a server on an empty directory, runs a script, ends the server; the script's line of counts.

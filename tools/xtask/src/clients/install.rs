@@ -1,27 +1,57 @@
-//! Clients from their registries, in pinned versions, into `target/clients`; `redis-cli` from the system's packages, through apt
-//! where it is missing.
+//! Clients of Python and JavaScript come from their registries, in pinned versions, into `target/clients`. `redis-cli` and
+//! the clients of PHP and Ruby are Debian's packages: root installs them, any other user is told the command.
 //!
 //! Invariant: what is returned can be run; it ends by itself, or is ended.
 
-use super::Scripts;
 use crate::shell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A script that takes longer hangs.
 const SCRIPT_SECONDS: &str = "300";
+/// The same for a campaign of a million commands.
+const CAMPAIGN_SECONDS: &str = "3600";
 
 fn scripts() -> PathBuf {
     shell::root().join("tools/clients")
 }
 
-/// A program with a script of `tools/clients`.
-fn script(program: &str, name: &str) -> Command {
-    shell::command("timeout", &[SCRIPT_SECONDS, program, &scripts().join(name).to_string_lossy()])
+/// A program that has the packages for the scripts of its language.
+pub struct Interpreter {
+    program: String,
+    directory: PathBuf,
+    seconds: &'static str,
+}
+
+impl Interpreter {
+    fn new(program: &str) -> Self {
+        Self { program: program.into(), directory: scripts(), seconds: SCRIPT_SECONDS }
+    }
+
+    /// `script` is a file's name and its arguments, with spaces between them.
+    pub fn command(&self, script: &str) -> Command {
+        let mut command = shell::command("timeout", &[self.seconds, &self.program]);
+        command.args(script.split(' ')).current_dir(&self.directory);
+        // Python would leave compiled modules beside the scripts, and print progress only at the end.
+        command.env("PYTHONDONTWRITEBYTECODE", "1").env("PYTHONUNBUFFERED", "1");
+        command
+    }
+}
+
+pub fn python(place: &Path) -> Result<Interpreter, String> {
+    python_with(place, "requirements.txt")
+}
+
+pub fn python_web(place: &Path) -> Result<Interpreter, String> {
+    python_with(place, "requirements-frameworks.txt")
+}
+
+pub fn python_for_campaign(place: &Path) -> Result<Interpreter, String> {
+    Ok(Interpreter { seconds: CAMPAIGN_SECONDS, ..python(place)? })
 }
 
 /// A virtual environment with the pinned packages.
-pub fn python(place: &Path) -> Result<Scripts, String> {
+fn python_with(place: &Path, requirements: &str) -> Result<Interpreter, String> {
     let environment = place.join("python");
     let interpreter = environment.join("bin/python");
     let python = interpreter.to_string_lossy().into_owned();
@@ -33,46 +63,56 @@ pub fn python(place: &Path) -> Result<Scripts, String> {
             create()?;
         }
     }
-    let requirements = scripts().join("requirements.txt").to_string_lossy().into_owned();
+    let requirements = scripts().join(requirements).to_string_lossy().into_owned();
     let options = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--requirement", &requirements];
     shell::run(&mut shell::command(&python, &options))?;
-    let run = |name| {
-        let mut command = script(&python, name);
-        // The scripts share a module, whose compiled form would be left beside it.
-        command.env("PYTHONDONTWRITEBYTECODE", "1");
-        command
-    };
-    Ok(Scripts { node: run("redis_py.py"), cluster: run("redis_py_cluster.py") })
+    Ok(Interpreter::new(&python))
 }
 
 /// `node_modules` beside copies of the scripts and their manifest, since node looks for modules beside the script.
-pub fn node(place: &Path) -> Result<Scripts, String> {
+pub fn node(place: &Path) -> Result<Interpreter, String> {
     let directory = place.join("node");
     std::fs::create_dir_all(&directory).map_err(|error| error.to_string())?;
-    for file in ["package.json", "package-lock.json", "checks.mjs", "ioredis.mjs", "ioredis_cluster.mjs"] {
-        let (from, to) = (scripts().join(file), directory.join(file));
-        std::fs::copy(&from, &to).map_err(|error| format!("{}: {error}", from.display()))?;
+    for file in std::fs::read_dir(scripts()).map_err(|error| error.to_string())?.flatten() {
+        let (from, to) = (file.path(), directory.join(file.file_name()));
+        if from.extension().is_some_and(|ending| ending == "mjs" || ending == "json") {
+            std::fs::copy(&from, &to).map_err(|error| format!("{}: {error}", from.display()))?;
+        }
     }
     if !shell::exists("npm") {
         apt("nodejs npm")?;
     }
     shell::run(shell::command("npm", &["ci", "--no-audit", "--no-fund", "--silent"]).current_dir(&directory))?;
-    let run = |name| {
-        let mut command = shell::command("timeout", &[SCRIPT_SECONDS, "node", name]);
-        command.current_dir(&directory);
-        command
-    };
-    Ok(Scripts { node: run("ioredis.mjs"), cluster: run("ioredis_cluster.mjs") })
+    Ok(Interpreter { directory, ..Interpreter::new("node") })
 }
 
-pub fn cli(_place: &Path) -> Result<Scripts, String> {
+pub fn cli(_place: &Path) -> Result<Interpreter, String> {
     if !shell::exists("redis-cli") {
         apt("redis-tools")?;
     }
-    Ok(Scripts { node: script("bash", "redis_cli.sh"), cluster: script("bash", "redis_cli_cluster.sh") })
+    Ok(Interpreter::new("bash"))
+}
+
+pub fn php(_place: &Path) -> Result<Interpreter, String> {
+    let probe = "require 'Illuminate/autoload.php'; require 'Predis/autoload.php'; new Redis();";
+    if shell::output(&mut shell::command("php", &["-r", probe])).is_err() {
+        apt("php-cli php-redis php-predis php-laravel-framework")?;
+    }
+    Ok(Interpreter::new("php"))
+}
+
+pub fn ruby(_place: &Path) -> Result<Interpreter, String> {
+    let probe = "%w[redis activesupport rack-attack connection_pool].each { |name| gem name }";
+    if shell::output(&mut shell::command("ruby", &["-e", probe])).is_err() {
+        apt("ruby ruby-redis ruby-activesupport ruby-rack-attack ruby-connection-pool")?;
+    }
+    Ok(Interpreter::new("ruby"))
 }
 
 fn apt(packages: &str) -> Result<(), String> {
+    if shell::output(&mut shell::command("id", &["-u"]))?.trim() != "0" {
+        return Err(format!("run first: sudo apt-get install --no-install-recommends {packages}"));
+    }
     let line =
         format!("DEBIAN_FRONTEND=noninteractive apt-get install --yes --quiet --no-install-recommends {packages}");
     shell::run(&mut shell::command("sh", &["-c", &format!("{line} || (apt-get update --quiet && {line})")])).map(|_| ())

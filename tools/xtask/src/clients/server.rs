@@ -1,4 +1,4 @@
-//! What the clients talk to: a node alone, or three nodes of `annulus dev`, on free ports, with as many cores as can be had up to
+//! What the clients talk to: a node alone, or the nodes of `annulus dev`, on free ports, with as many cores as can be had up to
 //! two.
 //!
 //! Invariant: every process that was started has ended when its [`Server`] is dropped.
@@ -40,21 +40,22 @@ pub fn free_port() -> Result<u16, String> {
         .ok_or_else(|| "no free block of ports on 127.0.0.1".into())
 }
 
-/// The base ports of three nodes, all of whose ports are free and below those that the system gives to connections.
-pub fn free_ports_of_cluster() -> Result<[u16; 3], String> {
-    const BLOCKS: u16 = 12;
-    let first = (std::process::id() % u32::from(BLOCKS)) as u16;
+/// The base ports of a cluster's nodes, all of whose ports are free and below those that the system gives to connections.
+pub fn free_ports_of_cluster(nodes: u16) -> Result<Vec<u16>, String> {
+    const PLACES: u16 = 36;
+    let blocks = PLACES / nodes;
+    let first = (std::process::id() % u32::from(blocks)) as u16;
     let all_free = |base: &u16| {
-        (0..3_u16).all(|node| {
+        (0..nodes).all(|node| {
             let port = base + node * NODE_STEP;
             let peers = format!("127.0.1.{}", node + 1);
             (port..port + 3).chain([port + 2_000]).all(|port| is_free("127.0.0.1", port))
                 && [port + PEERS_STEP, port + 2 * PEERS_STEP].iter().all(|port| is_free(&peers, *port))
         })
     };
-    let base = (0..BLOCKS).map(|step| 8_000 + (first + step) % BLOCKS * 3 * NODE_STEP).find(all_free);
-    let base = base.ok_or("no free blocks of ports for three nodes on 127.0.0.1")?;
-    Ok([base, base + NODE_STEP, base + 2 * NODE_STEP])
+    let base = (0..blocks).map(|step| 8_000 + (first + step) % blocks * nodes * NODE_STEP).find(all_free);
+    let base = base.ok_or("no free blocks of ports for a cluster on 127.0.0.1")?;
+    Ok((0..nodes).map(|node| base + node * NODE_STEP).collect())
 }
 
 /// A running node, or a running `annulus dev` with its nodes.
@@ -71,10 +72,10 @@ impl Server {
         Self::start(Command::new(binary).args(["serve", "--data"]).arg(data).args(flags))
     }
 
-    /// Three nodes as one cluster; each is Active and sees the others when this returns.
-    pub fn cluster(binary: &Path, directory: &Path, port: u16) -> Result<Server, String> {
-        let (port, cores) = (port.to_string(), cores().to_string());
-        let flags = ["--nodes", "3", "--base-port", &port, "--cores", &cores].map(OsStr::new);
+    /// One node for each base port, as one cluster; each is Active and sees the others when this returns.
+    pub fn cluster(binary: &Path, directory: &Path, ports: &[u16]) -> Result<Server, String> {
+        let (nodes, port, cores) = (ports.len().to_string(), ports[0].to_string(), cores().to_string());
+        let flags = ["--nodes", &nodes, "--base-port", &port, "--cores", &cores].map(OsStr::new);
         let mut command = Command::new(binary);
         command.args(["dev", "--dir"]).arg(directory).args(flags);
         Self::start(command.args(["--", "--deadline", DEADLINE]))
