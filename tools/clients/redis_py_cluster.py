@@ -13,6 +13,7 @@ import time
 
 import redis
 from checks import attempt, check, expect_error, finish, hear
+from failover import eventually
 from redis.backoff import NoBackoff
 from redis.cluster import ClusterNode, RedisCluster
 from redis.retry import Retry
@@ -40,7 +41,7 @@ def connect(protocol):
 def found_by_sentinel():
     """A plain client that asks every node who leads, first the one that will die; each names itself."""
     nodes = [(HOST, port) for port in PORTS[VICTIM:] + PORTS[:VICTIM]]
-    sentinel = Sentinel(nodes, socket_timeout=10)
+    sentinel = Sentinel(nodes, sentinel_kwargs={"retry": None, "socket_timeout": 10})
     check(sentinel.discover_master("mymaster") == nodes[0], "the node that is asked names itself")
     check(len(sentinel.discover_slaves("mymaster")) == len(PORTS) - 1, "and the others")
     return sentinel.master_for("mymaster", retry=Retry(NoBackoff(), 1), socket_timeout=10)
@@ -326,23 +327,25 @@ def wait_members(number, up):
     check(False, f"node {number} does not see {up} members up")
 
 
+def go_on(loads, phase):
+    """Each client writes in each phase, however slowly the machine runs."""
+    wanted = {load: len(load.acknowledged) + 300 for load in loads}
+    check(eventually(lambda: all(len(load.acknowledged) >= wanted[load] for load in loads)), f"{phase} every client writes")
+
+
 def failures(label):
     loads = [Load(number, client) for number, client in enumerate([connect(2), connect(3), found_by_sentinel()])]
     for load in loads:
         load.start()
-    time.sleep(1)
-    moments = [(sum(load.operations for load in loads), "before")]
+    go_on(loads, f"{label} before the kill")
     for command, up in [("kill", len(PORTS) - 1), ("heal", len(PORTS))]:
         dev(command)
         wait_members(0, up)
-        time.sleep(2)
-        moments.append((sum(load.operations for load in loads), command))
+        go_on(loads, f"{label} after {command}")
     wait_members(VICTIM, len(PORTS))
     for load in loads:
         load.stopped.set()
         load.join()
-    for (count, _), (more, phase) in itertools.pairwise(moments):
-        check(more - count > 100, f"{label} {more - count} operations after {phase}")
     for load in loads:
         check(not load.errors, f"{label} errors of {load.operations} operations: {dict(load.errors)}")
         check(load.doubts <= DOUBTS_MAX, f"{label} {load.doubts} writes in doubt")
