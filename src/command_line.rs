@@ -13,7 +13,7 @@ pub mod restore;
 
 use std::ffi::OsString;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
@@ -43,6 +43,8 @@ pub enum Invocation {
     Version,
     /// Print a shell's completion script.
     Completions(Shell),
+    /// Write the man pages into this directory.
+    Man(PathBuf),
 }
 
 /// Nothing to run: the text for the user (help included) and the exit code.
@@ -108,6 +110,11 @@ enum Command {
     Completions {
         /// Which shell
         shell: Shell,
+    },
+    /// Write the man pages of annulus and its commands
+    Man {
+        /// Directory for the pages; it is created if it does not exist
+        directory: PathBuf,
     },
 }
 
@@ -257,6 +264,7 @@ pub fn parse_from(
         Command::Dev(flags) => Ok(Invocation::Dev(flags.request())),
         Command::Version => Ok(Invocation::Version),
         Command::Completions { shell } => Ok(Invocation::Completions(shell)),
+        Command::Man { directory } => Ok(Invocation::Man(directory)),
     }
 }
 
@@ -310,6 +318,12 @@ pub fn version_text() -> String {
 /// Writes the completion script of `shell`.
 pub fn write_completions(shell: Shell, out: &mut impl Write) {
     clap_complete::generate(shell, &mut Cli::command(), "annulus", out);
+}
+
+/// Writes `annulus.1` and a page for each command, such as `annulus-serve.1`, into `directory`.
+pub fn write_man_pages(directory: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    clap_mangen::generate_to(Cli::command(), directory)
 }
 
 impl NodeFlags {

@@ -71,6 +71,13 @@ fn main() -> ExitCode {
                 ExitCode::from(error.exit_code())
             }
         },
+        Invocation::Man(directory) => match command_line::write_man_pages(&directory) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("annulus: cannot write man pages into {}: {error}", directory.display());
+                ExitCode::from(command_line::EXIT_FAILED)
+            }
+        },
         Invocation::Version => {
             print(&command_line::version_text());
             ExitCode::SUCCESS
