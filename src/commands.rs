@@ -16,6 +16,7 @@ pub mod consistency;
 pub mod data;
 pub mod describe;
 pub mod dynamo;
+pub mod error_replies;
 pub mod expiry;
 pub mod failures;
 pub mod glob;

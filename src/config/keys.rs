@@ -1,4 +1,4 @@
-//! The table of keys: every key of the configuration file once, with its section of the listing and its flag.
+//! The table of keys: every key of the configuration file once, with its section of the listing and its line in the manual.
 
 /// One key of the configuration.
 #[derive(Debug, Clone, Copy)]
@@ -9,63 +9,186 @@ pub(super) struct Key {
     pub(super) section: &'static str,
     /// In the file it may be an array, of which a flag takes the elements with commas between them.
     pub(super) is_list: bool,
+    /// What the manual says, in Markdown.
+    pub(super) meaning: &'static str,
+    /// The default in words, where it is absent or depends on the machine or on other keys.
+    pub(super) default: Option<&'static str>,
 }
 
-const fn key(section: &'static str, name: &'static str) -> Key {
-    Key { name, section, is_list: false }
+impl Key {
+    const fn by_default(mut self, words: &'static str) -> Self {
+        self.default = Some(words);
+        self
+    }
 }
 
-const fn list(section: &'static str, name: &'static str) -> Key {
-    Key { name, section, is_list: true }
+const fn key(section: &'static str, name: &'static str, meaning: &'static str) -> Key {
+    Key { name, section, meaning, default: None, is_list: false }
+}
+
+const fn list(section: &'static str, name: &'static str, meaning: &'static str) -> Key {
+    Key { name, section, meaning, default: None, is_list: true }
 }
 
 /// Every key, in the order in which the listing prints them; sections are contiguous.
 pub(super) const KEYS: &[Key] = &[
-    key("storage", "data"),
-    key("storage", "durability"),
-    key("storage", "interval"),
-    key("storage", "hot-log-bytes"),
-    key("storage", "partitions"),
-    key("memory", "memory-limit"),
-    key("memory", "cache"),
-    key("network", "listen"),
-    key("network", "http"),
-    key("network", "insecure"),
-    key("network", "requirepass"),
-    key("network", "announce"),
-    key("network", "announce-host"),
-    key("network", "announce-port"),
-    key("cluster", "cluster"),
-    key("cluster", "secret-file"),
-    list("cluster", "seeds"),
-    key("cluster", "found"),
-    key("cluster", "zone"),
-    key("cluster", "peer-listen"),
-    key("cluster", "peer-announce"),
-    key("cluster", "copies"),
-    key("cluster", "read-quorum"),
-    key("cluster", "write-quorum"),
-    key("cluster", "durable-quorum"),
-    key("cluster", "deadline"),
-    key("cluster", "when-cut-off"),
-    key("cluster", "replace-dead-after"),
-    key("clients", "maxclients"),
-    key("clients", "timeout"),
-    key("clients", "tcp-keepalive"),
-    key("clients", "proto-max-bulk-len"),
-    key("clients", "client-output-buffer-limit"),
-    key("clients", "subscriber-output-buffer-limit"),
-    key("clients", "relaxed-commands"),
-    key("clients", "busy-reply-threshold"),
-    key("cores", "cores"),
-    key("cores", "unpinned"),
-    key("cores", "preempt-timer"),
-    key("cores", "background-load"),
-    key("cores", "shutdown-timeout"),
-    key("observability", "log-level"),
-    key("observability", "slowlog-log-slower-than"),
-    key("observability", "slowlog-max-len"),
-    key("observability", "latency-tracking"),
+    key("storage", "data", "data directory; one process at a time can use it").by_default("`./annulus-data`"),
+    key("storage", "durability", "`sync`, `interval` or `memory`: [what a reply promises](consistency.md#durability)"),
+    key("storage", "interval", "for `durability = \"interval\"`; 10 ms to 1 s"),
+    key(
+        "storage",
+        "hot-log-bytes",
+        "budget of the log, shared by the cores; 5 % of the live bytes where that is more. Above the \
+         budget writers are slowed down, most at one and a half of it. A segment is an eighth of a core's \
+         share, 4 to 64 MiB",
+    )
+    .by_default("256 MiB"),
+    key("storage", "partitions", "a power of two up to 16384; fixed when the data directory is founded"),
+    key("memory", "memory-limit", "index, cache and buffers together; at least 16 MiB for each core")
+        .by_default("80 % of the cgroup or machine"),
+    key("memory", "cache", "the newest part of the log, and values that were read; at most half of `memory-limit`")
+        .by_default("a quarter of `memory-limit`"),
+    key("network", "listen", "base address; the port is at most 55535"),
+    key("network", "http", "health and metrics, or `off`").by_default("`127.0.0.1`, base port + 2000"),
+    key("network", "insecure", "the node may listen beyond loopback without a password"),
+    key("network", "requirepass", "password for AUTH and HELLO, at most 512 bytes").by_default("none"),
+    key("network", "announce", "CLUSTER replies name every `core`, or the `node` as one, or are `off` (standalone)"),
+    key("network", "announce-host", "host in CLUSTER and MOVED replies, and for other nodes").by_default("as reached"),
+    key(
+        "network",
+        "announce-port",
+        "base port in these replies, where clients reach the node through other ports (containers, NAT); \
+         core k is on it plus 1 plus k",
+    )
+    .by_default("port of `listen`"),
+    key(
+        "cluster",
+        "cluster",
+        "name of the cluster, 1 to 64 printable characters; without it the node is alone for ever",
+    )
+    .by_default("none"),
+    key(
+        "cluster",
+        "secret-file",
+        "needed with `cluster`: a file whose line of at least 16 bytes is the same on every node",
+    )
+    .by_default("none"),
+    list(
+        "cluster",
+        "seeds",
+        "other nodes, each by the address of its `listen` (`[\"db1:7379\", \"db2:7379\"]`). Nodes talk \
+         to each other at that port plus 10000. A node with another `peer-listen` port is named by that \
+         port minus 10000",
+    )
+    .by_default("none"),
+    key(
+        "cluster",
+        "found",
+        "so many nodes with empty directories become the cluster as soon as they see each other; ignored \
+         by a node that is a member",
+    )
+    .by_default("none"),
+    key(
+        "cluster",
+        "zone",
+        "what fails together, such as a rack: copies are spread over zones; at most 16 characters. A \
+         member's new zone counts when no other change of members is under way",
+    )
+    .by_default("as the cluster knows it"),
+    key("cluster", "peer-listen", "where other nodes connect, TCP and UDP; no wildcard unless `announce-host` is set")
+        .by_default("host of `listen`, base port + 10000"),
+    key(
+        "cluster",
+        "peer-announce",
+        "HOST:PORT under which other nodes reach `peer-listen`, where something stands between",
+    )
+    .by_default("`announce-host`, or `peer-listen`"),
+    key("cluster", "copies", "copies of a key (N), at most 16; the same on every node"),
+    key("cluster", "read-quorum", "nodes that answer a read (R)").by_default("most of the copies"),
+    key("cluster", "write-quorum", "nodes that have a write before it is acknowledged (W)")
+        .by_default("most of the copies"),
+    key("cluster", "durable-quorum", "how many of them have it on stable storage (DW)")
+        .by_default("W with `durability = \"sync\"`, else 0"),
+    key(
+        "cluster",
+        "deadline",
+        "a command is answered by then; one that writes a large value, a second later for every 4 MiB of \
+         it; 10 ms to 60 s",
+    ),
+    key(
+        "cluster",
+        "when-cut-off",
+        "what a node does while fewer nodes answer than R or W ask for: `refuse`, or `serve` with those \
+         that do: see [consistency](consistency.md#a-node-that-is-cut-off)",
+    ),
+    key(
+        "cluster",
+        "replace-dead-after",
+        "a member that does not answer for so long is removed, and the others copy what it had: see \
+         [machines](machines.md#let-the-cluster-replace-a-dead-node); 1 min to 30 days; the same on every \
+         node",
+    )
+    .by_default("`off`"),
+    key("clients", "maxclients", "clients of the whole node"),
+    key("clients", "timeout", "seconds until an idle client is closed, 0 = never"),
+    key("clients", "tcp-keepalive", "seconds between keep-alive probes, 0 = none"),
+    key(
+        "clients",
+        "proto-max-bulk-len",
+        "longest argument, so longest value; 1 to 32 MiB. A change applies to new connections",
+    ),
+    key(
+        "clients",
+        "client-output-buffer-limit",
+        "HARD SOFT SECONDS: a client that does not read is closed above HARD, or after SECONDS above \
+         SOFT",
+    ),
+    key(
+        "clients",
+        "subscriber-output-buffer-limit",
+        "the same of a client that has subscribed to messages, if HARD is less; 0 = as other clients. \
+         CONFIG SET calls it `client-output-buffer-limit pubsub …`",
+    ),
+    key(
+        "clients",
+        "relaxed-commands",
+        "serve [locks and counters](commands.md#locks-and-counters) also where too few copies answer: \
+         others may then write between the look and the write",
+    ),
+    key(
+        "clients",
+        "busy-reply-threshold",
+        "milliseconds after which a [script](transactions.md#scripts) is ended, up to 250",
+    ),
+    key(
+        "cores",
+        "cores",
+        "CPUs. A number counts those that the process may use. A list has a comma or dash (`\"0,2-3\"`; \
+         `\"3,\"` is CPU 3)",
+    )
+    .by_default("all, or as many as the cgroup's CPU limit lets run all the time"),
+    key(
+        "cores",
+        "unpinned",
+        "the kernel moves cores between CPUs, and `cores` only says how many there are: for nodes that \
+         share a machine",
+    ),
+    key("cores", "preempt-timer", "background work yields after this time; 100 µs to 10 ms"),
+    key(
+        "cores",
+        "background-load",
+        "a synthetic background task on every core that always wants to run, for measurements",
+    ),
+    key("cores", "shutdown-timeout", "clients that have not gone by then are cut off; 100 ms to 10 min"),
+    key(
+        "observability",
+        "log-level",
+        "error, warn, info, debug or trace; logs go to standard error. CONFIG SET calls it `loglevel` \
+         and takes Redis' words",
+    ),
+    key("observability", "slowlog-log-slower-than", "microseconds, -1 = none"),
+    key("observability", "slowlog-max-len", "entries, up to 16384"),
+    key("observability", "latency-tracking", "time every command"),
 ];
 
 /// The key of that name.
@@ -81,7 +204,7 @@ pub(super) fn similar(name: &str) -> Option<&'static str> {
 }
 
 /// Insertions, deletions and replacements between two short names.
-fn distance(left: &str, right: &str) -> usize {
+pub(crate) fn distance(left: &str, right: &str) -> usize {
     let right: Vec<u8> = right.bytes().collect();
     let mut row: Vec<usize> = (0..=right.len()).collect();
     for (index, byte) in left.bytes().take(64).enumerate() {

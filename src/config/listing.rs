@@ -26,6 +26,29 @@ pub(super) fn entries(config: &Config) -> Vec<(&'static str, String, Origin)> {
     config.origins.iter().map(|(name, origin)| (*name, value(config, name), origin.clone())).collect()
 }
 
+/// A key of the configuration as the manual describes it.
+#[derive(Debug)]
+pub struct Setting {
+    /// As written in the file.
+    pub name: &'static str,
+    /// The heading under which it is listed.
+    pub section: &'static str,
+    /// Its default, in Markdown.
+    pub default: String,
+    /// What it does, in Markdown.
+    pub meaning: &'static str,
+}
+
+/// Every key. `defaults` is a configuration that was built without a file or flags.
+pub fn settings(defaults: &Config) -> impl Iterator<Item = Setting> {
+    KEYS.iter().map(|key| Setting {
+        name: key.name,
+        section: key.section,
+        default: key.default.map_or_else(|| format!("`{}`", value(defaults, key.name)), str::to_owned),
+        meaning: key.meaning,
+    })
+}
+
 fn value(config: &Config, key: &str) -> String {
     let runtime = &config.runtime;
     match key {

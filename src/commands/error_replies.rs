@@ -1,0 +1,193 @@
+//! The error replies that a client must be ready for, as the manual lists them.
+//!
+//! The full texts stand where they are sent. `tests/node/manual/tables.rs` compares both: each row is in the sources, and
+//! each error word in the sources has a row.
+
+/// One kind of error reply.
+#[derive(Clone, Copy, Debug)]
+pub struct ErrorReply {
+    /// How the reply begins; `…` stands for any text.
+    pub begins: &'static str,
+    /// The cause, in Markdown.
+    pub why: &'static str,
+    /// What to do, in Markdown.
+    pub remedy: &'static str,
+}
+
+impl ErrorReply {
+    /// Whether the write may have been carried out.
+    pub fn may_have_written(&self) -> bool {
+        self.begins.starts_with("INDOUBT")
+    }
+}
+
+/// All kinds.
+pub const ERROR_REPLIES: &[ErrorReply] = &[
+    ErrorReply {
+        begins: "ERR … is not served by Annulus",
+        why: "the command is refused: see [refused commands](refused-commands.md)",
+        remedy: "what the text says",
+    },
+    ErrorReply { begins: "NOAUTH", why: "a password is set", remedy: "AUTH, or the client's password option" },
+    ErrorReply {
+        begins: "WRONGPASS",
+        why: "the password is wrong, or the user is not `default`",
+        remedy: "give the password of `requirepass`",
+    },
+    ErrorReply { begins: "NOPROTO", why: "HELLO asked for an unknown version of the protocol", remedy: "use 2 or 3" },
+    ErrorReply {
+        begins: "LOADING",
+        why: "the node reads its log, or waits for a seed to say which cluster there is",
+        remedy: "connect again later; the reply says how far the node is, or what it waits for",
+    },
+    ErrorReply {
+        begins: "CLUSTERDOWN",
+        why: "the cluster is not founded yet, or nobody owns the key's partition",
+        remedy: "start the other nodes; `annulus admin status` shows who is missing",
+    },
+    ErrorReply {
+        begins: "MOVED",
+        why: "you are on a core's port, and the core does not own the key",
+        remedy: "use a cluster client, or the base port",
+    },
+    ErrorReply {
+        begins: "OOM",
+        why: "the memory limit is reached, and the key is new",
+        remedy: "delete keys, raise `memory-limit`, or add memory",
+    },
+    ErrorReply {
+        begins: "OOM open transactions",
+        why: "the commands that wait for EXEC take too much memory",
+        remedy: "send smaller transactions, or raise `memory-limit`",
+    },
+    ErrorReply {
+        begins: "OOM too many large commands",
+        why: "clients are sending more large values at once than `memory-limit` has room for",
+        remedy: "send it again later, or raise `memory-limit`",
+    },
+    ErrorReply {
+        begins: "BUSY",
+        why: "a snapshot or too many changes of members are under way; or a core has as much work for other \
+            nodes' clients as it may: 32,768 keys, or 256 MiB. (The core's own clients wait instead)",
+        remedy: "ask again when the snapshot has ended, or a little later",
+    },
+    ErrorReply {
+        begins: "MISCONF the disk is nearly full",
+        why: "a [disk mark](operations.md#disk) is reached",
+        remedy: "free space on the file system",
+    },
+    ErrorReply {
+        begins: "MISCONF this core is read-only",
+        why: "disk writes have failed, or files of the node were removed",
+        remedy: "see the log, replace the disk or [bring the files back](operations.md#files-that-are-missing), \
+            start the node again",
+    },
+    ErrorReply {
+        begins: "INDOUBT",
+        why: "the disk write failed, or fewer than W nodes have confirmed the write in time, or only some \
+            keys of the command were written: then the text ends with why the others were refused",
+        remedy: "read the key before you write again: see \
+            [consistency](consistency.md#indoubt-nobody-knows-whether-the-write-was-carried-out)",
+    },
+    ErrorReply {
+        begins: "INDOUBT FLUSHALL is under way",
+        why: "all keys are deleted as soon as the member that is named answers",
+        remedy: "start that member; go on writing: what comes now stays",
+    },
+    ErrorReply {
+        begins: "ERR FLUSHALL …",
+        why: "a member does not answer, runs an older version, or has a clock that is more than a minute \
+            ahead",
+        remedy: "what the text says, then ask again",
+    },
+    ErrorReply {
+        begins: "NOQUORUM",
+        why: "too few nodes answered for R or W until the deadline, or this node coordinates no writes now",
+        remedy: "see who is down, or ask for fewer: `DYN.CONSISTENCY`",
+    },
+    ErrorReply {
+        begins: "TRYAGAIN the node is shutting down",
+        why: "the node is stopping",
+        remedy: "connect to another node, or again later",
+    },
+    ErrorReply {
+        begins: "EXECABORT",
+        why: "a command since MULTI was refused",
+        remedy: "mend that command, and send the transaction again",
+    },
+    ErrorReply {
+        begins: "CROSSSLOT",
+        why: "a script has several keys, or a transaction writes several keys that it watches",
+        remedy: "keep what changes together in one key: see [transactions](transactions.md)",
+    },
+    ErrorReply {
+        begins: "NOSCRIPT",
+        why: "this node does not know the script",
+        remedy: "send it with EVAL; client libraries do so by themselves",
+    },
+    ErrorReply {
+        begins: "NOTBUSY",
+        why: "SCRIPT KILL found no script to end",
+        remedy: "nothing: a script that runs too long ends by itself",
+    },
+    ErrorReply {
+        begins: "BUSY The script",
+        why: "the script ran longer than `busy-reply-threshold`",
+        remedy: "shorten the script, or raise the setting",
+    },
+    ErrorReply {
+        begins: "TOOMANYSIBLINGS",
+        why: "writers that do not read have made 64 siblings of a key",
+        remedy: "`DYN.GET` the key, and `DYN.PUT` it with the context; or DEL it",
+    },
+    ErrorReply {
+        begins: "ERR the value is too long",
+        why: "the value, or the value with the siblings that would stay beside it, has more than 32 MiB",
+        remedy: "write shorter values; a write with the context of `DYN.GET` replaces the siblings",
+    },
+    ErrorReply {
+        begins: "ERR reading the value failed",
+        why: "a record cannot be read, or its checksum is wrong",
+        remedy: "see the log; write the key again",
+    },
+    ErrorReply {
+        begins: "ERR Can't execute '…': only (P|S)SUBSCRIBE …",
+        why: "the connection has subscribed to messages, and in RESP2 it can do nothing else",
+        remedy: "use another connection, or `HELLO 3` before it subscribes",
+    },
+    ErrorReply {
+        begins: "ERR one connection subscribes to at most …",
+        why: "see [limits](limits.md#sizes)",
+        remedy: "subscribe with several connections",
+    },
+    ErrorReply {
+        begins: "ERR max number of clients reached",
+        why: "`maxclients` is reached",
+        remedy: "`CONFIG SET maxclients`, or fewer connections",
+    },
+    ErrorReply {
+        begins: "ERR the key has … bytes",
+        why: "a key has at most 65,535 bytes, outside database 0 at most 65,526",
+        remedy: "use shorter keys",
+    },
+    ErrorReply {
+        begins: "ERR databases other than 0 …",
+        why: "a member of the cluster runs a version that does not know them",
+        remedy: "upgrade the node that is named",
+    },
+    ErrorReply {
+        begins: "ERR nothing was done: SELECT was refused before",
+        why: "the command was meant for the database that SELECT did not choose",
+        remedy: "look at the answer of SELECT; `SELECT 0` goes on in database 0",
+    },
+    ErrorReply {
+        begins: "ERR string exceeds maximum allowed size",
+        why: "the value is longer than `proto-max-bulk-len`",
+        remedy: "write shorter values, or raise it (at most 32 MiB)",
+    },
+    ErrorReply {
+        begins: "ERR Protocol error: …",
+        why: "the request is malformed or too large",
+        remedy: "the connection is closed; [net](../../net/README.md#resp-requests) lists the texts",
+    },
+];
