@@ -18,6 +18,7 @@ mod errors;
 mod generic;
 mod lookup;
 mod messaging;
+mod promise;
 mod readme;
 pub mod refusals;
 mod server;
@@ -28,7 +29,8 @@ mod tests;
 pub use command::Command;
 pub use errors::{refuse, refused, unknown_command, unknown_subcommand, wrong_arity};
 pub use lookup::lookup;
-pub use readme::{check_readme, markdown};
+pub use promise::{Promise, Terms};
+pub use readme::{check_readme, manual_tables, markdown};
 pub use refusals::Refusal;
 
 /// The rows by file, in the order in which COMMAND lists them.
@@ -85,6 +87,10 @@ pub struct Row {
     pub complexity: &'static str,
     /// One sentence.
     pub summary: &'static str,
+    /// What a data command promises under concurrent writes, a split and a retry.
+    pub promise: Option<Promise>,
+    /// Options with which the command promises something else.
+    pub promise_with: &'static [(&'static str, Promise)],
     /// Since which version Redis advises against it, and what it advises.
     pub deprecated: Option<(&'static str, &'static str)>,
     /// Rows of a container's subcommands.

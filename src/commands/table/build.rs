@@ -3,7 +3,7 @@
 //! `"name" arity (first last step) [FLAGS] "since" => served(…) or refused(…)`, then optional details.
 
 use super::refusals::Refusal;
-use super::{Command, Group, Keys, Route, Row, Service, category};
+use super::{Command, Group, Keys, Promise, Route, Row, Service, category};
 
 /// An array of rows of one group. An empty `()` means no keys at fixed positions.
 macro_rules! rows {
@@ -46,6 +46,8 @@ pub(super) const fn row(name: &'static str, arity: i8, flags: u32, group: Group,
         syntax: "",
         complexity: "",
         summary: "",
+        promise: None,
+        promise_with: &[],
         deprecated: None,
         subcommands: &[],
     }
@@ -105,6 +107,16 @@ impl Row {
 
     pub(super) const fn access(mut self, access: u32) -> Self {
         self.access = access;
+        self
+    }
+
+    pub(super) const fn promise(mut self, promise: Promise) -> Self {
+        self.promise = Some(promise);
+        self
+    }
+
+    pub(super) const fn promise_with(mut self, options: &'static [(&'static str, Promise)]) -> Self {
+        self.promise_with = options;
         self
     }
 

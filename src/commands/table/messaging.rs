@@ -3,7 +3,7 @@
 use super::access::{ACCESS, NOT_KEY, RO, RW, UPDATE};
 use super::build::rows;
 use super::refusals::{DEBUGGER, FUNCTIONS};
-use super::{Command, Command::*, Route, Route::*, Row};
+use super::{Command, Command::*, Promise, Route, Route::*, Row};
 
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
@@ -13,7 +13,8 @@ pub(super) static MESSAGING: &[Row] = rows! { Pubsub:
             "Lets the connection get the messages of all channels that match a pattern.");
     "publish" 3 () [PUBSUB LOADING STALE FAST] "2.0.0"
         => served(Publish, Messages, "channel message", "O(N+M) for N subscribers of the channel and M patterns",
-            "Sends a message to all who subscribe to a channel, on all nodes, and returns how many of them are on this node.");
+            "Sends a message to all who subscribe to a channel, on all nodes, and returns how many of them are on this node.")
+        .promise(Promise::Message);
     "pubsub" -2 () [] "2.8.0"
         => served(PubSub, Session, "", "Depends on the subcommand.", "Holds the commands that tell who subscribes to what.")
         .container(PUBSUB);
@@ -23,7 +24,7 @@ pub(super) static MESSAGING: &[Row] = rows! { Pubsub:
     "spublish" 3 (1 1 1) [PUBSUB LOADING STALE FAST] "7.0.0"
         => served(SPublish, Messages, "shardchannel message", "O(N) for N subscribers of the channel",
             "Sends a message to all who subscribe to a sharded channel, as PUBLISH does.")
-        .access(NOT_KEY);
+        .access(NOT_KEY).promise(Promise::Message);
     "ssubscribe" -2 (1 -1 1) [PUBSUB NOSCRIPT LOADING STALE] "7.0.0"
         => served(SSubscribe, Messages, "shardchannel [shardchannel ...]", "O(N) for N channels",
             "Lets the connection get the messages of sharded channels.")
@@ -44,14 +45,15 @@ pub(super) static TRANSACTION: &[Row] = rows! { Transactions:
     "discard" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "2.0.0"
         => served(Discard, Session, "", "O(N) for N commands", "Drops the commands since MULTI, and ends all watching.");
     "exec" 1 () [NOSCRIPT LOADING STALE SKIP_SLOWLOG] "1.2.0"
-        => served(Exec, Rounds, "", "That of the commands.", "Runs the commands since MULTI: those of one key as one, each key by itself.");
+        => served(Exec, Rounds, "", "That of the commands.", "Runs the commands since MULTI: those of one key as one, each key by itself.")
+        .promise(Promise::Transaction);
     "multi" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "1.2.0"
         => served(Multi, Session, "", "O(1)", "Begins a transaction: the next commands wait for EXEC.");
     "unwatch" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "2.2.0"
         => served(Unwatch, Session, "", "O(N) for N keys", "Ends all watching.");
     "watch" -2 (1 -1 1) [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "2.2.0"
         => served(Watch, Rounds, "key [key ...]", "O(N) for N keys", "Lets the next EXEC do nothing if one of these keys has changed.")
-        .access(RO);
+        .access(RO).promise(Promise::Read);
 };
 
 pub(super) static UNIT: &[Row] = rows! { Transactions:
@@ -62,19 +64,19 @@ pub(super) static SCRIPTING: &[Row] = rows! { Scripting:
     "eval" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "2.6.0"
         => served(Eval, Route::Script, "script numkeys [key] [arg [arg ...]]", "That of the script.",
             "Runs a Lua script on one key: all of its changes are made, or none.")
-        .access(RW | ACCESS | UPDATE);
+        .access(RW | ACCESS | UPDATE).promise(Promise::Exact);
     "eval_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
         => served(EvalRo, Route::Script, "script numkeys [key] [arg [arg ...]]", "That of the script.",
             "Runs a Lua script that only reads its key.")
-        .access(RO | ACCESS);
+        .access(RO | ACCESS).promise(Promise::Read);
     "evalsha" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "2.6.0"
         => served(EvalSha, Route::Script, "sha1 numkeys [key] [arg [arg ...]]", "That of the script.",
             "Runs a script that this node knows, as EVAL does.")
-        .access(RW | ACCESS | UPDATE);
+        .access(RW | ACCESS | UPDATE).promise(Promise::Exact);
     "evalsha_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
         => served(EvalShaRo, Route::Script, "sha1 numkeys [key] [arg [arg ...]]", "That of the script.",
             "Runs a script that this node knows, as EVAL_RO does.")
-        .access(RO | ACCESS);
+        .access(RO | ACCESS).promise(Promise::Read);
     "fcall" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0" => refused(FUNCTIONS);
     "fcall_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
         => refused(FUNCTIONS);

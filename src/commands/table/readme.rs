@@ -1,44 +1,107 @@
 //! The table of commands as the manual prints it.
 
-use super::{Refusal, Row, Service, all, served};
+use super::{Group, Promise, Refusal, Row, Service, Terms, all, served};
 
-const BEGIN: &str = "<!-- commands:begin -->";
-const END: &str = "<!-- commands:end -->";
-
-/// What stands between the marks of the manual's page: the served commands, then the refused ones by reason.
+/// All commands in one text: the served ones, then the refused ones by reason.
 pub fn markdown() -> String {
-    let mut text = String::from("| Command | Arguments | |\n|---|---|---|\n");
-    for row in served() {
-        if row.subcommands.is_empty() {
-            text.push_str(&line(row));
+    format!("{}\n{}", plain(served_rows()), refused())
+}
+
+/// The tables by name. A page has one between `<!-- NAME:begin -->` and `<!-- NAME:end -->`.
+pub fn manual_tables() -> Vec<(&'static str, String)> {
+    let rows = |name: &'static str| served_rows().filter(move |row| table_of(row) == name);
+    let mut tables = vec![("commands", markdown()), ("refused-commands", refused()), ("promises", promises())];
+    tables.extend(["server-commands", "admin-commands"].map(|name| (name, plain(rows(name)))));
+    tables.extend(
+        ["data-commands", "message-commands", "transaction-commands"].map(|name| (name, promising(rows(name)))),
+    );
+    tables
+}
+
+/// Whether a page has one or more of the [`manual_tables`], and all are current. The error says what differs, and holds
+/// the block as it should be.
+pub fn check_readme(readme: &str) -> Result<(), String> {
+    let mut verdict =
+        Err(String::from("the page has no block between <!-- commands:begin --> and <!-- commands:end -->"));
+    for (name, expected) in manual_tables() {
+        let (begin, end) = (format!("<!-- {name}:begin -->"), format!("<!-- {name}:end -->"));
+        let Some((block, _)) = readme.split_once(&begin).and_then(|(_, rest)| rest.split_once(&end)) else {
+            continue;
+        };
+        if block.trim() != expected.trim() {
+            let mut pairs = block.trim().lines().zip(expected.trim().lines());
+            let difference = match pairs.find(|(found, expected)| found != expected) {
+                Some((found, expected)) => format!("found\n{found}\nexpected\n{expected}"),
+                None => String::from("one of them ends early"),
+            };
+            return Err(format!(
+                "the page's commands differ: {difference}\nThe whole block:\n{begin}\n{expected}{end}"
+            ));
         }
-        row.served_subcommands().for_each(|subcommand| text.push_str(&line(subcommand)));
+        verdict = Ok(());
     }
-    text.push_str("\n| Not served | Why | Instead |\n|---|---|---|\n");
-    for (refusal, titles) in refused_by_reason() {
-        let Refusal { why, instead } = refusal;
-        text.push_str(&format!("| {} | {why} | {instead} |\n", titles.join(", ")));
+    verdict
+}
+
+/// Served rows, with subcommands in place of their container.
+fn served_rows() -> impl Iterator<Item = &'static Row> {
+    served().flat_map(|row| row.subcommands.is_empty().then_some(row).into_iter().chain(row.served_subcommands()))
+}
+
+fn table_of(row: &Row) -> &'static str {
+    match row.group {
+        Group::Pubsub => "message-commands",
+        Group::Transactions | Group::Scripting => "transaction-commands",
+        _ if row.name.starts_with("dyn.admin|") => "admin-commands",
+        _ if row.promise.is_some() => "data-commands",
+        _ => "server-commands",
+    }
+}
+
+fn plain(rows: impl Iterator<Item = &'static Row>) -> String {
+    rows.fold(String::from("| Command | Arguments | |\n|---|---|---|\n"), |text, row| text + &line(row) + "\n")
+}
+
+fn promising(rows: impl Iterator<Item = &'static Row>) -> String {
+    let mut text = String::from("| Command | Arguments | | Promise |\n|---|---|---|---|\n");
+    for row in rows {
+        let mut names: Vec<String> = row.promise.iter().map(|promise| promise.terms().name.to_owned()).collect();
+        names.extend(
+            row.promise_with.iter().map(|(option, promise)| format!("with {option}: {}", promise.terms().name)),
+        );
+        text.push_str(&format!("{} {} |\n", line(row), names.join("; ")));
     }
     text
 }
 
-/// Whether a page's block of commands, between `<!-- commands:begin -->` and `<!-- commands:end -->`,
-/// is what [`markdown`] says; the error says what differs, and holds the block as it should be.
-pub fn check_readme(readme: &str) -> Result<(), String> {
-    let block = readme.split_once(BEGIN).and_then(|(_, rest)| rest.split_once(END));
-    let Some((block, _)) = block else {
-        return Err(format!("the page has no block between {BEGIN} and {END}"));
-    };
-    let expected = markdown();
-    if block.trim() == expected.trim() {
-        return Ok(());
+fn promises() -> String {
+    let mut kinds: Vec<(Promise, Vec<String>)> = Vec::new();
+    for row in served_rows() {
+        let options = row
+            .promise_with
+            .iter()
+            .map(|(option, promise)| (*promise, format!("{} (with {})", row.title(), option.replace(", ", " or "))));
+        for (promise, title) in row.promise.map(|promise| (promise, row.title())).into_iter().chain(options) {
+            match kinds.iter_mut().find(|(known, _)| *known == promise) {
+                Some((_, titles)) => titles.push(title),
+                None => kinds.push((promise, vec![title])),
+            }
+        }
     }
-    let mut pairs = block.trim().lines().zip(expected.trim().lines());
-    let difference = match pairs.find(|(found, expected)| found != expected) {
-        Some((found, expected)) => format!("found\n{found}\nexpected\n{expected}"),
-        None => String::from("one of them ends early"),
-    };
-    Err(format!("the page's commands differ: {difference}\nThe whole block:\n{BEGIN}\n{expected}{END}"))
+    let mut text = String::from("| Commands | Promise | Concurrent writes | Split | Retry |\n|---|---|---|---|---|\n");
+    for (promise, titles) in kinds {
+        let Terms { name, concurrent, split, retry } = promise.terms();
+        text.push_str(&format!("| {} | {name} | {concurrent} | {split} | {retry} |\n", titles.join(", ")));
+    }
+    text
+}
+
+fn refused() -> String {
+    let mut text = String::from("| Not served | Why | Instead |\n|---|---|---|\n");
+    for (Refusal { why, instead }, titles) in refused_by_reason() {
+        text.push_str(&format!("| {} | {why} | {instead} |\n", titles.join(", ")));
+    }
+    text
 }
 
 fn line(row: &Row) -> String {
@@ -47,7 +110,7 @@ fn line(row: &Row) -> String {
         // A bar ends a table's cell even inside code.
         syntax => format!("`{}`", syntax.replace('|', "\\|")),
     };
-    format!("| {} | {arguments} | {} |\n", row.title(), row.summary)
+    format!("| {} | {arguments} | {} |", row.title(), row.summary)
 }
 
 /// Refused commands, and refused subcommands of served containers, in the order of the table.

@@ -50,8 +50,8 @@ refusals! {
     CONFIGURATION_FILE: "the server never writes its configuration file";
         "edit the file, and CONFIG SET until the next start";
     /// Snapshots and rewrites.
-    DURABLE_LOG: "the log keeps every write, and there is no snapshot to take or log to rewrite";
-        "see INFO persistence, and choose with the setting durability";
+    DURABLE_LOG: "the log keeps every write, and is compacted in the background";
+        "see INFO persistence and the setting durability; DYN.ADMIN SNAPSHOT takes a backup";
     /// DEBUG.
     INTERNALS: "clients cannot reach into the server"; "use INFO, SLOWLOG and LATENCY HISTOGRAM";
     /// LATENCY but for HISTOGRAM.

@@ -7,7 +7,7 @@ use super::refusals::{
     ACCOUNTS, CONFIGURATION_FILE, DURABLE_LOG, INTERNALS, LATENCY_EVENTS, LEADERLESS, MEMORY_FIGURES, MODULES,
     MONITORING, OWN_FORMAT, PICTURES, SWAPPED_DATABASES,
 };
-use super::{Command::*, Gather::*, Route::*, Row};
+use super::{Command::*, Gather::*, Promise, Route::*, Row};
 
 const DEPENDS: &str = "Depends on the subcommand.";
 const ANY_ORDER: &[&str] = &["nondeterministic_output_order"];
@@ -22,13 +22,14 @@ pub(super) static ROWS: &[Row] = rows! { Server:
         => served(Config, Session, "", DEPENDS, "Holds the commands on the configuration.").container(CONFIG);
     "dbsize" 1 () [READONLY FAST] "1.0.0"
         => served(DbSize, EveryCore(Sum), "", "O(1)", "Counts the keys of the database.")
-        .categories_instead(KEYSPACE).tips(&["request_policy:all_shards", "response_policy:agg_sum"]);
+        .categories_instead(KEYSPACE).tips(&["request_policy:all_shards", "response_policy:agg_sum"])
+        .promise(Promise::Listing);
     "flushall" -1 () [WRITE] "1.0.0"
         => served(FlushAll, EveryCore(AllOk), "[ASYNC | SYNC]", "O(N) for N keys", "Deletes all keys of all databases.")
-        .categories_instead(KEYSPACE | DANGEROUS).tips(ALL_SHARDS_OK);
+        .categories_instead(KEYSPACE | DANGEROUS).tips(ALL_SHARDS_OK).promise(Promise::Flush);
     "flushdb" -1 () [WRITE] "1.0.0"
         => served(FlushDb, EveryCore(AllOk), "[ASYNC | SYNC]", "O(N) for N keys", "Deletes all keys of the database.")
-        .categories_instead(KEYSPACE | DANGEROUS).tips(ALL_SHARDS_OK);
+        .categories_instead(KEYSPACE | DANGEROUS).tips(ALL_SHARDS_OK).promise(Promise::Flush);
     "info" -1 () [LOADING STALE] "1.0.0"
         => served(Info, Session, "[section [section ...]]", "O(1)", "Returns the server's state and figures.")
         .categories_instead(DANGEROUS)
@@ -132,7 +133,7 @@ static MEMORY: &[Row] = rows! { Server:
     "memory|help" 2 () [LOADING STALE] "4.0.0" => help();
     "memory|usage" -3 (2 2 1) [READONLY] "4.0.0"
         => served(MemoryUsage, OneKey, "key [SAMPLES count]", "O(1)", "Estimates the bytes that a key takes.")
-        .access(RO);
+        .access(RO).promise(Promise::Read);
 
     "memory|doctor" 2 () [] "4.0.0" => refused(MEMORY_FIGURES);
     "memory|malloc-stats" 2 () [] "4.0.0" => refused(MEMORY_FIGURES);

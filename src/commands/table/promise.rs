@@ -1,0 +1,116 @@
+//! What a data command promises in a cluster with the default settings. Commands share a few kinds of promise.
+
+/// A kind of promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Promise {
+    /// Reads a key.
+    Read,
+    /// Writes without looking at the key.
+    Overwrite,
+    /// Deletes whatever is there.
+    Delete,
+    /// Needs a claim of its key.
+    Exact,
+    /// Claims its key where that is possible.
+    Expiry,
+    /// Writes with a context.
+    Versioned,
+    /// Claims several keys, one after the other.
+    NewKeys,
+    /// Runs other commands, key by key.
+    Transaction,
+    /// Walks over keys.
+    Listing,
+    /// Deletes all keys.
+    Flush,
+    /// Publishes.
+    Message,
+}
+
+/// A promise in words.
+#[derive(Clone, Copy, Debug)]
+pub struct Terms {
+    /// The name of the kind in the manual.
+    pub name: &'static str,
+    /// While other clients write the same key.
+    pub concurrent: &'static str,
+    /// While the network is split.
+    pub split: &'static str,
+    /// When the client sends the command again, after `INDOUBT` or a lost connection.
+    pub retry: &'static str,
+}
+
+impl Promise {
+    /// What is promised.
+    pub const fn terms(self) -> Terms {
+        match self {
+            Self::Read => Terms {
+                name: "read",
+                concurrent: "Shows the newest value that R nodes have; each key is read separately",
+                split: "NOQUORUM where fewer than R nodes answer; can be stale where other nodes stand in for owners",
+                retry: "Safe",
+            },
+            Self::Overwrite => Terms {
+                name: "overwrite",
+                concurrent: "Writes that did not see each other are all kept, and GET shows the newest; atomic for each key",
+                split: "Served where W nodes answer, so in a large cluster on both sides",
+                retry: "Can replace what another client wrote in between",
+            },
+            Self::Delete => Terms {
+                name: "delete",
+                concurrent: "Deletes what R nodes have; a write that they have not seen stays; atomic for each key",
+                split: "Served where R and W nodes answer; a write of the other side stays",
+                retry: "Can delete what another client wrote in between; the count may differ",
+            },
+            Self::Exact => Terms {
+                name: "exact",
+                concurrent: "Exact commands on a key run one after the other: one SET NX succeeds, no INCR is lost. A plain \
+                    SET does not wait for them",
+                split: "Served only where most copies of the key answer, else NOQUORUM",
+                retry: "Not safe: INCR can count twice, SET NX can find its own lock. Read first",
+            },
+            Self::Expiry => Terms {
+                name: "expiry",
+                concurrent: "As exact while most copies answer; a new expiry never hides a newer value",
+                split: "Served where R and W nodes answer, but not exact without most copies",
+                retry: "A relative time starts again; KEEPTTL writes its value again",
+            },
+            Self::Versioned => Terms {
+                name: "versioned",
+                concurrent: "Replaces only what its context has seen; other writes stay as siblings",
+                split: "Served where W nodes answer; the values of both sides become siblings",
+                retry: "Loses nothing; the value can appear twice",
+            },
+            Self::NewKeys => Terms {
+                name: "new keys",
+                concurrent: "Of clients with a common key at most one gets 1; others can see some keys before the rest",
+                split: "Needs most copies of every key",
+                retry: "Some keys of the first attempt may have stayed, and the answer is then 0",
+            },
+            Self::Transaction => Terms {
+                name: "transaction",
+                concurrent: "The commands of one key run as one; different keys do not",
+                split: "Each key needs what its commands need; some keys can fail while others are written",
+                retry: "Not safe: keys that succeeded are written again",
+            },
+            Self::Listing => Terms {
+                name: "listing",
+                concurrent: "Shows what one owner of each partition has; a new write can be missing",
+                split: "NOQUORUM while the core that is asked for some partition does not answer",
+                retry: "Safe",
+            },
+            Self::Flush => Terms {
+                name: "flush",
+                concurrent: "Deletes what was acknowledged before; keeps what begins after the OK",
+                split: "Refused unless every member answers; a FLUSHDB that goes key by key can end half done",
+                retry: "Also deletes what was written in between",
+            },
+            Self::Message => Terms {
+                name: "message",
+                concurrent: "Messages of one connection arrive in order, at most once",
+                split: "Subscribers on the other side miss the message",
+                retry: "Subscribers can get the message twice",
+            },
+        }
+    }
+}
