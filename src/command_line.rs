@@ -9,6 +9,7 @@ pub mod admin;
 pub mod dev;
 mod dev_options;
 pub mod forget_missing;
+pub mod help;
 pub mod restore;
 
 use std::ffi::OsString;
@@ -45,6 +46,8 @@ pub enum Invocation {
     Completions(Shell),
     /// Write the man pages into this directory.
     Man(PathBuf),
+    /// Show this text of the manual.
+    Help(String),
 }
 
 /// Nothing to run: the text for the user (help included) and the exit code.
@@ -57,21 +60,21 @@ pub struct Refusal {
 }
 
 const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed while running, 2 wrong flags or configuration, \
- 3 the preflight refused, 4 cannot go on as \
+ 3 the machine failed `annulus check`, 4 cannot go on as \
  a member of its cluster";
 
 const ADMIN_QUESTIONS: &str = "\
 Questions:
   status                    whether the data is safe, the node, the members of its cluster, and each of its cores
   ring                      how the partitions are spread over the nodes
-  members                   the map of the cluster: who, where, as what
+  members                   the id, address and role of each member
   join [--node ID|ADDRESS]  let a node own its share: the one that is asked, or another
-  leave [--node ID|ADDRESS] let a node own nothing any more, and wait until others have all that it has
+  leave [--node ID|ADDRESS] move a node's data to the others, and wait until they have it
   remove NODE               let others own what a dead node had
   forget NODE               give a removed node up for good
-  weight NODE WEIGHT        let a node take more or less than others, of which each has 100
+  weight NODE WEIGHT        set a node's share of the data; the default weight is 100
   plan CHANGES              what several changes would move: join NODE... leave NODE... weight NODE WEIGHT
-  apply NUMBER CHANGES      make them, as the plan says
+  apply NUMBER CHANGES      make the changes of a plan
   hints                     what each core keeps for nodes that did not answer
   sync [FIRST [LAST]]       since when the copies of partitions are known to be equal, and what was mended
   partitions [FIRST [LAST]] all partitions, one, or some
@@ -84,10 +87,11 @@ Without a node:
   restore SNAPSHOT --data DIR                make a data directory of a snapshot
   restore SNAPSHOT --data DIR --partition N  add one partition of a snapshot to what a stopped node has of it
   forget-missing --data DIR                  let a stopped node go on without files that are gone for good
-The password is read from --password-file, else from the environment variable ANNULUS_PASSWORD.";
+The password is read from --password-file, else from the environment variable ANNULUS_PASSWORD.
+More: annulus help administration";
 
 #[derive(Debug, Parser)]
-#[command(name = "annulus", version, about = "An always-writeable key-value store that Redis clients can use", after_help = EXIT_CODES)]
+#[command(name = "annulus", version, about = "An always-writeable key-value store that Redis clients can use", after_help = help::overview())]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -99,7 +103,7 @@ enum Command {
     Serve(NodeFlags),
     /// Check whether a node with these flags could run here, and say what to change
     Check(NodeFlags),
-    /// Ask a running node how it stands
+    /// Show the state of a cluster, change its members, take and restore snapshots
     #[command(after_help = ADMIN_QUESTIONS)]
     Admin(AdminFlags),
     /// Run a local cluster until Ctrl-C, and try failures on it
@@ -126,7 +130,7 @@ struct NodeFlags {
     /// Data directory [default: ./annulus-data]
     #[arg(long, value_name = "DIR")]
     data: Option<String>,
-    /// Address of the clients; core k is on the port plus 1 plus k [default: 127.0.0.1:7379]
+    /// Address on which to listen for clients; core k is on the port plus 1 plus k [default: 127.0.0.1:7379]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
     /// CPUs: a plain number counts those this process may use, a list has a comma or dash (0,2-3) [default: all]
@@ -153,7 +157,7 @@ struct NodeFlags {
     /// Name or address that cluster clients are given [default: the address they reached]
     #[arg(long, value_name = "HOST")]
     announce_host: Option<String>,
-    /// Port that cluster clients are given for that of --listen; core k is on it plus 1 plus k [default: the same]
+    /// Base port that cluster clients are given; core k is on this port plus 1 plus k [default: the same]
     #[arg(long, value_name = "PORT")]
     announce_port: Option<String>,
     /// Name of the cluster that the node belongs to; without it the node is alone for ever
@@ -165,28 +169,28 @@ struct NodeFlags {
     /// Other nodes of the cluster, each by the address of its --listen
     #[arg(long, value_name = "HOST:PORT,...")]
     seeds: Option<String>,
-    /// So many nodes with empty directories become the cluster as soon as they see each other
+    /// Create the cluster when this many nodes with empty directories see each other
     #[arg(long, value_name = "N")]
     found: Option<String>,
-    /// What this node fails together with, such as its rack: copies are spread over zones
+    /// Group of nodes that can fail together, such as a rack: copies are spread over zones
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
-    /// Address of other nodes, TCP and UDP [default: the host of --listen, its port plus 10000]
+    /// Address on which to listen for other nodes, TCP and UDP [default: the host of --listen, its port plus 10000]
     #[arg(long, value_name = "HOST:PORT")]
     peer_listen: Option<String>,
-    /// Address under which other nodes reach that one, where it is another [default: --announce-host, or the same]
+    /// Address at which other nodes reach --peer-listen, as behind NAT [default: --announce-host, or the same]
     #[arg(long, value_name = "HOST:PORT")]
     peer_announce: Option<String>,
     /// Copies of a key, the same on every node [default: 3]
     #[arg(long, value_name = "N")]
     copies: Option<String>,
-    /// Nodes that tell of a read [default: most of the copies]
+    /// Nodes that must answer a read [default: most of the copies]
     #[arg(long, value_name = "R")]
     read_quorum: Option<String>,
     /// Nodes that have a write before it is acknowledged [default: most of the copies]
     #[arg(long, value_name = "W")]
     write_quorum: Option<String>,
-    /// Of them, nodes that have it on stable storage [default: all with --durability sync, else 0]
+    /// Nodes that have a write on stable storage before it is acknowledged [default: all with --durability sync, else 0]
     #[arg(long, value_name = "DW")]
     durable_quorum: Option<String>,
     /// How long a command may take [default: 1s]
@@ -247,6 +251,10 @@ pub fn parse_from(
     arguments: impl IntoIterator<Item = OsString>,
     environment: impl FnOnce() -> Result<Environment, String>,
 ) -> Result<Invocation, Refusal> {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    if let Some(answer) = help::of_topic(&arguments) {
+        return answer;
+    }
     let cli = Cli::try_parse_from(arguments).map_err(|error| Refusal {
         text: error.render().to_string().trim_end().to_owned(),
         code: if error.use_stderr() { EXIT_USAGE } else { 0 },

@@ -4,7 +4,8 @@
 //!
 //! | room | what it holds |
 //! |---|---|
-//! | [`command_line`] | what a person types: `serve`, `dev`, `check`, `admin`, `restore`, completions |
+//! | [`command_line`] | what a person types: `serve`, `dev`, `check`, `admin`, `restore`, `help`, completions |
+//! | [`manual`] | the pages for users, and the search in them |
 //! | [`boot`] | the one place that starts and ends a node |
 //! | [`control`] | the control plane's thread: runs the protocol of a node, carries out its effects |
 //! | [`mod@env`] | what runs a core: the executor, the ring, the disk, the clock. Nothing else names them |
@@ -24,6 +25,7 @@ pub mod config;
 pub mod control;
 pub mod env;
 pub mod limits;
+pub mod manual;
 pub mod node;
 pub mod peers;
 pub mod shard;

@@ -78,6 +78,10 @@ fn main() -> ExitCode {
                 ExitCode::from(command_line::EXIT_FAILED)
             }
         },
+        Invocation::Help(text) => {
+            command_line::help::show(&text);
+            ExitCode::SUCCESS
+        }
         Invocation::Version => {
             print(&command_line::version_text());
             ExitCode::SUCCESS
