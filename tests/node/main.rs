@@ -16,6 +16,7 @@ mod disk_full;
 mod durability;
 mod engine_crash;
 mod loading;
+mod manual;
 mod messages;
 mod missing_files;
 mod overload;

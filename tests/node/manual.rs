@@ -1,0 +1,147 @@
+//! The README and the manual: sizes, links and the search here; generated `tables` and runnable `examples` below.
+
+mod examples;
+mod tables;
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+
+use annulus::manual::{self, PAGES};
+use support::node::binary;
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn read(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// The README and all pages.
+fn documents() -> Vec<PathBuf> {
+    let pages = PAGES.iter().map(|page| root().join(format!("src/manual/{}.md", page.name)));
+    std::iter::once(root().join("README.md")).chain(pages).collect()
+}
+
+fn help(query: &str) -> Output {
+    let mut command = Command::new(binary());
+    command.arg("help").args(query.split_whitespace()).env("PAGER", "echo paged").output().expect("it starts")
+}
+
+fn shown(query: &str) -> String {
+    let output = help(query);
+    assert!(output.status.success(), "{query}: {output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+#[test]
+fn pages_are_short_and_compiled_in() {
+    let readme = read(&root().join("README.md"));
+    assert!(readme.len() <= 7_000 && readme.lines().count() <= 120, "the README has more than 7 KB or 120 lines");
+    for path in documents().into_iter().chain([root().join("benches/README.md")]) {
+        assert!(read(&path).len() <= 12_000, "{} has more than 12 KB: split it by topic", path.display());
+    }
+    for path in std::fs::read_dir(root().join("src/manual")).unwrap().map(|entry| entry.unwrap().path()) {
+        let is_page = path.extension().is_some_and(|ending| ending == "md");
+        assert!(!is_page || documents().contains(&path), "{} is not in src/manual.rs", path.display());
+    }
+}
+
+#[test]
+fn links_lead_to_headings() {
+    let anchor_of = |heading: &str| {
+        let words = heading.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-");
+        words.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+    };
+    for path in documents() {
+        let text = read(&path);
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next()?.split_once('#'));
+        for (file, anchor) in links.filter(|(file, _)| !file.contains("://")) {
+            let target = if file.is_empty() { text.clone() } else { read(&path.with_file_name(file)) };
+            let exists = target.lines().any(|line| line.starts_with('#') && anchor_of(line) == anchor);
+            assert!(exists, "{}: there is no {file}#{anchor}", path.display());
+        }
+    }
+}
+
+#[test]
+fn ten_questions_find_their_answers() {
+    for (question, word, page, answer) in [
+        ("is my data safe now", "safe", "machines", "NOT SAFE"),
+        ("may I take a node down", "down", "machines", "You may take down"),
+        ("a machine burnt down", "burnt", "machines", "Replace a dead node"),
+        ("how do I upgrade?", "upgrade", "upgrade", "Restart one node"),
+        ("how do I back up and restore one key range", "restore", "backup", "--partition"),
+        ("how much memory for 100 million keys", "memory", "sizing", "100 million"),
+        ("why did my SET answer INDOUBT", "INDOUBT", "errors", "may or may not"),
+        ("two clients wrote at once, what do I read", "conflict", "consistency", "Two clients write at once"),
+        ("what must the firewall let through", "firewall", "network", "UDP"),
+        ("how do I use it from Django", "django", "clients", "redis-py"),
+    ] {
+        for query in [question, word] {
+            assert_eq!(manual::find(query).map(|page| page.name), Some(page), "{query}");
+            assert!(shown(query).contains(answer), "{query}: the page does not say {answer}");
+        }
+    }
+}
+
+#[test]
+fn names_find_their_rows() {
+    for page in PAGES {
+        assert_eq!(manual::find(page.name).map(|found| found.name), Some(page.name));
+        assert!(!manual::answer(page.name).unwrap().contains("<!--"), "{}", page.name);
+    }
+    for row in annulus::commands::table::all() {
+        assert!(manual::find(row.name).is_some(), "{}", row.name);
+    }
+    for (query, fact) in [
+        ("incr", "Retry: Not safe"),
+        ("client list", "open connections"),
+        ("HSET", "only strings"),
+        ("noquorum", "too few nodes"),
+        ("--write-quorum", "most of the copies"),
+        ("annulus_hints_kept", "did not answer"),
+    ] {
+        let text = shown(query);
+        assert!(text.split("\n# ").next().unwrap().contains(fact), "{query}: {text}");
+    }
+}
+
+#[test]
+fn commands_of_the_program_keep_their_help() {
+    for (query, fact) in [("", "sizing"), ("--help", "sizing"), ("serve", "--listen"), ("dev cut", "--way")] {
+        assert!(shown(query).contains(fact), "{query}");
+    }
+}
+
+#[test]
+fn an_unknown_topic_names_the_nearest() {
+    let long = "ü".repeat(5000);
+    for (query, near) in [("bakup", "backup"), ("firewal", "firewall"), ("nohup", "operations"), ("?", ""), (&long, "")]
+    {
+        let output = help(query);
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{query}");
+        assert!(said.lines().nth(1).unwrap().contains(&format!("annulus help {near}")), "{said}");
+    }
+}
+
+#[test]
+fn a_terminal_gets_a_pager() {
+    for (pager, expected) in [("sed s/^/paged:/", "paged:# Backup"), ("/no/such/pager", "# Backup"), ("", "# Backup")] {
+        // `script` of util-linux runs a command on a new terminal.
+        let mut script = Command::new("script");
+        script.args(["-qec", "\"$PROGRAM\" help backup", "/dev/null"]).env("PROGRAM", binary()).env("PAGER", pager);
+        let output = script.stdin(Stdio::null()).output().expect("`script` is installed");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{pager}: {output:?}");
+    }
+}
+
+#[test]
+fn man_pages_are_written() {
+    let directory = tempfile::tempdir().unwrap();
+    let man = |path: &str| Command::new(binary()).arg("man").arg(directory.path().join(path)).output().unwrap();
+    assert!(man("new").status.success());
+    assert!(read(&directory.path().join("new/annulus-serve.1")).contains("durability"));
+    assert_eq!(man("new/annulus.1").status.code(), Some(1), "a file is no directory");
+}
