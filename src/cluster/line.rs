@@ -11,14 +11,16 @@
 //!
 //! Invariant: at most one write of a key is on its way to its stamp; the commands behind it go on in the order of arrival.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use annulus_object::KeyMap;
 
 use crate::slab::{Handle, Kind};
 
 /// The lines of a core, by their keys' hashes.
 #[derive(Debug, Default)]
 pub(crate) struct Line {
-    keys: BTreeMap<u128, Row>,
+    keys: KeyMap<Row>,
     /// Keys whose line moves up with the next event.
     moving: VecDeque<u128>,
 }

@@ -27,9 +27,7 @@
 //! Invariant: whoever has promised a ballot for a key promises no older one, and takes no older claimed write of it; over starts too, unless
 //! the wall clock was set back by more than the node was away.
 
-use std::collections::BTreeMap;
-
-use annulus_object::{Actor, Clock, Dot, ObjectView};
+use annulus_object::{Actor, Clock, Dot, KeyMap, ObjectView};
 
 use crate::evidence::Nodes;
 use crate::ids::{Fingerprint, NodeId, PartitionId};
@@ -106,8 +104,8 @@ impl Grant {
 /// What one core has promised.
 #[derive(Debug, Default)]
 pub(crate) struct Promises {
-    newer: BTreeMap<u128, Dot>,
-    older: BTreeMap<u128, Dot>,
+    newer: KeyMap<Dot>,
+    older: KeyMap<Dot>,
     /// At or below this everything may have been promised to others.
     forgotten: Option<Clock>,
 }
@@ -140,8 +138,8 @@ impl Promises {
             return Err(Clock::ZERO);
         }
         if self.newer.len() >= KEPT_MAX {
-            let dropped = std::mem::replace(&mut self.older, std::mem::take(&mut self.newer));
-            let newest = dropped.values().map(|ballot| ballot.clock).max();
+            std::mem::swap(&mut self.older, &mut self.newer);
+            let newest = self.newer.drain().map(|(_, ballot)| ballot.clock).max();
             self.forgotten = self.forgotten.max(newest);
         }
         self.newer.insert(hash, ballot);

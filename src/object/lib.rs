@@ -22,6 +22,7 @@
 mod context;
 mod database;
 mod dot;
+mod key_map;
 mod object;
 mod request;
 mod view;
@@ -29,6 +30,7 @@ mod view;
 pub use context::{CONTEXT_ENTRIES_MAX, Context};
 pub use database::Database;
 pub use dot::{Actor, Clock, Dot, HybridClock};
+pub use key_map::{BuildPassThrough, KeyMap, PassThrough};
 pub use object::{Comparison, Object, Sibling};
 pub use request::{Key, Write};
 pub use view::{ContextView, ObjectView, SiblingRef, Version, encode_object, shown};

@@ -2,9 +2,10 @@
 //!
 //! Invariant: everything here has a reply reserved somewhere, and leaves exactly once.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 use annulus_engine::Commit;
+use annulus_object::KeyMap;
 
 use super::request::{Parked, ReplyBytes, ReplyTo};
 
@@ -64,7 +65,7 @@ impl CommitWaiters {
 /// A command that writes a key after having read it must see no other write in between.
 #[derive(Debug, Default)]
 pub struct BusyKeys {
-    waiting: HashMap<u128, VecDeque<Parked>>,
+    waiting: KeyMap<VecDeque<Parked>>,
 }
 
 impl BusyKeys {

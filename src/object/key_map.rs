@@ -1,0 +1,34 @@
+//! Hash tables whose keys are the 128-bit keyed hashes of keys.
+//!
+//! Such a hash is uniform, and nobody outside can choose keys that collide, so hashing it again would only cost time. Nothing here is
+//! random: the same operations give the same order.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+
+/// A table by [`crate::Key::hash`].
+pub type KeyMap<V> = HashMap<u128, V, BuildPassThrough>;
+
+/// Builds [`PassThrough`] hashers.
+pub type BuildPassThrough = BuildHasherDefault<PassThrough>;
+
+/// A hasher for keyed hashes only: its hash is the number that was written to it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PassThrough(u64);
+
+impl Hasher for PassThrough {
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    #[inline]
+    fn write_u128(&mut self, hash: u128) {
+        // Of a hint's name either half alone says little.
+        self.0 = hash as u64 ^ (hash >> 64) as u64;
+    }
+
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("only keyed hashes are hashed with this");
+    }
+}
