@@ -13,11 +13,11 @@
 //!
 //! Two coordinators of one key hinder each other. So all pass their claims to the first guard that answers, and then the write too: it goes
 //! through that guard, which stamps it. Meanwhile the claim keeps its place in this node's line, so that a client's commands take effect in
-//! their order. What this node sent that guard before, such as a plain write, is there before the claim.
+//! their order.
 //!
 //! Invariant: what is answered includes everything that most guards had when they promised, and all of that is older than the ballot.
 
-use annulus_object::{Clock, Dot, ObjectView};
+use annulus_object::{Actor, Clock, Dot, ObjectView, SiblingRef};
 use smallvec::SmallVec;
 
 use crate::compose::shrink;
@@ -30,6 +30,7 @@ use crate::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
 use crate::mutation::{Mutation, mutated};
 use crate::promises::{Grant, guards, has_claimed, is_guard};
 use crate::put::{NODES_RETRY_US, PutCommand, merge_into, next_retry_us};
+use crate::read_repair::repair;
 use crate::slab::Handle;
 use crate::stamping::NotNow;
 use crate::turn::{Origin, Turn};
@@ -379,12 +380,15 @@ impl Claim {
             return;
         }
         let object = self.evidence.object();
-        let seen = ObjectView::check(object).map_or(Clock::ZERO, |object| object.context().to_context().highest());
+        let seen = ObjectView::check(object).map_or(Clock::ZERO, |object| object.context().highest());
         if self.ballot.is_some_and(|ballot| seen >= ballot.clock) {
             return self.begin_anew(seen);
         }
         let has_own = self.own_last.is_none_or(|own| self.evidence.covers(own));
         if self.promised.len() >= self.needed() && (has_own || self.waiting.is_empty()) {
+            if !mutated(Mutation::PlainValueNotSpread) && self.spread_plain_values(turn) {
+                return self.begin_anew(Clock::ZERO);
+            }
             // A claimed write that fewer than most guards have may yet vanish. Whoever relies on it has to write it again.
             let lacking = || self.evidence.stale(self.promised.iter().copied()).len();
             let is_firm = !has_claimed(object) || self.promised.len() - lacking() >= self.needed();
@@ -395,6 +399,27 @@ impl Claim {
         } else if self.waiting.is_empty() {
             self.wait();
         }
+    }
+
+    /// Sends plain values that fewer than most guards have to the others; false if there are none.
+    ///
+    /// The claim's write replaces such a value. If that write ends in doubt, a later claim may miss both and replace the write in turn. The
+    /// value would then be gone, and no client would have seen it.
+    fn spread_plain_values(&self, turn: &mut Turn<'_>) -> bool {
+        let (object, floor) = (self.evidence.object(), turn.store.floor(self.partition));
+        let lacking =
+            |dot: Dot| self.promised.iter().copied().filter(move |node| !self.evidence.was_seen_by(*node, dot));
+        let is_rare = |value: &SiblingRef<'_>| {
+            let is_plain = value.dot.actor != Actor::CLAIMS && value.is_live(turn.now.unix_ms);
+            is_plain && value.dot.clock > floor && self.promised.len() - lacking(value.dot).count() < self.needed()
+        };
+        let rare = (!object.is_empty()).then(|| ObjectView::checked_before(object).siblings().find(is_rare));
+        let Some(rare) = rare.flatten() else { return false };
+        // The ring may have changed since they promised.
+        let owners: Nodes =
+            lacking(rare.dot).filter(|node| turn.routes.owners(self.partition).contains(node)).collect();
+        repair(turn, &Key { bytes: &self.key, partition: self.partition, hash: self.hash }, object, owners.into_iter());
+        true
     }
 
     fn hold(&mut self, turn: &Turn<'_>) {

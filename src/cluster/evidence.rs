@@ -67,6 +67,14 @@ impl Evidence {
         covers(&self.reference, dot)
     }
 
+    /// Whether a node that has told its versions had seen it.
+    pub(crate) fn was_seen_by(&self, node: NodeId, dot: Dot) -> bool {
+        match self.others.iter().find(|witness| witness.node == node) {
+            Some(witness) => witness.versions.context.covers(dot),
+            None => self.began_with(dot),
+        }
+    }
+
     /// A node has told its versions.
     pub(crate) fn see(&mut self, node: NodeId, versions: VersionsView<'_>) {
         let known = self.others.iter().position(|witness| witness.node == node);

@@ -290,10 +290,12 @@ mutations! {
     OlderBallotStays = "older-ballot-stays",
     /// A guard takes a claimed write though it has promised a newer ballot.
     PromisedWriteTaken = "promised-write-taken",
-    /// Guards promise to nodes that know other guards.
-    PromisesToOtherGuards = "promises-to-other-guards",
 
     narrow:
+    /// Guards promise to nodes that know other guards.
+    PromisesToOtherGuards = "promises-to-other-guards",
+    /// A key is claimed while fewer than most guards have a plain value of it.
+    PlainValueNotSpread = "plain-value-not-spread",
     /// A hint is taken of which others were told that there is none (F2).
     OldHintTaken = "old-hint-taken",
     /// What comes after it was forgotten is kept (F4).

@@ -14,7 +14,6 @@ use annulus_net::resp::{reader, writer};
 use smallvec::SmallVec;
 
 use super::Args;
-use super::claims::claims_key;
 use super::data::{Data, Draft, Keys, Outcome, Version, parse_integer};
 use super::packed::Packed;
 use super::table::refusals::OLD_MEMBER;
@@ -116,14 +115,28 @@ fn commands(args: Args<'_>) -> impl Iterator<Item = (Command, Args<'_>)> {
     })
 }
 
-/// Whether a command sets a value without a look at the key.
+/// Whether a command sets a value without a look at the key, and cannot fail. Behind one that fails the key is what it was.
 fn is_blind(command: Command, args: Args<'_>) -> bool {
-    matches!(command, Command::Set | Command::SetEx | Command::PSetEx) && !claims_key(command, args)
+    // So many seconds from now are far from an overflow.
+    let is_span = |text| parse_integer(text).is_some_and(|span| (1..1 << 40).contains(&span));
+    match (command, args) {
+        (Command::Set, [_, _, _]) => true,
+        (Command::Set, [_, _, _, unit, span]) => {
+            (unit.eq_ignore_ascii_case(b"EX") || unit.eq_ignore_ascii_case(b"PX")) && is_span(span)
+        }
+        (Command::SetEx | Command::PSetEx, [_, _, span, _]) => is_span(span),
+        _ => false,
+    }
 }
 
 /// Whether a unit tells or expects its key's version.
 pub fn watches(args: Args<'_>) -> bool {
     !args[2].is_empty()
+}
+
+/// Whether the reply of a unit has its key's version for later use.
+pub fn tells_version(args: Args<'_>) -> bool {
+    args[2] == [TELL]
 }
 
 /// Whether anything in a unit depends on what its key was. After a plain SET nothing does.

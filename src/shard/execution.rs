@@ -316,7 +316,8 @@ impl<D: Disk> Execution<D> {
             if self.busy_keys.is_held(hash) {
                 // All at once: one by one, a long line would be copied again for each of its commands.
                 std::mem::swap(self.busy_keys.waiting(hash), &mut waiting);
-                assert!(waiting.is_empty(), "nobody has come since the key was held again");
+                // The command that holds it again may wait itself, and stays the first.
+                waiting.drain(..).rev().for_each(|parked| self.busy_keys.waiting(hash).push_front(parked));
             } else if let Some(parked) = waiting.pop_front() {
                 self.run_parked(core, answers, &parked);
             }

@@ -58,7 +58,8 @@ impl Promise {
             },
             Self::Delete => Terms {
                 name: "delete",
-                concurrent: "Deletes what R nodes have; a write that they have not seen stays; atomic for each key",
+                concurrent: "Deletes what R nodes have. A write that they have not seen stays, also an EXPIRE or INCR of the same \
+                    moment: GETDEL is exact",
                 split: "Served where R and W nodes answer; a write of the other side stays",
                 retry: "Can delete what another client wrote in between; the count may differ",
             },

@@ -23,7 +23,7 @@ use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
 use super::{Answers, Execution};
 use crate::commands::claims::{may_share, needs_claim};
 use crate::commands::data::{Data, Draft, Keys, ReplicatedKeys};
-use crate::commands::table::Route;
+use crate::commands::table::{Command, Route};
 use crate::commands::{self, dynamo};
 use crate::limits;
 use crate::node::logging::panics;
@@ -31,6 +31,8 @@ use crate::shard::core::Core;
 
 /// So often a command claims its key at most.
 const TRIES_MAX: u8 = 64;
+/// How long one try lasts while too few guards answer. Between two tries a claim makes way for plain commands.
+const HOPELESS_TRY_US: u64 = 20_000;
 
 /// A command that claims its key.
 pub(super) struct Claiming {
@@ -40,8 +42,10 @@ pub(super) struct Claiming {
     /// Commands that have run behind it, with their replies.
     sharing: Vec<(Parked, ReplyBytes)>,
     tries: u8,
+    /// It has told the version of its key, which its own write replaces only to confirm it.
+    tells_old_version: bool,
     /// Until when it claims again.
-    pub(super) deadline_us: u64,
+    deadline_us: u64,
 }
 
 /// Whether as many guards of a command's key answer as a claim needs.
@@ -76,9 +80,15 @@ fn run<'v, K: Keys<'v>>(core: &mut Core, request: &Request<'v>, keys: K, out: &m
 impl<D: Disk> Execution<D> {
     /// Holds a command's key, and claims it.
     pub(super) fn claim(&mut self, core: &Core, request: &Request<'_>, to: ReplyTo) -> Reply {
-        self.busy_keys.hold(request.the_key().hash);
-        let (command, deadline_us) = (request.park(to), deadline_us(core, 0));
-        let claiming = Claiming { command, reply: ReplyBytes::new(), sharing: Vec::new(), tries: 1, deadline_us };
+        let (hash, command, deadline_us) = (request.the_key().hash, request.park(to), deadline_us(core, 0));
+        self.busy_keys.hold(hash);
+        // A plain write may go through another owner than the claim, which could then overtake it.
+        if self.replicated.hold_for_plain_writes(hash) {
+            self.busy_keys.wait(hash, command);
+            return Reply::Later;
+        }
+        let (reply, sharing) = (ReplyBytes::new(), Vec::new());
+        let claiming = Claiming { command, reply, sharing, tries: 1, tells_old_version: false, deadline_us };
         self.ask_owners(core, request, Stage::Claiming(Box::new(claiming)), to)
     }
 
@@ -107,9 +117,12 @@ impl<D: Disk> Execution<D> {
         } else {
             (keys, claiming.reply) = run(core, &request, keys, &mut out);
         }
+        let only_reads = keys.intended().is_none();
         if reach != Reach::Owners {
             keys.confirm(core.now.unix_ms);
         }
+        claiming.tells_old_version =
+            only_reads && request.command() == Command::Exec && commands::unit::tells_version(request.args);
         let (to, known) = (claiming.command.to, Known { object: Some(object), ..Known::default() });
         let written = match keys.intended() {
             // The stage needs the command, which the write still borrows: it is filled in below.
@@ -165,6 +178,9 @@ impl<D: Disk> Execution<D> {
         mut claiming: Box<Claiming>,
         (written, expires_at_ms): ((Dot, bool, &[u8]), u64),
     ) {
+        if claiming.tells_old_version && claiming.may_try_again(core) {
+            return self.claim_again(core, claiming);
+        }
         let hash = claiming.hash();
         for (parked, _) in &claiming.sharing {
             self.replicated.own_writes.insert(parked.asker.client, hash, (written.0, written.1), expires_at_ms);
@@ -175,6 +191,13 @@ impl<D: Disk> Execution<D> {
             claiming.reply.insert_from_slice(0, &attribute);
         }
         self.end_claim(core, answers, &claiming);
+    }
+
+    fn claim_again(&mut self, core: &Core, mut claiming: Box<Claiming>) {
+        assert!(claiming.sharing.is_empty(), "commands that have run behind it wait again");
+        claiming.tries += 1;
+        let copy = claiming.command.clone();
+        let _ = copy.with(|request| self.ask_owners(core, request, Stage::Claiming(claiming), copy.to));
     }
 
     fn end_claim(&mut self, core: &mut Core, answers: &mut impl Answers, claiming: &Claiming) {
@@ -202,11 +225,11 @@ impl<D: Disk> Execution<D> {
             }
         }
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy);
-        if may_pass && claiming.tries < TRIES_MAX && core.now_us() < claiming.deadline_us {
-            claiming.tries += 1;
-            let copy = claiming.command.clone();
-            let _ = copy.with(|request| self.ask_owners(core, request, Stage::Claiming(claiming), copy.to));
-            return;
+        let is_plain = |parked: &Parked| !parked.with(|request| must_claim(core, request));
+        let is_in_the_way = !claiming.command.with(|request| can_claim(core, request))
+            && (is_plain(&claiming.command) || self.busy_keys.waiting(hash).iter().any(is_plain));
+        if may_pass && !is_in_the_way && claiming.may_try_again(core) {
+            return self.claim_again(core, claiming);
         }
         if failure == Failure::NoReplicas {
             // Each would wait for the same guards until its own deadline, and keep plain commands of the key waiting.
@@ -226,6 +249,15 @@ impl<D: Disk> Execution<D> {
 }
 
 impl Claiming {
+    /// When the try ends that begins now.
+    pub(super) fn deadline_of_try_us(&self, core: &Core, request: &Request<'_>) -> u64 {
+        if can_claim(core, request) { self.deadline_us } else { self.deadline_us.min(core.now_us() + HOPELESS_TRY_US) }
+    }
+
+    fn may_try_again(&self, core: &Core) -> bool {
+        self.tries < TRIES_MAX && core.now_us() < self.deadline_us
+    }
+
     fn hash(&self) -> u128 {
         self.command.key_hash().expect("a command that claims has a key")
     }

@@ -10,6 +10,8 @@
 //! Invariant: every command here is answered once; while one that writes reads its key, no other command of this core runs on
 //! that key.
 
+use std::collections::hash_map::Entry;
+
 use annulus_cluster::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::event::{Event, Get, Put, Quorum};
 use annulus_cluster::ids::ClientToken;
@@ -18,7 +20,7 @@ use annulus_cluster::promises::has_claimed;
 use annulus_cluster::route::Routes;
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::{Protocol, writer};
-use annulus_object::{Dot, ObjectView, Write};
+use annulus_object::{Dot, KeyMap, ObjectView, Write};
 
 use super::claimed::{Claiming, can_claim, must_claim};
 use super::own_writes::OwnWrites;
@@ -92,6 +94,16 @@ pub struct Replicated {
     /// What all of them write.
     value_bytes: usize,
     pub(super) own_writes: OwnWrites,
+    /// The commands at [`Stage::Sent`].
+    plain_writes: KeyMap<PlainWrites>,
+}
+
+/// The plain writes of one key that are not answered yet.
+#[derive(Default)]
+struct PlainWrites {
+    count: u32,
+    /// The key is held until all are: a claim waits for them.
+    hold_key: bool,
 }
 
 impl Replicated {
@@ -102,7 +114,22 @@ impl Replicated {
 
     fn insert(&mut self, underway: Underway) -> ClientToken {
         self.value_bytes += underway.value_bytes;
+        if matches!(underway.stage, Stage::Sent { .. }) {
+            self.plain_writes.entry(underway.hash).or_default().count += 1;
+        }
         ClientToken(u64::from(self.commands.insert(underway)))
+    }
+
+    /// Leaves a held key to its plain writes that are under way; false if there are none.
+    pub(super) fn hold_for_plain_writes(&mut self, hash: u128) -> bool {
+        self.plain_writes.get_mut(&hash).map(|writes| writes.hold_key = true).is_some()
+    }
+
+    /// A plain write is answered; true if its key is to be let go now.
+    fn end_plain_write(&mut self, hash: u128) -> bool {
+        let Entry::Occupied(mut writes) = self.plain_writes.entry(hash) else { unreachable!("it was counted") };
+        writes.get_mut().count -= 1;
+        writes.get().count == 0 && writes.remove().hold_key
     }
 
     /// A command that is under way has come so far.
@@ -189,7 +216,7 @@ impl<D: Disk> Execution<D> {
     pub(super) fn ask_owners(&mut self, core: &Core, request: &Request<'_>, stage: Stage, to: ReplyTo) -> Reply {
         let (client, key) = (request.asker.client, request.the_key());
         let (claims, deadline_us) = match &stage {
-            Stage::Claiming(claiming) => (true, claiming.deadline_us),
+            Stage::Claiming(claiming) => (true, claiming.deadline_of_try_us(core, request)),
             _ => (false, deadline_us(core, 0)),
         };
         let token = self.replicated.insert(Underway::reading(to, client, key.hash, stage));
@@ -253,7 +280,22 @@ impl<D: Disk> Execution<D> {
         (token, answer): (ClientToken, &Answer),
         effects: &Effects,
     ) {
-        let Underway { to, client, hash, expires_at_ms, stage, .. } = self.replicated.remove(token);
+        let underway = self.replicated.remove(token);
+        let (hash, is_plain_write) = (underway.hash, matches!(underway.stage, Stage::Sent { .. }));
+        self.take_answer(core, answers, (token, underway), (answer, effects));
+        if is_plain_write && self.replicated.end_plain_write(hash) {
+            self.with_released(core, answers, Some(hash), |_, _, _| {});
+        }
+    }
+
+    fn take_answer(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        (token, underway): (ClientToken, Underway),
+        (answer, effects): (&Answer, &Effects),
+    ) {
+        let Underway { to, client, hash, expires_at_ms, stage, .. } = underway;
         let found = match answer {
             // Fewer than R have told: that is no answer to whoever asked for R.
             Answer::Found { reach: Reach::Fewer, .. } => Err(Failure::ReadTimeout),

@@ -72,3 +72,60 @@ fn a_session_is_prolonged_where_most_copies_are_away() {
     fleet.publish();
     assert_eq!(fleet.ask(client, "EXPIRE session 500; TTL session; DEL session"), [":1|", ":500|", ":1|"]);
 }
+
+#[test]
+fn a_set_that_fails_in_a_transaction_leaves_the_value_to_the_next_command() {
+    let (mut fleet, clients) = fleet_of(3);
+    for failing in ["SETEX k 0 v", "SET k v EX x", "SET k v EX", "SET k v EX 9223372036854775807", "SET k v WHAT 1"] {
+        let said = fleet.ask((0, clients[0]), &format!("SET k 41; MULTI; {failing}; SET k 7 NX; INCR k; EXEC"));
+        assert!(said[5].starts_with("*3|-ERR") && said[5].ends_with("|$-1|:42|"), "{failing}: {said:?}");
+    }
+}
+
+/// Node 0 alone has the SET, and is cut off again at every step of an EXPIRE.
+#[test]
+fn a_claim_in_doubt_takes_no_plain_write_with_it() {
+    let mut in_doubt = 0;
+    for round in 0..48 {
+        let mut fleet = Fleet::configured(3, 1, |config| config.when_cut_off = crate::config::WhenCutOff::Serve);
+        let clients: Vec<usize> = (0..3).map(|node| fleet.nodes[node].connect(0)).collect();
+        let (key, other) = (format!("k{}", round % 3), fleet.nodes[0].connect(0));
+        let ask = |fleet: &mut Fleet, node: usize, command: String| {
+            race(fleet, &clients, |at| if at == node { command.clone() } else { "PING".to_owned() }).remove(node)
+        };
+        assert_eq!(ask(&mut fleet, 0, format!("INCR {key}")), ":1|");
+        fleet.cut_off(0);
+        fleet.publish();
+        assert_eq!(ask(&mut fleet, 0, format!("SET {key} 1000")), "+OK|");
+        fleet.heal();
+        fleet.nodes[0].say(other, &format!("EXPIRE {key} 999"));
+        (0..1 + round / 3).for_each(|_| _ = fleet.turn());
+        fleet.cut_off(0);
+        fleet.publish();
+        ask(&mut fleet, 1, format!("INCR {key}"));
+        fleet.settle();
+        in_doubt += usize::from(fleet.nodes[0].replies(other)[0].starts_with("-INDOUBT"));
+        fleet.heal();
+        let versions = ask(&mut fleet, 1, format!("DYN.GET {key} R 3"));
+        assert!(versions.contains("|1000|") || versions.contains("|1001|"), "round {round}: {versions}");
+    }
+    assert!(in_doubt >= 1, "no claim ended in doubt");
+}
+
+#[test]
+fn a_plain_write_does_not_wait_out_a_claim_that_cannot_succeed() {
+    let mut fleet = Fleet::configured(3, 1, |config| config.when_cut_off = crate::config::WhenCutOff::Serve);
+    let clients = [fleet.nodes[0].connect(0)];
+    fleet.cut_off(0);
+    fleet.publish();
+    let mut turns_of = |commands: &str| {
+        fleet.nodes[0].say(clients[0], commands);
+        let has_reply = |_: &u32| {
+            fleet.turn();
+            !fleet.nodes[0].replies(clients[0]).is_empty()
+        };
+        (1..100_000).find(has_reply).unwrap()
+    };
+    let (alone, before_a_write) = (turns_of("INCR k"), turns_of("INCR k; SET k 1"));
+    assert!(before_a_write * 10 < alone, "{before_a_write} turns, and {alone} where nobody waits");
+}

@@ -71,7 +71,7 @@ fn is_clean(seed: u64, options: &Options) -> bool {
 
 /// The options of runs in which a bug can do harm: some need members that move, or values that expire.
 fn options_for(mutation: Mutation, options: &Options) -> Options {
-    let moves = Mutation::OF_MOVES.contains(&mutation) || mutation == Mutation::PromisesToOtherGuards;
+    let moves = Mutation::OF_MOVES.contains(&mutation);
     let kinds = if moves { options.kinds.with_moves() } else { options.kinds };
     let expires = options.expires || Mutation::OF_ENDS.contains(&mutation);
     let claims = options.claims || Mutation::OF_CLAIMS.contains(&mutation);

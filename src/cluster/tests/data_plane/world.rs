@@ -279,6 +279,20 @@ impl World {
     }
 
     pub fn get(&mut self, index: usize, key_bytes: &[u8], own_last: Option<Dot>) -> u64 {
+        self.read(index, key_bytes, own_last, Event::Get)
+    }
+
+    pub fn claim(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
+        self.read(index, key_bytes, None, Event::Claim)
+    }
+
+    fn read<'a>(
+        &mut self,
+        index: usize,
+        key_bytes: &'a [u8],
+        own_last: Option<Dot>,
+        how: fn(Get<'a>) -> Event<'a>,
+    ) -> u64 {
         self.next_client += 1;
         let client = self.next_client;
         let get = Get {
@@ -288,7 +302,7 @@ impl World {
             quorum: self.quorum,
             deadline_us: self.steady_us + DEADLINE_US,
         };
-        self.handle(index, Event::Get(get));
+        self.handle(index, how(get));
         client
     }
 

@@ -1,6 +1,7 @@
 //! Where every write claims its key, the acknowledged writes of a key are one story: of any two, one has seen the other. So nobody's lock is
 //! given to another, and no increment is lost or repeated.
 
+use super::acknowledged::may_be_gone;
 use super::{Promise, Violation};
 use crate::model::{KeyIndex, Model, WriteIndex};
 
@@ -10,7 +11,8 @@ pub fn check(model: &Model, key: KeyIndex, write: WriteIndex) -> Result<u64, Vio
     let mut compared = 0;
     for (other, it) in known.all().filter(|(other, it)| *other != write && it.acknowledged.is_some()) {
         compared += 1;
-        if !known.write(write).past.has(other) && !it.past.has(write) {
+        let older = if it.dot < known.write(write).dot { other } else { write };
+        if !known.write(write).past.has(other) && !it.past.has(write) && !may_be_gone(model, key, older) {
             let (write, other) = (model.name(key, write), model.name(key, other));
             let text = format!("{write} and {other} were acknowledged, and neither had seen the other");
             return Err(Violation::new(Promise::Claims, Some(key), text));

@@ -1,0 +1,58 @@
+//! What has to be so before a key is claimed.
+
+use crate::data_plane::world::{Told, Wish, World, values};
+
+fn is_granted(world: &mut World) -> bool {
+    let claim = world.claim(0, b"k");
+    world.wait(1_100);
+    matches!(world.told[&claim], Told::Found { .. })
+}
+
+/// Whether node 0 gets a key while so many of the other two guards go by another ring.
+fn is_granted_beside_other_rings(count: usize) -> bool {
+    let mut world = World::new(3);
+    world.nodes[1..=count].iter_mut().for_each(|node| node.ring.fingerprint += 1);
+    is_granted(&mut world)
+}
+
+/// How many guards have a value after a claim, of which only node 0 knew before.
+fn holders_after_a_claim() -> usize {
+    let mut world = World::new(3);
+    world.cuts.extend([(0, 1), (0, 2)]);
+    world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+    world.settle();
+    // Nobody remembers that the others lack it.
+    world.crash(0);
+    world.restart(0, true);
+    world.cuts.clear();
+    assert!(is_granted(&mut world));
+    (0..3).filter(|node| values(&world.owned(*node, b"k")) == ["v"]).count()
+}
+
+#[test]
+fn only_promises_of_guards_that_know_the_same_guards_count() {
+    assert!(is_granted_beside_other_rings(1));
+    assert!(!is_granted_beside_other_rings(2));
+}
+
+#[test]
+fn most_guards_have_a_plain_value_before_a_claim_may_replace_it() {
+    assert!(holders_after_a_claim() >= 2);
+}
+
+#[cfg(feature = "mutations")]
+mod mutations {
+    use annulus_cluster::mutation::{Mutation, switch};
+
+    #[test]
+    fn promises_to_other_guards() {
+        let _on = switch(Some(Mutation::PromisesToOtherGuards));
+        assert!(super::is_granted_beside_other_rings(2));
+    }
+
+    #[test]
+    fn a_plain_value_that_is_not_spread() {
+        let _on = switch(Some(Mutation::PlainValueNotSpread));
+        assert_eq!(super::holders_after_a_claim(), 1);
+    }
+}
