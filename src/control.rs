@@ -67,6 +67,9 @@ const SLEEP_MAX: Duration = Duration::from_millis(500);
 /// Between two tries to store the map, and to tell a core what its inbox had no room for.
 const STORE_RETRY: Duration = Duration::from_secs(1);
 const TELL_RETRY: Duration = Duration::from_millis(5);
+/// The pause behind a turn that has stored who holds what. While partitions move, that changes hundreds of times a second, and each time
+/// costs a synced file and a new view for every core. Far below the time in which a probe must be answered.
+const GATHER_HOLDINGS: Duration = Duration::from_millis(50);
 
 /// What the control plane starts with.
 pub struct ControlSetup {
@@ -232,6 +235,9 @@ impl Control {
         while !self.is_over {
             self.turn();
             if !self.is_over {
+                if self.outgoing.take_stored_holdings() {
+                    std::thread::sleep(GATHER_HOLDINGS);
+                }
                 self.wait();
             }
         }

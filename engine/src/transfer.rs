@@ -115,10 +115,17 @@ impl<D: Disk> Engine<D> {
             fetched: Vec::new(),
             waits_until_us: None,
         });
-        if self.transfers_held.is_empty() && self.transfer_pace.allows() {
+        self.transfers_held.push_back(transfer);
+        self.release_transfers();
+    }
+
+    /// Begins as many transfers as the pace allows. Each pays beforehand, or all that wait would begin at once.
+    fn release_transfers(&mut self) {
+        while self.transfer_pace.allows()
+            && let Some(transfer) = self.transfers_held.pop_front()
+        {
+            self.transfer_pace.spend(self.now_us, transfer.bytes_max);
             self.continue_transfer(transfer);
-        } else {
-            self.transfers_held.push_back(transfer);
         }
     }
 
@@ -130,11 +137,7 @@ impl<D: Disk> Engine<D> {
         };
         let due: Vec<_> = self.transfers_waiting.extract_if(.., is_due).collect();
         due.into_iter().for_each(|transfer| self.continue_transfer(transfer));
-        while self.transfer_pace.allows() {
-            let Some(transfer) = self.transfers_held.pop_front() else { break };
-            // Its bytes are counted when they are known.
-            self.continue_transfer(transfer);
-        }
+        self.release_transfers();
     }
 
     /// Starts the next reads, or ends the request.
@@ -159,13 +162,13 @@ impl<D: Disk> Engine<D> {
     }
 
     fn end_transfer(&mut self, transfer: Transfer<D::File>) {
-        let Transfer { token, partition, position, bytes, .. } = transfer;
+        let Transfer { token, partition, position, bytes, bytes_max, .. } = transfer;
         let has_more = match position {
             Position::Index(_) => true,
             Position::Files(number, offset) => self.reader_behind(partition, (number, offset)).is_some(),
         };
         let next = has_more.then(|| position.encode());
-        self.transfer_pace.spend(self.now_us, bytes.len());
+        self.transfer_pace.settle(self.now_us, bytes_max, bytes.len());
         self.events.push_back(Event::Records { token, result: Ok(Records { bytes, next }) });
     }
 
@@ -191,9 +194,11 @@ impl<D: Disk> Engine<D> {
             }
         }
         if transfer.bytes.len() > transfer.bytes_max / 2 {
-            return self.end_transfer(*transfer);
+            self.end_transfer(*transfer);
+        } else {
+            self.continue_transfer(transfer);
         }
-        self.continue_transfer(transfer);
+        self.release_transfers();
     }
 
     /// Gives a record, unless a FLUSHALL hides a part of it.

@@ -1,6 +1,6 @@
 //! Records that another node has sent: checked, written as sealed runs, and then entered into the index.
 //!
-//! [`Engine::take_records`] keeps a batch. The next compaction takes all batches that wait, checks them, copies their records into
+//! [`Engine::take_records`] keeps a batch. The next compaction takes batches that wait, checks them, copies their records into
 //! one run for each partition, and enters these into the index when they are durable. Only then the batches have ended. Each batch is
 //! checked in a turn of its own, because dozens may come in one.
 //!
@@ -83,10 +83,13 @@ impl Received {
         self.batches.len() > self.begun
     }
 
-    /// Everything that waits is the input of the compaction that begins. Returns its bytes.
-    pub(super) fn begin(&mut self) -> usize {
+    /// The oldest batches, about `portion` bytes of them, are the input of the compaction that begins. Returns their bytes.
+    pub(super) fn begin(&mut self, portion: usize) -> usize {
         assert_eq!((self.begun, self.copied), (0, 0), "one compaction runs at a time");
-        (self.begun, self.begun_bytes) = (self.batches.len(), self.bytes);
+        while let Some(batch) = self.batches.get(self.begun).filter(|_| self.begun_bytes <= portion) {
+            self.begun_bytes += batch.bytes + size_of::<Batch>();
+            self.begun += 1;
+        }
         self.begun_bytes
     }
 
@@ -232,20 +235,20 @@ impl<D: Disk> Engine<D> {
                 return Ok(());
             }
         };
-        // What is still to come for the run, so that its buffer grows once.
-        let following = self.received.batches.range(next..self.received.begun);
-        let more = following.filter(|batch| batch.partition == partition).map(|batch| batch.bytes).sum();
-        let mut warmed = 0;
+        let (mut warmed, mut has_room) = (0, false);
         for (number, record) in (0..).zip(records_of(&records)) {
             if u32::is_multiple_of(number, WARM_RECORDS) {
                 warmed += self.warm_records(&records[warmed..], count - number);
             }
             if self.is_news(&record) && self.received.note(&record) {
                 self.copy(job, &record).map_err(TakeError::NotStored)?;
+                // The run exists now. Its buffer grows once for the batch, with room for a footer.
+                if !std::mem::replace(&mut has_room, true)
+                    && let Some((_, writer)) = job.writers.range_mut((partition, 0)..=(partition, u16::MAX)).next_back()
+                {
+                    writer.buffer.reserve(records.len() + records.len() / 8);
+                }
             }
-        }
-        if let Some((_, writer)) = job.writers.range_mut((partition, 0)..=(partition, u16::MAX)).next_back() {
-            writer.buffer.reserve(more);
         }
         Ok(())
     }

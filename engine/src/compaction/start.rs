@@ -297,7 +297,7 @@ impl<D: Disk> Engine<D> {
         tracing::debug!(core = self.config.core, %input, "a compaction begins");
         self.pacing.took_received = input == Input::Received;
         if input == Input::Received {
-            let bytes = self.received.begin();
+            let bytes = self.received.begin(self.transfer_pace.portion());
             self.transfer_pace.spend(self.now_us, bytes);
         }
         self.compaction = Some(Box::new(Compaction {

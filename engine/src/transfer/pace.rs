@@ -1,7 +1,7 @@
 //! How fast partitions move: as fast as the disks can, unless clients wait much longer for theirs than they do otherwise.
 //!
 //! Each side keeps to what its own clients feel: who reads records for another node, and who takes them. Log writes tell, because
-//! every client's write waits for one.
+//! every client's write waits for one. Beside clients that write, a move begins at the least rate and speeds up while they fare well.
 //!
 //! Invariant: there is a least rate, so that whatever moves arrives.
 
@@ -22,6 +22,9 @@ pub(crate) struct TransferPace {
     /// How long log writes take: while nothing moves, learned from the last few hundred; while something does, from the last few.
     quiet_us: f64,
     moving_us: f64,
+    /// The longest log write since the last look, and the usual one of a look while nothing moves. A mean would hide what makes p99.9.
+    longest_us: u64,
+    quiet_longest_us: f64,
     /// Log writes since the last look, and how many looks found none.
     writes: u32,
     idle_looks: u32,
@@ -44,6 +47,8 @@ impl TransferPace {
         Self {
             quiet_us: 0.0,
             moving_us: 0.0,
+            longest_us: 0,
+            quiet_longest_us: 0.0,
             writes: 0,
             idle_looks: 0,
             rate: RATE_MAX,
@@ -64,16 +69,16 @@ impl TransferPace {
     pub(crate) fn note(&mut self, now_us: u64, took_us: u64) {
         let is_moving = self.is_moving(now_us);
         let (estimate, share) = if is_moving { (&mut self.moving_us, 0.1) } else { (&mut self.quiet_us, 0.005) };
-        let took_us = took_us as f64;
-        *estimate = if *estimate == 0.0 { took_us } else { *estimate + (took_us - *estimate) * share };
-        self.writes += u32::from(is_moving);
+        learn(estimate, took_us, share);
+        self.longest_us = self.longest_us.max(took_us);
+        self.writes += 1;
     }
 
     /// Time has gone on.
     pub(crate) fn refill(&mut self, now_us: u64) {
         let elapsed_us = now_us.saturating_sub(self.looked_us);
         if elapsed_us >= LOOK_EVERY_US {
-            self.look(elapsed_us);
+            self.look(now_us, elapsed_us);
             self.looked_us = now_us;
         }
         // What could not be used is not made up for.
@@ -83,17 +88,30 @@ impl TransferPace {
         self.credit = (self.credit + refill).min(refill.max(1));
     }
 
-    fn look(&mut self, elapsed_us: u64) {
+    fn look(&mut self, now_us: u64, elapsed_us: u64) {
         let (writes, moved) = (std::mem::take(&mut self.writes), std::mem::take(&mut self.moved));
+        let longest_us = std::mem::take(&mut self.longest_us);
         self.idle_looks = if writes > 0 { 0 } else { self.idle_looks.saturating_add(1) };
-        let is_slow = self.quiet_us > 0.0 && self.moving_us > 1.5 * self.quiet_us + SLOWER_US;
-        if is_slow && writes > 0 {
+        let is_slow = self.quiet_us > 0.0
+            && (self.moving_us > 1.5 * self.quiet_us + SLOWER_US
+                || longest_us as f64 > 2.0 * self.quiet_longest_us + SLOWER_US);
+        if self.idle_looks >= IDLE_LOOKS {
+            self.rate = RATE_MAX;
+        } else if writes > 0 && !self.is_moving(now_us) {
+            learn(&mut self.quiet_longest_us, longest_us, 0.05);
+            self.rate = self.rate_min;
+        } else if writes > 0 && is_slow {
             let moved_rate = u128::from(moved) * 1_000_000 / u128::from(elapsed_us);
-            let rate = self.rate.min(u64::try_from(moved_rate).unwrap_or(u64::MAX).max(self.rate_min));
+            let rate = self.rate.min(u64::try_from(moved_rate).unwrap_or(u64::MAX));
             self.rate = (rate / 4 * 3).max(self.rate_min);
-        } else if !is_slow || self.idle_looks >= IDLE_LOOKS {
+        } else if !is_slow {
             self.rate = (self.rate + self.rate / 8).min(RATE_MAX);
         }
+    }
+
+    /// About so many bytes may be moved in one go.
+    pub(crate) fn portion(&self) -> usize {
+        usize::try_from(self.rate / (1_000_000 / LOOK_EVERY_US)).unwrap_or(usize::MAX)
     }
 
     /// Whether more may be moved now.
@@ -113,10 +131,23 @@ impl TransferPace {
         self.note_moving(now_us);
     }
 
+    /// Of the bytes that were spent beforehand so many have been moved.
+    pub(crate) fn settle(&mut self, now_us: u64, spent: usize, moved: usize) {
+        self.moved = self.moved.saturating_sub(spent as u64);
+        self.credit = self.credit.saturating_add_unsigned(spent as u64);
+        self.spend(now_us, moved);
+    }
+
     /// What was moved still keeps the disk busy: log writes of now tell how clients fare beside it.
     pub(crate) fn note_moving(&mut self, now_us: u64) {
         self.moved_us = Some(now_us);
     }
+}
+
+/// Moves an estimate towards what was measured, by a share of the way.
+fn learn(estimate: &mut f64, took_us: u64, share: f64) {
+    let took_us = took_us as f64;
+    *estimate = if *estimate == 0.0 { took_us } else { *estimate + (took_us - *estimate) * share };
 }
 
 #[cfg(test)]
@@ -159,11 +190,12 @@ mod tests {
         let later: u64 = moved[5..].iter().sum::<u64>() / 15;
         // Half a millisecond more is 10 MiB a second.
         assert!((8..=20).contains(&later), "{moved:?}");
+        assert!(moved[0] <= 20, "it begins slowly: {moved:?}");
     }
 
     #[test]
     fn where_nobody_writes_the_disk_is_the_limit() {
-        assert!(moved(10, 10, 10).iter().all(|moved| *moved >= 390));
+        assert!(moved(10, 10, 10)[2..].iter().all(|moved| *moved >= 390));
         let moved = moved(20, 0, 10);
         assert!(moved[9] < 50 && moved[19] >= 390, "{moved:?}");
     }

@@ -31,8 +31,13 @@ impl Objects {
         let token = self.node.next_token;
         self.node.next_token += 1;
         self.node.cores[core.unwrap()].read_records(token, partition, from, bytes_max);
-        for _ in 0..10_000 {
+        for step in 0..10_000 {
             self.turn(1);
+            // The pace may hold it back until time has gone on.
+            if step >= 200 && step % 8 == 0 {
+                self.node.now_ms += 20;
+                self.tick();
+            }
             if let Some(at) = self.node.records.iter().position(|(ended, _)| *ended == token) {
                 return self.node.records.swap_remove(at).1;
             }
