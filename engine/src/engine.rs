@@ -443,11 +443,11 @@ impl<D: Disk> Engine<D> {
                 .filter(|(_, segment)| segment.live > 0)
                 .map(|(_, s)| s.written)
                 .sum(),
-            partition_files: self.partition_files.iter().map(|(_, set)| set.files().count() as u64).sum(),
-            runs: self.partition_files.iter().map(|(_, set)| set.runs().len() as u64).sum(),
+            partition_files: self.partition_files.totals().files,
+            runs: self.partition_files.totals().runs,
             partition_file_bytes: self.partition_files.bytes(),
             live_bytes: self.live_bytes(),
-            partitions_damaged: self.partition_files.iter().filter(|(_, set)| set.damaged).count() as u64,
+            partitions_damaged: self.partition_files.totals().damaged,
             write_delay_us: self.pacing.write_delay_us,
             pending_writes: self.pending.len() as u64,
             pending_bytes: self.pending.bytes() as u64,

@@ -5,6 +5,8 @@
 //! Invariants: the runs of a partition have consecutive sequences, and the newest one is at the end of the newest file; the
 //! class bytes of a partition are those of its runs' records and of the index entries that point at them.
 
+use std::cell::Cell;
+
 use annulus_object::Clock;
 
 use crate::index::{GONE_CLASS, Place, TOMBSTONE_CLASS, class_bytes};
@@ -123,6 +125,38 @@ pub(crate) struct PartitionFiles<F> {
     partitions: Partitions,
     sets: Vec<Set<F>>,
     next_id: u64,
+    /// The totals of each [`GROUP_SETS`] sets, unless one of them may have changed since. Every tick asks for them several times.
+    totals: Vec<Cell<Option<Totals>>>,
+}
+
+/// So many sets share their totals: a change of one has these counted again.
+const GROUP_SETS: usize = 16;
+
+/// What some partitions have together.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Totals {
+    pub(crate) files: u64,
+    pub(crate) runs: u64,
+    pub(crate) damaged: u64,
+    bytes: u64,
+    live_bytes: u64,
+}
+
+impl Totals {
+    fn of<F>(set: &Set<F>) -> Self {
+        let (files, runs) = (set.files().count() as u64, set.runs.len() as u64);
+        Self { files, runs, damaged: set.damaged.into(), bytes: set.bytes(), live_bytes: set.live_bytes() }
+    }
+
+    fn and(self, other: Self) -> Self {
+        Self {
+            files: self.files + other.files,
+            runs: self.runs + other.runs,
+            damaged: self.damaged + other.damaged,
+            bytes: self.bytes + other.bytes,
+            live_bytes: self.live_bytes + other.live_bytes,
+        }
+    }
 }
 
 impl<F> Default for Set<F> {
@@ -300,14 +334,16 @@ impl<F> Set<F> {
 impl<F> PartitionFiles<F> {
     /// None, for the partitions of a core.
     pub(crate) fn new(partitions: &Partitions) -> Self {
-        let sets = partitions.all().map(|_| Set::default()).collect();
-        Self { partitions: partitions.clone(), sets, next_id: 1 }
+        let sets: Vec<_> = partitions.all().map(|_| Set::default()).collect();
+        let totals = vec![Cell::new(None); sets.len().div_ceil(GROUP_SETS)];
+        Self { partitions: partitions.clone(), sets, next_id: 1, totals }
     }
 
     /// One more partition, of hints.
     pub(crate) fn add_hints(&mut self) {
         self.partitions.add_hints().expect("whoever adds a partition has a number for it");
         self.sets.push(Set::default());
+        self.totals.resize(self.sets.len().div_ceil(GROUP_SETS), Cell::new(None));
     }
 
     /// A partition's files.
@@ -317,7 +353,10 @@ impl<F> PartitionFiles<F> {
 
     /// A partition's files.
     pub(crate) fn set_mut(&mut self, partition: u16) -> &mut Set<F> {
-        self.sets.get_mut(self.partitions.slot(partition)).expect("the partition is this core's")
+        let slot = self.partitions.slot(partition);
+        let set = self.sets.get_mut(slot).expect("the partition is this core's");
+        self.totals[slot / GROUP_SETS].set(None);
+        set
     }
 
     /// All partitions.
@@ -349,11 +388,21 @@ impl<F> PartitionFiles<F> {
 
     /// Bytes of all files.
     pub(crate) fn bytes(&self) -> u64 {
-        self.sets.iter().map(Set::bytes).sum()
+        self.totals().bytes
     }
 
     /// About how many bytes of records the index still names.
     pub(crate) fn live_bytes(&self) -> u64 {
-        self.sets.iter().map(Set::live_bytes).sum()
+        self.totals().live_bytes
+    }
+
+    /// What all partitions have together.
+    pub(crate) fn totals(&self) -> Totals {
+        let of_group = |(kept, sets): (&Cell<Option<Totals>>, &[Set<F>])| {
+            let totals = kept.get().unwrap_or_else(|| sets.iter().map(Totals::of).fold(Totals::default(), Totals::and));
+            kept.set(Some(totals));
+            totals
+        };
+        self.totals.iter().zip(self.sets.chunks(GROUP_SETS)).map(of_group).fold(Totals::default(), Totals::and)
     }
 }

@@ -200,6 +200,8 @@ pub struct SideTable {
     details: Slab<Details>,
     /// When something of each partition is due: for rows that wait for [`Awaited::Expiry`], then for those of [`Awaited::Passed`].
     earliest: [Vec<Earliest>; 2],
+    /// The least of each: most ticks find nothing due, and look at no partition.
+    least: [u64; 2],
     earliest_bytes: usize,
     /// Rows of each partition with entries of a context.
     with_context: Vec<u32>,
@@ -222,6 +224,7 @@ impl SideTable {
             tables: partitions.all().map(Table::new).collect(),
             details: Slab::new(),
             earliest: std::array::from_fn(|_| partitions.all().map(|_| Earliest::default()).collect()),
+            least: [u64::MAX; 2],
             earliest_bytes: 0,
             with_context: partitions.all().map(|_| 0).collect(),
             len: 0,
@@ -269,6 +272,28 @@ impl SideTable {
         Some(extra)
     }
 
+    /// Moves the expiry of a key whose row says nothing else, as a session that is written again does. False, and nothing is changed,
+    /// if either row says more or the instant is earlier.
+    #[inline]
+    fn prolong(&mut self, partition: u16, hash: IndexHash, extra: &Extra<'_>) -> bool {
+        let Extra { expires_at_ms, ends_at_ms, .. } = *extra;
+        let says_more =
+            extra.has_expired || extra.actor.is_some() || !extra.context.is_empty() || !extra.siblings.is_empty();
+        if says_more || ends_at_ms != 0 && ends_at_ms != expires_at_ms {
+            return false;
+        }
+        let Some(row) = self.tables[self.partitions.slot(partition)].get_mut(hash) else { return false };
+        // What was noted for the instant before is early enough for a later one, and no count changes.
+        let may = row.details().is_none()
+            && row.is_expiring()
+            && row.database() == extra.database
+            && (row.instant()..=EXPIRY_MS_MAX).contains(&expires_at_ms);
+        if may {
+            row.0[1] = expires_at_ms << 16 | row.0[1] & 0xFFFF & !ENDS | if ends_at_ms > 0 { ENDS } else { 0 };
+        }
+        may
+    }
+
     /// Whether the key's row, which is there, says nothing but when its value expires, and ends with that.
     pub(crate) fn has_instant_only(&self, partition: u16, hash: IndexHash) -> bool {
         let row = self.table(partition).get(hash).expect("an entry with the flag has a row");
@@ -297,6 +322,9 @@ impl SideTable {
     /// Stores `extra` for the key in place of whatever was there; an empty one just removes that.
     /// Instants beyond [`EXPIRY_MS_MAX`] are taken for it.
     pub fn set(&mut self, partition: u16, hash: IndexHash, extra: Extra<'_>) {
+        if self.prolong(partition, hash, &extra) {
+            return;
+        }
         if extra.is_empty() {
             self.remove(partition, hash);
             return;
@@ -402,6 +430,9 @@ impl SideTable {
 
     fn find_due(&mut self, until: Awaited, max: usize, due: &mut Vec<(u16, IndexHash)>) {
         let (until_ms, end) = (until.instant(), due.len().saturating_add(max));
+        if self.least[until.place()] > until_ms {
+            return;
+        }
         // Where stretches were split much is looked through once, and little found.
         let mut looks = max.saturating_mul(LOOKS_PER_DUE);
         let Self { partitions, tables, details, earliest, .. } = self;
@@ -429,6 +460,7 @@ impl SideTable {
                 earliest.settle();
             }
         }
+        self.least[until.place()] = earliest[until.place()].iter().map(Earliest::least).min().unwrap_or(u64::MAX);
     }
 
     /// Removes everything.
@@ -479,6 +511,7 @@ impl SideTable {
         let Some(awaited) = awaited(&self.details, row) else { return };
         let number = self.partitions.slot(partition);
         let rows = self.tables[number].len();
+        self.least[awaited.place()] = self.least[awaited.place()].min(awaited.instant());
         self.earliest_bytes += self.earliest[awaited.place()][number].note(row.high(), awaited.instant(), rows);
     }
 

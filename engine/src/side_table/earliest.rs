@@ -78,6 +78,11 @@ impl Earliest {
         self.least = self.instants.iter().copied().min().unwrap_or(u64::MAX);
     }
 
+    /// Nothing in the partition is due before this.
+    pub(super) fn least(&self) -> u64 {
+        self.least
+    }
+
     /// Bytes of memory in use.
     #[inline]
     pub(super) fn bytes(&self) -> usize {

@@ -2,8 +2,6 @@
 //!
 //! Invariant: at most one of the options on expiry is in force; numbers are not read here.
 
-use smallvec::SmallVec;
-
 use crate::commands::Args;
 use crate::commands::expiry::{From, Unit};
 
@@ -63,7 +61,7 @@ impl Options {
                 at += 1;
                 args.get(at).map(|_| Expiry::Given { argument: at, unit, from }).ok_or(BadSyntax)
             };
-            let expiry = match (of, upper(option).as_slice()) {
+            let expiry = match (of, upper(option, &mut [0; 8])) {
                 (_, b"EX") => given(Unit::Seconds, From::Now)?,
                 (_, b"PX") => given(Unit::Milliseconds, From::Now)?,
                 (_, b"EXAT") => given(Unit::Seconds, From::Epoch)?,
@@ -96,8 +94,9 @@ impl Options {
 }
 
 /// An option in capitals; one that is longer than any is cut, and so matches none.
-fn upper(option: &[u8]) -> SmallVec<[u8; 8]> {
-    option.iter().take(8).map(u8::to_ascii_uppercase).collect()
+fn upper<'a>(option: &[u8], buffer: &'a mut [u8; 8]) -> &'a [u8] {
+    buffer.iter_mut().zip(option).for_each(|(upper, byte)| *upper = byte.to_ascii_uppercase());
+    &buffer[..option.len().min(8)]
 }
 
 #[cfg(test)]
