@@ -28,6 +28,7 @@ pub mod routing;
 pub mod slab;
 #[cfg(test)]
 mod tests;
+mod warming;
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -93,6 +94,7 @@ pub struct Shard<D: Disk> {
     links: Links,
     /// For what other cores send.
     mesh_parser: Parser,
+    gathered: warming::Gathered,
     last_tick_ns: u64,
     last_slow_tick_ns: u64,
     /// How far the store has come with FLUSHALLs of the cluster.
@@ -110,6 +112,7 @@ impl<D: Disk> Shard<D> {
             execution: Execution::new(&core, engine, life),
             links: Links::new(life.session, steady_clock() / 1000),
             mesh_parser: forwarded::parser(),
+            gathered: warming::Gathered::default(),
             last_tick_ns: 0,
             last_slow_tick_ns: 0,
             flush: CoreFlush::default(),
@@ -522,12 +525,13 @@ impl<D: Disk> Shard<D> {
     fn on_peer_bytes(&mut self, connection: ConnectionId, bytes: &[u8]) {
         // Commands and replies lead to frames themselves, so they wait until all frames of these bytes were heard.
         let mut later: Vec<(PeerCore, Channel, Vec<u8>)> = Vec::new();
-        let Self { core, execution, links, .. } = self;
+        let Self { core, execution, links, gathered, .. } = self;
         links.peers.on_received(connection, bytes, core.now_us(), &mut |peer, channel, bytes| match channel {
-            Channel::Data => execution.tell(core, Event::Message { from: peer.node, bytes }),
+            Channel::Data => gathered.push(core, execution, peer.node, bytes),
             Channel::Control => core.tell_control(ToControl::Message { from: peer.node, bytes: bytes.to_vec() }),
             Channel::Command | Channel::Reply => later.push((peer, channel, bytes.to_vec())),
         });
+        gathered.tell(core, execution);
         for (peer, channel, bytes) in later {
             match channel {
                 Channel::Command => self.on_peer_command(peer, &bytes),

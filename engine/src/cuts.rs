@@ -77,6 +77,12 @@ impl Deltas {
         &mut self.open[index].1
     }
 
+    /// The changes of the epoch that was begun last.
+    #[inline]
+    pub(crate) fn latest(&self) -> Option<&MerkleTree> {
+        self.open.last().map(|(_, delta)| delta)
+    }
+
     /// Forgets the changes of epochs that `keep` refuses.
     pub(crate) fn retain(&mut self, keep: impl Fn(u64) -> bool) {
         self.open.retain(|(epoch, _)| keep(*epoch));

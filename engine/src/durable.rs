@@ -85,6 +85,7 @@ impl<D: Disk> Engine<D> {
                 let record = RecordRef::checked_before(&payload[offset..]);
                 if record.kind() != Kind::Mark {
                     self.index.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
+                    self.trees.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
                     self.side.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
                 }
                 offset += record.total_bytes();

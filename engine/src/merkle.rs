@@ -19,6 +19,7 @@
 use annulus_object::Dot;
 
 use crate::index::IndexHash;
+use crate::prefetch::prefetch;
 
 /// The fewest leaves of a tree.
 pub const LEAVES_MIN: usize = 64;
@@ -105,6 +106,14 @@ impl MerkleTree {
         let mut tree = Self { leaves, root: [0; 2] };
         items.into_iter().for_each(|(hash, dot)| tree.add(hash, dot));
         tree
+    }
+
+    /// Asks for the memory of a key's leaf.
+    #[inline]
+    pub(crate) fn prefetch(&self, hash: IndexHash) {
+        if !self.leaves.is_empty() {
+            prefetch(&self.leaves[leaf_of(hash, self.leaves.len())]);
+        }
     }
 
     /// Takes in a key's version.

@@ -113,6 +113,10 @@ impl<D: Disk> Engine<D> {
     pub fn warm(&self, key: &Key<'_>, step: u8) {
         let hash = IndexHash::of(key.hash);
         if step < 2 {
+            // With files a tree changes only when the write is durable.
+            if self.is_memory() {
+                self.trees.prefetch(key.partition, hash, step == 1);
+            }
             self.side.prefetch(key.partition, hash, step == 1);
             return self.index.prefetch(key.partition, hash, step == 1);
         }

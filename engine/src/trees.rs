@@ -15,6 +15,7 @@ use crate::entries::FieldsView;
 use crate::index::{ActorTable, Entry, Index, IndexHash};
 use crate::merkle::{MerkleTree, leaves_for};
 use crate::partitions::Partitions;
+use crate::prefetch::prefetch;
 use crate::side_table::SideTable;
 
 /// One tree for each partition of a core.
@@ -51,6 +52,15 @@ impl Trees {
 
     pub(crate) fn tree(&self, partition: u16) -> &MerkleTree {
         &self.trees[self.partitions.slot(partition)]
+    }
+
+    /// Asks for the memory that a write of a key changes: first for the trees, then (`is_near`) for their leaves.
+    #[inline]
+    pub(crate) fn prefetch(&self, partition: u16, hash: IndexHash, is_near: bool) {
+        let slot = self.partitions.slot(partition);
+        for tree in [self.trees.get(slot), self.deltas.get(slot).and_then(Deltas::latest)].into_iter().flatten() {
+            if is_near { tree.prefetch(hash) } else { prefetch(tree) }
+        }
     }
 
     /// What recent epochs have changed; of the core's own partitions (asserted).

@@ -118,19 +118,18 @@ pub fn write(label: Label, parts: [&[u8]; 2], out: &mut Vec<u8>) {
     assert!(bytes <= PAYLOAD_BYTES_MAX, "what is longer is sent in chunks");
     let payload_bytes = u32::try_from(bytes).expect("below the maximum").to_le_bytes();
     let Label { channel, flags, stream } = label;
-    let mut header =
-        Header { checksum: [0; 4], payload_bytes, channel, flags, zero: [0; 2], stream: stream.to_le_bytes() };
-    header.checksum = checksum(&header, parts).to_le_bytes();
+    let header = Header { checksum: [0; 4], payload_bytes, channel, flags, zero: [0; 2], stream: stream.to_le_bytes() };
+    let start = out.len();
     out.reserve(HEADER_BYTES + bytes);
     out.extend_from_slice(bytemuck::bytes_of(&header));
     parts.iter().for_each(|part| out.extend_from_slice(part));
+    let sum = checksum(&out[start..]).to_le_bytes();
+    out[start..start + sum.len()].copy_from_slice(&sum);
 }
 
-fn checksum(header: &Header, parts: [&[u8]; 2]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&bytemuck::bytes_of(header)[size_of::<u32>()..]);
-    parts.iter().for_each(|part| hasher.update(part));
-    hasher.finalize()
+/// The checksum of a whole frame, in one piece: each further piece costs about as much as a short message.
+fn checksum(frame: &[u8]) -> u32 {
+    crc32fast::hash(&frame[size_of::<u32>()..])
 }
 
 /// How many bytes the frame at the beginning of `bytes` takes; as long as its header is not there, how many that takes.
@@ -147,7 +146,7 @@ fn needed(bytes: &[u8], payload_bytes_max: usize) -> Result<usize, FrameError> {
 fn check(bytes: &[u8]) -> Result<Frame<'_>, FrameError> {
     let (head, payload) = bytes.split_at_checked(HEADER_BYTES).ok_or(FrameError::Malformed)?;
     let header: Header = bytemuck::pod_read_unaligned(head);
-    if checksum(&header, [payload, &[]]) != u32::from_le_bytes(header.checksum) {
+    if checksum(bytes) != u32::from_le_bytes(header.checksum) {
         return Err(FrameError::Damaged);
     }
     let label = Label { channel: header.channel, flags: header.flags, stream: u32::from_le_bytes(header.stream) };

@@ -218,6 +218,14 @@ impl<B: StableBytes> Ring<B> {
         Ok(())
     }
 
+    /// The bytes that the events of this turn have yet to bring, of any connection.
+    pub fn arrivals(&self) -> impl Iterator<Item = &[u8]> {
+        self.completions[self.next_completion..].iter().filter_map(|&(user_data, result, flags)| {
+            let buffer = cqueue::buffer_select(flags).filter(|_| user_data >> KIND_SHIFT == KIND_RECEIVE)?;
+            Some(self.provided.bytes(buffer, usize::try_from(result).ok()?))
+        })
+    }
+
     /// The next completion of this turn.
     pub fn next_event(&mut self) -> Option<Event<'_, B>> {
         self.give_back_lent();

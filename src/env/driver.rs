@@ -109,7 +109,7 @@ impl Driver {
     pub async fn run(mut self) -> io::Result<Ended> {
         loop {
             let wait = self.wait();
-            if wait != Wait::No {
+            if wait != Wait::No && self.may_spin() {
                 self.ring.submit()?;
                 self.spin();
             }
@@ -178,17 +178,21 @@ impl Driver {
         self.gathered_turns > 0
     }
 
-    /// Looks for completions for a few microseconds before it sleeps: a request that comes meanwhile costs neither this core
-    /// a sleep nor its client a wake-up. Where requests are further apart it soon gives up, and tries again only now and then.
-    fn spin(&mut self) {
+    /// Whether looking has paid lately. Where requests are further apart a core soon gives it up, and tries again only now and then.
+    fn may_spin(&mut self) -> bool {
         if self.spin_credit == 0 {
             self.spins_skipped += 1;
             if self.spins_skipped < limits::SPIN_RETRY_TURNS {
-                return;
+                return false;
             }
-            self.spins_skipped = 0;
-            self.spin_credit = 1;
+            (self.spins_skipped, self.spin_credit) = (0, 1);
         }
+        true
+    }
+
+    /// Looks for completions for a few microseconds before it sleeps: a request that comes meanwhile costs neither this core
+    /// a sleep nor its client a wake-up.
+    fn spin(&mut self) {
         let began = Instant::now();
         while began.elapsed() < limits::SPIN {
             if self.ring.has_work() {
@@ -203,6 +207,7 @@ impl Driver {
     fn take_events(&mut self) {
         let Self { ring, shard, node, handovers, core, .. } = self;
         let (mut adopted, mut has_no_descriptors) = (Vec::new(), false);
+        shard.warm_arrivals(ring.arrivals());
         while let Some(event) = ring.next_event() {
             match event {
                 Event::Received { connection, bytes } => shard.on_received(connection, bytes),

@@ -99,9 +99,10 @@ impl<S: Slot> Table<S> {
     pub(crate) fn prefetch_slots(&self, hash: IndexHash) {
         let home = self.home(hash.high);
         if let Some(chunk) = self.chunks.get(home / CHUNK_SLOTS) {
-            let first = home % CHUNK_SLOTS;
-            prefetch(&chunk[first]);
-            prefetch(&chunk[(first + 4).min(CHUNK_SLOTS - 1)]);
+            // Every line of the first eight slots: a table is up to nine tenths full, and few keys are at home.
+            for ahead in [0, 2, 4, 6, 8] {
+                prefetch(&chunk[(home % CHUNK_SLOTS + ahead).min(CHUNK_SLOTS - 1)]);
+            }
         }
     }
 

@@ -34,6 +34,16 @@ impl<'a> Unverified<'a> {
         Self { bytes }
     }
 
+    /// The partition and the key's hash of a message that seems to need the store. Nothing is checked: this is only for warming caches.
+    #[must_use]
+    pub fn likely_key(self) -> Option<(u16, u128)> {
+        let (header, body) = self.bytes.split_first_chunk::<HEADER_BYTES>()?;
+        let needs_store =
+            matches!(header[1], kind::WRITE | kind::VERSION_READ | kind::CLAIM | kind::FORWARD_PUT | kind::FORWARD_GET);
+        let hash = body.first_chunk().filter(|_| needs_store)?;
+        Some((u16::from_le_bytes([header[2], header[3]]), u128::from_le_bytes(*hash)))
+    }
+
     /// The message, if that is what the bytes are, whole and no longer than `bytes_max`. Nothing is allocated.
     pub fn check(self, bytes_max: usize) -> Result<(Header, Message<'a>), MessageError> {
         let mut reader = Reader { rest: self.bytes };

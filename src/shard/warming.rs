@@ -1,0 +1,103 @@
+//! Asks for the memory of many keys before the first of them is needed, so that the waits overlap.
+//!
+//! `clients::input` does that within one pipeline. This file does it across the connections of a turn, and for messages of peers.
+//!
+//! Invariant: a wrong guess changes nothing but caches, and messages keep their order.
+
+use annulus_cluster::event::Event;
+use annulus_cluster::ids::NodeId;
+use annulus_cluster::message::Unverified;
+use annulus_engine::{Disk, Key};
+use smallvec::SmallVec;
+
+use super::Shard;
+use super::core::Core;
+use super::execution::Execution;
+use crate::node::slot;
+
+/// Keys whose memory is asked for together.
+const KEYS_MAX: usize = 16;
+/// A longer arrival is a pipeline or a large value. A longer message costs more to copy than warming saves.
+const SHORT_BYTES: usize = 512;
+
+impl<D: Disk> Shard<D> {
+    /// Looks at what a turn has received, before any of it is run.
+    pub fn warm_arrivals<'a>(&self, arrivals: impl Iterator<Item = &'a [u8]>) {
+        let mut names = arrivals.filter(|bytes| bytes.len() <= SHORT_BYTES).filter_map(likely_key);
+        let own_key = |name: &'a [u8]| {
+            let partition = slot::partition(slot::of_key(name), self.core.map.partitions());
+            is_own(&self.core, partition).then(|| self.execution.key(name, partition))
+        };
+        loop {
+            let names: SmallVec<[&[u8]; KEYS_MAX]> = names.by_ref().take(KEYS_MAX).collect();
+            // Alone, a command would only wait in another place.
+            if names.len() < 2 {
+                return;
+            }
+            let keys: SmallVec<[Key<'_>; KEYS_MAX]> = names.into_iter().filter_map(own_key).collect();
+            self.execution.warm(|| keys.iter());
+        }
+    }
+}
+
+fn is_own(core: &Core, partition: u16) -> bool {
+    u32::from(partition) < core.map.partitions() && core.map.core_of(partition) == core.number
+}
+
+/// The first argument behind a command's name: the fifth line of the request.
+fn likely_key(bytes: &[u8]) -> Option<&[u8]> {
+    bytes.strip_prefix(b"*")?.split(|byte| *byte == b'\n').nth(4)?.strip_suffix(b"\r")
+}
+
+/// Short messages of peers that the protocol has not been told yet.
+#[derive(Default)]
+pub(super) struct Gathered {
+    bytes: Vec<u8>,
+    /// Who has sent each, and where it ends.
+    ends: Vec<(NodeId, usize)>,
+    keys: Vec<Key<'static>>,
+}
+
+impl Gathered {
+    /// Takes a message. The protocol is told of it now, or by [`Gathered::tell`].
+    pub(super) fn push<D: Disk>(&mut self, core: &Core, execution: &mut Execution<D>, from: NodeId, bytes: &[u8]) {
+        let key = Unverified::new(bytes).likely_key().filter(|(partition, _)| is_own(core, *partition));
+        if bytes.len() > SHORT_BYTES || key.is_none() && self.ends.is_empty() {
+            self.tell(core, execution);
+            return execution.tell(core, Event::Message { from, bytes });
+        }
+        self.bytes.extend_from_slice(bytes);
+        self.ends.push((from, self.bytes.len()));
+        self.keys.extend(key.map(|(partition, hash)| Key { bytes: &[], partition, hash }));
+        if self.ends.len() == KEYS_MAX {
+            self.tell(core, execution);
+        }
+    }
+
+    /// Tells the protocol of all that wait.
+    pub(super) fn tell<D: Disk>(&mut self, core: &Core, execution: &mut Execution<D>) {
+        if self.keys.len() > 1 {
+            execution.warm(|| self.keys.iter());
+        }
+        let mut start = 0;
+        for (from, end) in self.ends.drain(..) {
+            execution.tell(core, Event::Message { from, bytes: &self.bytes[start..end] });
+            start = end;
+        }
+        self.bytes.clear();
+        self.keys.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_guessed_only_where_all_of_it_has_come() {
+        let request = b"*2\r\n$3\r\nGET\r\n$4\r\ncart\r\n";
+        assert_eq!(likely_key(request), Some(&b"cart"[..]));
+        assert!((0..request.len() - 1).all(|cut| likely_key(&request[..cut]).is_none()));
+        assert_eq!(likely_key(&request[1..]), None);
+    }
+}
