@@ -11,7 +11,7 @@ use crate::content::{KEY_BYTES_MIN, VALUE_HEADER_BYTES};
 use crate::schedule::Arrivals;
 use crate::settings::{Mode, Settings};
 use crate::torture::options::Options;
-use crate::workload::{Named, Sizes, Spread, Workload};
+use crate::workload::{Named, Sizes, Spread, Workload, Write};
 
 /// Most connections, requests under way on one, and threads.
 const CONNECTIONS_MAX: u32 = 20_000;
@@ -21,6 +21,11 @@ const THREADS_MAX: u32 = 256;
 const WAIT_MAX: u32 = 100;
 /// Keys have twelve digits.
 const KEYS_MAX: u64 = 100_000_000_000;
+/// Runs that only insert have keys above all others: so many for each of so many seeds.
+const INSERTED_KEYS: u64 = 500_000_000;
+const INSERTING_SEEDS: u64 = 1_000;
+/// Counters have the keys above those.
+const FIRST_COUNTER: u64 = 8 * KEYS_MAX;
 /// Bytes of a key or a value.
 const KEY_BYTES_MAX: usize = 60_000;
 const VALUE_BYTES_MAX: usize = 32 << 20;
@@ -87,6 +92,9 @@ pub struct RunArguments {
     /// The mix of operations
     #[arg(long, value_enum, value_name = "W", default_value = "mixed")]
     workload: Named,
+    /// The command that writes
+    #[arg(long, value_enum, default_value = "set", conflicts_with = "verify")]
+    write: Write,
     /// Reads of the mixed workload, percent
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(..=100))]
     gets: u32,
@@ -193,6 +201,12 @@ impl RunArguments {
             pipeline: within("pipeline", pipeline, 1, PIPELINE_MAX)?,
             threads,
             workload: Workload::new(self.workload, self.gets, self.distribution),
+            write: self.write,
+            first_key: match (self.write, self.workload) {
+                (Write::Incr, _) => FIRST_COUNTER,
+                (_, Named::Insert) => KEYS_MAX + self.seed % INSERTING_SEEDS * INSERTED_KEYS,
+                _ => 0,
+            },
             keys: within("keys", self.keys, u64::from(threads), KEYS_MAX)?,
             key_sizes: self.key_bytes,
             value_sizes: self.value_bytes,

@@ -12,14 +12,14 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::connection::{Connection, Outstanding, Step};
-use crate::content::{Content, head};
+use crate::content::Content;
 use crate::endpoints::Endpoints;
 use crate::ledger::Ledger;
 use crate::reply::{Malformed, Reply};
 use crate::schedule::{Schedule, Source};
 use crate::settings::{Mode, Settings};
 use crate::tally::Tally;
-use crate::workload::{KeyChoice, Operation, mix};
+use crate::workload::{KeyChoice, Operation, Write, mix};
 
 /// Requests that may wait for room on a connection; what is due beyond is an error.
 const BACKLOG_MAX: usize = 1 << 20;
@@ -247,7 +247,7 @@ impl Load {
                     ledger.finish_read(one.local, key, at_least, found);
                 }
             }
-            (Step::Set { sequence }, Reply::Status(b"OK")) => {
+            (Step::Set { sequence }, reply) if acknowledges(self.settings.write, &reply) => {
                 if let Some(ledger) = &mut self.ledger {
                     ledger.finish_write(one.local, sequence);
                 }
@@ -371,11 +371,19 @@ impl Load {
 
     fn encode_set(&mut self, connection: &mut Connection, local: u64) -> Step {
         let sequence = self.ledger.as_mut().map_or(0, |ledger| ledger.start_write(local));
-        head(b'*', 3, &mut connection.out);
-        connection.out.extend_from_slice(b"$3\r\nSET\r\n");
+        let (name, options): (&[u8], &[u8]) = match self.settings.write {
+            Write::Set => (b"*3\r\n$3\r\nSET\r\n", b""),
+            Write::Ex => (b"*5\r\n$3\r\nSET\r\n", b"$2\r\nEX\r\n$4\r\n3600\r\n"),
+            Write::Nx => (b"*4\r\n$3\r\nSET\r\n", b"$2\r\nNX\r\n"),
+            Write::Incr => (b"*2\r\n$4\r\nINCR\r\n", b""),
+        };
+        connection.out.extend_from_slice(name);
         connection.out.extend_from_slice(&self.key);
-        let (key, draw) = (self.global(local), self.random.random());
-        self.content.value(key, sequence, draw, self.ledger.is_some(), &mut connection.out);
+        if self.settings.write != Write::Incr {
+            let (key, draw) = (self.global(local), self.random.random());
+            self.content.value(key, sequence, draw, self.ledger.is_some(), &mut connection.out);
+        }
+        connection.out.extend_from_slice(options);
         connection.out.extend_from_slice(&self.wait);
         Step::Set { sequence }
     }
@@ -390,7 +398,7 @@ impl Load {
 
     /// The number by which everybody knows a key of this thread.
     fn global(&self, local: u64) -> u64 {
-        local * self.threads + self.thread
+        self.settings.first_key + local * self.threads + self.thread
     }
 
     fn make_key(&mut self, local: u64) {
@@ -432,6 +440,15 @@ impl Load {
             None if candidates.iter().any(|index| self.connections[*index].id.is_some()) => Place::Full,
             None => Place::Absent,
         }
+    }
+}
+
+/// Whether a reply says that a write was done as asked.
+fn acknowledges(write: Write, reply: &Reply<'_>) -> bool {
+    match write {
+        Write::Set | Write::Ex => matches!(reply, Reply::Status(b"OK")),
+        Write::Nx => matches!(reply, Reply::Status(b"OK") | Reply::Null),
+        Write::Incr => matches!(reply, Reply::Integer(_)),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::schedule::Arrivals;
-use crate::workload::{Sizes, Workload};
+use crate::workload::{Sizes, Workload, Write};
 
 /// What makes the next request leave.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -32,6 +32,10 @@ pub struct Settings {
     pub threads: u32,
     /// What is asked.
     pub workload: Workload,
+    /// The command that writes.
+    pub write: Write,
+    /// The number of the first key.
+    pub first_key: u64,
     /// Keys to begin with.
     pub keys: u64,
     /// Sizes of keys.

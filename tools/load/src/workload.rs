@@ -50,6 +50,8 @@ pub enum Named {
     Set,
     /// Reads only.
     Get,
+    /// Writes of new keys only; another seed has other keys.
+    Insert,
     /// YCSB A: half reads, half updates, zipf.
     A,
     /// YCSB B: 95 % reads, zipf.
@@ -62,6 +64,19 @@ pub enum Named {
     F,
     /// Reads and updates as `--gets` says.
     Mixed,
+}
+
+/// The command that writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Write {
+    /// SET.
+    Set,
+    /// SET with EX of an hour.
+    Ex,
+    /// SET with NX; a key that exists is no error.
+    Nx,
+    /// INCR, of keys that no other kind of write uses.
+    Incr,
 }
 
 /// Which keys are chosen.
@@ -121,6 +136,7 @@ impl Workload {
         let (reads, inserts, read_then_writes, own) = match named {
             Named::Set => (0, 0, 0, Spread::Uniform),
             Named::Get => (100, 0, 0, Spread::Uniform),
+            Named::Insert => (0, 100, 0, Spread::Uniform),
             Named::A => (50, 0, 0, Spread::Zipf),
             Named::B => (95, 0, 0, Spread::Zipf),
             Named::C => (100, 0, 0, Spread::Zipf),

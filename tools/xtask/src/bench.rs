@@ -7,8 +7,10 @@
 //! a failure is stored and says that it is not complete.
 
 mod cluster;
+mod commands;
 mod compaction;
 mod copies;
+mod copying;
 mod counters;
 mod exchange;
 mod figures;
@@ -104,7 +106,7 @@ impl Arguments {
             "compaction" => format!(" --seconds {turn_seconds}"),
             "outage" => format!(" --seconds {outage_seconds}"),
             "moving" => format!(" --seconds {moving_seconds}"),
-            "exchange" => String::new(),
+            "copying" | "exchange" => String::new(),
             _ => format!(" --seconds {seconds}"),
         };
         format!("cargo xtask bench {suite} --rounds {rounds}{rest}{}", if quick { " --quick" } else { "" })
@@ -182,6 +184,7 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
             Part::Compaction(plan) => compaction::run(context, &plan),
             Part::Outage(plan) => outage::run(context, &plan),
             Part::Moving(plan) => moving::run(context, &plan),
+            Part::Copying => copying::run(context),
             Part::Exchange(plan) => exchange::run(context, &plan),
             Part::Floor { part, bytes } => {
                 let ended = floor::run(context, part, bytes);

@@ -116,6 +116,14 @@ pub fn written_bytes(id: u32) -> Result<u64, String> {
     value.ok_or_else(|| format!("{path} counts no write_bytes"))
 }
 
+/// Bytes of memory that a process holds.
+pub fn resident_bytes(id: u32) -> Result<u64, String> {
+    let path = format!("/proc/{id}/status");
+    let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
+    let kib = text.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok());
+    kib.map(|kib| kib << 10).ok_or_else(|| format!("{path} has no VmRSS"))
+}
+
 /// Bytes that files below a directory take of the disk. Those that go meanwhile are left out.
 pub fn disk_usage(directory: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;

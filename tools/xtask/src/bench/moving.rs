@@ -191,12 +191,16 @@ fn status(server: &Server) -> Result<String, String> {
     text.ok_or_else(|| format!("the status does not say whether the data is safe: {reply}"))
 }
 
-fn is_safe(server: &Server) -> Result<bool, String> {
+/// Whether the status says that all is safe and nothing moves.
+pub fn is_safe(server: &Server) -> Result<bool, String> {
     Ok(status(server)?.starts_with("SAFE."))
 }
 
 /// Waits for what members do, for as long as that may take.
-fn wait_until(server: &mut Server, mut is_so: impl FnMut(&mut Server) -> Result<bool, String>) -> Result<(), String> {
+pub fn wait_until(
+    server: &mut Server,
+    mut is_so: impl FnMut(&mut Server) -> Result<bool, String>,
+) -> Result<(), String> {
     let deadline = Instant::now() + MOVED;
     while !is_so(server)? {
         server.check_alive()?;

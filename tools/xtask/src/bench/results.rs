@@ -48,6 +48,8 @@ pub enum Metric {
     ClientShare,
     MovedS,
     CopiedShare,
+    CopyRate,
+    ResidentMib,
 }
 
 impl Metric {
@@ -88,6 +90,8 @@ impl Metric {
             Metric::ClientShare => "client's CPU",
             Metric::MovedS => "moved after",
             Metric::CopiedShare => "copied",
+            Metric::CopyRate => "rate",
+            Metric::ResidentMib => "resident memory",
         }
     }
 
@@ -110,7 +114,8 @@ impl Metric {
             | Metric::ObjectsSent
             | Metric::CopiedShare
             | Metric::KeysCompared => "",
-            Metric::CompactedMib => "MiB",
+            Metric::CompactedMib | Metric::ResidentMib => "MiB",
+            Metric::CopyRate => "MB/s",
             Metric::StolenPercent => "%",
             Metric::IdleCpuMs => "ms/s",
             Metric::StartMs | Metric::GapMs | Metric::GapMedianMs => "ms",

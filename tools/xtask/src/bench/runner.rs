@@ -36,13 +36,15 @@ pub fn run(context: &Context, block: &Block) -> (Table, Result<(), String>) {
     let setups: Vec<&Setup> = block.contestants.iter().filter(present).collect();
     let known = |name: &str| setups.iter().any(|setup| setup.name == name);
     let pairs = block.pairs.iter().filter(|(left, right)| known(left) && known(right));
+    let missing = block.contestants.iter().filter(|setup| !present(setup));
+    let missing = missing.map(|setup| format!("**Not measured:** {}, whose program is not on the path.", setup.name));
     let table = Table {
         title: block.title.clone(),
         contestants: setups.iter().map(|setup| contestant(setup)).collect(),
         pairs: pairs.map(|(left, right)| (left.to_string(), right.to_string())).collect(),
         columns: block.columns.clone(),
         runs: Vec::new(),
-        notes: block.notes.clone(),
+        notes: block.notes.iter().cloned().chain(missing).collect(),
     };
     println!("\n{}: {} keys of {} bytes", block.title, block.keys, block.value_bytes);
     let mut runner = Runner { context, block, setups, table };
@@ -194,6 +196,7 @@ pub fn under_load(context: &Context, server: &mut Server, load: &Load) -> Result
     let mut values = report.values();
     values.insert(Metric::CpuUs, spent(&cpu, &cpu_now) as f64 / 1000.0 / served);
     values.insert(Metric::KernelCpuUs, kernel_now.since(&kernel) as f64 / 1000.0 / served);
+    values.insert(Metric::ResidentMib, server.resident_bytes()? as f64 / f64::from(1 << 20));
     values.insert(Metric::StolenPercent, Machine::now().stolen_since(&machine));
     if let (Some(before), Some(after)) = (reads, server.record_reads()?) {
         values.insert(Metric::RecordReads, after.saturating_sub(before) as f64 / served);

@@ -42,7 +42,7 @@ pub struct Setup {
     pub name: &'static str,
     pub product: Product,
     pub flags: Vec<&'static str>,
-    /// Of a node; with more than one it also gets the CPU of the load generator.
+    /// Of a node; with more than one it also gets the second CPU.
     pub cores: &'static str,
     /// Servers that keep the same data: 1, or `COPIES`.
     pub copies: u16,
@@ -88,7 +88,7 @@ impl Setup {
         Setup { tells_metrics: true, ..self }
     }
 
-    /// The same on so many cores: where no load runs beside it.
+    /// The same on so many cores.
     pub fn with_cores(self, cores: &'static str) -> Setup {
         Setup { cores, ..self }
     }
@@ -154,6 +154,8 @@ pub struct Programs {
     pub redis: Option<PathBuf>,
     pub valkey: Option<PathBuf>,
     pub server_cpu: usize,
+    /// For a server's second core, and for nodes that join: the client's where the machine has only two.
+    pub second_cpu: usize,
     pub client_cpu: usize,
 }
 
@@ -183,7 +185,8 @@ impl Programs {
         let (Some(&server_cpu), Some(&client_cpu)) = (cpus.first(), cpus.last()) else {
             return Err("this process may run on no CPU that is known".into());
         };
-        Ok(Programs { annulus, load, redis, valkey, server_cpu, client_cpu })
+        let second_cpu = cpus.get(1).copied().unwrap_or(client_cpu);
+        Ok(Programs { annulus, load, redis, valkey, server_cpu, second_cpu, client_cpu })
     }
 }
 
@@ -214,10 +217,10 @@ impl Server {
         let program = programs.of(setup.product).ok_or_else(|| format!("{} is not there", setup.name))?;
         let port = free_port()?;
         let names: Vec<String> = ports(port, setup.copies + setup.spares).map(|port| port.to_string()).collect();
-        let cpus = [programs.server_cpu, programs.client_cpu];
+        let cpus = [programs.server_cpu, programs.second_cpu];
         let mut nodes = Vec::new();
         for number in 0..names.len() {
-            // A machine that is added later brings a CPU of its own, which the load generator leaves free for the most part.
+            // A machine that is added later brings a CPU of its own.
             let one = if number < usize::from(setup.copies) { &cpus[..1] } else { &cpus[1..] };
             let own = if number == 0 { data.to_path_buf() } else { data.with_extension(number.to_string()) };
             std::fs::create_dir_all(&own).map_err(|error| format!("{}: {error}", own.display()))?;
@@ -281,6 +284,11 @@ impl Server {
     /// Bytes that it has had written to storage, as the kernel counts.
     pub fn written_bytes(&self) -> Result<u64, String> {
         self.ids().map(counters::written_bytes).sum()
+    }
+
+    /// Bytes of memory that its processes hold.
+    pub fn resident_bytes(&self) -> Result<u64, String> {
+        self.ids().map(counters::resident_bytes).sum()
     }
 
     /// Records that it has read from its disk so far; `None` of one that does not count them.

@@ -3,14 +3,16 @@
 //! Invariant: those that are compared within a part promise the same durability, or the part says that they do not.
 
 use super::cluster;
+use super::commands;
 use super::compaction::Compaction;
+use super::copying;
 use super::exchange::{self, Exchange};
 use super::moving::{self, Moving};
 use super::outage::{self, Outage};
 use super::overwrite::Overwrite;
 use super::results::Metric::{
     self, ClientShare, CpuUs, DeviceReads, IdleCpuMs, KernelCpuUs, P50Us, P99Us, P999Us, QueueDepth, RecordReads,
-    Throughput,
+    ResidentMib, Throughput,
 };
 use super::results::Results;
 use super::server::{Product, Setup};
@@ -73,6 +75,7 @@ pub enum Part {
     Compaction(Compaction),
     Outage(Outage),
     Moving(Moving),
+    Copying,
     Exchange(Exchange),
 }
 
@@ -85,7 +88,7 @@ impl Part {
             Part::Compaction(plan) => (true, Some(plan.seconds)),
             Part::Outage(plan) => (true, Some(plan.seconds)),
             Part::Moving(plan) => (true, Some(plan.seconds)),
-            Part::Exchange(_) => (true, None),
+            Part::Copying | Part::Exchange(_) => (true, None),
         }
     }
 }
@@ -148,6 +151,12 @@ pub const SUITES: &[Suite] = &[
     suite("pipeline", "Requests outstanding on each of 50 connections", pipeline),
     suite("values", "Sizes of values", values),
     suite("connections", "Connections, one request outstanding on each", connections),
+    suite("growth", "Ten and a hundred times the keys: cost of a request, and memory", growth),
+    suite("cores", "Two cores behind one port, beside one core and beside Valkey with two threads", cores),
+    Suite {
+        verdict: commands::verdict,
+        ..suite("commands", "Expiry, locks and counters beside a plain SET", commands::parts)
+    },
     suite("restart", "From the start of the process to the first answered PING and GET", restart),
     suite("background", "A task that always wants to run on the node's core", background),
     Suite {
@@ -175,6 +184,10 @@ pub const SUITES: &[Suite] = &[
         ..suite("moving", "Three nodes that become six under load, and three again", moving::parts)
     },
     Suite {
+        verdict: copying::verdict,
+        ..suite("copying", "How fast partitions move while no client waits, beside cp", |_| vec![Part::Copying])
+    },
+    Suite {
         verdict: exchange::verdict,
         ..suite("exchange", "What finding and mending differences among three nodes costs", exchange::parts)
     },
@@ -194,6 +207,7 @@ fn memory(_: &Options) -> Vec<Part> {
     ];
     for (name, workload, of) in [("SET open", "set", "SET P1"), ("GET open", "get", "GET P1")] {
         cases.push(open(&format!("{name} at 40 % of Redis' best P1"), workload, 0.4, of, Whose::One("redis")));
+        cases.push(open(&format!("{name} at 10 % of Redis' best P1"), workload, 0.1, of, Whose::One("redis")));
     }
     cases.push(Case { name: "idle".into(), work: Work::Idle, only: None });
     let mut columns = LOAD.to_vec();
@@ -278,6 +292,32 @@ fn connections(_: &Options) -> Vec<Part> {
         cases.push(closed(&format!("GET {count}×P1"), "get", count, 1));
     }
     vec![Part::Loads(in_memory("Memory only", VALUE_BYTES, KEYS, cases))]
+}
+
+fn growth(options: &Options) -> Vec<Part> {
+    let block = |keys: u64| {
+        let cases = vec![closed("GET P16", "get", CONNECTIONS, 16), closed("SET P16", "set", CONNECTIONS, 16)];
+        let columns = vec![Throughput, CpuUs, P999Us, ResidentMib];
+        Part::Loads(Block { columns, ..in_memory(&format!("Memory only, {keys} keys"), VALUE_BYTES, keys, cases) })
+    };
+    let times: &[u64] = if options.quick { &[10] } else { &[10, 100] };
+    times.iter().map(|times| block(KEYS * times)).collect()
+}
+
+fn cores(_: &Options) -> Vec<Part> {
+    let node = |name| Setup::new(name, Product::Annulus, &["--durability", "memory"]);
+    let valkey = Setup::new("valkey, 2 threads", Product::Valkey, &["--appendonly", "no", "--io-threads", "2"]);
+    let cases = vec![
+        closed("SET P1", "set", CONNECTIONS, 1),
+        closed("GET P1", "get", CONNECTIONS, 1),
+        closed("GET P16", "get", CONNECTIONS, 16),
+    ];
+    vec![Part::Loads(Block {
+        contestants: vec![node("2 cores").with_cores("2"), node("1 core"), valkey.with_cores("2")],
+        pairs: vec![("2 cores", "1 core"), ("2 cores", "valkey, 2 threads")],
+        notes: vec!["On a machine with two CPUs the second core shares its CPU with the load generator.".into()],
+        ..in_memory("Memory only", VALUE_BYTES, KEYS, cases)
+    })]
 }
 
 fn restart(options: &Options) -> Vec<Part> {
@@ -392,7 +432,7 @@ pub fn in_memory(title: &str, value_bytes: u64, keys: u64, cases: Vec<Case>) -> 
             Setup::new("redis", Product::Redis, &["--appendonly", "no"]),
             Setup::new("valkey", Product::Valkey, &["--appendonly", "no"]),
         ],
-        pairs: vec![("annulus", "redis"), ("valkey", "redis")],
+        pairs: vec![("annulus", "redis"), ("annulus", "valkey")],
         columns: LOAD.to_vec(),
         keys,
         value_bytes,
@@ -443,11 +483,11 @@ mod tests {
     }
 
     #[test]
-    fn a_default_run_stays_below_fifty_minutes_and_quick_below_a_million_keys() {
+    fn a_default_run_stays_below_an_hour_and_quick_below_a_million_keys() {
         let runs: usize = blocks(false).iter().map(|block| block.cases.len() * block.contestants.len()).sum();
         // Measured, warm-up, settling and start; loading and the restarts have the rest.
         let seconds = runs as f64 * 3.0 * (4.0 + 0.3 + 0.4);
-        assert!(seconds < 40.0 * 60.0, "{seconds} s");
+        assert!(seconds < 50.0 * 60.0, "{seconds} s");
         assert!(blocks(true).iter().all(|block| block.keys <= 1_000_000));
     }
 }

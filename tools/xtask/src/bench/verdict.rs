@@ -92,7 +92,8 @@ pub fn at_most(what: &str, value: Option<f64>, most: f64) -> String {
     judged(what, value, "at most", most, |value| value <= most)
 }
 
-fn at_least(what: &str, value: Option<f64>, least: f64) -> String {
+/// A promise of a floor, and whether it is kept.
+pub fn at_least(what: &str, value: Option<f64>, least: f64) -> String {
     judged(what, value, "at least", least, |value| value >= least)
 }
 
