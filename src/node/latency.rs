@@ -16,7 +16,7 @@ const FIRST_OCTAVE: u32 = 8;
 const LAST_OCTAVE: u32 = 35;
 const BUCKETS: usize = 1 + 4 * (LAST_OCTAVE - FIRST_OCTAVE + 1) as usize;
 /// Error prefixes that are counted by name; others together.
-const ERROR_PREFIXES: [&str; 20] = [
+const ERROR_PREFIXES: [&str; 22] = [
     "ERR",
     "BUSY",
     "CLUSTERDOWN",
@@ -32,7 +32,9 @@ const ERROR_PREFIXES: [&str; 20] = [
     "NOQUORUM",
     "NOREPLICAS",
     "NOSCRIPT",
+    "NOTBUSY",
     "OOM",
+    "TOOMANYSIBLINGS",
     "TRYAGAIN",
     "WRONGPASS",
     "WRONGTYPE",

@@ -76,7 +76,7 @@ fn ten_questions_find_their_answers() {
         ("why did my SET answer INDOUBT", "INDOUBT", "errors", "may or may not"),
         ("two clients wrote at once, what do I read", "conflict", "consistency", "Two clients write at once"),
         ("what must the firewall let through", "firewall", "network", "UDP"),
-        ("how do I use it from Django", "django", "clients", "redis-py"),
+        ("how do I use it from Django", "django", "clients", "Django"),
     ] {
         for query in [question, word] {
             assert_eq!(manual::find(query).map(|page| page.name), Some(page), "{query}");
