@@ -50,7 +50,7 @@ pub struct Arguments {
 #[derive(Debug, Subcommand)]
 pub enum Chore {
     /// Make load and report what came of it
-    Run(RunArguments),
+    Run(Box<RunArguments>),
     /// Write while nodes of a cluster are hurt, and check that nothing which was acknowledged is lost
     Torture(Box<Options>),
     /// Print the ratios of two reports, B over A

@@ -1,6 +1,6 @@
 //! The moving suite: what clients feel while three nodes become six and three again, under load, and how much is copied for it.
 //!
-//! Load is an open loop at a fixed rate, through all nodes. A run in which members stay and one in which they move take turns. In
+//! Load is an open loop at half of what three nodes can do, through all nodes. A run in which members stay and one in which they move take turns. In
 //! the latter three nodes join when the load has begun; once the status says that all is safe they leave again, and the run waits
 //! for the same.
 //!
@@ -24,9 +24,10 @@ const MOVING: &str = "moving";
 /// Stored before: what has to move.
 const KEYS: u64 = 200_000;
 const VALUE_BYTES: u64 = 1_000;
-/// Of the load: attempts a second, clients with one request outstanding each, keys of each workload in use at a time. The rate is half of
-/// what the outage suite asks of three nodes on one CPU.
-const RATE: u32 = 1_500;
+/// Capacity is found by two short runs: one at this rate, and one without a limit.
+const KNOWN_RATE: u32 = 1_000;
+const CAPACITY_SECONDS: u32 = 5;
+/// Of the load: clients with one request outstanding each, and keys of each workload in use at a time.
 const CLIENTS: u32 = 12;
 const TORTURED_KEYS: u32 = 2_000;
 /// When members begin to move.
@@ -67,35 +68,52 @@ pub fn run(context: &Context, plan: &Moving) -> (Table, Result<(), String>) {
         Metric::CopiedShare,
     ];
     let note = format!(
-        "Three nodes on one CPU are members at first, with {KEYS} keys of {VALUE_BYTES} bytes, N=3, R=W=2. Three others on the load \
-         generator's CPU, which goes before them there, join after {} s, and leave again when all is safe. Latencies are of writes, from when they were due. A gap is the \
+        "Three nodes on one CPU are members at first, with {KEYS} keys of {VALUE_BYTES} bytes, N=3, R=W=2. Three others on the second \
+         CPU, where a load generator goes before them, join after {} s, and leave again when all is safe. Latencies are of writes, from when they were due. A gap is the \
          longest time in which no write of a client succeeded. Moved after: from the first join until all is safe with three members \
          again. Copied: bytes of records that nodes sent each other because partitions moved, over the size of the copies that had \
          to move.",
         BEGIN.as_secs()
     );
-    let mut table = torture(plan, 0).table(&plan.setup, MOVING, plan.rounds, (columns, note));
+    let mut table = torture(plan.seconds, None, 0).table(&plan.setup, MOVING, plan.rounds, (columns, note));
     println!("\n{}", table.title);
     let result = measure(context, plan, &mut table);
     let removed = remove(context.scratch);
     (table, result.and(removed))
 }
 
-fn torture(plan: &Moving, seed: u32) -> Torture {
-    Torture { seconds: plan.seconds, rate: RATE, clients: CLIENTS, keys: TORTURED_KEYS, seed }
+fn torture(seconds: u32, rate: Option<u32>, seed: u32) -> Torture {
+    Torture { seconds, rate, clients: CLIENTS, keys: TORTURED_KEYS, seed }
+}
+
+/// The most attempts a second that these clients get through. Reports count writes, which are a fixed share of the attempts.
+fn capacity(context: &Context, server: &mut Server) -> Result<u32, String> {
+    let mut writes = |rate| {
+        let report = torture(CAPACITY_SECONDS, rate, 0).run(context.programs, server, context.scratch, |_, _| Ok(()));
+        report.map(|report| report.acknowledged())
+    };
+    let (known, most) = (writes(Some(KNOWN_RATE))?, writes(None)?);
+    u32::try_from(most * u64::from(KNOWN_RATE) / known).map_err(|error| format!("capacity: {error}"))
 }
 
 fn measure(context: &Context, plan: &Moving, table: &mut Table) -> Result<(), String> {
     let mut server = Server::start(context.programs, &plan.setup, &context.scratch.join("moving"))?;
     load::preload(context.programs, &mut server, KEYS, VALUE_BYTES, context.scratch)?;
-    println!("  stored");
+    let rate = capacity(context, &mut server)? / 2;
+    println!("  stored; half of the capacity is {rate} attempts a second");
+    table
+        .notes
+        .push(format!("The load is {rate} attempts a second: half of what these clients reached without a limit."));
     for round in 1..=plan.rounds {
         wait_until(&mut server, |server| is_safe(server))?;
-        let report = torture(plan, round).run(context.programs, &mut server, context.scratch, |_, _| Ok(()))?;
+        let report =
+            torture(plan.seconds, Some(rate), round)
+                .run(context.programs, &mut server, context.scratch, |_, _| Ok(()))?;
         report.enter(table, QUIET, round, Values::new())?;
         let mut members = Members::default();
         let beside = |server: &mut Server, elapsed| members.step(server, elapsed);
-        let report = torture(plan, round).run(context.programs, &mut server, context.scratch, beside)?;
+        let report =
+            torture(plan.seconds, Some(rate), round).run(context.programs, &mut server, context.scratch, beside)?;
         report.enter(table, MOVING, round, members.end(&mut server)?)?;
     }
     server.stop()

@@ -91,7 +91,7 @@ pub fn run(context: &Context, plan: &Outage) -> (Table, Result<(), String>) {
 }
 
 fn torture(plan: &Outage, seed: u32) -> Torture {
-    Torture { seconds: plan.seconds, rate: RATE, clients: CLIENTS, keys: TORTURED_KEYS, seed }
+    Torture { seconds: plan.seconds, rate: Some(RATE), clients: CLIENTS, keys: TORTURED_KEYS, seed }
 }
 
 fn measure(context: &Context, plan: &Outage, table: &mut Table) -> Result<(), String> {

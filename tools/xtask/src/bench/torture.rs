@@ -24,8 +24,8 @@ pub const QUIET: &str = "quiet";
 /// One run.
 pub struct Torture {
     pub seconds: u32,
-    /// attempts a second, over all clients
-    pub rate: u32,
+    /// attempts a second, over all clients; without, as many as the nodes answer
+    pub rate: Option<u32>,
     pub clients: u32,
     /// in use at a time, of each workload
     pub keys: u32,
@@ -36,19 +36,21 @@ impl Torture {
     /// Everything after the program's name.
     fn arguments(&self, ports: &[u16], report: &str) -> Vec<String> {
         let endpoints: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let numbers = [self.rate, self.clients, self.seconds, self.keys, self.seed].map(|number| number.to_string());
-        let [rate, clients, seconds, keys, seed] = &numbers;
-        let words = ["torture", "--endpoints", &endpoints.join(","), "--workload", WORKLOADS, "--rate", rate];
+        let numbers = [self.clients, self.seconds, self.keys, self.seed].map(|number| number.to_string());
+        let [clients, seconds, keys, seed] = &numbers;
+        let words = ["torture", "--endpoints", &endpoints.join(","), "--workload", WORKLOADS];
         let rest = ["--clients", clients, "--seconds", seconds, "--keys", keys, "--seed", seed, "--json", report];
-        words.iter().chain(&rest).map(|word| (*word).to_string()).collect()
+        let rate = self.rate.map(|rate| format!("--rate={rate}"));
+        words.iter().chain(&rest).map(|word| (*word).to_string()).chain(rate).collect()
     }
 
     /// An empty table of runs in which something happens to the nodes, beside others in which nothing does.
     pub fn table(&self, setup: &Setup, side: &str, rounds: u32, (columns, note): (Vec<Metric>, String)) -> Table {
         let Torture { seconds, rate, clients, .. } = self;
+        let load = rate.map_or("Reads and writes".into(), |rate| format!("{rate} reads and writes a second"));
         let named = |name: &str| Contestant { name: name.into(), ..contestant(setup) };
         Table {
-            title: format!("{rate} reads and writes a second of {clients} clients, {rounds} runs of {seconds} s each"),
+            title: format!("{load} of {clients} clients, {rounds} runs of {seconds} s each"),
             contestants: vec![named(side), named(QUIET)],
             pairs: vec![(side.into(), QUIET.into())],
             columns,
@@ -126,7 +128,8 @@ impl Report {
         Ok(report)
     }
 
-    fn acknowledged(&self) -> u64 {
+    /// Writes that were acknowledged.
+    pub fn acknowledged(&self) -> u64 {
         self.verdicts.values().map(|verdict| verdict.acknowledged).sum()
     }
 
@@ -225,9 +228,9 @@ mod tests {
 
     #[test]
     fn arguments_say_all_that_matters() {
-        let torture = Torture { seconds: 24, rate: 3000, clients: 12, keys: 2000, seed: 3 };
-        let wanted = "torture --endpoints 127.0.0.1:1,127.0.0.1:2 --workload register,siblings --rate 3000 --clients 12 \
-                      --seconds 24 --keys 2000 --seed 3 --json r.json";
+        let torture = Torture { seconds: 24, rate: Some(3000), clients: 12, keys: 2000, seed: 3 };
+        let wanted = "torture --endpoints 127.0.0.1:1,127.0.0.1:2 --workload register,siblings --clients 12 \
+                      --seconds 24 --keys 2000 --seed 3 --json r.json --rate=3000";
         assert_eq!(torture.arguments(&[1, 2], "r.json").join(" "), wanted);
     }
 }
