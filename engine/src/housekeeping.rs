@@ -141,7 +141,7 @@ impl<D: Disk> Engine<D> {
         state.prepare_after_ms = state.prepare_after_ms.map(|after| after.min(latest));
         (state.looked_ms, state.reserve_bytes) = (now_ms, reserve_bytes);
         match self.disk.space() {
-            Err(error) => tracing::warn!(core = self.config.core, %error, "the disk does not tell its space"),
+            Err(error) => tracing::warn!(core = self.config.core, %error, "the free space of the disk cannot be read"),
             Ok(space) => {
                 let level = state.level_of(space.total_bytes, space.available_bytes);
                 state.available_bytes = space.available_bytes;
@@ -287,7 +287,7 @@ impl<D: Disk> Engine<D> {
             Done::Low(result) => self.on_low_stored(result),
             Done::Removed { path, result } => {
                 if let Err(error) = result {
-                    tracing::warn!(core = self.config.core, segment = %path, %error, "a segment that is not needed stays");
+                    tracing::warn!(core = self.config.core, segment = %path, %error, "an unused log segment cannot be removed");
                 }
             }
         }
@@ -299,7 +299,11 @@ impl<D: Disk> Engine<D> {
         assert_eq!(bytes, self.config.segment_bytes(instance), "the longest frame of the instance fits");
         let segment = Segment::new(file, path.clone(), bytes, Use::Spare);
         let Some(file) = self.segments.add(segment) else {
-            tracing::error!(core = self.config.core, max = Place::LOG_FILES, "the log has as many segments as it can");
+            tracing::error!(
+                core = self.config.core,
+                max = Place::LOG_FILES,
+                "the log has reached its limit of segments"
+            );
             self.work.push_back(Work::remove(self.disk.clone(), path));
             self.disk_state.is_full = true;
             self.fail_waiting(usize::from(instance));

@@ -154,7 +154,9 @@ impl<D: Disk> Engine<D> {
         match result {
             Ok(()) => self.low.told = low,
             // It may be there nevertheless: no hint up to it is taken, and a start passes over none that is here now.
-            Err(error) => tracing::warn!(core = self.config.core, %error, "what is known of hints cannot be stored"),
+            Err(error) => {
+                tracing::warn!(core = self.config.core, %error, "the age of the oldest hint cannot be stored")
+            }
         }
     }
 

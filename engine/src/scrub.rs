@@ -353,7 +353,7 @@ fn tell(core: u16, place: &DamagedPlace) {
     let (first_partition, last_partition) = place.partitions.unzip();
     let Some((first, last)) = place.hashes else {
         tracing::error!(core, file = %path, offset, bytes, what, first_partition, last_partition,
-            "damage on the disk: nothing in it counts, and nothing is lost");
+            "damage on the disk: no current record is affected, and nothing is lost");
         return;
     };
     let (first_hash, last_hash) = (format!("{first:016x}"), format!("{last:016x}"));

@@ -331,7 +331,9 @@ impl<D: Disk> Engine<D> {
             Ok(SnapshotReport { files, segments, linked_bytes, copied_bytes }) => {
                 tracing::info!(core, directory, files, segments, linked_bytes, copied_bytes, "a snapshot is complete");
             }
-            Err(error) => tracing::error!(core, directory, %error, "a snapshot has failed; what is there is of no use"),
+            Err(error) => {
+                tracing::error!(core, directory, %error, "a snapshot has failed; its files cannot be restored")
+            }
         }
         self.events.push_back(Event::Snapshot(result));
     }

@@ -132,7 +132,7 @@ impl Server {
         for listener in &self.listeners {
             // The duplicate shares this with the socket that the cores accept on, and they wait in their ring.
             if let Err(error) = listener.set_nonblocking(false) {
-                tracing::warn!(%error, "a listening socket stays without waiting");
+                tracing::warn!(%error, "a listening socket cannot be set back to blocking");
             }
         }
     }

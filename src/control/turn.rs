@@ -187,7 +187,7 @@ impl Control {
             NodeEffect::RingChanged if self.wishes.announced().founding > 0 => {}
             NodeEffect::RingChanged | NodeEffect::Liveness { .. } => {
                 if let NodeEffect::Liveness { node, up } = effect {
-                    tracing::info!(%node, up, "a member answers, or does not");
+                    tracing::info!(%node, up, "a member has gone down or come up");
                 }
                 if let Some(news) = self.routing.on_effect(effect, self.control.map()) {
                     self.take_ring(false);
@@ -268,10 +268,12 @@ impl Control {
         });
         match saved {
             Ok(()) => {
-                tracing::info!(generation, "a new generation: nobody hears this node under the one it had");
+                tracing::info!(generation, "this node takes a new generation number: other members ignore its old one");
                 self.event(NodeEvent::Generation { generation });
             }
-            Err(error) => tracing::error!(%error, "a new generation cannot be stored; nobody hears this node"),
+            Err(error) => {
+                tracing::error!(%error, "a new generation number cannot be stored: other members ignore this node")
+            }
         }
     }
 

@@ -187,7 +187,7 @@ impl Control {
             (meta.cluster.founding, meta.cluster.ring) = (founding, fingerprint);
         });
         if let Err(error) = saved {
-            tracing::error!(%error, "that the cluster is founded cannot be stored");
+            tracing::error!(%error, "this node cannot store that the cluster is founded");
             return;
         }
         tracing::info!("{what}");

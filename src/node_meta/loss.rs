@@ -64,7 +64,7 @@ impl NodeMeta {
         let why = loss.text();
         tracing::warn!(
             why,
-            "this node may lack what it owns: that it does not know a key counts for nothing until it is filled"
+            "this node may lack what it owns: its answer that a key is absent does not count until it is filled"
         );
     }
 }

@@ -280,7 +280,7 @@ impl<D: Disk> Engine<D> {
         self.pacing.tidying = false;
         if let Err(error) = done.result {
             tracing::error!(core = self.config.core, %error,
-                "what an abandoned compaction wrote stays: nothing is compacted until the next start");
+                "the files of a failed compaction cannot be removed: nothing is compacted until the next start");
             self.pacing.stopped = true;
         }
     }

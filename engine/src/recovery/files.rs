@@ -140,7 +140,7 @@ impl<D: Disk> Engine<D> {
 
     pub(super) async fn discard(&self, path: &str) {
         if let Err(error) = self.disk.remove(path).await {
-            tracing::warn!(core = self.config.core, segment = %path, %error, "an empty segment stays");
+            tracing::warn!(core = self.config.core, segment = %path, %error, "an empty log segment cannot be removed");
         }
     }
 

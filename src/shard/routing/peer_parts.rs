@@ -120,7 +120,7 @@ impl PeerParts {
             return Some((given.to, Ok(reply)));
         }
         let PeerCore { node, core } = peer;
-        tracing::warn!(%node, core, "a part of a command was answered with something else");
+        tracing::warn!(%node, core, "a part of a command got an unexpected reply");
         let text = format!("ERR node {node} core {core} has answered with what is no answer to this command");
         Some((given.to, Err(text)))
     }
