@@ -125,6 +125,8 @@ pub(crate) struct Pacing {
     pub(crate) empties_through: u64,
     /// Partitions of which much is gone are to be compacted, whatever their garbage.
     pub(crate) tidies_gone: bool,
+    /// Since when the log may have records of a partition that was given up.
+    pub(crate) dropped_us: Option<u64>,
     /// After a failure nothing is begun before this time.
     pub(crate) not_before_us: u64,
     /// Nothing is compacted any more until the next start.

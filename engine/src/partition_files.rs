@@ -113,6 +113,8 @@ pub(crate) struct Set<F> {
     held_to: Clock,
     /// The FLUSHALL mark by which it was compacted last.
     pub(crate) flushed_to: Clock,
+    /// The partition was given up, and no compaction of these files has begun since.
+    pub(crate) has_dropped: bool,
     /// Damage was found: nothing of it is moved or removed.
     pub(crate) damaged: bool,
     /// Of the last compaction.
@@ -172,6 +174,7 @@ impl<F> Default for Set<F> {
             gone: 0,
             held_to: Clock::ZERO,
             flushed_to: Clock::ZERO,
+            has_dropped: false,
             damaged: false,
             trail: Trail::default(),
         }

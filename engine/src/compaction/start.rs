@@ -204,8 +204,9 @@ impl<D: Disk> Engine<D> {
             file_bytes: set.bytes(),
             garbage_bytes: set.garbage_bytes(replayed_from),
             is_gone: tidies_gone
-                && (set.gone() + self.long_in_files(partition, replayed_from)) * GONE_PARTS >= set.live().max(1)
-                && !set.is_held(replayed_from),
+                && (set.has_dropped
+                    || (set.gone() + self.long_in_files(partition, replayed_from)) * GONE_PARTS >= set.live().max(1)
+                        && !set.is_held(replayed_from)),
             // A record of siblings stays for those that came later, with the older ones in it: once is enough.
             is_flushed: mark
                 .is_some_and(|mark| set.flushed_to < mark && set.min_clock().is_some_and(|min| min <= mark)),
@@ -273,6 +274,7 @@ impl<D: Disk> Engine<D> {
         let mut readers = VecDeque::new();
         for partition in &partitions {
             self.partition_files.set_mut(*partition).flushed_to = self.mark.map_or(Clock::ZERO, |(mark, _)| mark);
+            self.partition_files.set_mut(*partition).has_dropped = false;
             let set = self.partition_files.set(*partition);
             // Where nothing counts any more nothing is read.
             let mut files: Vec<_> = set.files().filter(|_| set.live() > 0).collect();

@@ -101,6 +101,25 @@ fn a_quiet_store_lets_its_deleted_keys_go() {
     assert_eq!(node.cores[0].statistics().counts.bytes_written, written, "a log without deleted keys is left alone");
 }
 
+/// Too little is garbage for a compaction to be worth it. Some keys of the partition are in the log, and some in its files.
+#[test]
+fn a_partition_that_was_given_up_leaves_the_disk() {
+    let mut node = Node::among_others(Durability::Sync, limits());
+    for number in 0..600 {
+        let value = version(&node, 1, Some(&[1; 400]), (0, 0), &Object::default());
+        merge(&mut node, format!("key-{number}").as_bytes(), &value);
+    }
+    let partition = partition_of(b"key-599");
+    node.cores[0].drop_partition(partition);
+    let left = node.cores[0].statistics();
+    assert!(left.partition_files > 0 && (1..600).contains(&left.index_entries), "{left:?}");
+    node.now_us += node.limits.log_emptied_every_us;
+    (0..80).for_each(|_| node.settle_all());
+    node.restart(false, 1);
+    assert!(!node.cores[0].has_any(partition));
+    assert_eq!(node.cores[0].statistics().index_entries, left.index_entries);
+}
+
 /// Five nodes have written each key in turn. Once all owners have its last value, nobody needs to know that.
 #[test]
 fn a_quiet_store_forgets_what_its_values_have_replaced() {

@@ -92,13 +92,20 @@ fn has(store: &dyn Store, partition: PartitionId, hash: u128, told: &Versions) -
     has.unwrap_or_else(|| has_seen(&Versions::default(), told, floor))
 }
 
+/// Whether a partition takes batches. Their records are stored as they come, so they could bring back what was forgotten below a floor
+/// (rule S6). A partition with a floor has been whole, and the walk brings the little that it may lack.
+fn takes_batches(turn: &Turn<'_>, partition: PartitionId) -> bool {
+    turn.store.floor(partition) == Clock::ZERO
+}
+
 /// Hands a batch that was asked for to the store. What the errand does next.
 fn take_batch(turn: &mut Turn<'_>, partition: PartitionId, from: u64, answer: &ExchangeMessage<'_>) -> Step {
     // Refused: the walk brings everything.
     let ExchangeMessage::Records { next, records } = *answer else { return Step::Taking };
     if !records.is_empty() {
         // A partition that is being given up takes nothing new.
-        let token = if turn.takes(partition) { turn.common.taking.begin(partition, records.len()) } else { None };
+        let may_take = turn.takes(partition) && takes_batches(turn, partition);
+        let token = if may_take { turn.common.taking.begin(partition, records.len()) } else { None };
         let Some(token) = token else { return Step::Taking };
         let records = turn.effects.write(|out| out.extend_from_slice(records));
         turn.effects.push(Effect::TakeRecords { token, partition, records });
@@ -133,7 +140,9 @@ impl Exchanges {
             let handle = self.catch_ups.claim().expect("there is room for one");
             let one = self.catch_ups.get(handle).expect("claimed just now");
             one.errand = Some(errand);
-            let asks_for_batches = turn.common.limits.batches_read_max > 0 && !turn.routes.is_mixed();
+            let asks_for_batches = turn.common.limits.batches_read_max > 0
+                && !turn.routes.is_mixed()
+                && takes_batches(turn, errand.partition);
             one.step = if asks_for_batches { Step::Batches(0) } else { Step::Taking };
             one.walk.start((errand.partition, errand.peer), NO_CUT, false);
             (one.is_same, one.awaits, one.tries) = (true, false, 0);

@@ -4,9 +4,10 @@
 
 use annulus_cluster::limits::Limits;
 use annulus_cluster::message::{ExchangeMessage, Message, Unverified};
+use annulus_object::Clock;
 
 use crate::data_plane::exchanges::{ROUND_MS, counters, keep, limits, single};
-use crate::data_plane::world::{Heard, NEVER_US, World, values};
+use crate::data_plane::world::{BEGIN_MS, Heard, NEVER_US, World, values};
 
 const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
 
@@ -50,6 +51,14 @@ fn an_empty_node_gets_everything_in_batches_and_walks_then() {
     assert_eq!((gives.batches_sent, takes.batches_taken), (3, 3));
     assert!(gives.batch_bytes_sent > 0 && gives.batch_bytes_sent == takes.batch_bytes_taken);
     assert_eq!(takes.exchange_objects_received, 0, "nothing was left for the walk");
+}
+
+#[test]
+fn no_batch_brings_back_what_is_below_the_floor() {
+    let mut world = one_is_empty();
+    world.nodes[1].store.floor = Clock::from_unix_ms(BEGIN_MS - 1000, 0);
+    world.wait(ROUND_MS);
+    assert!(world.is_whole(1) && KEYS.iter().all(|key| world.owned(1, key).is_empty()));
 }
 
 #[test]
