@@ -145,7 +145,7 @@ struct Member {
     incarnation: u16,
     /// The version of the protocol that it has announced; 0 before it has.
     version: u32,
-    /// It was removed, and has said before that it holds nothing: it left with its hints handed over.
+    /// It has left or was removed, and has said that it holds nothing, not even hints.
     is_retired: bool,
 }
 
@@ -270,7 +270,7 @@ impl Holdings {
                 announced: entry.announced_at().map_or(Clock::ZERO, |stamp| stamp.clock),
                 incarnation: entry.incarnation_most(),
                 version: announced.map_or(0, |announced| announced.version),
-                is_retired: entry.role() == Role::Removed
+                is_retired: matches!(entry.role(), Role::Leaving | Role::Removed)
                     && announced.is_some_and(|announced| !is_silent && !announced.holdings.is_any()),
             }
         };
