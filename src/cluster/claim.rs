@@ -477,7 +477,7 @@ impl Claim {
                 self.fail(turn, Failure::InDoubt)
             }
             Phase::Writing => {}
-            Phase::Queued if now_us >= self.deadline_us => self.fail(turn, Failure::Busy),
+            // Also in the line: each core has one claim of a key, so only silent guards make the wait that long.
             _ if now_us >= self.deadline_us => self.fail(turn, Failure::NoReplicas),
             Phase::Queued => {}
             Phase::Waiting => self.phase = Phase::Again,
