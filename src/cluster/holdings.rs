@@ -145,7 +145,8 @@ struct Member {
     incarnation: u16,
     /// The version of the protocol that it has announced; 0 before it has.
     version: u32,
-    /// It has left or was removed, and has said that it holds nothing, not even hints.
+    /// It was removed, and has said before that it holds nothing: it left with its hints handed over. One that has only left is still
+    /// waited for: it may run and keep a hint, or start again and find old records.
     is_retired: bool,
 }
 
@@ -270,7 +271,7 @@ impl Holdings {
                 announced: entry.announced_at().map_or(Clock::ZERO, |stamp| stamp.clock),
                 incarnation: entry.incarnation_most(),
                 version: announced.map_or(0, |announced| announced.version),
-                is_retired: matches!(entry.role(), Role::Leaving | Role::Removed)
+                is_retired: entry.role() == Role::Removed
                     && announced.is_some_and(|announced| !is_silent && !announced.holdings.is_any()),
             }
         };

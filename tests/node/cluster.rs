@@ -371,10 +371,5 @@ fn one_joins_and_another_leaves() {
     cluster.stop(2);
     (0..2).for_each(|number| read_all(&mut cluster.client(number)));
     read_all(&mut at_newcomer);
-    // FLUSHALL and the forgetting of deleted keys need the same nodes, and one that has left is not among them.
-    wait_until("the node that has left to be needed no more", || {
-        client.words("FLUSHALL");
-        client.words("EXISTS before-0").integer() == 0
-    });
     newcomer.stop();
 }

@@ -155,7 +155,9 @@ fn what_is_remembered(view: &ClusterView, (now_ms, deleted): (u64, u64)) -> Opti
     let megabytes = (deleted * DELETED_KEY_BYTES).div_ceil(1_000_000);
     let way_out = match first.role {
         Role::Removed => format!("start it, or: annulus admin forget {}", name_of(view, first.node)),
-        Role::Leaving => format!("start it, or: annulus admin remove {}", name_of(view, first.node)),
+        Role::Leaving => {
+            format!("start it, or: annulus admin remove {0}, then annulus admin forget {0}", name_of(view, first.node))
+        }
         _ => "start it".to_owned(),
     };
     Some(format!(
