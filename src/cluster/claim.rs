@@ -30,7 +30,7 @@ use crate::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
 use crate::mutation::{Mutation, mutated};
 use crate::promises::{Grant, guards, has_claimed, is_guard};
 use crate::put::{NODES_RETRY_US, PutCommand, merge_into, next_retry_us};
-use crate::read_repair::repair;
+use crate::read_repair::repair_now;
 use crate::slab::Handle;
 use crate::stamping::NotNow;
 use crate::turn::{Origin, Turn};
@@ -418,7 +418,12 @@ impl Claim {
         // The ring may have changed since they promised.
         let owners: Nodes =
             lacking(rare.dot).filter(|node| turn.routes.owners(self.partition).contains(node)).collect();
-        repair(turn, &Key { bytes: &self.key, partition: self.partition, hash: self.hash }, object, owners.into_iter());
+        repair_now(
+            turn,
+            &Key { bytes: &self.key, partition: self.partition, hash: self.hash },
+            object,
+            owners.into_iter(),
+        );
         true
     }
 

@@ -17,6 +17,21 @@ use crate::{event::Key, ids::Home, ids::RequestId};
 
 /// Sends the object to owners that lack some of it, this node among them.
 pub(crate) fn repair(turn: &mut Turn<'_>, key: &Key<'_>, object: &[u8], stale: impl Iterator<Item = NodeId>) {
+    send(turn, key, object, stale, |turn| turn.common.repairs.take(turn.now));
+}
+
+/// The same beyond the rate, for a claim that waits for it.
+pub(crate) fn repair_now(turn: &mut Turn<'_>, key: &Key<'_>, object: &[u8], stale: impl Iterator<Item = NodeId>) {
+    send(turn, key, object, stale, |_| true);
+}
+
+fn send(
+    turn: &mut Turn<'_>,
+    key: &Key<'_>,
+    object: &[u8],
+    stale: impl Iterator<Item = NodeId>,
+    may: fn(&mut Turn<'_>) -> bool,
+) {
     let is_tombstone = || ObjectView::check(object).is_ok_and(|view| view.siblings().all(|one| one.value.is_none()));
     if mutated(Mutation::RepairSkipped) || (mutated(Mutation::RepairSkipsTombstones) && is_tombstone()) {
         return;
@@ -29,7 +44,7 @@ pub(crate) fn repair(turn: &mut Turn<'_>, key: &Key<'_>, object: &[u8], stale: i
     let mut message = None;
     for node in stale {
         assert!(turn.routes.owners(key.partition).contains(&node), "a fallback's copy is a hint, and is not repaired");
-        if !turn.common.repairs.take(turn.now) {
+        if !may(turn) {
             turn.common.counters.read_repairs_skipped += 1;
             continue;
         }
