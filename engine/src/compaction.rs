@@ -19,6 +19,7 @@
 
 mod emptying;
 mod input;
+mod leftovers;
 mod moving;
 mod output;
 mod received;
@@ -125,8 +126,7 @@ pub(crate) struct Pacing {
     pub(crate) empties_through: u64,
     /// Partitions of which much is gone are to be compacted, whatever their garbage.
     pub(crate) tidies_gone: bool,
-    /// Since when the log may have records of a partition that was given up.
-    pub(crate) dropped_us: Option<u64>,
+    pub(crate) leftovers: Option<leftovers::Leftovers>,
     /// After a failure nothing is begun before this time.
     pub(crate) not_before_us: u64,
     /// Nothing is compacted any more until the next start.
@@ -260,6 +260,12 @@ impl<D: Disk> Engine<D> {
         if job.input == Input::Received {
             let (StepError::Disk(error) | StepError::Sync(error)) = error;
             self.end_received(&Err(TakeError::Disk(error.clone())));
+        }
+        if let Input::Sets { partitions } = &job.input {
+            for partition in partitions {
+                let set = self.partition_files.set_mut(*partition);
+                set.must_compact |= set.had_to_compact;
+            }
         }
         self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
         if matches!(error, StepError::Disk(DiskError::Full)) {

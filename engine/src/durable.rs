@@ -181,14 +181,13 @@ impl<D: Disk> Engine<D> {
 
     /// Forgets all that this store has of one of its own partitions; nothing of it may be on its way to the disk (asserted).
     ///
-    /// Its records leave the disk in about a minute (`compaction::emptying`). A store that opens before that finds them again.
+    /// Its records leave the disk soon (`compaction::leftovers`). A store that opens before that finds them again.
     pub fn drop_partition(&mut self, partition: u16) {
         assert!(self.partitions.owned().contains(&partition), "hints are forgotten one by one");
         assert!(!self.is_arriving(partition), "what arrives now would be all that is left of the partition");
         self.drop_entries(partition, |_| true);
         self.reset_floor(partition);
-        self.partition_files.set_mut(partition).has_dropped = true;
-        self.pacing.dropped_us.get_or_insert(self.now_us);
+        self.note_leftovers(partition);
         assert!(!self.has_any(partition), "a partition that was given up is empty");
     }
 

@@ -119,6 +119,11 @@ impl<D: Disk> Engine<D> {
         if versions.iter().any(|version| is_left_out(version) && is_held(version)) {
             let core = self.config.core;
             tracing::error!(core, partition, "another owner has lost a value that all owners had: it stays here");
+            // Or it has expired, and its run does not tell that of siblings. A compaction reads the record, and learns it.
+            if entry.has_siblings() && entry.place.is_cold() {
+                self.partition_files.set_mut(partition).must_compact = true;
+                self.pacing.tidies_gone = true;
+            }
         }
         let is_over = |version: &Version| is_left_out(version) && !is_held(version);
         if entry.has_siblings() {
@@ -152,6 +157,12 @@ impl<D: Disk> Engine<D> {
             assert!(self.store.remove(entry.place.raw()).is_some(), "the index names records that are there");
             self.side.remove(partition, entry.hash);
             return;
+        }
+        if self.partitions.is_hints(partition) {
+            // An empty hint could never be handed over, and would keep every floor down.
+            assert!(self.index.remove(partition, entry.hash).is_some(), "the key is indexed");
+            self.side.remove(partition, entry.hash);
+            return self.lost(partition, entry);
         }
         let extra = self.extra_of(partition, entry).unwrap_or_default();
         let (actor, context) = (extra.actor, extra.context.to_vec());

@@ -462,6 +462,11 @@ impl HotLog {
         on_its_way.chain(replayed.map(|segment| segment.min_clock)).min().unwrap_or(Clock::MAX)
     }
 
+    /// The segment that is written to.
+    pub(crate) fn active_file(&self) -> Option<u16> {
+        self.active.map(|active| active.file)
+    }
+
     /// Whether a start after a crash would leave out every segment that was drained.
     pub(crate) fn drains_are_durable(&self) -> bool {
         self.drained_through == 0 || self.durable_tail > self.drained_through

@@ -68,6 +68,8 @@ pub struct Limits {
     pub compaction_rate_min: u64,
     /// The log is emptied for the sake of deleted keys at most so often, in microseconds.
     pub log_emptied_every_us: u64,
+    /// So long after the last partition was given up their records are taken off the disk, in microseconds.
+    pub leftovers_kept_us: u64,
     /// After a failure, microseconds until compaction is tried again.
     pub compaction_retry_us: u64,
     /// A run is begun in another file when the newest one is so long.
@@ -120,6 +122,7 @@ impl Limits {
         compaction_move_entries: 1024,
         compaction_rate_min: 8 << 20,
         log_emptied_every_us: 60_000_000,
+        leftovers_kept_us: 30_000_000,
         compaction_retry_us: 5_000_000,
         partition_file_bytes_max: 192 << 20,
         received_bytes_max: 64 << 20,

@@ -102,10 +102,11 @@ impl StoredLow {
 }
 
 impl<D: Disk> Engine<D> {
-    /// No hint that this core keeps is at or below this clock, nor will it take one, over restarts too.
+    /// No hint that this core keeps is at or below this clock, nor will it take one, over restarts too. Zero while records of a
+    /// partition that was given up are on the disk.
     pub fn low(&mut self) -> Clock {
         self.low.asked_ms = Some(self.now_ms);
-        self.low.told
+        if self.pacing.leftovers.is_some() { Clock::ZERO } else { self.low.told }
     }
 
     /// Whether a hint may be taken whose newest version is this.

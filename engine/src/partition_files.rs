@@ -113,8 +113,10 @@ pub(crate) struct Set<F> {
     held_to: Clock,
     /// The FLUSHALL mark by which it was compacted last.
     pub(crate) flushed_to: Clock,
-    /// The partition was given up, and no compaction of these files has begun since.
-    pub(crate) has_dropped: bool,
+    /// A compaction is to begin, whatever the garbage: the partition was given up, or its footers tell too little.
+    pub(crate) must_compact: bool,
+    /// That was so when the last compaction began, which may yet fail.
+    pub(crate) had_to_compact: bool,
     /// Damage was found: nothing of it is moved or removed.
     pub(crate) damaged: bool,
     /// Of the last compaction.
@@ -174,7 +176,8 @@ impl<F> Default for Set<F> {
             gone: 0,
             held_to: Clock::ZERO,
             flushed_to: Clock::ZERO,
-            has_dropped: false,
+            must_compact: false,
+            had_to_compact: false,
             damaged: false,
             trail: Trail::default(),
         }

@@ -6,9 +6,6 @@
 //! half of what the log has, both instances are emptied: for each key that is written once more, one goes at least. Partition files go
 //! the same way once they are a quarter of what these have, also where their bytes are few. Keys that tell more than they need
 //! (`contexts`) count like these.
-//!
-//! Records of a partition that was given up go too, however few they are. A start would find them and offer them to the owners, which may
-//! by then have forgotten that some of these keys were deleted.
 
 use annulus_object::Clock;
 
@@ -18,18 +15,12 @@ use crate::engine::Engine;
 impl<D: Disk> Engine<D> {
     /// Closes the segments that are written to, if the log is to be emptied. Drains do the rest: see [`Engine::is_emptying`].
     pub(super) fn maybe_empty_log(&mut self) {
-        let every_us = self.config.limits.log_emptied_every_us;
-        let is_due = self.now_us >= self.pacing.emptied_us + every_us
-            && (self.index.tombstones() > 0 || self.contexts.are_long());
-        // Partitions are given up many at a time. Only a quiet log can be closed, so a busy one gets as long again.
-        let wait_us = if self.logs.iter().all(|log| log.is_quiet()) { every_us } else { 2 * every_us };
-        let has_dropped =
-            self.pacing.dropped_us.is_some_and(|since_us| self.now_us.saturating_sub(since_us) >= wait_us);
-        if !(is_due || has_dropped) || !self.may_drain() {
+        let is_due = self.now_us >= self.pacing.emptied_us + self.config.limits.log_emptied_every_us;
+        if !is_due || !self.may_drain() || (self.index.tombstones() == 0 && !self.contexts.are_long()) {
             return;
         }
         self.pacing.tidies_gone = true;
-        if !has_dropped && !self.is_kept_for_gone() {
+        if !self.is_kept_for_gone() {
             self.pacing.emptied_us = self.now_us;
             return;
         }
@@ -45,7 +36,6 @@ impl<D: Disk> Engine<D> {
         }
         full.into_iter().for_each(|instance| self.logs[instance].seal(&mut self.segments));
         (self.pacing.emptied_us, self.pacing.empties_through) = (self.now_us, self.sequence);
-        self.pacing.dropped_us = self.pacing.dropped_us.filter(|_| !has_dropped);
         self.contexts.on_log_emptied();
     }
 

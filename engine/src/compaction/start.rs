@@ -69,6 +69,7 @@ impl<D: Disk> Engine<D> {
         let delay = delays.max().expect("there are two instances");
         self.pacing.write_delay_us = if self.pacing.paused { 0 } else { delay };
         self.maybe_empty_log();
+        self.clear_leftovers();
         self.carry_tails();
         if self.compaction.is_none() {
             self.maybe_begin_compaction(space);
@@ -204,7 +205,7 @@ impl<D: Disk> Engine<D> {
             file_bytes: set.bytes(),
             garbage_bytes: set.garbage_bytes(replayed_from),
             is_gone: tidies_gone
-                && (set.has_dropped
+                && (set.must_compact
                     || (set.gone() + self.long_in_files(partition, replayed_from)) * GONE_PARTS >= set.live().max(1)
                         && !set.is_held(replayed_from)),
             // A record of siblings stays for those that came later, with the older ones in it: once is enough.
@@ -274,7 +275,8 @@ impl<D: Disk> Engine<D> {
         let mut readers = VecDeque::new();
         for partition in &partitions {
             self.partition_files.set_mut(*partition).flushed_to = self.mark.map_or(Clock::ZERO, |(mark, _)| mark);
-            self.partition_files.set_mut(*partition).has_dropped = false;
+            let set = self.partition_files.set_mut(*partition);
+            set.had_to_compact = std::mem::take(&mut set.must_compact);
             let set = self.partition_files.set(*partition);
             // Where nothing counts any more nothing is read.
             let mut files: Vec<_> = set.files().filter(|_| set.live() > 0).collect();

@@ -113,7 +113,7 @@ fn a_partition_that_was_given_up_leaves_the_disk() {
     node.cores[0].drop_partition(partition);
     let left = node.cores[0].statistics();
     assert!(left.partition_files > 0 && (1..600).contains(&left.index_entries), "{left:?}");
-    node.now_us += node.limits.log_emptied_every_us;
+    node.now_us += node.limits.leftovers_kept_us;
     (0..80).for_each(|_| node.settle_all());
     node.restart(false, 1);
     assert!(!node.cores[0].has_any(partition));

@@ -346,7 +346,8 @@ impl Model {
     #[must_use]
     pub fn is_forgotten(&self, key: KeyIndex, write: WriteIndex) -> bool {
         let is_settled = |(index, new): &(WriteIndex, &Write)| {
-            let is_stored = new.acknowledged.is_some() || new.copies.any() | new.copies.wiped != 0;
+            let is_stored =
+                new.acknowledged.is_some() || new.copies.any() | new.copies.wiped | new.copies.given_up != 0;
             is_stored && new.at + FORGOTTEN_AFTER <= self.now && self.is_over(key, *index)
         };
         self.expires && self.key(key).all().any(|new| new.1.past.has(write) && is_settled(&new))

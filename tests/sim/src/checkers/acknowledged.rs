@@ -54,6 +54,7 @@ pub fn give_up(model: &mut Model, node: usize, partition: u16) -> (u64, Vec<Doub
                 continue;
             }
             write.copies.owned &= !(1 << node);
+            write.copies.given_up |= 1 << node;
             let (copies, acknowledged) = (write.copies, write.acknowledged);
             let Some(acknowledged) = acknowledged else { continue };
             compared += 1;

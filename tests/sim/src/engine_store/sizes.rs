@@ -43,6 +43,7 @@ impl Sizes {
             partition_file_bytes_max: 24 << 10,
             passed_after_ms: PASSED_AFTER_MS,
             hint_age_ms: HINT_AGE_MS,
+            leftovers_kept_us: 300_000,
             low_every_ms: 100,
             scrub_cycle_s: 2,
             failure_window_ms: 300,

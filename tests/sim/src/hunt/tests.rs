@@ -10,3 +10,20 @@ fn every_known_seed_still_catches_its_bug() {
     let unknown: Vec<String> = replayed.filter_map(|replayed| Some(replayed.err()?.to_string())).collect();
     assert_eq!(unknown, [""; 0], "hunt again: cargo run --profile sim -p sim -- --hunt --remember");
 }
+
+/// Rare histories with moves and expiry. The campaign of every change has too few seeds to meet them.
+#[test]
+fn seeds_that_have_shown_real_faults_are_clean() {
+    let cases = [
+        (230, true, "a batch brings back a forgotten value"),
+        (3206, true, "a floor rises while an old holder has records on its disk"),
+        (262, false, "an expired sibling stays, because its run does not tell the expiry"),
+        (470, false, "a core that cannot compact keeps all floors down"),
+        (656, false, "a FLUSHALL leaves an empty hint"),
+    ];
+    for (seed, claims, fault) in cases {
+        let options = Options::default();
+        let options = Options { kinds: options.kinds.with_moves(), expires: true, claims, ..options };
+        assert!(super::is_clean(seed, &options), "seed {seed}: {fault}");
+    }
+}

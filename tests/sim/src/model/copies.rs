@@ -22,6 +22,8 @@ pub struct Copies {
     pub wiped: Nodes,
     /// Of these, such as went on for a while on a disk some of whose bits had flipped.
     pub rotten: Nodes,
+    /// Had it as owners, and have handed their partition over.
+    pub given_up: Nodes,
 }
 
 impl Copies {
