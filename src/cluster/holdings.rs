@@ -145,9 +145,6 @@ struct Member {
     incarnation: u16,
     /// The version of the protocol that it has announced; 0 before it has.
     version: u32,
-    /// It was removed, and has said before that it holds nothing: it left with its hints handed over. One that has only left is still
-    /// waited for: it may run and keep a hint, or start again and find old records.
-    is_retired: bool,
 }
 
 impl Member {
@@ -271,8 +268,6 @@ impl Holdings {
                 announced: entry.announced_at().map_or(Clock::ZERO, |stamp| stamp.clock),
                 incarnation: entry.incarnation_most(),
                 version: announced.map_or(0, |announced| announced.version),
-                is_retired: entry.role() == Role::Removed
-                    && announced.is_some_and(|announced| !is_silent && !announced.holdings.is_any()),
             }
         };
         let mut members: BTreeMap<NodeId, Member> =
@@ -444,10 +439,10 @@ impl Holdings {
         self.members.values().all(|member| member.version >= version || member.is_removed)
     }
 
-    /// Every node that may keep hints.
+    /// Every node that may keep hints: all that are not forgotten. One that has said that it holds nothing may be cut off, take a client's
+    /// write, and keep it as a hint.
     pub fn keepers(&self) -> impl Iterator<Item = NodeId> + Clone {
-        let others = self.members.iter().filter(|(node, member)| **node != self.own && !member.is_retired);
-        others.map(|(node, _)| *node).chain([self.own])
+        self.members.keys().copied().filter(|node| *node != self.own).chain([self.own])
     }
 
     /// One of these members.

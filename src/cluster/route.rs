@@ -81,7 +81,7 @@ pub trait Routes {
         &[]
     }
 
-    /// Every node that may keep hints, this one among them: also such as leave, or were removed with something that they had.
+    /// Every node that may keep hints, this one among them: also such as leave, or were removed.
     fn keepers(&self) -> &[NodeId] {
         self.members()
     }

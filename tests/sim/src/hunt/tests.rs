@@ -20,6 +20,7 @@ fn seeds_that_have_shown_real_faults_are_clean() {
         (262, false, "an expired sibling stays, because its run does not tell the expiry"),
         (470, false, "a core that cannot compact keeps all floors down"),
         (656, false, "a FLUSHALL leaves an empty hint"),
+        (1907, false, "a floor passes the hint of a removed node"),
     ];
     for (seed, claims, fault) in cases {
         let options = Options::default();

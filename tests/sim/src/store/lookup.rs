@@ -146,7 +146,7 @@ impl Store for PlainStore {
 
     fn bury(&mut self, partition: PartitionId, hash: u128, floor: Clock, left: &Versions) {
         let place = self.find((hash, Home::Owned(partition)));
-        self.drop_from(place, |sibling| sibling.dot.clock <= floor && !left.has_sibling(sibling.dot));
+        self.drop_from(place, |sibling| sibling.dot.clock <= floor && !left.context.covers(sibling.dot));
     }
 
     fn has_forgettable(&self, partition: PartitionId, floor: Clock) -> bool {
