@@ -68,7 +68,7 @@ impl ControlNode {
             return Err(Refusal::NotRemoved);
         }
         let holds = entry.announced().map(|announced| announced.holdings);
-        let holds_any = holds.is_some_and(|holds| holds.active > 0 || holds.pending > 0 || holds.draining > 0);
+        let holds_any = holds.is_some_and(|holds| holds.is_any());
         if self.reachability.is_heard(node) && holds_any {
             return Err(Refusal::HandsOver(node));
         }

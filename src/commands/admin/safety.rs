@@ -131,8 +131,7 @@ fn is_missed(member: &MemberView) -> bool {
 /// Whether a node that shall own nothing answers and has something that others still get from it.
 fn still_hands_over(member: &MemberView) -> bool {
     let holds = member.announced.as_ref().map(|announced| announced.holdings).unwrap_or_default();
-    let holds_any = u32::from(holds.active) + u32::from(holds.pending) + u32::from(holds.draining) > 0;
-    matches!(member.role, Role::Leaving | Role::Removed) && member.silent_since_ms.is_none() && holds_any
+    matches!(member.role, Role::Leaving | Role::Removed) && member.silent_since_ms.is_none() && holds.is_any()
 }
 
 fn away(view: &ClusterView, member: &MemberView, now_ms: u64) -> String {
