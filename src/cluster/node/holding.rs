@@ -18,6 +18,8 @@ use crate::ring::Ring;
 
 /// Between two questions for what the same node holds.
 const ASK_EVERY_US: u64 = 1_000_000;
+/// Members that a node tells unasked that it has handed everything over.
+const WITNESSES: usize = 3;
 
 /// Who was asked what, and when that is to be looked at again.
 #[derive(Debug, Default)]
@@ -186,8 +188,22 @@ impl ControlNode {
         effects.push(NodeEffect::HoldingsChanged);
         let summary = self.summary();
         if summary != self.announced.holdings {
-            self.announced.holdings = summary;
+            let before = std::mem::replace(&mut self.announced.holdings, summary);
             self.look_at_own(now_us, effects);
+            if before.is_any() && !summary.is_any() {
+                self.tell_witnesses(effects);
+            }
+        }
+    }
+
+    /// This node holds nothing any more, so its operator may stop it before anybody has asked. Others learn from the witnesses then.
+    fn tell_witnesses(&self, effects: &mut NodeEffects) {
+        let stays = |node: &NodeId| {
+            let entry = self.map.get(*node).filter(|entry| entry.role() == Role::Active);
+            entry.and_then(Entry::announced).is_some_and(|announced| announced.version >= SAYS_SINCE_VERSION)
+        };
+        for witness in self.detector.members().map(|member| member.node()).filter(stays).take(WITNESSES) {
+            self.on_ask_holdings(witness, (self.own, (Clock::ZERO, Clock::ZERO)), effects);
         }
     }
 }

@@ -155,7 +155,7 @@ fn what_is_remembered(view: &ClusterView, (now_ms, deleted): (u64, u64)) -> Opti
     let way_out = match first.role {
         Role::Removed => format!("start it, or: annulus admin forget {}", name_of(view, first.node)),
         Role::Leaving => {
-            format!("start it, or: annulus admin remove {0}, then annulus admin forget {0}", name_of(view, first.node))
+            format!("start it, or once it shows as removed: annulus admin forget {}", name_of(view, first.node))
         }
         _ => "start it".to_owned(),
     };

@@ -58,6 +58,24 @@ fn an_owner_that_stays_away_is_replaced() {
 }
 
 #[test]
+fn who_is_stopped_as_soon_as_it_has_left_is_forgotten_without_giving_data_up() {
+    let mut world = cluster(5, DATA);
+    world.operate(node(5), node(5), MapChange::Leave);
+    let deadline_us = world.now_us + 120 * SECOND;
+    while world.control(node(5)).has_left(world.now_us, node(5)) != Some(true) {
+        assert!(world.now_us < deadline_us, "it leaves");
+        world.run_until(world.now_us + 100);
+    }
+    world.kill(node(5));
+    run_s(&mut world, 180);
+    for number in 1..=4 {
+        let control = world.control(node(number));
+        assert_eq!(control.may_forget(node(5), false), Ok(()));
+        assert_eq!(control.holdings().only_at(node(5), |_| false), 0, "it is known to hold nothing");
+    }
+}
+
+#[test]
 fn without_the_setting_nobody_is() {
     let mut world = cluster(5, Data { replace_after_us: None, ..DATA });
     world.kill(node(5));
