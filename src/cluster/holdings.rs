@@ -351,11 +351,12 @@ impl Holdings {
     }
 
     /// Whether whoever was compared with enough others is whole. Where too few count, this node must have heard what every member has by
-    /// now, but for removed ones: their machines may have burnt.
+    /// now. Removed ones may have burnt, and are waited for only where nobody counts: else one that returns with its old map would take
+    /// the partition for its own as well.
     fn may_be_whole(&self, partition: PartitionId, row: &Row) -> bool {
         let others = self.counted(partition).iter().filter(|node| **node != self.own).count();
         let is_known = |node| {
-            self.members.get(&node).is_some_and(|member| member.is_removed)
+            others > 0 && self.members.get(&node).is_some_and(|member| member.is_removed)
                 || self.said_of(partition, node).is_some_and(State::is_any)
         };
         let are_known = others >= enough(row.seats.len()) || self.behind().all(|(node, ..)| is_known(node));
@@ -603,8 +604,8 @@ impl Holdings {
     /// it is not known what the node has.
     #[must_use]
     pub fn only_at(&self, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> usize {
-        let (said, member) = (self.said.get(&node), self.members.get(&node).copied().unwrap_or_default());
-        if member.silent.is_some() || said.map_or(0, |said| said.digest) != member.digest {
+        let is_silent = self.members.get(&node).is_some_and(|member| member.silent.is_some());
+        if is_silent || self.behind().any(|(behind, ..)| behind == node) {
             return self.partitions.len();
         }
         let holds = |partition: &PartitionId| self.said_of(*partition, node).is_some_and(State::is_any);
