@@ -125,15 +125,17 @@ impl<D: Disk> Engine<D> {
                 self.pacing.tidies_gone = true;
             }
         }
-        let is_over = |version: &Version| is_left_out(version) && !is_held(version);
+        self.take_out(partition, &entry, |version| is_left_out(version) && !is_held(version));
+    }
+
+    /// Takes the versions of a key that are over out of its entry and its tree.
+    fn take_out(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
         if entry.has_siblings() {
-            return self.take_out_siblings(partition, &entry, is_over);
+            self.take_out_siblings(partition, entry, is_over);
+        } else if self.versions_of_entry(partition, entry).siblings.iter().all(is_over) {
+            self.tree_lost(partition, entry);
+            self.hide_on(partition, entry);
         }
-        if !versions.iter().all(is_over) {
-            return;
-        }
-        self.tree_lost(partition, &entry);
-        self.hide_on(partition, &entry);
     }
 
     /// Each sibling leaves by itself, whatever is beside it.
@@ -191,6 +193,17 @@ impl<D: Disk> Engine<D> {
         self.gained(key.partition, &updated);
         let (actor, _) = version_of(&self.actors, &self.side, key.partition, &updated);
         self.tree_took(key.partition, hash, Dot::new(updated.clock, actor), None);
+    }
+
+    /// This store and another one have each let go of all that the other still has of a key. Their trees would differ for ever, so no
+    /// floor would take the rest. It goes now, if it shows nothing and does not end by itself.
+    pub(crate) fn let_go_of_rest(&mut self, key: &Key<'_>) {
+        let is_own = !self.partitions.is_hints(key.partition) && self.pending.get(key.hash).is_none();
+        let entry = self.index.get(key.partition, IndexHash::of(key.hash));
+        if let Some(entry) = entry.filter(|entry| is_own && !entry.is_gone()) {
+            let passed_ms = self.passed_ms;
+            self.take_out(key.partition, &entry, |version| version.ends_at_ms == 0 && version.is_over(passed_ms));
+        }
     }
 
     /// Older records of a key may be on the disk that do not end with its newest one.

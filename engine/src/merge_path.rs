@@ -181,8 +181,12 @@ impl<D: Disk> Engine<D> {
         let incoming = Versions::of_object(object);
         let counted = self.counted(key, now_ms);
         let mut merged = self.stored_versions(key);
-        if merged.is_unchanged_by(&incoming) || !merged.take_in(&incoming) {
-            self.tell_again(key);
+        let is_known = merged.is_unchanged_by(&incoming);
+        if is_known || !merged.take_in(&incoming) {
+            match is_known {
+                true => self.tell_again(key),
+                false => self.let_go_of_rest(key),
+            }
             self.counts.merges_unchanged += 1;
             let after = self.open_commit(key).and_then(|commit| self.wait_for(commit));
             return Ok(Tried::Done(Merged { changed: false, after }));

@@ -350,7 +350,9 @@ impl Model {
                 new.acknowledged.is_some() || new.copies.any() | new.copies.wiped | new.copies.given_up != 0;
             is_stored && new.at + FORGOTTEN_AFTER <= self.now && self.is_over(key, *index)
         };
-        self.expires && self.key(key).all().any(|new| new.1.past.has(write) && is_settled(&new))
+        // Only a later write can have replaced it, and writes are numbered as they are first seen.
+        let mut later = self.key(key).all().skip(write as usize);
+        self.expires && later.any(|new| new.1.past.has(write) && is_settled(&new))
     }
 
     /// Whether an instant in Unix milliseconds has come, if it is one.

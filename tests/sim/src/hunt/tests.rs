@@ -11,6 +11,13 @@ fn every_known_seed_still_catches_its_bug() {
     assert_eq!(unknown, [""; 0], "hunt again: cargo run --profile sim -p sim -- --hunt --remember");
 }
 
+/// The only copy is lost, and its heir is removed as dead before anybody knows that it is one. Then it starts with its old map.
+#[test]
+fn a_removed_heir_and_the_next_one_do_not_both_grant_claims() {
+    let options = Options::default();
+    assert!(super::is_clean(9424, &Options { kinds: options.kinds.with_moves(), claims: true, ..options }));
+}
+
 /// Rare histories with moves and expiry. The campaign of every change has too few seeds to meet them.
 #[test]
 fn seeds_that_have_shown_real_faults_are_clean() {
@@ -21,6 +28,7 @@ fn seeds_that_have_shown_real_faults_are_clean() {
         (470, false, "a core that cannot compact keeps all floors down"),
         (656, false, "a FLUSHALL leaves an empty hint"),
         (1907, false, "a floor passes the hint of a removed node"),
+        (5122, false, "two owners have each forgotten the sibling that the other one keeps"),
     ];
     for (seed, claims, fault) in cases {
         let options = Options::default();

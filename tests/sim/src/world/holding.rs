@@ -180,7 +180,11 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
         let (incarnation, Reported { partition, finding, mark, number }) = (machine.incarnation(), report);
         let decided = &mut machine.cores[core].decided;
-        *decided = number.max(*decided);
+        if number <= *decided {
+            // As in production: the core takes a report that a later one has overtaken for refused.
+            return Ok(());
+        }
+        *decided = number;
         let mut is_taken = false;
         self.learn_of(node, |known, clocks| {
             is_taken = known.holdings.on_finding((partition, mark), finding, incarnation, clocks);
