@@ -126,6 +126,9 @@ pub(crate) struct Pacing {
     pub(crate) empties_through: u64,
     /// Partitions of which much is gone are to be compacted, whatever their garbage.
     pub(crate) tidies_gone: bool,
+    /// So are partitions of which anything is gone; and when that was so last.
+    pub(crate) sweeps: bool,
+    pub(crate) swept_us: u64,
     pub(crate) leftovers: Option<leftovers::Leftovers>,
     /// After a failure nothing is begun before this time.
     pub(crate) not_before_us: u64,
@@ -260,12 +263,6 @@ impl<D: Disk> Engine<D> {
         if job.input == Input::Received {
             let (StepError::Disk(error) | StepError::Sync(error)) = error;
             self.end_received(&Err(TakeError::Disk(error.clone())));
-        }
-        if let Input::Sets { partitions } = &job.input {
-            for partition in partitions {
-                let set = self.partition_files.set_mut(*partition);
-                set.must_compact |= set.had_to_compact;
-            }
         }
         self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
         if matches!(error, StepError::Disk(DiskError::Full)) {

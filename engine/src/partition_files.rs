@@ -326,6 +326,11 @@ impl<F> Set<F> {
         self.gone > 0 && self.held_to >= replayed_from
     }
 
+    /// Whether a compaction may take its files. Damaged ones are kept, unless they were given up and need not be read.
+    pub(crate) fn may_compact(&self) -> bool {
+        !self.is_empty() && (!self.damaged || self.must_compact && self.live() == 0)
+    }
+
     /// The smallest clock of its records.
     pub(crate) fn min_clock(&self) -> Option<Clock> {
         self.runs.iter().filter(|run| run.trailer.entries > 0).map(|run| run.trailer.clocks.0).min()

@@ -154,12 +154,13 @@ impl Custody {
             let is_released = self.leaving.remove(&partition).is_some_and(|leaving| leaving.step == Step::Released);
             if is_released && !mutated(Mutation::DeletedBeforeStored) {
                 turn.effects.push(Effect::Drop { partition });
-            } else if !is_released
-                && !is_undecided
-                && turn.store.has_any(partition)
-                && !mutated(Mutation::FoundIsIgnored)
-            {
-                self.report(turn, partition, Finding::Found);
+            } else if !is_released && !is_undecided && turn.store.has_any(partition) {
+                if turn.routes.standing(partition).is_handed_over {
+                    // The node stopped while it erased its copy. What is left may be a value without the delete that hid it.
+                    turn.effects.push(Effect::Drop { partition });
+                } else if !mutated(Mutation::FoundIsIgnored) {
+                    self.report(turn, partition, Finding::Found);
+                }
             }
             return;
         }

@@ -27,6 +27,8 @@ pub struct Standing {
     pub can_take_over: bool,
     /// It is being copied to those that shall own it, or handed over to them.
     pub is_moving: bool,
+    /// This node has given its copy up, and has taken nothing of the partition since.
+    pub is_handed_over: bool,
     /// The incarnation under which this node gave its copy up last, or got one, 0 if it never did: it may have forgotten what it stamped
     /// as that.
     pub lost_by: u16,

@@ -6,11 +6,20 @@
 //! half of what the log has, both instances are emptied: for each key that is written once more, one goes at least. Partition files go
 //! the same way once they are a quarter of what these have, also where their bytes are few. Keys that tell more than they need
 //! (`contexts`) count like these.
+//!
+//! A few such keys among many others would stay for ever where nothing is written. So a core at rest *sweeps*: it takes all of them, the
+//! more seldom the more it has to write again for that.
 
 use annulus_object::Clock;
 
+use super::start::estimate;
 use crate::disk::Disk;
 use crate::engine::Engine;
+
+/// A core is at rest while its log takes fewer bytes a second.
+const AT_REST_BYTES: u64 = 16 << 10;
+/// Bytes that sweeps may write for each second between two of them: a gigabyte in an hour.
+const SWEPT_BYTES: u64 = 300_000;
 
 impl<D: Disk> Engine<D> {
     /// Closes the segments that are written to, if the log is to be emptied. Drains do the rest: see [`Engine::is_emptying`].
@@ -20,9 +29,9 @@ impl<D: Disk> Engine<D> {
             return;
         }
         self.pacing.tidies_gone = true;
+        self.pacing.sweeps = self.may_sweep();
         if !self.is_kept_for_gone() {
-            self.pacing.emptied_us = self.now_us;
-            return;
+            return self.end_look();
         }
         // One that is written to all the time is drained anyway.
         let is_full = |instance: &usize| {
@@ -35,11 +44,28 @@ impl<D: Disk> Engine<D> {
             return self.want_segment(instance);
         }
         full.into_iter().for_each(|instance| self.logs[instance].seal(&mut self.segments));
-        (self.pacing.emptied_us, self.pacing.empties_through) = (self.now_us, self.sequence);
+        self.pacing.empties_through = self.sequence;
         self.contexts.on_log_emptied();
+        self.end_look();
     }
 
-    /// Whether as much of the log is there for keys of which nothing is left as for all others.
+    /// The times until the next look and the next sweep begin.
+    fn end_look(&mut self) {
+        self.pacing.emptied_us = self.now_us;
+        if self.pacing.sweeps {
+            self.pacing.swept_us = self.now_us;
+        }
+    }
+
+    fn may_sweep(&self) -> bool {
+        let seconds = self.now_us.saturating_sub(self.pacing.swept_us) / 1_000_000;
+        let has_gone = self.segments.iter().any(|(_, segment)| segment.gone > 0)
+            || self.partition_files.iter().any(|(_, set)| set.gone() > 0);
+        let bytes = estimate(self.live_bytes(), self.partitions.len() as u64);
+        has_gone && self.pacing.ingest < AT_REST_BYTES && seconds >= bytes / SWEPT_BYTES
+    }
+
+    /// Whether as much of the log is there for keys of which nothing is left as for all others; in a sweep, whether anything is.
     fn is_kept_for_gone(&self) -> bool {
         let used = self.segments.iter().filter(|(_, segment)| !segment.damaged);
         let (gone, live) = used.fold((0, 0), |(gone, live), (_, segment)| {
@@ -48,7 +74,7 @@ impl<D: Disk> Engine<D> {
         let replayed_from = self.replayed_from(&[]);
         let held = self.partition_files.iter().filter(|(_, set)| set.is_held(replayed_from)).map(|(_, set)| set.gone());
         let gone = gone + held.sum::<u64>() + self.contexts.long_in_log();
-        gone > 0 && 2 * gone >= live
+        gone > 0 && (self.pacing.sweeps || 2 * gone >= live)
     }
 
     /// Whether an instance still has what was there when the log was to be emptied.

@@ -1,11 +1,13 @@
 //! Takes the records of partitions that were given up off the disk, however few they are.
 //!
-//! A start would find them and offer them to the owners, which may by then have forgotten that some of these keys were deleted. So they
-//! count like hints: while any are left, this core lets no floor rise ([`Engine::low`]).
+//! A start finds them again. The node then drops them once more if it remembers that it gave them up. After a loss it does not, and offers
+//! them to the owners, which may have forgotten that some of these keys were deleted. So they count like hints: while any can still be
+//! removed, this core lets no floor rise ([`Engine::low`]).
 
 use super::Input;
 use crate::disk::Disk;
 use crate::engine::Engine;
+use crate::hot_log::{LARGE, SMALL};
 
 /// Records of partitions that were given up may be on the disk.
 #[derive(Debug, Clone, Copy)]
@@ -28,8 +30,12 @@ impl<D: Disk> Engine<D> {
     /// Asks for the drains and compactions that are still needed.
     pub(super) fn clear_leftovers(&mut self) {
         let Some(Leftovers { since_us, through }) = self.pacing.leftovers else { return };
-        if self.pacing.stopped {
-            // One core that compacts nothing any more must not keep the whole cluster from forgetting.
+        let is_blocked = |instance: u8| {
+            let first = self.logs[usize::from(instance)].sealed.get(self.drainable(instance).count());
+            first.is_some_and(|damaged| self.segments.get(*damaged).sequence <= through)
+        };
+        if self.pacing.stopped || self.failures.read_only || is_blocked(SMALL) || is_blocked(LARGE) {
+            // One core that cannot empty its log must not keep the whole cluster from forgetting.
             tracing::warn!(core = self.config.core, "records of partitions that were handed over cannot be removed");
             self.pacing.leftovers = None;
             return;
@@ -39,8 +45,7 @@ impl<D: Disk> Engine<D> {
         if waits || !self.may_drain() {
             return;
         }
-        let is_in_files =
-            self.partition_files.iter().any(|(_, set)| set.must_compact && !set.is_empty() && !set.damaged);
+        let is_in_files = self.partition_files.iter().any(|(_, set)| set.must_compact && set.may_compact());
         self.pacing.tidies_gone |= is_in_files;
         self.pacing.empties_through = self.pacing.empties_through.max(through);
         let is_in_log = [0, 1].map(|instance| self.close_through(instance, through)).contains(&true);

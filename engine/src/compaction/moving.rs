@@ -156,6 +156,8 @@ impl<D: Disk> Engine<D> {
                     let first = set.runs().last().expect("it was just written").trailer.replaces_below;
                     assert!(first > 0, "the newest run of a set replaces all others");
                     step.removes.extend(set.remove_below(first).into_iter().map(|file| file.path));
+                    // Where no record counts, the damage goes with the old files.
+                    set.damaged &= set.live() > 0;
                     debug_assert!(self.finds_all_files(*partition), "the index names files that stay");
                 }
                 Some(step)
@@ -268,7 +270,11 @@ impl<D: Disk> Engine<D> {
                 segments.iter().for_each(|file| self.segments.get_mut(*file).held = false);
             }
             Input::Sets { partitions } => {
-                partitions.iter().for_each(|of| self.partition_files.set_mut(*of).flushed_to = Clock::ZERO);
+                for partition in partitions {
+                    let set = self.partition_files.set_mut(*partition);
+                    set.flushed_to = Clock::ZERO;
+                    set.must_compact |= set.had_to_compact;
+                }
             }
             Input::Received => {}
         }

@@ -198,16 +198,18 @@ impl<D: Disk> Engine<D> {
         let mark = self.mark.map(|(clock, _)| clock);
         let (replayed_from, tidies_gone) = (self.replayed_from(&[]), self.pacing.tidies_gone);
         let space = self.space_at_hand();
-        let sets = self.partition_files.iter().filter(|(_, set)| !set.damaged && !set.is_empty());
+        let sets = self.partition_files.iter().filter(|(_, set)| set.may_compact());
         let sets = sets.filter(move |(_, set)| self.set_fits(set, space));
+        let has_enough_gone = move |partition, set: &Set<D::File>| {
+            self.pacing.sweeps && set.gone() > 0
+                || (set.gone() + self.long_in_files(partition, replayed_from)) * GONE_PARTS >= set.live().max(1)
+        };
         sets.map(move |(partition, set)| SetState {
             partition,
             file_bytes: set.bytes(),
             garbage_bytes: set.garbage_bytes(replayed_from),
             is_gone: tidies_gone
-                && (set.must_compact
-                    || (set.gone() + self.long_in_files(partition, replayed_from)) * GONE_PARTS >= set.live().max(1)
-                        && !set.is_held(replayed_from)),
+                && (set.must_compact || has_enough_gone(partition, set) && !set.is_held(replayed_from)),
             // A record of siblings stays for those that came later, with the older ones in it: once is enough.
             is_flushed: mark
                 .is_some_and(|mark| set.flushed_to < mark && set.min_clock().is_some_and(|min| min <= mark)),
@@ -422,6 +424,6 @@ impl<D: Disk> Engine<D> {
 }
 
 /// The most bytes that a compaction writes for live records of about this length, as this many runs.
-fn estimate(live_bytes: u64, runs: u64) -> u64 {
+pub(super) fn estimate(live_bytes: u64, runs: u64) -> u64 {
     live_bytes + live_bytes / 8 + RUN_OVERHEAD_BYTES * runs
 }

@@ -101,6 +101,31 @@ fn a_quiet_store_lets_its_deleted_keys_go() {
     assert_eq!(node.cores[0].statistics().counts.bytes_written, written, "a log without deleted keys is left alone");
 }
 
+#[test]
+fn a_store_at_rest_lets_a_few_deleted_keys_among_many_go() {
+    let mut node = Node::among_others(Durability::Sync, limits());
+    let mut values = Vec::new();
+    for number in 0..600 {
+        values.push(version(&node, 1, Some(&[1; 400]), (0, 0), &Object::default()));
+        merge(&mut node, format!("key-{number}").as_bytes(), &values[number]);
+    }
+    // The first value is in a partition file, and the last one in the log.
+    for number in [0, 599] {
+        let delete = version(&node, 2, None, (0, 0), &values[number]);
+        merge(&mut node, format!("key-{number}").as_bytes(), &delete);
+    }
+    raise_floors(&mut node);
+    for _ in 0..4 {
+        for _ in 0..100 {
+            node.now_us += node.limits.log_emptied_every_us / 100;
+            node.settle_all();
+        }
+    }
+    node.restart(false, 1);
+    let statistics = node.cores[0].statistics();
+    assert_eq!((statistics.tombstones, statistics.index_entries), (0, 598), "{statistics:?}");
+}
+
 /// Too little is garbage for a compaction to be worth it. Some keys of the partition are in the log, and some in its files.
 #[test]
 fn a_partition_that_was_given_up_leaves_the_disk() {

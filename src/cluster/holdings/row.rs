@@ -68,6 +68,7 @@ impl Holdings {
             can_take_over,
             // Who leaves while there are fewer members than copies keeps what it has.
             is_moving: !self.is_mixed && (!are_heirs_whole || (can_take_over && !row.guests.is_empty())),
+            is_handed_over: self.has_handed_over(partition, self.own),
             lost_by: known.lost_by,
         };
         row

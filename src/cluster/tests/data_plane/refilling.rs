@@ -188,20 +188,27 @@ fn who_lacks_something_does_not_wait_for_the_regular_exchanges() {
     assert_eq!(values(&world.owned(1, b"k")), ["v"]);
 }
 
-/// Whether a node that owns nothing tells that it has something: as after a ring of which it had not heard when it took that.
-fn tells_what_it_has() -> bool {
+/// Whether a node that owns nothing and has something tells that, and whether it deletes it.
+fn tells_and_deletes(is_handed_over: bool) -> (bool, bool) {
     let mut world = World::new(4);
     keep(&mut world, 3, b"k", &single(10, 1, Some(b"v")));
     let (now, mut effects) = (world.now(3), Effects::default());
     let Node { shard, store, ring, .. } = &mut world.nodes[3];
+    ring.is_handed_over = is_handed_over;
     shard.as_mut().expect("it runs").follow(now, 0, store, ring, &mut effects);
     let is_found = |effect: &Effect| matches!(effect, Effect::Report { finding: Finding::Found, .. });
-    effects.list().iter().any(is_found)
+    (effects.list().iter().any(is_found), effects.list().iter().any(|effect| matches!(effect, Effect::Drop { .. })))
 }
 
 #[test]
+fn what_is_left_of_a_copy_that_was_handed_over_is_deleted() {
+    assert_eq!(tells_and_deletes(true), (false, true));
+}
+
+/// As after a ring of which the node had not heard when it took that.
+#[test]
 fn what_is_found_where_nothing_should_be_is_told() {
-    assert!(tells_what_it_has());
+    assert_eq!(tells_and_deletes(false), (true, false));
 }
 
 /// A owns nothing by the next ring, and B has everything: what A does until its node has decided.
@@ -260,6 +267,6 @@ mod mutations {
     #[test]
     fn what_is_found_stays_where_it_is() {
         let _on = switch(Some(Mutation::FoundIsIgnored));
-        assert!(!tells_what_it_has());
+        assert_eq!(tells_and_deletes(false), (false, false));
     }
 }

@@ -142,6 +142,7 @@ impl World {
             fingerprint: 1,
             lacking: BTreeSet::new(),
             is_part: false,
+            is_handed_over: false,
             heirs: Vec::new(),
         };
         let mut world = World {

@@ -17,6 +17,7 @@ pub struct Ring {
     /// Owners that may lack something, and whether this node is one of them.
     pub lacking: BTreeSet<NodeId>,
     pub is_part: bool,
+    pub is_handed_over: bool,
     /// Who shall own everything, and has it; the owners, where none are told.
     pub heirs: Vec<NodeId>,
 }
@@ -42,6 +43,7 @@ impl Routes for Ring {
             mark: self.fingerprint(),
             whole,
             is_part: self.is_part,
+            is_handed_over: self.is_handed_over,
             are_heirs_whole: has_heirs,
             can_take_over: has_heirs,
             ..Standing::default()
