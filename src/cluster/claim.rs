@@ -326,17 +326,17 @@ impl Claim {
             return;
         }
         let node = turn.common.node;
-        self.has_object = self.own.as_ref().is_some_and(|own| self.evidence.see_object(node, own));
+        self.has_object = self.evidence.see_fetched(node, (turn.is_holder(self.partition), self.own.as_deref()));
         if self.has_object { self.proceed(turn, id) } else { self.fail(turn, Failure::NotCoordinating) }
     }
 
     /// Another node has given its object.
-    pub(crate) fn on_object(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, object: Option<&[u8]>) {
+    pub(crate) fn on_object(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, object: (bool, Option<&[u8]>)) {
         if self.phase != Phase::Asking {
             turn.common.counters.late_replies += 1;
             return;
         }
-        if !object.is_some_and(|object| self.evidence.see_object(from, object)) {
+        if !self.evidence.see_fetched(from, object) {
             self.lose(from);
         }
         self.proceed(turn, id);

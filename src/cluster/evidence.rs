@@ -106,6 +106,21 @@ impl Evidence {
         }
     }
 
+    /// A node that has told its versions has answered the question for its object. False when it cannot give what it told of. An owner may
+    /// have less, because versions end. Another node may have handed its copy over meanwhile, and what is left says nothing.
+    pub(crate) fn see_fetched(&mut self, node: NodeId, (is_owner, object): (bool, Option<&[u8]>)) -> bool {
+        object.is_some_and(|object| (is_owner || self.has_what_was_told(node, object)) && self.see_object(node, object))
+    }
+
+    fn has_what_was_told(&self, node: NodeId, object: &[u8]) -> bool {
+        let mut given = Versions::default();
+        ObjectView::check(object).into_iter().for_each(|object| given.copy_from_object(object));
+        match self.others.iter().find(|witness| witness.node == node) {
+            Some(witness) => given.is_unchanged_by(&witness.versions),
+            None => given.is_unchanged_by(&versions_of(&self.reference)),
+        }
+    }
+
     /// A node has given an object, empty where it has none; false when it does not decode.
     pub(crate) fn see_object(&mut self, node: NodeId, object: &[u8]) -> bool {
         if mutated(Mutation::ReadDoesNotMerge) {

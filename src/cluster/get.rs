@@ -298,24 +298,20 @@ impl Get {
             }
             self.own.as_ref().is_some_and(|own| self.evidence.see_object(node, own))
         };
+        // While the disk was read, this node may have handed its copy over.
+        let is_seen = is_seen && (!self.counts || counts_as_owner(turn, self.partition));
         self.tally.answer(node, if is_seen { Knowing::Found } else { Knowing::Failed }, self.counts);
         self.has_object = true;
         self.proceed(turn, id);
     }
 
     /// Another node has given its object.
-    pub(crate) fn on_object(
-        &mut self,
-        turn: &mut Turn<'_>,
-        id: Handle,
-        from: NodeId,
-        (_is_owner, object): (bool, Option<&[u8]>),
-    ) {
+    pub(crate) fn on_object(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, object: (bool, Option<&[u8]>)) {
         if self.phase != Phase::Reading {
             turn.common.counters.late_replies += 1;
             return;
         }
-        if object.is_some_and(|object| self.evidence.see_object(from, object)) {
+        if self.evidence.see_fetched(from, object) {
             self.has_object = true;
         } else {
             self.lose(from);

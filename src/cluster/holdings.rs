@@ -618,7 +618,10 @@ impl Holdings {
         let holders = &self.partitions[usize::from(partition)].holders;
         let holds = |holder: &Holder| holder.node != self.own && holder.state.is_any();
         let is_there = |(node, member): (&NodeId, &Member)| *node != self.own && !member.is_removed;
-        !self.awaits_others && !self.members.iter().any(is_there) && !holders.iter().any(holds)
+        !self.awaits_others
+            && !self.members.iter().any(is_there)
+            && !holders.iter().any(holds)
+            && self.behind().next().is_none()
     }
 
     /// What a node of version 1 is taken to have of a partition that the ring gives it.

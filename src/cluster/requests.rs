@@ -359,7 +359,7 @@ impl Requests {
     pub(crate) fn on_object(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, object: (bool, Option<&[u8]>)) {
         match id.kind {
             Kind::Claim if self.claims.get(id).is_some() => {
-                self.claims.get(id).expect("it is there").on_object(turn, id, from, object.1);
+                self.claims.get(id).expect("it is there").on_object(turn, id, from, object);
                 self.after_claim(turn, id);
             }
             Kind::Get if self.gets.get(id).is_some() => {

@@ -16,7 +16,7 @@
 //!
 //! Invariant: at the end this node has, on stable storage, all that the other one had when the errand began.
 
-use annulus_object::Clock;
+use annulus_object::{Clock, Dot};
 use smallvec::SmallVec;
 
 use super::Exchanges;
@@ -85,7 +85,10 @@ fn has(store: &dyn Store, partition: PartitionId, hash: u128, told: &Versions) -
     let mut has = None;
     store.visit_versions(partition, high..=high, 1, &mut |own_hash, own| {
         if own_hash == hash {
-            has = Some(has_seen(own, told, floor));
+            // Where each side has let go of what the other still has, no object would change anything here.
+            let is_gone = |dot: Dot| !own.has_sibling(dot) && (dot.clock <= floor || own.context.covers(dot));
+            let are_gone = !told.siblings.is_empty() && told.siblings.iter().all(|version| is_gone(version.dot));
+            has = Some(are_gone || has_seen(own, told, floor));
         }
     });
     // Where nothing of it is here it may have been deleted for good.

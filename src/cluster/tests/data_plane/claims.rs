@@ -1,6 +1,8 @@
 //! What has to be so before a key is claimed.
 
-use crate::data_plane::world::{Told, Wish, World, values};
+use annulus_cluster::limits::Limits;
+
+use crate::data_plane::world::{Told, Wish, World, quiet_limits, values};
 
 fn is_granted(world: &mut World) -> bool {
     let claim = world.claim(0, b"k");
@@ -17,7 +19,8 @@ fn is_granted_beside_other_rings(count: usize) -> bool {
 
 /// How many guards have a value after a claim, of which only node 0 knew before.
 fn holders_after_a_claim() -> usize {
-    let mut world = World::new(3);
+    // Reads may have used up all repairs.
+    let mut world = World::with_limits(3, Limits { read_repairs_per_second: 0, ..quiet_limits() });
     world.cuts.extend([(0, 1), (0, 2)]);
     world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
     world.settle();

@@ -59,6 +59,21 @@ fn an_owner_that_lost_its_disk_does_not_count() {
     assert!(is_refused(&strict_read_after(0)), "C and B would say that there is nothing");
 }
 
+#[test]
+fn who_hands_its_copy_over_between_versions_and_object_does_not_count() {
+    let mut world = world(limits());
+    keep(&mut world, 0, b"k", &single(10, 1, Some(b"v")));
+    world.set_up(1, false);
+    let client = world.get(2, b"k", None);
+    // The question for versions, and its answer.
+    (0..2).for_each(|_| world.deliver(0));
+    let Node { store, ring, .. } = &mut world.nodes[0];
+    store.wipe();
+    ring.owners.remove(0);
+    world.wait(1100);
+    assert!(is_refused(&world.told[&client]), "{:?}", world.told[&client]);
+}
+
 /// A strict write at C while A does not answer.
 fn strict_write_beside_an_owner_that_lost_its_disk() -> Told {
     let mut world = replaced_and_cut_off_from_the_last_copy();

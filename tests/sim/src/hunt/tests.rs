@@ -29,6 +29,7 @@ fn seeds_that_have_shown_real_faults_are_clean() {
         (656, false, "a FLUSHALL leaves an empty hint"),
         (1907, false, "a floor passes the hint of a removed node"),
         (5122, false, "two owners have each forgotten the sibling that the other one keeps"),
+        (3486, false, "a node cannot leave, because it and its heirs have forgotten each other's siblings"),
     ];
     for (seed, claims, fault) in cases {
         let options = Options::default();

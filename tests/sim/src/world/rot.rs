@@ -5,7 +5,7 @@
 //!
 //! Invariant: one disk rots at a time, none that has the only copy of something, and no process starts on it again.
 
-use super::machine::State;
+use super::machine::{Machine, State};
 use super::{Happening, World};
 use crate::checkers::{Promise, Violation};
 use crate::clock::{Instant, MILLISECOND};
@@ -20,8 +20,11 @@ const REPLACING: Instant = 100 * MILLISECOND;
 impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
     /// A write that would be lost with a node's disk, if there is one.
     pub(super) fn needed_on(&self, node: usize) -> Option<(KeyIndex, WriteIndex)> {
-        let rotten = self.machines.iter().enumerate().filter(|(_, machine)| machine.is_rotten);
-        let doubtful = rotten.fold(0, |nodes, (other, _)| nodes | 1 << other);
+        // With one copy, a node that hands over may have the promise of this very disk, and deletes its own the moment after.
+        let may_delete =
+            |machine: &Machine<D, P>| self.shape.quorum.n == 1 && machine.known.holdings.summary().draining > 0;
+        let others = self.machines.iter().enumerate().filter(|(_, machine)| machine.is_rotten || may_delete(machine));
+        let doubtful = others.fold(0, |nodes, (other, _)| nodes | 1 << other);
         self.checkers.model.only_on(node, doubtful)
     }
 
