@@ -22,6 +22,7 @@ mod sockets;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;
@@ -105,7 +106,7 @@ impl<B: StableBytes> Ring<B> {
             .setup_submit_all()
             .setup_cqsize(limits.completion_entries)
             .build(limits.submission_entries)?;
-        let provided = ProvidedBuffers::register(&io, limits.provided_buffers, limits.provided_buffer_bytes)?;
+        let provided = ProvidedBuffers::register(&io, limits)?;
         // Saves a descriptor look-up per enter; older kernels refuse, which costs only that.
         let _ = io.submitter().register_ring_fd();
         Ok(Self {
@@ -322,6 +323,11 @@ impl<B: StableBytes> Ring<B> {
             }
             return if self.sockets.maybe_free(connection) { Received::Closed } else { Received::Nothing };
         }
+        if let Received::Bytes(_, bytes) = outcome
+            && self.sockets.note_arrival(connection, self.provided.group_for(bytes))
+        {
+            self.cancel_receive(connection);
+        }
         if matches!(outcome, Received::Ended(_)) {
             self.sockets.receive_ended(connection);
         } else if !more && self.sockets.wants_receive(connection) {
@@ -345,6 +351,8 @@ impl<B: StableBytes> Ring<B> {
     }
 
     fn rearm(&mut self) {
+        // Where buffers are short, whoever has gone without for longest comes first.
+        self.rearm_receives.sort_unstable_by_key(|connection| Reverse(self.sockets.last_arrival(*connection)));
         while let Some(connection) = self.rearm_receives.pop() {
             if self.sockets.wants_receive(connection) {
                 self.arm_receive(connection);
@@ -356,9 +364,9 @@ impl<B: StableBytes> Ring<B> {
     }
 
     fn arm_receive(&mut self, connection: ConnectionId) {
-        let fd = self.sockets.start_receive(connection);
+        let (fd, group) = self.sockets.start_receive(connection);
         // The kernel picks a buffer of the registered group for each arrival.
-        let entry = opcode::RecvMulti::new(types::Fd(fd), provided::GROUP).build();
+        let entry = opcode::RecvMulti::new(types::Fd(fd), group as u16).build();
         self.push(entry, user_data(KIND_RECEIVE, connection.raw()));
     }
 

@@ -14,7 +14,7 @@ pub struct RingLimits {
 }
 
 impl RingLimits {
-    /// What production uses: 4 MiB of receive buffers a core.
+    /// What production uses: 4 MiB of receive buffers a core, and as much for large values.
     pub const PRODUCTION: Self = Self {
         submission_entries: 256,
         completion_entries: 2048,
@@ -32,8 +32,15 @@ impl RingLimits {
         assert!(self.provided_buffer_bytes >= 512);
     }
 
+    /// How many buffers there are for connections that send large values, and the bytes of each.
+    pub(super) fn large_buffers(&self) -> (u16, usize) {
+        const TIMES: u16 = 16;
+        (self.provided_buffers.div_ceil(TIMES), self.provided_buffer_bytes * usize::from(TIMES))
+    }
+
     /// Bytes of receive buffers.
     pub fn memory_bytes(&self) -> usize {
-        usize::from(self.provided_buffers) * self.provided_buffer_bytes
+        let (large, large_bytes) = self.large_buffers();
+        usize::from(self.provided_buffers) * self.provided_buffer_bytes + usize::from(large) * large_bytes
     }
 }

@@ -86,9 +86,14 @@ impl<B: StableBytes> Ring<B> {
     /// Stops receiving until [`Ring::resume`]; a few events may still come.
     pub fn pause(&mut self, connection: ConnectionId) {
         if self.sockets.pause(connection) {
-            let cancel = types::CancelBuilder::user_data(user_data(KIND_RECEIVE, connection.raw()));
-            self.push(opcode::AsyncCancel2::new(cancel).build(), user_data(KIND_IGNORE, 0));
+            self.cancel_receive(connection);
         }
+    }
+
+    /// Ends the armed receive. Its last completion arms another one if that is wanted, so bytes keep their order.
+    pub(super) fn cancel_receive(&mut self, connection: ConnectionId) {
+        let cancel = types::CancelBuilder::user_data(user_data(KIND_RECEIVE, connection.raw()));
+        self.push(opcode::AsyncCancel2::new(cancel).build(), user_data(KIND_IGNORE, 0));
     }
 
     /// Receives again after [`Ring::pause`].

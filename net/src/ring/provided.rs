@@ -1,5 +1,8 @@
 //! The buffers that the kernel receives into: a registered ring of equal buffers, picked by the kernel as bytes arrive.
 //!
+//! There are two such groups. Each arrival takes a buffer however short it is, so most are small. A connection that sends large values
+//! gets large ones, because each buffer costs the kernel a receive of its own.
+//!
 //! Invariant: a buffer is either the kernel's or lent to us by a completion; each is given back exactly once per completion.
 
 #![allow(unsafe_code)] // SAFETY: proofs at each block; the memory below is registered for as long as this value lives.
@@ -10,14 +13,55 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use io_uring::IoUring;
 use io_uring::types::BufRingEntry;
 
-/// The one buffer group of a ring.
-pub(super) const GROUP: u16 = 0;
+use super::RingLimits;
+
+/// Which buffers a connection receives into.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Group {
+    Small = 0,
+    Large = 1,
+}
+
+/// Both groups. Large buffers are numbered behind the small ones.
+pub(super) struct ProvidedBuffers {
+    small: Buffers,
+    large: Buffers,
+}
+
+impl ProvidedBuffers {
+    pub(super) fn register(io: &IoUring, limits: &RingLimits) -> io::Result<Self> {
+        let small = Buffers::register(io, Group::Small, 0, (limits.provided_buffers, limits.provided_buffer_bytes))?;
+        // No receive is armed yet, so the kernel uses nothing of the small ones if this fails and they are freed.
+        let large = Buffers::register(io, Group::Large, small.count, limits.large_buffers())?;
+        Ok(Self { small, large })
+    }
+
+    /// The group that would suit an arrival of so many bytes.
+    pub(super) fn group_for(&self, bytes: usize) -> Group {
+        if bytes < self.small.buffer_bytes { Group::Small } else { Group::Large }
+    }
+
+    /// The first `bytes` bytes of a lent buffer.
+    pub(super) fn bytes(&self, buffer: u16, bytes: usize) -> &[u8] {
+        let group = if buffer < self.large.first { &self.small } else { &self.large };
+        group.bytes(buffer - group.first, bytes)
+    }
+
+    /// Gives a buffer to the kernel.
+    pub(super) fn give_back(&mut self, buffer: u16) {
+        let group = if buffer < self.large.first { &mut self.small } else { &mut self.large };
+        group.give_back(buffer - group.first);
+    }
+}
 
 /// Entry memory, page-aligned as the kernel asks.
 #[repr(C, align(4096))]
 struct Page([u8; 4096]);
 
-pub(super) struct ProvidedBuffers {
+/// One group. Memory is taken as it is first written.
+struct Buffers {
+    /// The number of its first buffer.
+    first: u16,
     entries: Vec<Page>,
     memory: Vec<u8>,
     count: u16,
@@ -25,19 +69,19 @@ pub(super) struct ProvidedBuffers {
     tail: u16,
 }
 
-impl ProvidedBuffers {
-    pub(super) fn register(io: &IoUring, count: u16, buffer_bytes: usize) -> io::Result<Self> {
+impl Buffers {
+    fn register(io: &IoUring, group: Group, first: u16, (count, buffer_bytes): (u16, usize)) -> io::Result<Self> {
         assert!(count.is_power_of_two() && count <= 1 << 15, "the kernel's bound on a buffer ring");
         assert!(buffer_bytes > 0 && u32::try_from(buffer_bytes).is_ok());
         let pages = (usize::from(count) * size_of::<BufRingEntry>()).div_ceil(4096);
         let mut entries: Vec<Page> = Vec::with_capacity(pages);
         entries.resize_with(pages, || Page([0; 4096]));
         let memory = vec![0; usize::from(count) * buffer_bytes];
-        let mut provided = Self { entries, memory, count, buffer_bytes, tail: 0 };
+        let mut provided = Self { first, entries, memory, count, buffer_bytes, tail: 0 };
         // SAFETY: the entries are page-aligned, large enough for `count`, and outlive the ring: `Ring` drops its IoUring
         // before this value.
         unsafe {
-            io.submitter().register_buf_ring_with_flags(provided.entries.as_ptr() as u64, count, GROUP, 0)?;
+            io.submitter().register_buf_ring_with_flags(provided.entries.as_ptr() as u64, count, group as u16, 0)?;
         }
         for buffer in 0..count {
             provided.give_back(buffer);
@@ -45,15 +89,13 @@ impl ProvidedBuffers {
         Ok(provided)
     }
 
-    /// The first `bytes` bytes of a lent buffer.
-    pub(super) fn bytes(&self, buffer: u16, bytes: usize) -> &[u8] {
+    fn bytes(&self, buffer: u16, bytes: usize) -> &[u8] {
         assert!(buffer < self.count && bytes <= self.buffer_bytes, "the kernel filled one of our buffers");
         let start = usize::from(buffer) * self.buffer_bytes;
         &self.memory[start..start + bytes]
     }
 
-    /// Gives a buffer to the kernel.
-    pub(super) fn give_back(&mut self, buffer: u16) {
+    fn give_back(&mut self, buffer: u16) {
         assert!(buffer < self.count);
         let base = self.entries.as_mut_ptr().cast::<BufRingEntry>();
         let index = usize::from(self.tail & (self.count - 1));
@@ -64,7 +106,7 @@ impl ProvidedBuffers {
             let entry = &mut *base.add(index);
             entry.set_addr(address as u64);
             entry.set_len(u32::try_from(self.buffer_bytes).expect("checked at registration"));
-            entry.set_bid(buffer);
+            entry.set_bid(self.first + buffer);
         }
         self.tail = self.tail.wrapping_add(1);
         // SAFETY: the tail lies in the first registered entry, is aligned, and is shared with the kernel as an atomic.

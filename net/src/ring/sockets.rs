@@ -7,6 +7,11 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use rustix::net::Shutdown;
 
+use super::provided::Group;
+
+/// After so many arrivals in a row that the other buffers would have suited, a connection gets those.
+const MISFITS_MAX: u8 = 4;
+
 /// A connection of one ring, valid until its `Closed` event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionId(u32);
@@ -33,6 +38,11 @@ impl ConnectionId {
 
 struct Socket {
     fd: OwnedFd,
+    /// The buffers of its next receive, and how many arrivals in a row did not suit them.
+    group: Group,
+    misfits: u8,
+    /// The number of its last arrival among those of all sockets.
+    last_arrival: u64,
     receiving: bool,
     paused: bool,
     ended: bool,
@@ -52,6 +62,7 @@ struct Sending {
 pub(super) struct Sockets {
     slots: Vec<Option<Socket>>,
     free: Vec<u32>,
+    arrivals: u64,
 }
 
 impl Sockets {
@@ -64,7 +75,17 @@ impl Sockets {
     }
 
     pub(super) fn adopt(&mut self, fd: OwnedFd) -> ConnectionId {
-        let socket = Socket { fd, receiving: false, paused: false, ended: false, closing: false, sending: None };
+        let socket = Socket {
+            fd,
+            group: Group::Small,
+            misfits: 0,
+            last_arrival: 0,
+            receiving: false,
+            paused: false,
+            ended: false,
+            closing: false,
+            sending: None,
+        };
         let index = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("connections are counted in u32")
@@ -83,11 +104,29 @@ impl Sockets {
         self.slots[connection.index()].as_mut().expect("an id is used only until its Closed event")
     }
 
-    pub(super) fn start_receive(&mut self, connection: ConnectionId) -> RawFd {
+    pub(super) fn start_receive(&mut self, connection: ConnectionId) -> (RawFd, Group) {
         let socket = self.get_mut(connection);
         assert!(!socket.receiving, "one receive is armed at a time");
         socket.receiving = true;
-        socket.fd.as_raw_fd()
+        (socket.fd.as_raw_fd(), socket.group)
+    }
+
+    /// Bytes have arrived that this group would suit. True when the armed receive must be cancelled, so that the next one uses it.
+    pub(super) fn note_arrival(&mut self, connection: ConnectionId, suits: Group) -> bool {
+        self.arrivals += 1;
+        self.get_mut(connection).last_arrival = self.arrivals;
+        let socket = self.get_mut(connection);
+        socket.misfits = if suits == socket.group { 0 } else { socket.misfits + 1 };
+        if socket.misfits < MISFITS_MAX {
+            return false;
+        }
+        (socket.group, socket.misfits) = (suits, 0);
+        socket.receiving
+    }
+
+    /// `None` of a connection that has closed.
+    pub(super) fn last_arrival(&self, connection: ConnectionId) -> Option<u64> {
+        self.slots[connection.index()].as_ref().map(|socket| socket.last_arrival)
     }
 
     pub(super) fn receive_stopped(&mut self, connection: ConnectionId) {

@@ -52,6 +52,8 @@ struct Bench {
     closed: Vec<ConnectionId>,
     files: Vec<(u64, Block, io::Result<usize>)>,
     woken: usize,
+    /// Bytes of the longest arrival.
+    longest: usize,
 }
 
 impl Bench {
@@ -70,6 +72,7 @@ impl Bench {
             closed: Vec::new(),
             files: Vec::new(),
             woken: 0,
+            longest: 0,
         }
     }
 
@@ -84,6 +87,7 @@ impl Bench {
                 Event::AcceptFailed { error, .. } => panic!("{error}"),
                 Event::Received { connection, bytes } => {
                     assert!(!bytes.is_empty());
+                    self.longest = self.longest.max(bytes.len());
                     match self.received.last_mut() {
                         Some((last, all)) if *last == connection => all.extend_from_slice(bytes),
                         _ => self.received.push((connection, bytes.to_vec())),
@@ -364,6 +368,32 @@ fn receiving_goes_on_after_the_buffers_ran_out() {
     }
     drop(clients);
     bench.until("all ends", |bench| bench.ended.len() == 16);
+}
+
+#[test]
+fn connections_take_turns_while_buffers_are_short() {
+    let mut bench = Bench::new(&SMALL);
+    let mut clients: Vec<(TcpStream, ConnectionId)> = (0..6).map(|_| bench.connect()).collect();
+    clients.iter_mut().for_each(|(client, _)| client.write_all(&pattern(50_000, 0)).unwrap());
+    bench.until("one is through", |bench| clients.iter().any(|(_, id)| bench.bytes_of(*id).len() == 50_000));
+    let least = clients.iter().map(|(_, id)| bench.bytes_of(*id).len()).min();
+    assert!(least > Some(10_000), "{least:?}");
+}
+
+#[test]
+fn bytes_keep_their_order_while_a_connection_changes_its_buffers() {
+    let mut bench = Bench::new(&SMALL);
+    let (mut client, id) = bench.connect();
+    client.set_nodelay(true).unwrap();
+    let (mut sent, mut longest) = (Vec::new(), Vec::new());
+    for (number, bytes) in [30_000, 9, 9, 9, 9, 9, 9, 600, 30_000].into_iter().enumerate() {
+        sent.extend(pattern(bytes, number));
+        client.write_all(&pattern(bytes, number)).unwrap();
+        bench.until("everything arrives", |bench| bench.bytes() == sent.len());
+        longest.push(std::mem::take(&mut bench.longest));
+    }
+    assert!(bench.bytes_of(id) == sent);
+    assert_eq!(longest, [8192, 9, 9, 9, 9, 9, 9, 512, 8192]);
 }
 
 #[test]
