@@ -130,6 +130,10 @@ pub(crate) struct Pacing {
     pub(crate) sweeps: bool,
     pub(crate) swept_us: u64,
     pub(crate) leftovers: Option<leftovers::Leftovers>,
+    /// Clients write, and nothing is short: background work goes in small steps.
+    pub(crate) is_gentle: bool,
+    /// What the compaction under way took at the last tick. Every write of a new key asks, and counting goes through all its runs.
+    pub(crate) memory_bytes: usize,
     /// After a failure nothing is begun before this time.
     pub(crate) not_before_us: u64,
     /// Nothing is compacted any more until the next start.
@@ -142,6 +146,13 @@ pub(crate) struct Pacing {
     pub(crate) paused: bool,
     /// The last one was of received records: where something else is due, that comes next.
     pub(crate) took_received: bool,
+}
+
+impl Pacing {
+    /// How much one step takes of what it may: no more than `gentle` beside clients.
+    pub(crate) fn portion(&self, most: usize, gentle: usize) -> usize {
+        if self.is_gentle { most.min(gentle) } else { most }
+    }
 }
 
 impl<F> Compaction<F> {

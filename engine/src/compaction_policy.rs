@@ -17,6 +17,10 @@ const DRAIN_TAKES_PER_CENT: u64 = 50;
 pub(crate) const SETS_PER_DRAIN: u64 = 3;
 /// Log writes are never put off longer than this.
 const WRITE_DELAY_US_MAX: u64 = 100_000;
+/// Bytes a second into the log from which on background work is gentle: some fifty commits.
+const GENTLE_INGEST_MIN: u64 = 200_000;
+/// It hurries when the log has room for fewer seconds.
+const GENTLE_ROOM_S: u64 = 1;
 
 /// One instance of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +71,12 @@ pub(crate) fn is_wasteful(space: Space, space_per_mille: u64) -> bool {
     per_mille(space.file_bytes, space.live_bytes) > limit
 }
 
+/// Whether background work goes in small steps with pauses: clients would feel it, and it has time. The log takes `ingest` bytes a
+/// second, and `room` bytes before writers wait.
+pub(crate) fn is_gentle(ingest: u64, room: u64, space: Space) -> bool {
+    (GENTLE_INGEST_MIN..room / GENTLE_ROOM_S).contains(&ingest) && !space.hurry
+}
+
 /// One partition's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SetState {
@@ -111,7 +121,7 @@ pub(crate) struct Load {
     pub(crate) is_log_full: bool,
     pub(crate) space: Space,
     pub(crate) rate_min: u64,
-    /// Writers wait much longer for the disk than while nothing is compacted.
+    /// Writers wait much longer for the disk than while nothing is compacted, or there is no hurry.
     pub(crate) disturbs: bool,
 }
 
@@ -169,6 +179,14 @@ fn per_mille(part: u64, whole: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn work_is_gentle_only_beside_clients_and_while_there_is_room() {
+        let space = Space::new((0, 0), 0, false);
+        assert!(is_gentle(5 << 20, 64 << 20, space));
+        assert!(!is_gentle(0, 64 << 20, space) && !is_gentle(5 << 20, 4 << 20, space) && !is_gentle(5 << 20, 0, space));
+        assert!(!is_gentle(5 << 20, 64 << 20, Space { hurry: true, ..space }));
+    }
 
     #[test]
     fn drains_begin_in_time_and_take_half() {

@@ -92,10 +92,8 @@ impl<D: Disk> Engine<D> {
         let long: Vec<Entry> = long.collect();
         if self.is_memory() {
             for entry in long {
-                let stored = self.store.get(entry.place.raw()).expect("the index names records that are there");
-                if let Some(shorter) = shortened(&RecordRef::checked_before(stored), Clock::MAX) {
-                    let number = self.store.insert(shorter.into());
-                    self.enter_in_memory(partition, number);
+                if let Some(shorter) = shortened(&self.record_in_memory(partition, &entry, None), Clock::MAX) {
+                    self.enter_in_memory(partition, shorter);
                 }
             }
             return;

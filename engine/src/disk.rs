@@ -114,6 +114,8 @@ pub trait Disk: Clone + 'static {
     async fn write_many(&self, writes: Vec<(Self::File, u64, AlignedBuffer)>) -> Result<(), DiskError>;
     /// As [`File::sync`] for several files: several at a time cost the device hardly more than one.
     async fn sync_many(&self, files: Vec<Self::File>) -> Result<(), DiskError>;
+    /// Whether operations off the hot path may take their time from now on, so that those of clients wait less.
+    fn set_gentle(&self, _is_gentle: bool) {}
     /// Space of its file system.
     fn space(&self) -> Result<Space, DiskError>;
 }

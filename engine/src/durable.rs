@@ -213,7 +213,7 @@ impl<D: Disk> Engine<D> {
             let keep = !goes(entry);
             if !keep {
                 if is_memory {
-                    assert!(store.remove(entry.place.raw()).is_some(), "the index names records that are there");
+                    store.remove(entry.place.raw());
                 } else {
                     lost(segments, partition_files, partition, entry);
                 }

@@ -130,7 +130,7 @@ impl<D: Disk> Engine<D> {
         }
         assert!(self.index.remove(partition, entry.hash).is_some(), "the key is indexed");
         match self.is_memory() {
-            true => assert!(self.store.remove(entry.place.raw()).is_some(), "the index names records that are there"),
+            true => self.store.remove(entry.place.raw()),
             false => self.lost(partition, entry),
         }
         assert!(self.side.remove(partition, entry.hash), "what ends is in the side table");
@@ -141,10 +141,8 @@ impl<D: Disk> Engine<D> {
     fn drop_value(&mut self, partition: u16, entry: &Entry) {
         assert!(entry.flags.contains(Flags::EXPIRED), "a value is dropped when its expiry was noted");
         if self.is_memory() {
-            let stored = self.store.get(entry.place.raw()).expect("the index names records that are there");
-            let tombstone = as_tombstone(&RecordRef::checked_before(stored));
-            let number = self.store.insert(tombstone.into());
-            return self.enter_in_memory(partition, number);
+            let tombstone = as_tombstone(&self.record_in_memory(partition, entry, None));
+            return self.enter_in_memory(partition, tombstone);
         }
         self.spend(partition, entry);
     }

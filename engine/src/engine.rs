@@ -218,7 +218,7 @@ impl<D: Disk> Engine<D> {
             pacing: Pacing::default(),
             transfers_waiting: Vec::new(),
             transfers_held: VecDeque::new(),
-            transfer_pace: TransferPace::new(config.limits.compaction_rate_min),
+            transfer_pace: TransferPace::new(config.limits.compaction_rate_min.div_ceil(2)),
             received: Received::default(),
             scrub: Scrub::new(config.now_unix_ms),
             snapshot: None,
@@ -412,7 +412,7 @@ impl<D: Disk> Engine<D> {
             + self.store.bytes()
             + self.pending.bytes()
             + self.waiting_merges.bytes()
-            + self.compaction.as_ref().map_or(0, |compaction| compaction.memory_bytes())
+            + self.pacing.memory_bytes
             + self.received.memory_bytes()
             + self.scrub.memory_bytes()
             + self.logs.iter().map(HotLog::memory_bytes).sum::<usize>()

@@ -8,8 +8,9 @@
 use annulus_object::{Actor, Clock, Context, Database, Dot, Version};
 
 use crate::disk::Disk;
-use crate::engine::{Engine, Key};
+use crate::engine::{Engine, Key, keyed_hash};
 use crate::index::{ACTOR_IN_SIDE_TABLE, Entry, Flags, IndexHash, Place, size_class};
+use crate::memory_store::Indexed;
 use crate::partition_files::PartitionFiles;
 use crate::record::{self, Kind, RecordFields, RecordRef};
 use crate::sealed_run::FooterEntry;
@@ -133,9 +134,9 @@ impl<D: Disk> Engine<D> {
                 };
             if is_plain
                 && self.actors.resolve(old.actor_slot) == Some((fields.dot.actor, fields.floor))
-                && let Some(place) = self.store.overwrite(old.place.raw(), bytes)
+                && old.size_class == size_class(bytes)
+                && self.store.overwrite(old.place.raw(), fields, bytes)
             {
-                record::encode_in_memory(fields, place);
                 let clock = fields.dot.clock;
                 assert!(clock >= old.clock, "a write does not bring an older version back");
                 let updated = self.index.update(key.partition, old.hash, |entry| entry.clock = clock);
@@ -150,29 +151,34 @@ impl<D: Disk> Engine<D> {
                 return;
             }
         }
-        let number = self.store.insert_with(bytes, |out| record::encode_in_memory(fields, out));
-        self.enter_in_memory(key.partition, number);
+        self.enter_in_memory(key.partition, record::in_memory(fields));
     }
 
-    /// Makes a record of the memory store its key's newest; the one before it goes.
-    pub(crate) fn enter_in_memory(&mut self, partition: u16, number: u64) {
-        let place = Place::from_raw(number);
-        let stored = self.store.get(number).expect("it was just stored");
-        let record = RecordRef::checked_before(stored);
+    /// Puts a record into the memory store as its key's newest; the one before it goes.
+    pub(crate) fn enter_in_memory(&mut self, partition: u16, encoded: Vec<u8>) {
+        let record = RecordRef::checked_before(&encoded);
         let (pieces, bytes) = (Pieces::of(&record), record.total_bytes());
         let view = FieldsView::of_record(&record, &pieces);
+        let place = Place::from_raw(self.store.insert(encoded));
         if let (_, Some(old)) = self.enter(partition, &view, place, bytes) {
             assert!(old.place != place, "a record is stored before the one that it replaces goes");
-            let removed = self.store.remove(old.place.raw());
-            assert!(removed.is_some(), "the index names records that are there");
+            self.store.remove(old.place.raw());
         }
+    }
+
+    /// An entry's record in the memory store. `hash` is the whole hash of its key, where that is at hand.
+    #[inline]
+    pub(crate) fn record_in_memory(&mut self, partition: u16, entry: &Entry, hash: Option<u128>) -> RecordRef<'_> {
+        let (actor, floor) = version_of(&self.actors, &self.side, partition, entry);
+        let indexed = Indexed { partition, dot: Dot::new(entry.clock, actor), floor };
+        let hash = hash.or_else(|| self.name_of_hint(partition, entry.hash));
+        self.store.get(entry.place.raw(), indexed, |key| hash.unwrap_or_else(|| keyed_hash(&self.config.hash_key, key)))
     }
 
     /// Drops the record and the row in the side table of an entry that has left the index.
     pub(crate) fn forget_in_memory(&mut self, partition: u16, entry: &Entry) {
         self.tree_lost(partition, entry);
-        let removed = self.store.remove(entry.place.raw());
-        assert!(removed.is_some(), "the index names records that are there");
+        self.store.remove(entry.place.raw());
         if entry.flags.contains(Flags::EXTRA) {
             assert!(self.side.remove(partition, entry.hash), "an entry with the flag has a row");
         }
@@ -231,12 +237,9 @@ impl<D: Disk> Engine<D> {
 
     /// The effect of merging a record into an entry.
     pub(crate) fn relation(&self, partition: u16, old: &Entry, new: &FieldsView<'_>) -> Relation {
-        if let Some(new) = new.plain().filter(|_| !old.has_siblings() && !old.is_gone()) {
-            let extra = self.extra_of(partition, old);
-            if extra.is_none_or(|extra| extra.context.is_empty()) {
-                let (actor, floor) = version_of(&self.actors, &self.side, partition, old);
-                return relation_of_plain((Dot::new(old.clock, actor), floor), new);
-            }
+        if let Some(new) = new.plain().filter(|_| !old.is_gone() && self.is_plain(partition, old)) {
+            let (actor, floor) = version_of(&self.actors, &self.side, partition, old);
+            return relation_of_plain((Dot::new(old.clock, actor), floor), new);
         }
         self.versions_of_entry(partition, old).relation(&new.versions())
     }
@@ -259,6 +262,15 @@ impl<D: Disk> Engine<D> {
         let version =
             Version { dot: Dot::new(entry.clock, actor), deletes, ends_at_ms: extra.ends_at_ms, expires_at_ms };
         Versions::single(version, floor, extra.context)
+    }
+
+    /// Whether an entry is of one version, whose dot and floor say all that it has seen.
+    #[inline]
+    pub(crate) fn is_plain(&self, partition: u16, entry: &Entry) -> bool {
+        // Most rows are there for an expiry, and need not be looked for.
+        let may_have_context = entry.flags.contains(Flags::EXTRA) && self.side.has_contexts(partition);
+        let has_context = || self.extra_of(partition, entry).is_some_and(|extra| !extra.context.is_empty());
+        !(entry.has_siblings() || may_have_context && has_context())
     }
 
     /// An entry's row in the side table.

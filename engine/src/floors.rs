@@ -156,7 +156,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn hide_on(&mut self, partition: u16, entry: &Entry) {
         if self.is_memory() {
             assert!(self.index.remove(partition, entry.hash).is_some(), "the key is indexed");
-            assert!(self.store.remove(entry.place.raw()).is_some(), "the index names records that are there");
+            self.store.remove(entry.place.raw());
             self.side.remove(partition, entry.hash);
             return;
         }

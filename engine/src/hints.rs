@@ -105,6 +105,12 @@ impl<D: Disk> Engine<D> {
         self.hints.by_target.get(&target).copied()
     }
 
+    /// The name of the hint that the index knows by this hash; `None` in a partition of the cluster.
+    pub(crate) fn name_of_hint(&self, partition: u16, hash: IndexHash) -> Option<u128> {
+        let target = self.partitions.is_hints(partition).then(|| self.hints.targets[self.hint_slot(partition)])?;
+        Some(name_in_index(hash, target.expect("a partition with hints has a target")))
+    }
+
     /// Nodes for which this core keeps anything, ascending, and of how many keys.
     pub fn hint_targets(&self) -> impl Iterator<Item = (u64, u64)> {
         let counts = self.hints.by_target.keys().map(|target| (*target, self.hint_count(*target)));

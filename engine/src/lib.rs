@@ -17,6 +17,7 @@
 
 mod buffer;
 mod cache;
+mod cells;
 mod compaction;
 mod compaction_policy;
 mod compare;

@@ -1,88 +1,173 @@
-//! Records of an engine without files: whole encoded records in memory, by number.
+//! Records of an engine without files, by number. The index keeps a record's number where it would keep its place.
 //!
-//! What it is: for durability `memory`, what files are for the other kinds; the index keeps a
-//! record's number where it would keep its place.
+//! The header would be a third of a usual record, and the index knows nearly all that it says. So a short record of one value lies in a
+//! cell without it, and gets it back when it is read. Other records lie whole, each in an allocation of its own.
 //!
-//! What it is not: it does not look into records, and evicts nothing.
+//! ```text
+//! cell   value_bytes u16 │ key_bytes u8 │ optional_bytes u8 │ optional fields │ key │ value
+//! ```
 //!
-//! Invariant: `bytes` is the sum, over all records, of what the allocator spends on each, and of the
-//! slots that hold them.
+//! Nothing is evicted, and no record here has a checksum.
+//!
+//! Invariant: a number is in use from `insert` to `remove`; any other one is refused with a panic.
 
+use annulus_object::{Clock, Dot};
+
+use crate::cells::{CELL_BYTES_MAX, Cells, cell_bytes};
+use crate::record::{self, Kind, RECORD_ALIGNMENT, RECORD_HEADER_BYTES, RecordFields, RecordHeader, RecordRef};
 use crate::slab::Slab;
 
-/// Numbers are below this: 38 bits, as many as a place of the index has.
-pub const RECORD_NUMBERS_MAX: u64 = 1 << 38;
+/// Set in the numbers of cells: the highest of the 38 bits that a place of the index has.
+const IN_CELL: u64 = 1 << 37;
+/// Bytes of the lengths in front of a cell.
+const LENGTHS_BYTES: usize = 4;
+/// Where a freed cell had the length of its optional fields, which is a multiple of 8.
+const FREED: u8 = u8::MAX;
+/// The longest record that may lie in a cell.
+const SHORT_BYTES_MAX: usize = RECORD_HEADER_BYTES + CELL_BYTES_MAX - RECORD_ALIGNMENT;
 
-/// Records by number.
-pub struct MemoryStore {
-    records: Slab<Box<[u8]>>,
-    record_bytes: usize,
+/// What the index knows of a record.
+#[derive(Clone, Copy)]
+pub(crate) struct Indexed {
+    pub(crate) partition: u16,
+    pub(crate) dot: Dot,
+    pub(crate) floor: Clock,
 }
 
-impl Default for MemoryStore {
-    fn default() -> MemoryStore {
-        MemoryStore::new()
+/// Records by number.
+pub(crate) struct MemoryStore {
+    cells: Cells,
+    whole: Slab<Box<[u8]>>,
+    whole_bytes: usize,
+    /// A short record with its header, on its way into or out of a cell.
+    scratch: [u8; SHORT_BYTES_MAX],
+}
+
+/// The lengths and the rest of the cell that a record would take; `None` where it lies whole.
+#[inline]
+fn cell_of(record: &[u8]) -> Option<([u8; LENGTHS_BYTES], &[u8])> {
+    let header = RecordRef::checked_before(record).header();
+    if record.len() > SHORT_BYTES_MAX || header.kind != Kind::Value as u8 || header.partition_incarnation != 0 {
+        return None;
     }
+    let value = u16::try_from(header.value_bytes).ok()?;
+    let (key, optional) = (u8::try_from(header.key_bytes).ok()?, u8::try_from(header.optional_bytes).ok()?);
+    let [low, high] = value.to_le_bytes();
+    let rest = &record[RECORD_HEADER_BYTES..][..usize::from(value) + usize::from(key) + usize::from(optional)];
+    Some(([low, high, key, optional], rest))
+}
+
+#[inline]
+fn fill(cell: &mut [u8], lengths: [u8; LENGTHS_BYTES], rest: &[u8]) {
+    cell[..LENGTHS_BYTES].copy_from_slice(&lengths);
+    cell[LENGTHS_BYTES..][..rest.len()].copy_from_slice(rest);
 }
 
 impl MemoryStore {
     /// An empty store.
-    #[must_use]
-    pub const fn new() -> MemoryStore {
-        MemoryStore { records: Slab::new(), record_bytes: 0 }
+    pub(crate) const fn new() -> Self {
+        Self { cells: Cells::new(), whole: Slab::new(), whole_bytes: 0, scratch: [0; SHORT_BYTES_MAX] }
     }
 
-    /// Stores `record` and returns its number, which may have belonged to a removed one.
-    pub fn insert(&mut self, record: Box<[u8]>) -> u64 {
-        self.record_bytes += allocation_bytes(record.len());
-        let number = self.records.insert(record);
-        assert!(number < RECORD_NUMBERS_MAX, "numbers have 38 bits");
-        number
+    /// Stores a record and returns its number, which may have belonged to a removed one.
+    pub(crate) fn insert(&mut self, record: Vec<u8>) -> u64 {
+        let (number, kind) = match cell_of(&record) {
+            Some((lengths, rest)) => {
+                let number = self.cells.take(LENGTHS_BYTES + rest.len());
+                fill(self.cells.get_mut(number), lengths, rest);
+                (number, IN_CELL)
+            }
+            None => {
+                self.whole_bytes += allocation_bytes(record.len());
+                (self.whole.insert(record.into()), 0)
+            }
+        };
+        assert!(number < IN_CELL, "a place of the index has room for the number");
+        number | kind
     }
 
-    /// Stores a record of `bytes` zeros after `fill` has written into it; returns its number.
-    pub fn insert_with(&mut self, bytes: usize, fill: impl FnOnce(&mut [u8])) -> u64 {
-        let mut record = vec![0; bytes].into_boxed_slice();
-        fill(&mut record);
-        self.insert(record)
-    }
-
-    /// The record of `number`, if there is one.
-    #[must_use]
+    /// Writes a record of `bytes` over that of `number`. False, and nothing is changed, where the two do not take the same room.
     #[inline]
-    pub fn get(&self, number: u64) -> Option<&[u8]> {
-        self.records.get(number).map(|record| &**record)
+    pub(crate) fn overwrite(&mut self, number: u64, fields: &RecordFields<'_>, bytes: usize) -> bool {
+        if number & IN_CELL == 0 {
+            let old = self.whole.get_mut(number).expect("the index names records that are there");
+            let fits = old.len() == bytes;
+            if fits {
+                record::encode_in_memory(fields, old);
+            }
+            return fits;
+        }
+        let Some(record) = self.scratch.get_mut(..bytes) else { return false };
+        record::encode_in_memory(fields, record);
+        let cell = self.cells.get_mut(number ^ IN_CELL);
+        assert!(cell[LENGTHS_BYTES - 1] != FREED, "the index names records that are there");
+        let new = cell_of(record).filter(|(_, rest)| cell_bytes(LENGTHS_BYTES + rest.len()) == cell.len());
+        new.map(|(lengths, rest)| fill(cell, lengths, rest)).is_some()
     }
 
-    /// Asks for the memory that says where the record of `number` is.
+    /// The record of `number`. `hash_of` gives the hash of its key.
     #[inline]
-    pub fn prefetch(&self, number: u64) {
-        self.records.prefetch(number);
+    pub(crate) fn get(&mut self, number: u64, indexed: Indexed, hash_of: impl FnOnce(&[u8]) -> u128) -> RecordRef<'_> {
+        if number & IN_CELL == 0 {
+            return RecordRef::checked_before(self.memory(number));
+        }
+        let cell = self.cells.get(number ^ IN_CELL).split_first_chunk();
+        let (&[low, high, key, optional], rest) = cell.expect("a cell begins with its lengths");
+        assert!(optional != FREED, "the index names records that are there");
+        let value = u16::from_le_bytes([low, high]);
+        let rest = &rest[..usize::from(optional) + usize::from(key) + usize::from(value)];
+        let bytes = record::align(RECORD_HEADER_BYTES + rest.len());
+        let header = RecordHeader {
+            crc: 0,
+            total_bytes: bytes as u32,
+            clock: indexed.dot.clock.raw(),
+            actor: indexed.dot.actor.raw(),
+            hash: hash_of(&rest[usize::from(optional)..][..usize::from(key)]).to_le_bytes(),
+            partition: indexed.partition,
+            partition_incarnation: 0,
+            key_bytes: key.into(),
+            kind: Kind::Value as u8,
+            flags: 0,
+            value_bytes: value.into(),
+            optional_bytes: optional.into(),
+            floor: indexed.floor.raw(),
+        };
+        let record = &mut self.scratch[..bytes];
+        record[bytes - RECORD_ALIGNMENT..].fill(0);
+        record[..RECORD_HEADER_BYTES].copy_from_slice(bytemuck::bytes_of(&header));
+        record[RECORD_HEADER_BYTES..][..rest.len()].copy_from_slice(rest);
+        RecordRef::checked_before(record)
     }
 
-    /// The record of `number` to be written over, if it has exactly `bytes` bytes.
+    /// The memory in which the record of `number` lies.
     #[inline]
-    pub fn overwrite(&mut self, number: u64, bytes: usize) -> Option<&mut [u8]> {
-        self.records.get_mut(number).map(|record| &mut **record).filter(|record| record.len() == bytes)
+    pub(crate) fn memory(&self, number: u64) -> &[u8] {
+        match number & IN_CELL {
+            0 => self.whole.get(number).expect("the index names records that are there"),
+            _ => self.cells.get(number ^ IN_CELL),
+        }
     }
 
-    /// Takes the record of `number` out.
-    pub fn remove(&mut self, number: u64) -> Option<Box<[u8]>> {
-        let record = self.records.remove(number)?;
-        self.record_bytes -= allocation_bytes(record.len());
-        Some(record)
+    /// Drops the record of `number`.
+    pub(crate) fn remove(&mut self, number: u64) {
+        if number & IN_CELL == 0 {
+            let record = self.whole.remove(number).expect("the index names records that are there");
+            self.whole_bytes -= allocation_bytes(record.len());
+            return;
+        }
+        let optional = std::mem::replace(&mut self.cells.get_mut(number ^ IN_CELL)[LENGTHS_BYTES - 1], FREED);
+        assert!(optional != FREED, "a cell that was freed twice would be given to two keys");
+        self.cells.free(number ^ IN_CELL);
     }
 
     /// Drops every record.
-    pub fn clear(&mut self) {
-        self.records.clear();
-        self.record_bytes = 0;
+    pub(crate) fn clear(&mut self) {
+        *self = Self::new();
     }
 
-    /// Bytes of memory in use, including what the allocator rounds up and the slots.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.record_bytes + self.records.bytes()
+    /// Bytes of memory in use, including what is rounded up.
+    pub(crate) fn bytes(&self) -> usize {
+        self.cells.bytes() + self.whole_bytes + self.whole.bytes()
     }
 }
 
@@ -103,35 +188,60 @@ pub fn allocation_bytes(bytes: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use annulus_object::Actor;
+
     use super::*;
 
-    #[test]
-    fn records_come_back_and_bytes_return_to_nothing() {
-        let mut store = MemoryStore::new();
-        let mut numbers = Vec::new();
-        for n in 0..10_000usize {
-            let number = store.insert_with(n % 300, |record| record.fill(n as u8));
-            numbers.push(number);
+    fn fields<'a>(key: &'a [u8], value: &'a [u8], expires_at_ms: u64) -> RecordFields<'a> {
+        RecordFields {
+            dot: Dot::new(Clock::from_unix_ms(1_900_000_000_000, 1), Actor::new(3, 1)),
+            hash: key.len() as u128,
+            partition: 7,
+            partition_incarnation: 0,
+            kind: Kind::Value,
+            floor: Clock::ZERO.next(),
+            expires_at_ms,
+            context: &[],
+            value_dot: None,
+            ends_at_ms: 0,
+            key,
+            value,
         }
-        for (n, number) in numbers.iter().enumerate() {
-            let record = store.get(*number).unwrap();
-            assert!(record.len() == n % 300 && record.iter().all(|byte| *byte == n as u8));
-        }
-        for number in &numbers {
-            assert!(store.remove(*number).is_some() && store.remove(*number).is_none());
-        }
-        assert_eq!((store.bytes(), store.records.len()), (0, 0));
+    }
+
+    fn read(store: &mut MemoryStore, number: u64) -> Vec<u8> {
+        let RecordFields { partition, dot, floor, .. } = fields(b"", b"", 0);
+        store.get(number, Indexed { partition, dot, floor }, |key| key.len() as u128).bytes().to_vec()
     }
 
     #[test]
-    fn bytes_follow_the_records() {
+    fn records_of_all_lengths_come_back_as_they_were_written() {
+        let (mut store, mut overwritten) = (MemoryStore::new(), 0);
+        for (key, expires_at_ms) in [(0, 0), (16, 0), (16, 99), (255, 99), (256, 0)] {
+            for value in 0..600 {
+                let first = fields(&[1; 256][..key], &[2; 600][..value], expires_at_ms);
+                let second = RecordFields { value: &[3; 600][..=value], ..first };
+                let number = store.insert(record::in_memory(&first));
+                assert_eq!(read(&mut store, number), record::in_memory(&first));
+                let fits = store.overwrite(number, &second, record::encoded_bytes(&second));
+                assert_eq!(read(&mut store, number), record::in_memory(if fits { &second } else { &first }));
+                overwritten += usize::from(fits);
+                store.remove(number);
+                assert_eq!(store.bytes(), 0);
+            }
+        }
+        assert!((2_500..3_000).contains(&overwritten), "{overwritten}");
+    }
+
+    #[test]
+    fn a_short_record_takes_four_bytes_beside_key_and_value() {
         let mut store = MemoryStore::new();
-        let first = store.insert(vec![0; 100].into());
-        assert_eq!(store.bytes(), 112 + 16);
-        store.insert(vec![0; 1025].into());
-        assert_eq!(store.bytes(), 112 + 1280 + 2 * 16);
+        store.insert(record::in_memory(&fields(&[1; 16], &[2; 100], 0)));
+        assert_eq!(store.bytes(), 120);
+        store.insert(record::in_memory(&fields(&[1; 16], &[2; 1000], 0)));
+        assert_eq!(store.bytes(), 120 + 1280 + 16);
         store.clear();
-        assert!(store.bytes() == 0 && store.records.len() == 0 && store.get(first).is_none());
+        assert_eq!(store.bytes(), 0);
     }
 
     #[test]

@@ -18,7 +18,8 @@ pub(crate) fn prefetch<T>(place: &T) {
 /// Asks for the first `bytes` bytes of `memory`, line by line.
 #[inline(always)]
 pub(crate) fn prefetch_bytes(memory: &[u8], bytes: usize) {
-    for line in memory[..bytes.min(memory.len())].chunks(64) {
-        prefetch(&line[0]);
-    }
+    let memory = &memory[..bytes.min(memory.len())];
+    memory.chunks(64).for_each(|line| prefetch(&line[0]));
+    // Bytes that begin within a line end in one more.
+    memory.last().into_iter().for_each(prefetch);
 }

@@ -32,7 +32,7 @@ pub use objects::ObjectFound;
 pub(crate) use objects::{Stored, expiries_in};
 
 /// Steps of [`Engine::warm`].
-pub const WARM_STEPS: u8 = 4;
+pub const WARM_STEPS: u8 = 3;
 /// Bytes of a record that are asked for; the processor sees by itself where a longer read goes.
 const WARM_BYTES: usize = 256;
 
@@ -58,6 +58,9 @@ impl<D: Disk> Engine<D> {
 
     /// Looks a key up; `fetched` serves while it is still the key's current record.
     pub fn find_with<'a>(&'a mut self, key: &Key<'_>, now_ms: u64, fetched: Option<&'a Rc<Record>>) -> Found<'a> {
+        if self.is_memory() {
+            return self.find_in_memory(key, now_ms);
+        }
         if let Some(pending) = self.pending.get(key.hash) {
             let (record, after) = (pending.view(), self.wait_for(pending.commit));
             if self.is_flushed(record.dot().clock) {
@@ -72,10 +75,6 @@ impl<D: Disk> Engine<D> {
         let Some(entry) = self.visible(key.partition, hash, now_ms) else {
             return Found::Absent { after: self.after_flush() };
         };
-        if self.is_memory() {
-            let bytes = self.store.get(entry.place.raw()).expect("the index names records that are there");
-            return shown_of(RecordRef::checked_before(bytes), key, now_ms);
-        }
         // Two siblings may have one clock, of which only the larger actor's is shown.
         let dot = Dot::new(entry.clock, version_of(&self.actors, &self.side, key.partition, &entry).0);
         if let Some(fetched) = fetched {
@@ -106,18 +105,36 @@ impl<D: Disk> Engine<D> {
         Found::OnDisk(plan(segments, partition_files, key.partition, &entry))
     }
 
+    /// Without files no write is ever pending.
+    #[inline]
+    fn find_in_memory(&mut self, key: &Key<'_>, now_ms: u64) -> Found<'_> {
+        match self.visible(key.partition, IndexHash::of(key.hash), now_ms) {
+            Some(entry) => shown_of(self.record_in_memory(key.partition, &entry, Some(key.hash)), key, now_ms),
+            None => Found::Absent { after: None },
+        }
+    }
+
     /// Asks for memory that looking this key up, or writing it, will need. To be called for several keys with step 0, then
     /// for all with step 1, and so on below [`WARM_STEPS`]: each step follows the pointers that the one before asked for, and
     /// the waits of all keys overlap.
     #[inline]
     pub fn warm(&self, key: &Key<'_>, step: u8) {
+        // With files a tree changes only when the write is durable.
+        if step < 2 && self.is_memory() {
+            self.trees.prefetch(key.partition, IndexHash::of(key.hash), step == 1);
+        }
+        self.warm_read(key, step);
+    }
+
+    /// As [`Engine::warm`], of a key that is only read.
+    #[inline]
+    pub fn warm_read(&self, key: &Key<'_>, step: u8) {
         let hash = IndexHash::of(key.hash);
         if step < 2 {
-            // With files a tree changes only when the write is durable.
-            if self.is_memory() {
-                self.trees.prefetch(key.partition, hash, step == 1);
+            // A node alone seldom needs the row before a write is durable.
+            if !self.config.is_alone || self.is_memory() {
+                self.side.prefetch(key.partition, hash, step == 1);
             }
-            self.side.prefetch(key.partition, hash, step == 1);
             return self.index.prefetch(key.partition, hash, step == 1);
         }
         let Some(entry) = self.index.get(key.partition, hash) else {
@@ -126,17 +143,11 @@ impl<D: Disk> Engine<D> {
         if entry.place.is_cold() && !self.is_memory() {
             return;
         }
-        let (raw, offset) = (entry.place.raw(), entry.place.offset());
-        let bytes = match (self.is_memory(), step) {
-            (true, 2) => return self.store.prefetch(raw),
-            (false, 2) => {
-                return self.resident.prefetch(&self.segments.get(entry.place.file).resident, offset);
-            }
-            (true, _) => self.store.get(raw),
-            (false, _) => {
-                let blocks = &self.segments.get(entry.place.file).resident;
-                self.resident.bytes(blocks, offset).map(|(bytes, _)| bytes)
-            }
+        let bytes = if self.is_memory() {
+            Some(self.store.memory(entry.place.raw()))
+        } else {
+            let blocks = &self.segments.get(entry.place.file).resident;
+            self.resident.bytes(blocks, entry.place.offset()).map(|(bytes, _)| bytes)
         };
         if let Some(bytes) = bytes {
             prefetch_bytes(bytes, class_bytes(entry.size_class).min(WARM_BYTES));

@@ -235,6 +235,13 @@ pub(crate) fn add_checksum(record: &mut [u8]) {
     }
 }
 
+/// A record without its checksum.
+pub(crate) fn in_memory(fields: &RecordFields<'_>) -> Vec<u8> {
+    let mut record = vec![0; encoded_bytes(fields)];
+    encode_in_memory(fields, &mut record);
+    record
+}
+
 /// As [`encode`], but without the checksum, which must be added before the record leaves memory.
 pub(crate) fn encode_in_memory(fields: &RecordFields<'_>, out: &mut [u8]) {
     fields.assert_valid();

@@ -251,6 +251,18 @@ impl SideTable {
         self.table(partition).len()
     }
 
+    /// Whether any row of a partition has entries of a context.
+    #[inline]
+    pub(crate) fn has_contexts(&self, partition: u16) -> bool {
+        self.with_context[self.partitions.slot(partition)] > 0
+    }
+
+    /// Whether a value of a partition may have expired of which that was not noted yet.
+    #[inline]
+    pub(crate) fn may_be_due(&self, partition: u16, now_ms: u64) -> bool {
+        self.earliest[Awaited::Expiry(now_ms).place()][self.partitions.slot(partition)].least() <= now_ms
+    }
+
     /// The key's row.
     #[must_use]
     #[inline]

@@ -36,6 +36,8 @@ use crate::work::Work;
 const ENTRIES_PER_TURN: usize = 4096;
 /// Records that are read from the log side by side.
 const READS_MAX: usize = 64;
+/// The same beside clients.
+const GENTLE_READS: usize = 8;
 /// A drain may take so long, in microseconds, before a transfer goes on without its end.
 const DRAIN_US_MAX: u64 = 10_000_000;
 /// The most bytes that are read at a time.
@@ -110,7 +112,7 @@ impl<D: Disk> Engine<D> {
             partition,
             bytes_max,
             position,
-            bytes: Vec::with_capacity(bytes_max),
+            bytes: Vec::new(),
             reader: None,
             fetched: Vec::new(),
             waits_until_us: None,
@@ -237,17 +239,17 @@ impl<D: Disk> Engine<D> {
         let (mut reads, mut read_bytes, mut last) = (Vec::new(), 0, None);
         for entry in found {
             let hash = entry.hash.high >> 1;
-            let is_full = transfer.bytes.len() + read_bytes >= transfer.bytes_max || reads.len() >= READS_MAX;
+            let is_full = transfer.bytes.len() + read_bytes >= transfer.bytes_max
+                || reads.len() >= self.pacing.portion(READS_MAX, GENTLE_READS);
             if is_full && last.is_some_and(|last| last != hash) {
                 transfer.position = Position::Index(hash);
                 break;
             }
             last = Some(hash);
             if self.is_memory() {
-                let bytes = self.store.get(entry.place.raw()).expect("the index names records that are there");
-                let start = transfer.bytes.len();
-                self.give(&RecordRef::checked_before(bytes), &mut transfer.bytes);
-                record::add_checksum(&mut transfer.bytes[start..]);
+                let mut bytes = self.record_in_memory(transfer.partition, &entry, None).bytes().to_vec();
+                record::add_checksum(&mut bytes);
+                self.give(&RecordRef::checked_before(&bytes), &mut transfer.bytes);
                 continue;
             }
             let (segment, offset) = (self.segments.get(entry.place.file), entry.place.offset());
@@ -264,6 +266,8 @@ impl<D: Disk> Engine<D> {
             reads.push(Fetch { file: segment.file.clone(), offset: start, bytes });
             read_bytes += class_bytes(entry.size_class);
             transfer.fetched.push(entry);
+            // A read of its own costs the device more than its record's bytes.
+            self.transfer_pace.spend(self.now_us, BLOCK_BYTES);
         }
         reads
     }
@@ -297,6 +301,7 @@ impl<D: Disk> Engine<D> {
     fn take_piece(&mut self, transfer: &mut Transfer<D::File>, bytes: &crate::AlignedBuffer) {
         let (number, mut reader) = transfer.reader.take().expect("a piece is of a file");
         reader.push(bytes);
+        transfer.bytes.reserve(bytes.len());
         let mut records: SmallVec<[(u64, usize); WARM_RECORDS as usize]> = SmallVec::new();
         while transfer.bytes.len() < transfer.bytes_max {
             let mut room = transfer.bytes_max - transfer.bytes.len();

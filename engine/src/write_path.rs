@@ -23,7 +23,7 @@ use crate::disk_level::DiskLevel;
 use crate::engine::{Engine, Key};
 use crate::frame::BLOCK_BYTES;
 use crate::hot_log::{Commit, Idle, LARGE, SMALL, Write};
-use crate::index::{Entry, IndexHash};
+use crate::index::{Entry, Flags, IndexHash};
 use crate::pending::PendingLimits;
 use crate::record::{self, Kind, RecordFields, RecordRef};
 use crate::trees::version_of;
@@ -441,7 +441,7 @@ impl<D: Disk> Engine<D> {
     /// The clock of a state of which a stamp's own actor and floor cover everything: nearly always. `None` of another one.
     #[inline]
     fn plain_clock_of_entry(&self, partition: u16, entry: &Entry) -> Option<Clock> {
-        if entry.has_siblings() || self.extra_of(partition, entry).is_some_and(|extra| !extra.context.is_empty()) {
+        if !self.is_plain(partition, entry) {
             return None;
         }
         let (actor, floor) = version_of(&self.actors, &self.side, partition, entry);
@@ -500,7 +500,13 @@ impl<D: Disk> Engine<D> {
 
     #[inline]
     pub(crate) fn has_expired(&self, partition: u16, entry: &Entry, now_ms: u64) -> bool {
-        self.expires_at(partition, entry).is_some_and(|at| is_expired(at, now_ms))
+        let has_expired = || self.expires_at(partition, entry).is_some_and(|at| is_expired(at, now_ms));
+        // A session is used far more often than one of its partition expires: then its row need not be looked for.
+        if entry.flags == Flags::EXTRA && !self.side.may_be_due(partition, now_ms) {
+            debug_assert!(!has_expired(), "nothing is due before the least instant");
+            return false;
+        }
+        has_expired()
     }
 
     /// When the entry's value expires.

@@ -28,8 +28,8 @@ impl<D: Disk> Engine<D> {
         if !is_due || !self.may_drain() || (self.index.tombstones() == 0 && !self.contexts.are_long()) {
             return;
         }
-        self.pacing.tidies_gone = true;
         self.pacing.sweeps = self.may_sweep();
+        self.pacing.tidies_gone = true;
         if !self.is_kept_for_gone() {
             return self.end_look();
         }
@@ -62,7 +62,8 @@ impl<D: Disk> Engine<D> {
         let has_gone = self.segments.iter().any(|(_, segment)| segment.gone > 0)
             || self.partition_files.iter().any(|(_, set)| set.gone() > 0);
         let bytes = estimate(self.live_bytes(), self.partitions.len() as u64);
-        has_gone && self.pacing.ingest < AT_REST_BYTES && seconds >= bytes / SWEPT_BYTES
+        let is_under_way = self.pacing.sweeps && self.pacing.tidies_gone;
+        has_gone && self.pacing.ingest < AT_REST_BYTES && (is_under_way || seconds >= bytes / SWEPT_BYTES)
     }
 
     /// Whether as much of the log is there for keys of which nothing is left as for all others; in a sweep, whether anything is.

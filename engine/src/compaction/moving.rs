@@ -17,6 +17,9 @@ use crate::segments::Use;
 use crate::work::Work;
 use crate::write_path::oldest_clock;
 
+/// Entries of the index that a gentle step moves.
+const GENTLE_ENTRIES: usize = 256;
+
 impl<D: Disk> Engine<D> {
     /// Makes all that was written durable.
     pub(super) fn sync_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
@@ -68,7 +71,7 @@ impl<D: Disk> Engine<D> {
 
     /// Lets the index point at the new runs, some entries at a time.
     pub(super) fn move_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
-        let mut left = self.config.limits.compaction_move_entries;
+        let mut left = self.pacing.portion(self.config.limits.compaction_move_entries, GENTLE_ENTRIES);
         while left > 0
             && let Some(mut sealed) = job.sealed.pop_front()
         {

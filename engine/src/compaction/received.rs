@@ -216,8 +216,7 @@ impl<D: Disk> Engine<D> {
     fn take_into_memory(&mut self, record: &RecordRef<'_>) {
         if self.is_news(record) {
             self.adopt_clocks(record.siblings().map(|sibling| sibling.dot), self.now_ms);
-            let number = self.store.insert(record.bytes().into());
-            self.enter_in_memory(record.partition(), number);
+            self.enter_in_memory(record.partition(), record.bytes().to_vec());
             self.counts.records_taken += 1;
         }
     }

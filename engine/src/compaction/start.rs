@@ -53,14 +53,15 @@ impl<D: Disk> Engine<D> {
             self.pacing.log_bytes = self.counts.bytes_written;
             self.pacing.refilled_us = self.now_us;
             let is_log_full = debts.iter().any(|(bytes, budget)| bytes > budget);
-            let disturbs = self.pacing.latency.is_disturbed();
+            let disturbs = self.pacing.is_gentle || self.pacing.latency.is_disturbed();
             let rate_min = self.config.limits.compaction_rate_min;
             let rate =
                 policy::rate(policy::Load { ingest: self.pacing.ingest, is_log_full, space, rate_min, disturbs });
-            // Partitions that move wait for the end of what is under way: it goes as fast as they may, and does not take long.
+            // Partitions that move wait for the end of what is under way: it goes as fast as they may, and without clients does not take long.
             // Batches that are held back for the clients' sake wait for nothing else.
             let is_awaited = self.may_take_received() || !self.transfers_waiting.is_empty();
             let soon = debts.iter().map(|(bytes, _)| bytes / AWAITED_S_MAX).sum();
+            let soon = if self.pacing.is_gentle { 0 } else { soon };
             let rate = if is_awaited { rate.max(self.transfer_pace.rate()).max(soon) } else { rate };
             let tokens = u128::from(rate) * u128::from(elapsed.min(100_000)) / 1_000_000;
             self.pacing.tokens = u64::try_from(tokens).unwrap_or(u64::MAX).max(1);
@@ -68,6 +69,13 @@ impl<D: Disk> Engine<D> {
         let delays = debts.iter().map(|(bytes, budget)| policy::write_delay_us(*bytes, *budget));
         let delay = delays.max().expect("there are two instances");
         self.pacing.write_delay_us = if self.pacing.paused { 0 } else { delay };
+        self.pacing.memory_bytes = self.compaction.as_ref().map_or(0, |job| job.memory_bytes());
+        let room = debts.iter().map(|(bytes, budget)| budget.saturating_sub(*bytes));
+        let room = room.fold(self.logs[usize::from(SMALL)].room(&self.segments), u64::min);
+        // Large records get their segments when they need them.
+        let is_pressed = self.closing || self.preparing[usize::from(LARGE)];
+        self.pacing.is_gentle = !is_pressed && policy::is_gentle(self.pacing.ingest, room, space);
+        self.disk.set_gentle(self.pacing.is_gentle);
         self.maybe_empty_log();
         self.clear_leftovers();
         self.carry_tails();

@@ -21,13 +21,16 @@ use crate::sealed_run::{PartitionFileHeader, RUN_BLOCK_BYTES, Replayed};
 
 /// Of records of other nodes no more is held back than this.
 const RECEIVED_BUFFER_BYTES: usize = 2 << 20;
+/// Bytes that a gentle step reads, writes or seals.
+const GENTLE_BYTES: usize = 64 << 10;
 
 impl<D: Disk> Engine<D> {
     /// The next read, with writes of the fullest writers where these hold too much.
     pub(super) fn read_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
         let mut step = Step { writes: self.flush_writers(job), ..Step::default() };
         if let Some(reader) = job.readers.front() {
-            let (offset, bytes) = reader.wanted(self.config.limits.compaction_read_bytes);
+            let (offset, bytes) =
+                reader.wanted(self.pacing.portion(self.config.limits.compaction_read_bytes, GENTLE_BYTES));
             if bytes > 0 {
                 step.read = Some((reader.file.clone(), offset, bytes));
             }
@@ -38,7 +41,7 @@ impl<D: Disk> Engine<D> {
         step
     }
 
-    /// When writers hold more than the budget, the fullest are written out until they hold half of the budget.
+    /// When writers hold more than the budget, the fullest are written out until they hold half of it; in a gentle step, until they are below it.
     fn flush_writers(&mut self, job: &mut Compaction<D::File>) -> Vec<WriteOp<D::File>> {
         let budget = match job.input {
             // Their sender waits until they are on the disk, so writing begins early.
@@ -52,7 +55,7 @@ impl<D: Disk> Engine<D> {
         fullest.sort_unstable_by(|a, b| b.cmp(a));
         let mut writes = Vec::new();
         for (_, part) in fullest {
-            if job.buffered <= budget / 2 {
+            if job.buffered <= budget - self.pacing.portion(budget / 2, GENTLE_BYTES) {
                 break;
             }
             let writer = job.writers.get_mut(&part).expect("it was just listed");
@@ -260,7 +263,7 @@ impl<D: Disk> Engine<D> {
         let unsealed: Vec<Part> =
             job.writers.iter().filter(|(_, writer)| !writer.is_sealed).map(|(part, _)| *part).collect();
         for part in unsealed {
-            if bytes > self.config.limits.compaction_seal_bytes {
+            if bytes > self.pacing.portion(self.config.limits.compaction_seal_bytes, GENTLE_BYTES) {
                 break;
             }
             let (sequence, replaces_below, drained) = self.run_identity(job, part);

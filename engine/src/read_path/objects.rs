@@ -158,11 +158,10 @@ impl<D: Disk> Engine<D> {
         wanted: &[Dot],
         fetched: Option<&'a Rc<Record>>,
     ) -> Stored<'a> {
-        let Self { store, cache, resident, segments, partition_files, .. } = self;
-        if self.config.durability == crate::Durability::Memory {
-            let bytes = store.get(entry.place.raw()).expect("the index names records that are there");
-            return Stored::Here(RecordRef::checked_before(bytes));
+        if self.is_memory() {
+            return Stored::Here(self.record_in_memory(partition, entry, hash));
         }
+        let Self { cache, resident, segments, partition_files, .. } = self;
         let serves = |record: &RecordRef<'_>| {
             let has = |dot: &Dot| record.siblings().any(|sibling| sibling.dot == *dot && sibling.value.is_some());
             IndexHash::of(record.hash()) == entry.hash && wanted.iter().all(has)

@@ -82,7 +82,7 @@ impl<D: Disk> Engine<D> {
 
     fn scan_entry(&mut self, partition: u16, entry: &Entry) -> ScanEntry {
         if self.is_memory() {
-            let bytes = self.store.get(entry.place.raw()).expect("the index names records that are there");
+            let bytes = self.record_in_memory(partition, entry, None).bytes();
             return ScanEntry::InMemory(Rc::new(Record::new(Rc::from(bytes))));
         }
         let in_log = (!entry.place.is_cold()).then(|| self.segments.get(entry.place.file));

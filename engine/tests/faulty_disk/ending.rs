@@ -2,7 +2,7 @@
 
 use crate::support::{AFTER_MS, Node, limits, partition_of, tiny};
 use annulus_engine::{Durability, ObjectFound};
-use annulus_object::{Actor, Clock, Context, Dot, Object, Sibling};
+use annulus_object::{Actor, Clock, Context, Dot, Object, ObjectView, Sibling};
 
 /// A value that another node has written, which expires and ends so many milliseconds from now; 0 is never.
 fn value(node: &Node, number: u64, bytes: usize, (expires_in, ends_in): (u64, u64)) -> Object {
@@ -51,6 +51,20 @@ fn what_has_ended_leaves_nothing_and_is_not_back_after_a_start() {
             assert_eq!(left(&node), empty, "records that are still in the log are let go of once more");
         }
     }
+}
+
+#[test]
+fn a_hint_in_memory_keeps_its_name_when_its_value_expires() {
+    let mut node = Node::among_others(Durability::Memory, tiny());
+    let (mut bytes, now_ms) = (Vec::new(), node.now_ms);
+    value(&node, 1, 50, (500, 0)).encode(&mut bytes);
+    let core = &mut node.cores[0];
+    core.add_hint_partition(9).unwrap();
+    let hint = core.hint_key(&core.key(b"k", partition_of(b"k")), 9).unwrap();
+    core.merge(&hint, &ObjectView::check(&bytes).unwrap(), now_ms).unwrap();
+    node.pass(AFTER_MS + 500);
+    assert_eq!(node.cores[0].hint_count(9), 1);
+    assert!(node.cores[0].versions(&hint).latest().unwrap().deletes);
 }
 
 /// A session under a name that another one had: its record knows nothing of the one that has left.
