@@ -3,4 +3,5 @@
 pub mod background;
 pub mod disk;
 pub mod driver;
+pub mod helper;
 pub mod pulse;

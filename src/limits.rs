@@ -93,6 +93,8 @@ pub const IDLE_SLEEP: Duration = Duration::from_millis(100);
 /// How long a core may sleep while background work of its executor is under way. Whatever ends there is seen only after that, and
 /// to make a file takes several such operations, one behind the other.
 pub const BACKGROUND_SLEEP: Duration = Duration::from_micros(100);
+/// The same while that work is gentle; the executor does not run more often then.
+pub const GENTLE_SLEEP: Duration = Duration::from_micros(500);
 /// Time between two runs of a core's housekeeping.
 pub const TICK: Duration = Duration::from_millis(20);
 /// Time before a listener that could not accept tries again.

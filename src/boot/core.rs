@@ -18,6 +18,7 @@ use crate::config::Durability;
 use crate::env::background::Background;
 use crate::env::disk::RingDisk;
 use crate::env::driver::{BASE_LISTENER, CORE_LISTENER, Doorbells, Driver, Ended, now, steady_ns};
+use crate::env::helper::Helper;
 use crate::env::pulse::Gate;
 use crate::node::Phase;
 use crate::node::core_map::CoreMap;
@@ -83,9 +84,9 @@ impl CoreStart {
         let doorbell = doorbells[usize::from(core)].set(Doorbell::new(ring.address()));
         assert!(doorbell.is_ok(), "a core starts once");
         let bell = ring.bell().map_err(|error| format!("its bell cannot be made: {error}"))?;
-        let (inbox_sender, inbox) = CoreInbox::new(bell);
+        let (inbox_sender, inbox) = CoreInbox::new(bell.clone());
         assert!(start.node.inboxes[usize::from(core)].set(inbox_sender).is_ok(), "a core starts once");
-        let disk = RingDisk::new(&start.node.config.data, start.inventory.clone());
+        let disk = RingDisk::new(&start.node.config.data, start.inventory.clone()).with_helper(Helper::ringing(bell));
         let mut engine =
             engine::Engine::open(disk.clone(), engine_config(&start, core)).await.map_err(|error| error.to_string())?;
         log_recovery(core, &engine);

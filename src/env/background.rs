@@ -1,7 +1,6 @@
 //! What a core's executor does beside the turns: preparing segments, storing a new incarnation.
 //!
-//! Invariant: while anything is under way the executor's gate is open and the driver gives way after every turn; it is closed
-//! only by the driver, when it runs again and nothing is under way.
+//! Invariant: the executor's gate is open while the driver gives way: only then can the executor fall asleep.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -13,7 +12,9 @@ use annulus_object::Actor;
 use glommio::{Latency, Shares, TaskQueueHandle};
 
 use super::disk::RingDisk;
+use super::helper::Helper;
 use super::pulse::Gate;
+use crate::limits;
 use crate::node::snapshot::{self, Desk};
 
 /// Shares of the executor's time that background work has beside the turns' [`TURN_SHARES`].
@@ -90,12 +91,21 @@ impl Background {
         self.spawn(async move { BackgroundDone::Work(work.run().await) });
     }
 
-    /// Begins to store a new incarnation.
+    /// Begins to store a new incarnation. Clients' writes wait for that, so it has a thread of its own: the helper may be busy with a
+    /// compaction for seconds.
     pub fn take_incarnation(&self) {
         let take = Arc::clone(&self.take_incarnation);
-        self.spawn(
-            async move { BackgroundDone::Incarnation(glommio::executor().spawn_blocking(move || take()).await) },
-        );
+        let thread = std::thread::Builder::new().name("incarnation".into()).spawn(move || take());
+        let take = Arc::clone(&self.take_incarnation);
+        self.spawn(async move {
+            let Ok(thread) = thread else {
+                return BackgroundDone::Incarnation(glommio::executor().spawn_blocking(move || take()).await);
+            };
+            while !thread.is_finished() {
+                glommio::timer::sleep(limits::BACKGROUND_SLEEP).await;
+            }
+            BackgroundDone::Incarnation(thread.join().expect("a panic ends the process"))
+        });
     }
 
     /// Begins what a snapshot wants done.
@@ -109,7 +119,6 @@ impl Background {
     fn spawn(&self, work: impl Future<Output = BackgroundDone> + 'static) {
         let (running, done) = (Rc::clone(&self.running), Rc::clone(&self.done));
         running.set(running.get() + 1);
-        self.gate.open();
         let task = async move {
             let result = work.await;
             done.borrow_mut().push(result);
@@ -121,6 +130,11 @@ impl Background {
     /// True while work is under way.
     pub fn is_running(&self) -> bool {
         self.running.get() > 0
+    }
+
+    /// True while work is under way of whose end no bell tells. A task waits for one piece of the helper's work at a time.
+    pub fn needs_looks(&self, helper: &Helper) -> bool {
+        self.running.get() > helper.awaited()
     }
 
     /// True when results wait to be taken.
@@ -136,10 +150,9 @@ impl Background {
     /// Lets the executor go on with what is under way; at once back when nothing is.
     pub async fn give_way(&self) {
         if self.is_running() {
+            self.gate.open();
             glommio::executor().yield_task_queue_now().await;
-            if !self.is_running() {
-                self.gate.close();
-            }
+            self.gate.close();
         }
     }
 }

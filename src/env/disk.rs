@@ -18,10 +18,14 @@ use annulus_engine::{AlignedBuffer, Completion, Disk, DiskError, File, OpenMode,
 use annulus_net::ring::{Ring, StableBytes};
 use glommio::io::{DmaFile, OpenOptions};
 
+use super::helper::Helper;
+use crate::limits;
 use crate::node_meta::inventory::Inventory;
 
 /// Bytes of one transfer off the hot path: below every device's maximum, which some drivers do not enforce well.
 const TRANSFER_BYTES: usize = 512 << 10;
+/// The same while the helper is gentle.
+const GENTLE_BYTES: usize = 128 << 10;
 
 /// A file operation's buffer while the kernel has it.
 pub struct InFlight {
@@ -62,6 +66,7 @@ pub type SharedInventory = Arc<Mutex<Inventory>>;
 pub struct RingDisk {
     root: Rc<Path>,
     hot: HotQueue,
+    helper: Helper,
     inventory: Option<SharedInventory>,
     /// Files that may be new, and whose names are not durable yet.
     made: Rc<RefCell<BTreeSet<String>>>,
@@ -70,7 +75,18 @@ pub struct RingDisk {
 impl RingDisk {
     /// A disk below `root`, which exists. Its files are listed in `inventory`, where there is one.
     pub fn new(root: &Path, inventory: Option<SharedInventory>) -> Self {
-        Self { root: root.into(), hot: HotQueue::default(), inventory, made: Rc::default() }
+        Self { root: root.into(), hot: HotQueue::default(), helper: Helper::default(), inventory, made: Rc::default() }
+    }
+
+    /// The same disk, whose blocking work is this helper's.
+    #[must_use]
+    pub fn with_helper(self, helper: Helper) -> Self {
+        Self { helper, ..self }
+    }
+
+    /// Who does its blocking work.
+    pub fn helper(&self) -> &Helper {
+        &self.helper
     }
 
     /// Hands the operations that were started to the ring.
@@ -95,11 +111,14 @@ impl RingDisk {
         paths: Vec<String>,
         failed: impl Fn(io::Error) -> io::Result<()> + Send + 'static,
     ) -> Result<(), DiskError> {
+        // Whoever closes a removed file last waits until its blocks are freed, and that must not be the core. The executor closes files
+        // that were dropped when it next looks at its timers.
+        glommio::timer::sleep(limits::BACKGROUND_SLEEP).await;
         self.made.borrow_mut().retain(|made| !paths.contains(made));
         let (root, inventory) = (self.root.to_path_buf(), self.inventory.clone());
-        blocking("remove", move || {
+        blocking(&self.helper, "remove", move |helper| {
             note(inventory.as_ref(), |inventory| inventory.remove(paths.iter().map(String::as_str)));
-            paths.iter().try_for_each(|path| std::fs::remove_file(root.join(path)).or_else(&failed))
+            paths.iter().try_for_each(|path| helper.paced(|| std::fs::remove_file(root.join(path))).or_else(&failed))
         })
         .await
     }
@@ -113,13 +132,22 @@ fn note(inventory: Option<&SharedInventory>, change: impl FnOnce(&mut Inventory)
 }
 
 async fn blocking<T: Send + 'static>(
+    helper: &Helper,
     what: &'static str,
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    work: impl FnOnce(&Helper) -> io::Result<T> + Send + 'static,
 ) -> Result<T, DiskError> {
-    glommio::executor().spawn_blocking(work).await.map_err(|error| disk_error(what, &error))
+    helper.run(work).await.map_err(|error| disk_error(what, &error))
 }
 
-fn fill_zeros(path: &Path, bytes: u64) -> io::Result<()> {
+fn write_in_parts(helper: &Helper, file: &std::fs::File, mut offset: u64, bytes: &[u8]) -> io::Result<()> {
+    for part in bytes.chunks(if helper.is_gentle() { GENTLE_BYTES } else { TRANSFER_BYTES }) {
+        helper.paced(|| file.write_all_at(part, offset))?;
+        offset += part.len() as u64;
+    }
+    Ok(())
+}
+
+fn fill_zeros(helper: &Helper, path: &Path, bytes: u64) -> io::Result<()> {
     let file = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)?;
     match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
         // Where space cannot be reserved, writing the zeros takes it all the same.
@@ -130,15 +158,20 @@ fn fill_zeros(path: &Path, bytes: u64) -> io::Result<()> {
     zeros.resize_zeroed(TRANSFER_BYTES);
     for offset in (0..bytes).step_by(TRANSFER_BYTES) {
         let part = usize::try_from(bytes - offset).map_or(TRANSFER_BYTES, |rest| rest.min(TRANSFER_BYTES));
-        file.write_all_at(&zeros.as_slice()[..part], offset)?;
+        write_in_parts(helper, &file, offset, &zeros.as_slice()[..part])?;
     }
     Ok(())
 }
 
-/// Syncs files from a few threads: the kernel makes one flush of what comes while the device is busy with another.
-fn sync_side_by_side(paths: &[PathBuf]) -> io::Result<()> {
+/// Syncs files, in a hurry from a few threads: the kernel makes one flush of what comes while the device is busy with another.
+fn sync_files(helper: &Helper, mut paths: &[PathBuf]) -> io::Result<()> {
     const THREADS: usize = 4;
     let sync = |paths: &[PathBuf]| paths.iter().try_for_each(|path| std::fs::File::open(path)?.sync_data());
+    while helper.is_gentle()
+        && let Some(first) = paths.split_off(..1)
+    {
+        helper.paced(|| sync(first))?;
+    }
     if paths.len() <= THREADS {
         return sync(paths);
     }
@@ -185,7 +218,7 @@ impl Disk for RingDisk {
 
     async fn create_directory(&self, path: &str) -> Result<(), DiskError> {
         let (root, path) = (self.root.to_path_buf(), self.path(path));
-        blocking("create directory", move || {
+        blocking(&self.helper, "create directory", move |_| {
             std::fs::create_dir_all(&path)?;
             // Each directory on the way may be new, and its name is in the one above it.
             let above = path.ancestors().skip(1).take_while(|above| above.starts_with(&root));
@@ -196,7 +229,7 @@ impl Disk for RingDisk {
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, DiskError> {
         let path = self.path(directory);
-        blocking("list directory", move || {
+        blocking(&self.helper, "list directory", move |_| {
             let entries = match std::fs::read_dir(&path) {
                 Ok(entries) => entries,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -232,7 +265,7 @@ impl Disk for RingDisk {
         if mode == OpenMode::Prepare && !below.starts_with('/') {
             self.made.borrow_mut().insert(below.to_owned());
         }
-        Ok(RingFile { path: path.into(), file: Rc::new(file), hot: Rc::clone(&self.hot) })
+        Ok(RingFile { path: path.into(), file: Rc::new(file), hot: Rc::clone(&self.hot), helper: self.helper.clone() })
     }
 
     async fn remove(&self, path: &str) -> Result<(), DiskError> {
@@ -246,19 +279,19 @@ impl Disk for RingDisk {
 
     async fn link(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let (from, to) = (self.path(from), self.path(to));
-        blocking("link", move || std::fs::hard_link(from, to)).await
+        blocking(&self.helper, "link", move |_| std::fs::hard_link(from, to)).await
     }
 
     async fn remove_directory(&self, path: &str) -> Result<(), DiskError> {
         let path = self.path(path);
-        blocking("remove directory", move || std::fs::remove_dir(path)).await
+        blocking(&self.helper, "remove directory", move |_| std::fs::remove_dir(path)).await
     }
 
     async fn sync_directory(&self, path: &str) -> Result<(), DiskError> {
         let is_inside = |file: &String| file.rsplit_once('/').is_some_and(|(directory, _)| directory == path);
         let made: Vec<String> = self.made.borrow_mut().extract_if(.., is_inside).collect();
         let (path, inventory) = (self.path(path), self.inventory.clone());
-        blocking("sync directory", move || {
+        blocking(&self.helper, "sync directory", move |_| {
             std::fs::File::open(path)?.sync_all()?;
             note(inventory.as_ref(), |inventory| inventory.add(made));
             Ok(())
@@ -270,12 +303,10 @@ impl Disk for RingDisk {
         // In one go on a helper thread, as filling is.
         let writes: Vec<_> =
             writes.into_iter().map(|(file, offset, buffer)| (file.path.to_path_buf(), offset, buffer)).collect();
-        blocking("write", move || {
+        blocking(&self.helper, "write", move |helper| {
             for (path, offset, buffer) in writes {
                 let file = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)?;
-                for (index, part) in buffer.as_slice().chunks(TRANSFER_BYTES).enumerate() {
-                    file.write_all_at(part, offset + (index * TRANSFER_BYTES) as u64)?;
-                }
+                write_in_parts(helper, &file, offset, buffer.as_slice())?;
             }
             Ok(())
         })
@@ -284,7 +315,11 @@ impl Disk for RingDisk {
 
     async fn sync_many(&self, files: Vec<RingFile>) -> Result<(), DiskError> {
         let paths: Vec<_> = files.into_iter().map(|file| file.path.to_path_buf()).collect();
-        blocking("sync", move || sync_side_by_side(&paths)).await
+        blocking(&self.helper, "sync", move |helper| sync_files(helper, &paths)).await
+    }
+
+    fn set_gentle(&self, is_gentle: bool) {
+        self.helper.set_gentle(is_gentle);
     }
 
     fn space(&self) -> Result<Space, DiskError> {
@@ -300,6 +335,7 @@ pub struct RingFile {
     path: Rc<Path>,
     file: Rc<DmaFile>,
     hot: HotQueue,
+    helper: Helper,
 }
 
 impl RingFile {
@@ -321,7 +357,7 @@ impl File for RingFile {
     async fn fill_zeros(&self, bytes: u64) -> Result<(), DiskError> {
         let path = self.path.to_path_buf();
         // In one go on a helper thread: step by step it would wait for the executor's turn a hundred times.
-        blocking("fill", move || fill_zeros(&path, bytes)).await
+        blocking(&self.helper, "fill", move |helper| fill_zeros(helper, &path, bytes)).await
     }
 
     async fn truncate(&self, bytes: u64) -> Result<(), DiskError> {

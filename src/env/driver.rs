@@ -1,8 +1,8 @@
 //! Drives one core: completions in, one turn of the shard loop, effects out, one system call.
 //!
 //! The driver is a task of the core's executor, but sleeps in the ring, not in the executor: a request then costs neither a
-//! park nor a wake-up of the executor. While background work is under way (preparing segments, …) it sleeps briefly and
-//! yields after every turn, so that the executor's own completions are seen.
+//! park nor a wake-up of the executor. While background work waits for the executor's own completions, the driver sleeps
+//! briefly and yields after every turn, so that these are seen.
 //!
 //! Invariant: between `about_to_sleep` and the system call the queues from other cores are looked at once more, so a wake-up
 //! is never missed.
@@ -66,6 +66,10 @@ pub struct Driver {
     /// How well looking for completions before sleeping has paid lately.
     spin_credit: u32,
     spins_skipped: u32,
+    /// The last turn has sent something to other cores.
+    has_told_cores: bool,
+    /// When the turn began after which the executor ran last.
+    gave_way: Instant,
 }
 
 impl Driver {
@@ -97,6 +101,8 @@ impl Driver {
             gathered_turns: 0,
             spin_credit: 0,
             spins_skipped: 0,
+            has_told_cores: false,
+            gave_way: Instant::now(),
         }
     }
 
@@ -113,6 +119,8 @@ impl Driver {
                 self.ring.submit()?;
                 self.spin();
             }
+            // Not before: while this core looks by itself, others need no system call to reach it.
+            let wait = if wait != Wait::No && self.may_sleep() { wait } else { Wait::No };
             self.ring.turn(wait)?;
             self.doorbell().awake();
             self.turn_began = Instant::now();
@@ -131,7 +139,10 @@ impl Driver {
                 Progress::Drain => self.drain(),
                 Progress::Ended => break,
             }
-            self.background.give_way().await;
+            if self.must_give_way() {
+                self.gave_way = self.turn_began;
+                self.background.give_way().await;
+            }
         }
         self.background.end();
         while self.background.is_running() || self.ring.file_operations() > 0 {
@@ -147,26 +158,36 @@ impl Driver {
         self.doorbells[usize::from(self.core)].get().expect("a core's doorbell exists before its driver")
     }
 
+    /// Whether the executor runs behind this turn. Steps of gentle work are kept apart, so that clients are served in between.
+    fn must_give_way(&self) -> bool {
+        let helper = self.disk.helper();
+        self.background.needs_looks(helper)
+            && (!helper.is_gentle() || self.turn_began - self.gave_way >= limits::GENTLE_SLEEP)
+    }
+
     fn wait(&mut self) -> Wait {
         let mut most = self.shard.sleep_at_most();
-        if self.background.is_running() {
-            most = most.min(limits::BACKGROUND_SLEEP);
+        if self.background.needs_looks(self.disk.helper()) {
+            most =
+                most.min(if self.disk.helper().is_gentle() { limits::GENTLE_SLEEP } else { limits::BACKGROUND_SLEEP });
         }
         if most == Duration::ZERO || self.background.has_results() || !self.handovers.is_empty() {
             return Wait::No;
         }
-        if self.doorbells.len() > 1 {
-            self.doorbell().about_to_sleep();
-            let has_arrivals = if self.shard.takes_requests() {
-                !self.shard.mesh().is_quiet()
-            } else {
-                self.shard.mesh().has_replies()
-            };
-            if has_arrivals {
-                return Wait::No;
-            }
-        }
         Wait::AtMost(most)
+    }
+
+    /// Tells other cores that they have to wake this one. False where something of theirs has come already.
+    fn may_sleep(&mut self) -> bool {
+        if self.doorbells.len() > 1 && !self.has_arrivals() {
+            self.doorbell().about_to_sleep();
+        }
+        !self.has_arrivals()
+    }
+
+    /// Whether other cores have sent something that this one takes now.
+    fn has_arrivals(&mut self) -> bool {
+        if self.shard.takes_requests() { !self.shard.mesh().is_quiet() } else { self.shard.mesh().has_replies() }
     }
 
     /// True when requests wait in the ring, but for so many turns in a row only.
@@ -178,8 +199,12 @@ impl Driver {
         self.gathered_turns > 0
     }
 
-    /// Whether looking has paid lately. Where requests are further apart a core soon gives it up, and tries again only now and then.
+    /// Whether another core may answer at once, and looking for that has paid lately. A client takes longer than a sleep costs. Where
+    /// messages are further apart a core soon gives looking up, and tries again only now and then.
     fn may_spin(&mut self) -> bool {
+        if !self.has_told_cores {
+            return false;
+        }
         if self.spin_credit == 0 {
             self.spins_skipped += 1;
             if self.spins_skipped < limits::SPIN_RETRY_TURNS {
@@ -190,12 +215,12 @@ impl Driver {
         true
     }
 
-    /// Looks for completions for a few microseconds before it sleeps: a request that comes meanwhile costs neither this core
-    /// a sleep nor its client a wake-up.
+    /// Looks for completions for a few microseconds before it sleeps: a message that comes meanwhile costs neither this core
+    /// a sleep nor its sender a wake-up.
     fn spin(&mut self) {
         let began = Instant::now();
         while began.elapsed() < limits::SPIN {
-            if self.ring.has_work() {
+            if self.ring.has_work() || self.has_arrivals() {
                 self.spin_credit = (self.spin_credit + 1).min(limits::SPIN_CREDIT_MAX);
                 return;
             }
@@ -205,6 +230,10 @@ impl Driver {
     }
 
     fn take_events(&mut self) {
+        if self.ring.arrivals().nth(1).is_some() {
+            // Several clients are at work: what gathers during a sleep is served cheaper than what is waited for one by one.
+            (self.spin_credit, self.spins_skipped) = (0, 0);
+        }
         let Self { ring, shard, node, handovers, core, .. } = self;
         let (mut adopted, mut has_no_descriptors) = (Vec::new(), false);
         shard.warm_arrivals(ring.arrivals());
@@ -342,6 +371,7 @@ impl Driver {
             if receives { self.ring.resume(connection) } else { self.ring.pause(connection) }
         }
         outbox.closes.drain(..).for_each(|connection| self.ring.close(connection));
+        self.has_told_cores = !outbox.wakes.is_empty();
         outbox.wakes.drain(..).for_each(|core| self.ring_at(core));
         outbox.dials.drain(..).for_each(|dial| self.dial(dial));
         outbox.operations.drain(..).for_each(|operation| self.operate(operation));

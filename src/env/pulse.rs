@@ -81,12 +81,16 @@ impl Drop for Pulse {
 
 fn beat(sleepers: &[Sleeper], ends: &AtomicBool) {
     while !ends.load(Ordering::Acquire) {
+        // A gate is mostly open for microseconds. Opening it meanwhile wakes nobody, and one that has closed again needs no signal.
+        std::thread::sleep(PERIOD);
         let mut any = false;
         for sleeper in sleepers.iter().filter(|sleeper| sleeper.may_sleep.load(Ordering::Acquire)) {
             any = true;
             sleeper.interrupt();
         }
-        if any { std::thread::park_timeout(PERIOD) } else { std::thread::park() }
+        if !any {
+            std::thread::park();
+        }
     }
 }
 
