@@ -233,7 +233,10 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     if !plain || digits.len() > 19 {
         return None;
     }
-    std::str::from_utf8(text).ok()?.parse().ok()
+    // Nineteen digits fit 64 bits without a sign.
+    let add = |sum: u64, digit: &u8| digit.is_ascii_digit().then(|| sum * 10 + u64::from(digit - b'0'));
+    let amount = digits.iter().try_fold(0, add)?;
+    if digits.len() == text.len() { i64::try_from(amount).ok() } else { 0_i64.checked_sub_unsigned(amount) }
 }
 
 #[cfg(test)]

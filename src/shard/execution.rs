@@ -180,6 +180,13 @@ impl<D: Disk> Execution<D> {
         }
     }
 
+    /// The same of keys that are only read.
+    pub fn warm_reads<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, keys: impl Fn() -> Keys) {
+        for step in 0..WARM_STEPS {
+            keys().for_each(|key| self.store.engine().warm_read(key, step));
+        }
+    }
+
     /// Runs a command on keys. Its reply goes into `out`, or later to `to`.
     #[inline]
     pub fn run(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo, out: &mut Vec<u8>) -> Reply {

@@ -4,6 +4,7 @@
 
 use std::rc::Rc;
 
+use annulus_engine::record::Kind;
 use annulus_engine::{Commit, Disk, Engine, Found, Key, ReadError, Record, Refusal};
 
 use super::Outcome;
@@ -47,6 +48,9 @@ impl<'v, D: Disk> Keys<'v> for EngineKeys<'_, D> {
         };
         match self.engine.find_with(key, now_ms, fetched) {
             Found::Absent { after } => Looked::Absent(after),
+            Found::Here { record, after } if record.kind() == Kind::Value => {
+                Looked::Here(look(ValueRef { value: record.body(), expires_at_ms: record.expires_at_ms() }), after)
+            }
             Found::Here { record, after } => {
                 let shown = record.shown(now_ms).expect("what is found is shown");
                 let value = ValueRef { value: shown.value.unwrap_or_default(), expires_at_ms: shown.expires_at_ms };

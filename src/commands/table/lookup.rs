@@ -28,7 +28,8 @@ pub fn lookup(name: &[u8]) -> Option<&'static Row> {
     loop {
         let slot = &TABLE[at % SLOTS];
         let row = slot.row?;
-        if slot.name == packed {
+        // Word by word: compared as a whole, the name would go through memory.
+        if (slot.name[0] ^ packed[0]) | (slot.name[1] ^ packed[1]) | (slot.name[2] ^ packed[2]) == 0 {
             return Some(row);
         }
         at += 1;

@@ -10,12 +10,12 @@
 
 use std::time::Instant;
 
-use annulus_engine::{Disk, Key};
+use annulus_engine::Disk;
 use annulus_net::resp::{Parsed, Parser, Passed, Passing, ProtocolError, writer};
 use smallvec::SmallVec;
 
 use super::session::{Blocked, Requester};
-use crate::commands::transactions;
+use crate::commands::{table, transactions};
 use crate::node::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
@@ -45,10 +45,8 @@ struct Ahead<'a> {
     args: SmallVec<[&'a [u8]; 6]>,
     /// Where it ends, from the start of what was parsed.
     end: usize,
-    /// The request as it came.
-    raw: &'a [u8],
-    /// Its key, when it has one key that is this core's.
-    key: Option<Key<'a>>,
+    /// What is known of it.
+    known: Known<'a>,
 }
 
 /// What comes behind the commands.
@@ -90,7 +88,11 @@ impl<'a> Lookahead<'a> {
                     Some(args) => {
                         let raw = &input[end..end + consumed];
                         end += consumed;
-                        commands.push(Ahead { args: args.collect(), end, raw, key: None });
+                        commands.push(Ahead {
+                            args: args.collect(),
+                            end,
+                            known: Known { raw: Some(raw), ..Known::default() },
+                        });
                     }
                     None => break Then::Inline { consumed },
                 },
@@ -118,10 +120,14 @@ pub fn run<D: Disk>(
         let mut ahead = Lookahead::parse(parser, &input[*start..], dispatch.requester.client.authenticated);
         // Alone, a command would only wait in another place.
         if ahead.commands.len() > 1 {
-            for command in &mut ahead.commands {
-                command.key = dispatch.own_key(&command.args);
+            let mut writes = false;
+            for Ahead { args, known, .. } in &mut ahead.commands {
+                known.row = table::resolve(args[0], args.get(1).copied()).ok();
+                known.key = known.row.and_then(|row| dispatch.own_key(row, args));
+                writes |= known.row.is_some_and(|row| row.writes());
             }
-            dispatch.execution.warm(|| ahead.commands.iter().filter_map(|command| command.key.as_ref()));
+            let keys = || ahead.commands.iter().filter_map(|command| command.known.key.as_ref());
+            if writes { dispatch.execution.warm(keys) } else { dispatch.execution.warm_reads(keys) }
         }
         let parsed_from = *start;
         for command in &ahead.commands {
@@ -130,7 +136,7 @@ pub fn run<D: Disk>(
                 parser.reset();
                 return stopped;
             }
-            dispatch.run(&command.args, Known { key: command.key, raw: Some(command.raw) });
+            dispatch.run(&command.args, command.known);
             *start = parsed_from + command.end;
             if dispatch.routing.has_due() {
                 parser.reset();

@@ -33,6 +33,8 @@ use crate::shard::links::Links;
 /// What looking ahead has found out about a command.
 #[derive(Clone, Copy, Default)]
 pub struct Known<'a> {
+    /// Which command it is.
+    pub row: Option<&'static Row>,
     /// Its key, when it has one key that is this core's.
     pub key: Option<Key<'a>>,
     /// The request as it came.
@@ -60,7 +62,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let client = &mut self.requester.client;
         client.commands += 1;
         client.last_served = None;
-        match table::resolve(args[0], args.get(1).copied()) {
+        match known.row.map_or_else(|| table::resolve(args[0], args.get(1).copied()), Ok) {
             Ok(row) => self.check_and_route(row, args, known),
             Err(unknown) => self.refuse_with(|out| match unknown {
                 Unknown::Command => table::unknown_command(out, args[0], args[1..].iter().copied()),
@@ -238,8 +240,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// The key of a command on one key of this core; `None` also where its stored name is another one.
-    pub fn own_key<'k>(&self, args: &[&'k [u8]]) -> Option<Key<'k>> {
-        let row = table::resolve(args[0], args.get(1).copied()).ok()?;
+    pub fn own_key<'k>(&self, row: &Row, args: &[&'k [u8]]) -> Option<Key<'k>> {
         if row.route != Route::OneKey || !row.check_arity(args.len()) {
             return None;
         }
