@@ -83,6 +83,6 @@ fn a_node_whose_files_are_removed_takes_no_more_writes() {
         client.words("SET b 1").error().is_some_and(|error| error.contains("MISCONF"))
     });
     assert_eq!(client.words("GET a").bytes(), b"1");
-    assert!(node.said().contains("was removed under the running node"), "{}", node.said());
+    wait_until("the log to tell why", || node.said().contains("was removed under the running node"));
     node.expect_alive();
 }
