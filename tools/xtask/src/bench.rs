@@ -53,7 +53,7 @@ const OUTAGE_SECONDS: u32 = 24;
 const OUTAGE_SECONDS_QUICK: u32 = 12;
 
 /// Of a run in which members move, or stay.
-const MOVING_SECONDS: u32 = 90;
+const MOVING_SECONDS: u32 = 130;
 const MOVING_SECONDS_QUICK: u32 = 30;
 
 #[derive(clap::Args)]
@@ -64,7 +64,7 @@ pub struct Arguments {
     /// Interleaved rounds of every case
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
-    /// Length of one run [default: 4, with --quick 1; of compaction 60 and 5, of outage 24 and 12, of moving 90 and 30]
+    /// Length of one run [default: 4, with --quick 1; of compaction 60 and 5, of outage 24 and 12, of moving 130 and 30]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: Option<u32>,
     /// Short runs, at most a million keys: for trying out, not for figures

@@ -96,12 +96,24 @@ pub fn preload(
     value_bytes: u64,
     directory: &Path,
 ) -> Result<(), String> {
+    preload_with(programs, server, (keys, value_bytes), &[], directory)
+}
+
+/// The same with further arguments of the load, so that the keys are of the kind that is measured.
+pub fn preload_with(
+    programs: &Programs,
+    server: &mut Server,
+    (keys, value_bytes): (u64, u64),
+    more: &[&str],
+    directory: &Path,
+) -> Result<(), String> {
     let port = server.port();
     let pipeline = (PRELOAD_BYTES / value_bytes.max(1) / u64::from(PRELOAD_CONNECTIONS)).clamp(1, 64);
     let pipeline = u32::try_from(pipeline).expect("clamped to 64");
     let arguments = |report: &str| {
         let mut words = common(port, "set", keys, value_bytes);
         words.extend(closed(PRELOAD_CONNECTIONS, pipeline));
+        words.extend(strings(more));
         words.extend(strings(&["--preload", "--warm-up", "0ms", "--count", "1", "--quiet", "--json", report]));
         words
     };

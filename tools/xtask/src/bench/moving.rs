@@ -1,12 +1,13 @@
 //! The moving suite: what clients feel while three nodes become six and three again, under load, and how much is copied for it.
 //!
-//! Load is an open loop at half of what three nodes can do, through all nodes. A run in which members stay and one in which they move take turns. In
+//! Load is an open loop at half of the capacity, through all nodes. A run in which members stay and one in which they move take turns. In
 //! the latter three nodes join when the load has begun; once the status says that all is safe they leave again, and the run waits
 //! for the same.
 //!
 //! Invariant: a run in which nothing was copied, or whose members are not back where they were at its end, is an error.
 
 use super::copies;
+use super::figures;
 use super::load;
 use super::node::{ANSWER, Node};
 use super::results::{Metric, Results, Table, Values};
@@ -27,8 +28,9 @@ const VALUE_BYTES: u64 = 1_000;
 /// Capacity is found by two short runs: one at this rate, and one without a limit.
 const KNOWN_RATE: u32 = 1_000;
 const CAPACITY_SECONDS: u32 = 5;
-/// Of the load: clients with one request outstanding each, and keys of each workload in use at a time.
-const CLIENTS: u32 = 12;
+/// Of the load: clients with one request outstanding each, and keys of each workload in use at a time. With few clients the
+/// capacity would be theirs and not the nodes', and requests would queue in the load generator.
+const CLIENTS: u32 = 48;
 const TORTURED_KEYS: u32 = 2_000;
 /// When members begin to move.
 const BEGIN: Duration = Duration::from_secs(3);
@@ -98,14 +100,26 @@ fn capacity(context: &Context, server: &mut Server) -> Result<u32, String> {
 
 fn measure(context: &Context, plan: &Moving, table: &mut Table) -> Result<(), String> {
     let mut server = Server::start(context.programs, &plan.setup, &context.scratch.join("moving"))?;
+    // On one machine six members may do less than three: they bring no CPU and no disk, and share fewer commits.
+    let mut least = u32::MAX;
+    for (word, members) in [("JOIN", "six"), ("LEAVE", "three")] {
+        change(&server, word)?;
+        wait_until(&mut server, |server| is_safe(server))?;
+        figures::rest(&mut server)?;
+        let capacity = capacity(context, &mut server)?;
+        println!("  {members} members take {capacity} attempts a second");
+        least = least.min(capacity);
+    }
     load::preload(context.programs, &mut server, KEYS, VALUE_BYTES, context.scratch)?;
-    let rate = capacity(context, &mut server)? / 2;
+    let rate = least / 2;
     println!("  stored; half of the capacity is {rate} attempts a second");
     table
         .notes
-        .push(format!("The load is {rate} attempts a second: half of what these clients reached without a limit."));
+        .push(format!("The load is {rate} attempts a second: half of what these clients reached without a limit, with three members or with six, whichever is less."));
     for round in 1..=plan.rounds {
         wait_until(&mut server, |server| is_safe(server))?;
+        // What the preload or the last move has left to drain would count for the quiet run.
+        figures::rest(&mut server)?;
         let report =
             torture(plan.seconds, Some(rate), round)
                 .run(context.programs, &mut server, context.scratch, |_, _| Ok(()))?;
