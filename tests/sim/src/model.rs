@@ -219,7 +219,12 @@ impl KeyModel {
     #[must_use]
     pub fn past(&self, writes: impl IntoIterator<Item = WriteIndex>) -> Bits {
         let mut past = Bits::default();
-        writes.into_iter().for_each(|index| past.add(&self.write(index).past));
+        // The past of a later write mostly has the earlier ones, and with them their past.
+        for index in writes.into_iter().collect::<Vec<_>>().into_iter().rev() {
+            if !past.has(index) {
+                past.add(&self.write(index).past);
+            }
+        }
         past
     }
 
@@ -351,7 +356,7 @@ impl Model {
             is_stored && new.at + FORGOTTEN_AFTER <= self.now && self.is_over(key, *index)
         };
         // Only a later write can have replaced it, and writes are numbered as they are first seen.
-        let mut later = self.key(key).all().skip(write as usize);
+        let mut later = (write..).zip(&self.key(key).writes[write as usize..]);
         self.expires && later.any(|new| new.1.past.has(write) && is_settled(&new))
     }
 

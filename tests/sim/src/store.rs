@@ -480,7 +480,8 @@ impl CoreStore for PlainStore {
             load.due = instant + state.random.waiting(READ_US) * slowness;
         }
         for batch in self.batches.iter_mut().filter(|batch| batch.due == Instant::MAX) {
-            batch.due = instant + state.random.waiting(batch.mean_us()) * slowness;
+            // A slow disk still ends its batch within the time that a run has for healing.
+            batch.due = instant + (state.random.waiting(batch.mean_us()) * slowness).min(30 * crate::clock::SECOND);
         }
         if self.writing.is_empty() && !self.waiting.is_empty() {
             self.writing = std::mem::take(&mut self.waiting);
