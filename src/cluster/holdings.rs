@@ -399,11 +399,16 @@ impl Holdings {
         let said = |node: &NodeId| self.said.get(node).copied();
         self.members.iter().filter(|(node, _)| **node != self.own).filter_map(move |(node, member)| {
             let known = said(node).map_or(0, |said| said.digest);
-            let from = said(node).map_or((Clock::ZERO, Clock::ZERO), |said| (said.epoch, said.newest));
+            let from = self.known_of(*node);
             // What a node says travels faster than what it announces.
             let is_older = member.digest != known && from.1 <= member.announced;
             (member.silent.is_none() && is_older).then_some((*node, from.0, from.1))
         })
+    }
+
+    /// When a node began to speak, and its newest word, as far as known here.
+    pub(crate) fn known_of(&self, node: NodeId) -> (Clock, Clock) {
+        self.said.get(&node).map_or((Clock::ZERO, Clock::ZERO), |said| (said.epoch, said.newest))
     }
 
     /// How many partitions there are; 0 where nobody keeps data.

@@ -230,6 +230,7 @@ impl ControlNode {
             self.removals.next_due_us(),
             self.ring_us,
             self.asking.due_us,
+            self.asking.follow_us,
         ];
         parts.into_iter().flatten().min()
     }

@@ -56,7 +56,7 @@ impl<'a> Saying<'a> {
         self.node
     }
 
-    pub(super) fn epoch(&self) -> Clock {
+    pub(crate) fn epoch(&self) -> Clock {
         self.epoch
     }
 
@@ -64,7 +64,7 @@ impl<'a> Saying<'a> {
         self.newest
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (PartitionId, State, Clock)> + use<'a> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (PartitionId, State, Clock)> + use<'a> {
         let mut bytes = CheckedBytes::new(self.entries);
         std::iter::from_fn(move || read_entry(&mut bytes))
     }

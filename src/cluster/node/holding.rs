@@ -18,6 +18,10 @@ use crate::ring::Ring;
 
 /// Between two questions for what the same node holds.
 const ASK_EVERY_US: u64 = 1_000_000;
+/// Between two questions to members that hand partitions over, and how many of them are asked each time.
+const FOLLOW_EVERY_US: u64 = 100_000;
+const FOLLOWED_MAX: usize = 4;
+
 /// Members that a node tells unasked that it has handed everything over.
 const WITNESSES: usize = 3;
 
@@ -28,6 +32,10 @@ pub(super) struct Asking {
     pub(super) due_us: Option<u64>,
     /// How often a node's holdings were asked for in vain.
     tries: BTreeMap<NodeId, u32>,
+    /// When another member is next asked for the last words of a silent one.
+    last_words_us: u64,
+    /// When members that hand over are asked next; `None` while there are none.
+    pub(super) follow_us: Option<u64>,
 }
 
 impl ControlNode {
@@ -125,11 +133,15 @@ impl ControlNode {
         }
         self.change_holdings(now_us, effects, |holdings, map, clocks| holdings.on_map(map, clocks));
         self.asking.due_us.get_or_insert(now_us);
+        self.asking.follow_us.get_or_insert(now_us);
     }
 
     /// What a node has said has come.
     pub(super) fn on_holdings(&mut self, now_us: u64, bytes: &[u8], effects: &mut NodeEffects) {
         match UncheckedHoldings(bytes).check(self.holdings.partitions()) {
+            // The usual answer where nothing was announced: no news.
+            Ok(saying)
+                if saying.iter().next().is_none() && saying.epoch() == self.holdings.known_of(saying.node()).0 => {}
             Ok(saying) => {
                 self.change_holdings(now_us, effects, |holdings, _, clocks| holdings.on_saying(&saying, clocks));
             }
@@ -153,17 +165,15 @@ impl ControlNode {
 
     /// Asks for what others have announced and is not known here.
     pub(super) fn ask_for_holdings(&mut self, now_us: u64, effects: &mut NodeEffects) {
+        self.ask_for_last_words(now_us, effects);
+        self.follow_handovers(now_us, effects);
         if self.asking.due_us.is_none_or(|due_us| due_us > now_us) {
             return;
         }
         let behind: Vec<_> = self.holdings.behind().collect();
         self.asking.tries.retain(|node, _| behind.iter().any(|(other, ..)| other == node));
         self.asking.due_us = (!behind.is_empty()).then_some(now_us + ASK_EVERY_US);
-        let says = |node: &NodeId| {
-            let announced = self.map.get(*node).and_then(|entry| entry.announced());
-            announced.is_some_and(|announced| announced.version >= SAYS_SINCE_VERSION)
-        };
-        let others: Vec<NodeId> = self.detector.members().map(|member| member.node()).filter(says).collect();
+        let others = self.tellers();
         for (node, epoch, newest) in behind {
             let tries = self.asking.tries.entry(node).or_default();
             *tries += 1;
@@ -174,6 +184,50 @@ impl ControlNode {
                 let bytes = effects.write(|out| write_ask_holdings(out, node, known));
                 self.send(whom, bytes, effects);
             }
+        }
+    }
+
+    /// Members that answer and say what they hold.
+    fn tellers(&self) -> Vec<NodeId> {
+        let says = |node: &NodeId| {
+            let announced = self.map.get(*node).and_then(Entry::announced);
+            announced.is_some_and(|announced| announced.version >= SAYS_SINCE_VERSION)
+        };
+        self.detector.members().map(|member| member.node()).filter(says).collect()
+    }
+
+    /// A node announces once a second. Until it is known here that two holders of a partition have handed over, a read of an absent key
+    /// finds too few that count, and waits. So members that hand over are asked without an announcement.
+    fn follow_handovers(&mut self, now_us: u64, effects: &mut NodeEffects) {
+        if self.asking.follow_us.is_none_or(|due_us| due_us > now_us) {
+            return;
+        }
+        let mut givers = self.tellers();
+        givers.retain(|node| self.map.get(*node).and_then(Entry::announced).is_some_and(|it| it.holdings.draining > 0));
+        self.asking.follow_us = (!givers.is_empty()).then_some(now_us + FOLLOW_EVERY_US);
+        for _ in 0..FOLLOWED_MAX {
+            let Some(&giver) = self.random.choose(&givers) else { return };
+            givers.retain(|other| *other != giver);
+            let bytes = effects.write(|out| write_ask_holdings(out, giver, self.holdings.known_of(giver)));
+            self.send(giver, bytes, effects);
+        }
+    }
+
+    /// A node that has stopped may have told some members more than it has announced. Nothing moves between members that know different
+    /// things of a partition, so they ask each other.
+    fn ask_for_last_words(&mut self, now_us: u64, effects: &mut NodeEffects) {
+        if now_us < self.asking.last_words_us || self.holdings.partitions() == 0 {
+            return;
+        }
+        self.asking.last_words_us = now_us + ASK_EVERY_US;
+        let is_silent = |node: &NodeId| *node != self.own && !self.reachability.is_heard(*node);
+        let silent: Vec<NodeId> = self.holdings.keepers().filter(is_silent).collect();
+        if let Some(&node) = self.random.choose(&silent)
+            && let tellers = self.tellers()
+            && let Some(&whom) = self.random.choose(&tellers)
+        {
+            let bytes = effects.write(|out| write_ask_holdings(out, node, self.holdings.known_of(node)));
+            self.send(whom, bytes, effects);
         }
     }
 
@@ -198,11 +252,8 @@ impl ControlNode {
 
     /// This node holds nothing any more, so its operator may stop it before anybody has asked. Others learn from the witnesses then.
     fn tell_witnesses(&self, effects: &mut NodeEffects) {
-        let stays = |node: &NodeId| {
-            let entry = self.map.get(*node).filter(|entry| entry.role() == Role::Active);
-            entry.and_then(Entry::announced).is_some_and(|announced| announced.version >= SAYS_SINCE_VERSION)
-        };
-        for witness in self.detector.members().map(|member| member.node()).filter(stays).take(WITNESSES) {
+        let stays = |node: &NodeId| self.map.get(*node).is_some_and(|entry| entry.role() == Role::Active);
+        for witness in self.tellers().into_iter().filter(stays).take(WITNESSES) {
             self.on_ask_holdings(witness, (self.own, (Clock::ZERO, Clock::ZERO)), effects);
         }
     }

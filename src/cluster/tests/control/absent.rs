@@ -1,7 +1,7 @@
 //! Owners that stay away are replaced by themselves after a time that an operator has set; and what holds that back.
 
 use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Role, Zone};
+use annulus_cluster::membership::{Announced, Role, Zone};
 use annulus_cluster::node::{Brake, MapChange};
 use annulus_cluster::safety::Safety;
 
@@ -62,12 +62,18 @@ fn who_is_stopped_as_soon_as_it_has_left_is_forgotten_without_giving_data_up() {
     let mut world = cluster(5, DATA);
     world.operate(node(5), node(5), MapChange::Leave);
     let deadline_us = world.now_us + 120 * SECOND;
-    while world.control(node(5)).has_left(world.now_us, node(5)) != Some(true) {
+    while world.control(node(5)).holdings().summary().is_any() {
         assert!(world.now_us < deadline_us, "it leaves");
-        world.run_until(world.now_us + 100);
+        // A node announces once a second. With other news all the time, its last holdings are not announced before it stops.
+        let cores = (world.now_us / 1_000 % 61 + 1) as u16;
+        let announced = world.control(node(5)).map().get(node(5)).unwrap().announced().unwrap().clone();
+        world.announce(node(5), Announced { cores, ..announced });
+        world.run_until(world.now_us + 1_000);
     }
     world.kill(node(5));
     run_s(&mut world, 180);
+    let announced = world.control(node(1)).map().get(node(5)).unwrap().announced().unwrap();
+    assert!(announced.holdings.is_any(), "the test shows nothing");
     for number in 1..=4 {
         let control = world.control(node(number));
         assert_eq!(control.may_forget(node(5), false), Ok(()));
