@@ -15,7 +15,10 @@ use crate::model::{Model, OpId};
 pub fn check(model: &Model, op: OpId, object: &Object) -> Result<u64, Violation> {
     let known = model.op(op);
     let settled = model.settled_before(known.key, known.invoked, known.quorum.pr, known.quorum.n);
-    let covered = model.covered_by(known.key, object.context(), object.siblings().iter().map(|sibling| sibling.dot));
+    let mut covered =
+        model.covered_by(known.key, object.context(), object.siblings().iter().map(|sibling| sibling.dot));
+    // A new owner that has the newest version asks for no older one, so its context need not name all that was replaced.
+    covered.add(&model.replaced_by(known.key, object));
     let mut compared = 0;
     for index in settled.must.iter() {
         compared += 1;
