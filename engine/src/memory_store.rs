@@ -7,7 +7,7 @@
 //! cell   value_bytes u16 │ key_bytes u8 │ optional_bytes u8 │ optional fields │ key │ value
 //! ```
 //!
-//! Nothing is evicted, and no record here has a checksum.
+//! Nothing is evicted. A record gets its checksum when it leaves memory.
 //!
 //! Invariant: a number is in use from `insert` to `remove`; any other one is refused with a panic.
 
