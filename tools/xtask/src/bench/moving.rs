@@ -100,6 +100,11 @@ fn capacity(context: &Context, server: &mut Server) -> Result<u32, String> {
 
 fn measure(context: &Context, plan: &Moving, table: &mut Table) -> Result<(), String> {
     let mut server = Server::start(context.programs, &plan.setup, &context.scratch.join("moving"))?;
+    wait_until(&mut server, |server| {
+        let is_known =
+            |node: &Node| server.ask(&["DYN.ADMIN", "PLAN", "JOIN", &format!("127.0.0.1:{}", node.port())]).is_ok();
+        Ok(spares(server).all(is_known) && is_safe(server)?)
+    })?;
     // On one machine six members may do less than three: they bring no CPU and no disk, and share fewer commits.
     let mut least = u32::MAX;
     for (word, members) in [("JOIN", "six"), ("LEAVE", "three")] {
