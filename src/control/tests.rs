@@ -277,10 +277,13 @@ fn a_dead_node_that_is_told_to_leave_is_removed() {
 #[test]
 fn who_may_lack_something_says_so_and_has_it_stored() {
     let mut world = founded();
-    node_meta::save(&world.shared_meta(1), |meta| meta.cluster.is_refilling = true).unwrap();
+    // Not while it runs: it takes the note back whenever it stores its holdings.
+    let meta = world.shared_meta(1);
     world.stop(1);
+    node_meta::save(&meta, |meta| meta.cluster.is_refilling = true).unwrap();
+    drop(meta);
     world.start(1, &Options { seeds: &[0], ..Options::NONE });
-    assert!(world.node(1).refilling.is_under_way());
+    world.until("it says so", |world| world.node(1).refilling.is_under_way());
     world.until("it is stored", |world| !world.meta(1).cluster.is_refilling);
     let pending = |world: &World, at, of| {
         let view = world.node(at).view.get();

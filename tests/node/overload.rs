@@ -156,8 +156,11 @@ fn half_sent_values_are_bounded() {
         let header = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", value.len());
         client.send(header.as_bytes()).and_then(|()| client.send(&value[1..])).expect("the node reads");
     }
-    let shown = Figures::of_section(&mut node.client(), "memory").get("mem_clients_normal");
-    assert!(shown > value.len() as u64 && shown < 64 << 20, "{shown} bytes of requests are held");
+    // The figure is that of the core's last tick.
+    let mut asker = node.client();
+    let mut held = || Figures::of_section(&mut asker, "memory").get("mem_clients_normal");
+    wait_until("a request to be held", || held() > value.len() as u64);
+    assert!(held() < 64 << 20, "{} bytes of requests are held", held());
     let mut refused = 0;
     for client in &mut clients {
         client.send(b"x\r\nPING\r\n").expect("the node reads");
@@ -168,8 +171,7 @@ fn half_sent_values_are_bounded() {
         assert_eq!(client.read_reply().expect("it goes on").to_string(), "+PONG");
     }
     assert!((1..CLIENTS).contains(&refused), "{refused} of {CLIENTS} were refused");
-    let shown = Figures::of_section(&mut node.client(), "memory").get("mem_clients_normal");
-    assert!(shown < value.len() as u64, "{shown} bytes are held for requests that have ended");
+    wait_until("requests that have ended to be let go", || held() < value.len() as u64);
     node.expect_alive();
 }
 
