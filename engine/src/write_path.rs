@@ -358,7 +358,9 @@ impl<D: Disk> Engine<D> {
         }
         self.clock.observe(clock);
         let soon_ms = clock.unix_ms() + self.config.limits.clock_ceiling_ms / 2;
-        if self.kept_clock.unix_ms() < soon_ms && !self.failures.read_only {
+        // The last blocks of a full disk are for deletes. Right behind a failed write, a second failure would make the core read-only.
+        let may_write = || self.takes_values() && !self.failures.awaits_incarnation && !self.closing;
+        if self.kept_clock.unix_ms() < soon_ms && may_write() {
             self.logs[usize::from(SMALL)].append_nothing(self.now_us);
         }
         clock <= self.kept_clock

@@ -101,7 +101,7 @@ pub(crate) struct Claim {
     tries: u8,
     /// How long it waits next.
     retry_us: u64,
-    /// It waits only until this node may stamp and promise: see [`crate::promises`].
+    /// It waits until this node may stamp and promise: see [`crate::promises`].
     awaits_store: bool,
     /// Whether it counts as one that waits for nodes.
     pub(crate) is_counted: bool,
@@ -162,7 +162,8 @@ impl Claim {
             self.awaits_store = true;
             return;
         };
-        self.phase = Phase::Asking;
+        // The own disk works while the others are asked.
+        (self.phase, self.awaits_store) = (Phase::Asking, !turn.store.keep_clock(ballot.clock));
         self.evidence.start(&turn.common.held.versions);
         self.promised.push(node);
         self.read_own(turn, id);
@@ -187,7 +188,7 @@ impl Claim {
     }
 
     fn pass_on(&mut self, turn: &mut Turn<'_>, id: Handle, first: NodeId) {
-        self.phase = Phase::Asking;
+        (self.phase, self.awaits_store) = (Phase::Asking, false);
         self.waiting.clear();
         self.waiting.push(first);
         let claim = Message::ForwardGet {
@@ -243,7 +244,7 @@ impl Claim {
             let stamped = common.stamping.stamp(turn.store, at, (self.partition, true, lost_by), turn.effects);
             let ballot = stamped.map_err(|NotNow| ()).ok()?;
             self.ballot = Some(ballot);
-            match common.promises.give((&mut *turn.store, turn.now.unix_ms), self.hash, ballot) {
+            match common.promises.give((&*turn.store, turn.now.unix_ms), self.hash, ballot) {
                 Ok(()) => return Some(ballot),
                 Err(clock) => self.above = self.above.max(clock),
             }
@@ -359,6 +360,11 @@ impl Claim {
         was_waiting || was_fetched
     }
 
+    /// Whether this node's own promise does not count yet, because a start would forget it.
+    pub(crate) fn awaits_clock(&self) -> bool {
+        self.phase == Phase::Asking && self.awaits_store
+    }
+
     /// Does what can be done with what is known now.
     fn proceed(&mut self, turn: &mut Turn<'_>, id: Handle) {
         if let Some(guard) = self.through.filter(|_| self.phase == Phase::Asking) {
@@ -370,7 +376,14 @@ impl Claim {
             }
             return;
         }
-        if !self.has_object || self.phase != Phase::Asking {
+        if self.awaits_clock() {
+            self.awaits_store = !turn.store.keep_clock(self.ballot.expect("the guards were asked").clock);
+            if self.awaits_store && !turn.store.takes_writes() {
+                // Another guard may take it on.
+                return self.begin_anew(Clock::ZERO);
+            }
+        }
+        if !self.has_object || self.phase != Phase::Asking || self.awaits_store {
             return;
         }
         if let Some(nodes) = self.evidence.missing(turn.common.node) {

@@ -166,6 +166,8 @@ pub enum Event<'a> {
         /// some of them may be there.
         is_taken: bool,
     },
+    /// The store has kept a newer clock since [`crate::store::Store::keep_clock`] said no.
+    ClockKept,
     /// Time has passed; about every 10 ms.
     Tick,
     /// A member answers again, or does not any more, as far as the failure detector can tell.

@@ -20,12 +20,11 @@
 //! all claimed writes have one actor ([`Actor::CLAIMS`]), and merging keeps only the one with the newest ballot. A clock is promised to one
 //! coordinator only, so no two writes of a key have one dot.
 //!
-//! Promises are in memory only. A start forgets them. So a ballot is promised only a little ahead of the wall clock, and after a start
-//! nothing is promised that is not further ahead. A ballot of a node whose clock is fast is promised once the store's own clock will be
-//! above it after every start ([`crate::store::Store::keep_clock`]).
+//! Promises are in memory only, and a start forgets them. So a promise counts only once the store's clock will be above its ballot after
+//! every start ([`crate::store::Store::keep_clock`]), and after a start nothing is promised below that clock. Each log write keeps the
+//! clock for a while ahead: only a claim on an idle core waits for the disk.
 //!
-//! Invariant: whoever has promised a ballot for a key promises no older one, and takes no older claimed write of it; over starts too, unless
-//! the wall clock was set back by more than the node was away.
+//! Invariant: whoever has told of a promise for a key promises no older ballot, and takes no older claimed write of it; over starts too.
 
 use annulus_object::{Actor, Clock, Dot, KeyMap, ObjectView};
 
@@ -40,7 +39,7 @@ use crate::turn::Turn;
 
 /// Promises of one half of the memory; of older ones only the newest ballot of all is known.
 const KEPT_MAX: usize = 1 << 14;
-/// How far ahead of the wall clock a ballot may be without the store having to know of it, in milliseconds.
+/// After a start ballots begin so far ahead of the wall clock, in milliseconds. That protects promises of a store that keeps no clock.
 const AHEAD_MS: u64 = 250;
 
 /// How many of `n` copies are most of them.
@@ -97,7 +96,7 @@ impl Grant {
     ) -> bool {
         is_guard(turn, partition, self.mark)
             && guards(turn, partition, n).len() >= usize::from(needed)
-            && turn.common.promises.give((&mut *turn.store, turn.now.unix_ms), hash, self.ballot).is_ok()
+            && turn.common.promises.give((&*turn.store, turn.now.unix_ms), hash, self.ballot).is_ok()
     }
 }
 
@@ -111,20 +110,16 @@ pub(crate) struct Promises {
 }
 
 impl Promises {
-    /// Promises a key to a ballot. Otherwise says above which clock a ballot has to be.
-    pub(crate) fn give(
-        &mut self,
-        (store, unix_ms): (&mut dyn Store, u64),
-        hash: u128,
-        ballot: Dot,
-    ) -> Result<(), Clock> {
+    /// Promises a key to a ballot, in memory. Otherwise says above which clock a ballot has to be.
+    pub(crate) fn give(&mut self, (store, unix_ms): (&dyn Store, u64), hash: u128, ballot: Dot) -> Result<(), Clock> {
         let ahead = Clock::from_unix_ms((unix_ms + AHEAD_MS).min(CLOCK_LAST.unix_ms()), 0);
         let at_start = || if mutated(Mutation::PromisesForgotten) { Clock::ZERO } else { store.clock().max(ahead) };
         let forgotten = *self.forgotten.get_or_insert_with(at_start);
-        if ballot.clock <= forgotten {
+        let known = self.newer.get(&hash).or_else(|| self.older.get(&hash)).copied();
+        // A promise that is known is the key's newest, whatever was forgotten of other keys since.
+        if known.is_none() && ballot.clock <= forgotten {
             return Err(forgotten);
         }
-        let known = self.newer.get(&hash).or_else(|| self.older.get(&hash)).copied();
         // Whoever writes at a clock was promised it by most guards.
         let is_rival =
             |known: &Dot| known.clock == ballot.clock && ![known.actor, Actor::CLAIMS].contains(&ballot.actor);
@@ -132,10 +127,6 @@ impl Promises {
             known.filter(|known| (known.clock > ballot.clock || is_rival(known)) && !mutated(Mutation::PromisesBroken))
         {
             return Err(known.clock);
-        }
-        if ballot.clock > ahead && !store.keep_clock(ballot.clock) {
-            // Soon it will.
-            return Err(Clock::ZERO);
         }
         if self.newer.len() >= KEPT_MAX {
             std::mem::swap(&mut self.older, &mut self.newer);
@@ -158,17 +149,28 @@ mod tests {
 
     #[test]
     fn an_older_ballot_is_refused_also_when_its_promise_is_forgotten() {
-        let (mut store, mut promises) = (Stamps(Actor::new(1, 1), 100), Promises::default());
+        let (store, mut promises) = (Stamps(Actor::new(1, 1), 100), Promises::default());
         let ahead = |clock: u64| Err(Clock::from_raw(clock).unwrap());
-        assert_eq!(promises.give((&mut store, 0), 7, ballot(100, 1)), ahead(100), "before the start");
-        assert_eq!(promises.give((&mut store, 0), 7, ballot(110, 2)), Ok(()));
-        assert_eq!(promises.give((&mut store, 0), 7, ballot(110, 2)), Ok(()), "it writes");
-        assert_eq!(promises.give((&mut store, 0), 7, ballot(110, 3)), ahead(110), "a clock is promised once");
-        assert_eq!(promises.give((&mut store, 0), 8, ballot(105, 1)), Ok(()), "another key");
+        assert_eq!(promises.give((&store, 0), 7, ballot(100, 1)), ahead(100), "before the start");
+        assert_eq!(promises.give((&store, 0), 7, ballot(110, 2)), Ok(()));
+        assert_eq!(promises.give((&store, 0), 7, ballot(110, 2)), Ok(()), "it writes");
+        assert_eq!(promises.give((&store, 0), 7, ballot(110, 3)), ahead(110), "a clock is promised once");
+        assert_eq!(promises.give((&store, 0), 8, ballot(105, 1)), Ok(()), "another key");
         for number in 0..2 * KEPT_MAX as u64 {
-            assert_eq!(promises.give((&mut store, 0), 1_000 + u128::from(number), ballot(200 + number, 1)), Ok(()));
+            assert_eq!(promises.give((&store, 0), 1_000 + u128::from(number), ballot(200 + number, 1)), Ok(()));
         }
         assert!(promises.newer.len() + promises.older.len() <= 2 * KEPT_MAX);
-        assert!(promises.give((&mut store, 0), 7, ballot(109, 1)).is_err(), "nobody knows the promise any more");
+        assert!(promises.give((&store, 0), 7, ballot(109, 1)).is_err(), "nobody knows the promise any more");
+    }
+
+    #[test]
+    fn a_promise_holds_while_newer_ballots_of_other_keys_are_forgotten() {
+        let (store, mut promises) = (Stamps(Actor::new(1, 1), 100), Promises::default());
+        let mut give = |key: usize, clock| promises.give((&store, 0), key as u128, ballot(clock, 1));
+        assert!((1..2 * KEPT_MAX).all(|key| give(key, 900).is_ok()));
+        assert_eq!(give(0, 110), Ok(()));
+        assert_eq!(give(2 * KEPT_MAX, 900), Ok(()));
+        assert!(give(1, 900).is_err(), "the older half is forgotten");
+        assert_eq!(give(0, 110), Ok(()), "a refusal would leave the write in doubt");
     }
 }

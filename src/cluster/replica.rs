@@ -6,7 +6,7 @@
 //!
 //! Invariant: this node keeps a hint only where its answer will count, and says so only once it has it.
 
-use annulus_object::{Dot, ObjectView, encode_object};
+use annulus_object::{Clock, Dot, ObjectView, encode_object};
 use smallvec::SmallVec;
 
 use crate::event::{Key, StoreFailure};
@@ -31,21 +31,40 @@ struct Operation {
     object: Option<Vec<u8>>,
 }
 
+/// A promise that is told when the store has kept its clock: see [`crate::promises`].
+struct Untold {
+    to: NodeId,
+    asked: Header,
+    clock: Clock,
+    versions: Vec<u8>,
+}
+
 /// A replica's operations.
 pub(crate) struct Replica {
     operations: Slab<Operation>,
+    untold: Vec<Untold>,
     held: Held,
     encoded: Vec<u8>,
 }
 
 impl Replica {
     pub(crate) fn new(operations_max: usize) -> Self {
-        Self { operations: Slab::new(Kind::Replica, operations_max), held: Held::default(), encoded: Vec::new() }
+        Self {
+            operations: Slab::new(Kind::Replica, operations_max),
+            untold: Vec::new(),
+            held: Held::default(),
+            encoded: Vec::new(),
+        }
     }
 
     /// Operations under way.
     pub(crate) fn len(&self) -> usize {
-        self.operations.len()
+        self.operations.len() + self.untold.len()
+    }
+
+    /// Promises that wait count against the same limit as operations.
+    fn has_room(&self, turn: &Turn<'_>) -> bool {
+        self.len() < turn.common.limits.replica_operations_max
     }
 
     /// A coordinator wants an object kept, for this node or for `target`; with `is_claimed` only if nothing newer was promised.
@@ -86,7 +105,7 @@ impl Replica {
         if mutated(Mutation::SiblingCapOnMerge) && self.is_above_cap(turn, key, object) {
             refusal = Some(Refusal::Busy);
         }
-        let handle = if refusal.is_none() { self.operations.claim() } else { None };
+        let handle = if refusal.is_none() && self.has_room(turn) { self.operations.claim() } else { None };
         let Some(handle) = handle else {
             let refusal = refusal.unwrap_or(Refusal::Busy);
             turn.reply(from, asked, &Message::WriteReply(WriteOutcome::Refused(refusal)));
@@ -166,23 +185,40 @@ impl Replica {
     /// A coordinator wants a key promised to a ballot, and asks which versions are here.
     pub(crate) fn on_claim(&mut self, turn: &mut Turn<'_>, from: NodeId, asked: &Header, key: &Key<'_>, ballot: Dot) {
         let is_guard = is_guard(turn, key.partition, asked.fingerprint);
-        if is_guard
-            && let Err(clock) = turn.common.promises.give((&mut *turn.store, turn.now.unix_ms), key.hash, ballot)
-        {
+        if is_guard && let Err(clock) = turn.common.promises.give((&*turn.store, turn.now.unix_ms), key.hash, ballot) {
             turn.reply(from, asked, &Message::Ahead { clock });
             return;
         }
         self.held.look_up(&*turn.store, key);
         self.encoded.clear();
         self.held.versions.encode(&mut self.encoded);
-        turn.reply(from, asked, &Message::VersionReply { is_owner: is_guard, versions: &self.encoded });
+        let counts = is_guard && turn.store.keep_clock(ballot.clock);
+        let may_wait = turn.store.takes_writes() && self.has_room(turn);
+        if is_guard && !counts && may_wait {
+            self.untold.push(Untold { to: from, asked: *asked, clock: ballot.clock, versions: self.encoded.clone() });
+        } else {
+            turn.reply(from, asked, &Message::VersionReply { is_owner: counts, versions: &self.encoded });
+        }
+    }
+
+    /// Tells the promises whose clock is kept by now. Where the store writes no more, the others are told as none.
+    pub(crate) fn tell_promises(&mut self, turn: &mut Turn<'_>) {
+        self.untold.retain(|Untold { to, asked, clock, versions }| {
+            let is_kept = turn.store.keep_clock(*clock);
+            let waits = !is_kept && turn.store.takes_writes();
+            if !waits {
+                let is_owner = is_kept && is_guard(turn, asked.partition, asked.fingerprint);
+                turn.reply(*to, asked, &Message::VersionReply { is_owner, versions });
+            }
+            waits
+        });
     }
 
     /// A coordinator asks for all of a key.
     pub(crate) fn on_object_read(&mut self, turn: &mut Turn<'_>, from: NodeId, asked: &Header, key: &Key<'_>) {
         self.held.look_up(&*turn.store, key);
         let homes: SmallVec<[Home; 2]> = self.held.homes.clone();
-        let handle = if homes.is_empty() { None } else { self.operations.claim() };
+        let handle = if homes.is_empty() || !self.has_room(turn) { None } else { self.operations.claim() };
         let Some(handle) = handle else {
             // Nothing here, or too much to do: then nothing is known.
             let object = homes.is_empty().then_some(&[][..]);
@@ -235,7 +271,7 @@ impl Replica {
 fn is_promised(turn: &mut Turn<'_>, asked: &Header, key: &Key<'_>, object: &[u8]) -> bool {
     let Some(newest) = ObjectView::checked_before(object).latest() else { return false };
     is_guard(turn, key.partition, asked.fingerprint)
-        && turn.common.promises.give((&mut *turn.store, turn.now.unix_ms), key.hash, newest.dot).is_ok()
+        && turn.common.promises.give((&*turn.store, turn.now.unix_ms), key.hash, newest.dot).is_ok()
 }
 
 /// Whether a hint may be taken: others may have been told that there is none so old.

@@ -149,7 +149,10 @@ impl Shard {
                 self.parts.exchanges.on_records_read(turn, token, (records, next));
             }
             Event::RecordsTaken { token, is_taken } => self.parts.exchanges.on_records_taken(turn, token, is_taken),
+            Event::ClockKept => self.parts.resume_promises(turn),
             Event::Tick => {
+                // The log write that was to keep the clock may have failed.
+                self.parts.resume_promises(turn);
                 self.parts.clocks.on_tick(turn);
                 self.parts.hints.on_tick(turn);
                 self.parts.exchanges.on_tick(turn);
@@ -269,6 +272,12 @@ impl Parts {
         let Get { client, key, own_last, deadline_us, .. } = *get;
         let origin = Origin::Client(client);
         self.requests.on_claim(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes: 0 });
+    }
+
+    /// Promises that wait for the store's clock ask for it again.
+    fn resume_promises(&mut self, turn: &mut Turn<'_>) {
+        self.replica.tell_promises(turn);
+        self.requests.resume_promises();
     }
 
     fn on_get(&mut self, turn: &mut Turn<'_>, get: &Get<'_>) {

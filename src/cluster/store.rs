@@ -152,7 +152,7 @@ pub trait Store {
         Clock::ZERO
     }
 
-    /// Whether the clock will be at or above this one after every start. If not, it soon will.
+    /// Whether the clock will be at or above this one after every start. If not, [`crate::event::Event::ClockKept`] says when to ask again.
     fn keep_clock(&mut self, _clock: Clock) -> bool {
         true
     }

@@ -62,6 +62,8 @@ pub enum Ended {
         /// Whether they are kept, on stable storage where the store has any. If not, nothing of them counts.
         is_taken: bool,
     },
+    /// A log write has ended that a promise may have waited for.
+    ClockKept,
     /// An own write was lost: the node needs another incarnation, which [`engine::Engine::adopt_incarnation`] is given.
     NeedIncarnation,
     /// The disk failed again: nothing more is written.
@@ -81,6 +83,7 @@ impl Ended {
                 Some(Event::Loaded { token, home, key: &bytes.key, hash, object })
             }
             Self::Taken { token, is_taken } => Some(Event::RecordsTaken { token, is_taken }),
+            Self::ClockKept => Some(Event::ClockKept),
             Self::Records { .. } => None,
             Self::NeedIncarnation | Self::ReadOnly | Self::Engine(_) => None,
         }

@@ -57,6 +57,8 @@ pub struct ReplicaStore<D: Disk> {
     moving: usize,
     /// Something has ended since the waiting stores and loads were last tried.
     has_news: bool,
+    /// The protocol has asked for a clock that was not kept yet.
+    awaits_clock: bool,
 }
 
 impl<D: Disk> ReplicaStore<D> {
@@ -73,6 +75,7 @@ impl<D: Disk> ReplicaStore<D> {
             ended: EndedQueue::default(),
             moving: 0,
             has_news: false,
+            awaits_clock: false,
         }
     }
 
@@ -305,6 +308,9 @@ impl<D: Disk> ReplicaStore<D> {
             match event {
                 engine::Event::Durable(commit) => {
                     self.commits.up_to(commit, |token| self.ended.stored(token));
+                    if std::mem::take(&mut self.awaits_clock) {
+                        self.ended.push(Ended::ClockKept);
+                    }
                     self.ended.push(Ended::Engine(event));
                 }
                 engine::Event::Failed(commit) => {

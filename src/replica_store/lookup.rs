@@ -151,7 +151,9 @@ impl<D: Disk> Store for ReplicaStore<D> {
     }
 
     fn keep_clock(&mut self, clock: Clock) -> bool {
-        self.engine.keep_clock(clock)
+        let is_kept = self.engine.keep_clock(clock);
+        self.awaits_clock |= !is_kept;
+        is_kept
     }
 
     fn takes_writes(&self) -> bool {

@@ -184,6 +184,13 @@ impl Requests {
         }
     }
 
+    /// Claims that wait for the store's clock are due at once.
+    pub(crate) fn resume_promises(&mut self) {
+        if self.claims.len() > 0 {
+            self.wake_claims(|claim| claim.awaits_clock());
+        }
+    }
+
     /// A node will not answer, or others answer again: claims that this changes are due at once.
     pub(super) fn wake_claims(&mut self, is_due: impl Fn(&mut Claim) -> bool) {
         for slot in 0..self.claims.slots() {

@@ -171,7 +171,7 @@ impl<D: Disk> Execution<D> {
                 Ended::ReadOnly => {
                     tracing::error!(core = core.number, "this core is read-only: its disk fails to write");
                 }
-                Ended::Stored { .. } | Ended::Loaded { .. } | Ended::Taken { .. } => {
+                Ended::Stored { .. } | Ended::Loaded { .. } | Ended::Taken { .. } | Ended::ClockKept => {
                     unreachable!("the protocol was told")
                 }
             }

@@ -269,6 +269,7 @@ impl CoreStore for EngineStore {
                 }
                 Ended::Records { token, records, next } => Done::RecordsRead { token, records, next },
                 Ended::Taken { token, is_taken } => Done::RecordsTaken { token, is_taken },
+                Ended::ClockKept => Done::ClockKept,
                 Ended::NeedIncarnation => Done::NeedIncarnation,
                 Ended::ReadOnly => Done::ReadOnly,
                 // Whoever waits for a commit here was told of his store.

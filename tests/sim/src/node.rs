@@ -59,6 +59,8 @@ pub enum Done {
         /// Whether all that was lacking is stored.
         is_taken: bool,
     },
+    /// A log write has ended that a promise may have waited for.
+    ClockKept,
     /// An own write failed: this node needs a new incarnation before it stamps again.
     NeedIncarnation,
     /// The disk failed so badly that nothing more is written before the process has started again.

@@ -1,5 +1,6 @@
 //! What has to be so before a key is claimed.
 
+use annulus_cluster::event::Event;
 use annulus_cluster::limits::Limits;
 
 use crate::data_plane::world::{Told, Wish, World, quiet_limits, values};
@@ -41,6 +42,33 @@ fn only_promises_of_guards_that_know_the_same_guards_count() {
 #[test]
 fn most_guards_have_a_plain_value_before_a_claim_may_replace_it() {
     assert!(holders_after_a_claim() >= 2);
+}
+
+#[test]
+fn a_promise_counts_when_a_start_could_not_forget_it() {
+    // The coordinator's own disk is slow, or those of both other guards.
+    for slow in [0..1, 1..3] {
+        let mut world = World::new(3);
+        assert!(is_granted(&mut world));
+        slow.clone().for_each(|node| world.nodes[node].store.keeps_clock = false);
+        let claim = world.claim(0, b"other");
+        world.wait(20);
+        assert!(!world.told.contains_key(&claim));
+        world.nodes[slow.start].store.keeps_clock = true;
+        world.handle(slow.start, Event::ClockKept);
+        world.settle();
+        assert!(matches!(world.told[&claim], Told::Found { .. }), "without waiting for a tick");
+    }
+}
+
+#[test]
+fn a_promise_whose_clock_is_never_kept_is_given_up() {
+    let mut world = World::new(3);
+    (1..3).for_each(|node| world.nodes[node].store.keeps_clock = false);
+    assert!(!is_granted(&mut world));
+    (1..3).for_each(|node| world.nodes[node].store.takes_writes = false);
+    world.wait(20);
+    assert!(world.nodes.iter().all(|node| node.shard.as_ref().unwrap().in_flight() == (0, 0, 0)));
 }
 
 #[cfg(feature = "mutations")]

@@ -72,6 +72,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
                 self.tell(None, || format!("n{node} has a batch of records on its disk, all of it: {is_taken}"));
                 self.drive(place, Event::RecordsTaken { token, is_taken }, None)?;
             }
+            Done::ClockKept => self.drive(place, Event::ClockKept, None)?,
             Done::NeedIncarnation => self.want_incarnation(node),
             Done::ReadOnly => self.start_again(node),
         }

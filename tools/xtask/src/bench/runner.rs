@@ -120,9 +120,7 @@ impl Runner<'_> {
         let Context { programs, scratch, .. } = *self.context;
         let mut server = Server::start(programs, setup, &scratch.join(directory.replace(' ', "-")))?;
         let started = Instant::now();
-        // A preload accepts no error, and a new cluster answers some of a burst of INCR with INDOUBT.
-        let kind = if server.nodes().len() == 1 { &setup.load[..] } else { &[] };
-        load::preload_with(programs, &mut server, (self.block.keys, self.block.value_bytes), kind, scratch)?;
+        load::preload_with(programs, &mut server, (self.block.keys, self.block.value_bytes), &setup.load, scratch)?;
         println!("  {}: loaded in {:.1} s", setup.name, started.elapsed().as_secs_f64());
         if self.block.rests {
             figures::rest(&mut server)?;

@@ -48,6 +48,7 @@ pub struct ModelStore {
     pub batches: VecDeque<(StoreToken, Vec<u8>)>,
     pub actor: Option<Actor>,
     pub clock: HybridClock,
+    pub keeps_clock: bool,
     pub takes_writes: bool,
     pub is_stable: bool,
     /// Up to here everything that is not there was forgotten.
@@ -73,6 +74,7 @@ impl ModelStore {
             batches: VecDeque::new(),
             actor: Some(actor),
             clock: HybridClock::new(Clock::ZERO),
+            keeps_clock: true,
             takes_writes: true,
             is_stable: true,
             floor: Clock::ZERO,
@@ -323,6 +325,10 @@ impl Store for ModelStore {
 
     fn takes_hint(&self, newest: Dot) -> bool {
         newest.clock > self.low
+    }
+
+    fn keep_clock(&mut self, _clock: Clock) -> bool {
+        self.keeps_clock
     }
 
     fn takes_writes(&self) -> bool {
