@@ -553,6 +553,8 @@ impl Holdings {
         let before = self.said.get(&self.own).copied();
         let returned = self.members.get(&self.own).map_or(Clock::ZERO, |member| member.returned);
         if before.is_some_and(|said| said.epoch < returned) && !mutated(Mutation::ReturnedCountsAtOnce) {
+            // The removal may bear a clock that was far ahead. An epoch below it would be void again at the next look.
+            clocks.clock.observe(returned);
             self.begin_anew(clocks);
         }
         self.all().for_each(|partition| self.look_at(partition, clocks));

@@ -159,6 +159,15 @@ fn who_takes_the_seat_of_a_removed_node_is_compared_again() {
     assert_eq!(nodes.holdings[leaver].own_state(partition), State::Part, "what it said before does not count");
 }
 
+#[test]
+fn a_node_whose_clock_is_behind_its_removal_begins_anew_once() {
+    let (mut nodes, leaver, _) = after_a_removal();
+    let mut slow = HybridClock::new(Clock::ZERO);
+    let mut clocks = Clocks { clock: &mut slow, unix_ms: 1_000 };
+    assert!(nodes.holdings[leaver].on_map(&nodes.map, &mut clocks));
+    assert!(!nodes.holdings[leaver].look(&mut clocks), "what it says now is in force");
+}
+
 /// A node that is whole, has no seat yet, and shall own nothing any more.
 fn spare_that_leaves() -> State {
     let (mut nodes, partition) = Nodes::joined();
