@@ -7,11 +7,10 @@
 //! the key's whole state: all siblings and their context. Newer writes that are not durable yet are in `pending`.
 
 use std::collections::VecDeque;
-use std::hash::Hasher;
 
 pub use annulus_object::Key;
 use annulus_object::{Actor, Clock, HybridClock};
-use siphasher::sip128::{Hasher128, SipHasher13};
+use siphasher::sip128::SipHasher13;
 
 use crate::buffer::AlignedBuffer;
 use crate::cache::Cache;
@@ -465,7 +464,5 @@ impl<D: Disk> Engine<D> {
 #[inline]
 #[must_use]
 pub fn keyed_hash(hash_key: &[u8; 16], bytes: &[u8]) -> u128 {
-    let mut hasher = SipHasher13::new_with_key(hash_key);
-    hasher.write(bytes);
-    hasher.finish128().as_u128()
+    SipHasher13::new_with_key(hash_key).hash(bytes).as_u128()
 }

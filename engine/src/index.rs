@@ -70,7 +70,7 @@ impl Index {
 
     /// The entry of `hash`, tombstones included.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, partition: u16, hash: IndexHash) -> Option<Entry> {
         self.table(partition).table.get(hash).map(|slot| slot.unpack())
     }

@@ -79,7 +79,7 @@ pub use hot_log::Commit;
 pub use limits::Limits;
 pub use merge_path::{Merge, Merged, object_record};
 pub use partition_files::{parse_partition_name, partition_path};
-pub use read_path::{Description, Found, ObjectFound, ReadPlan, Record, ScanBatch, ScanEntry, WARM_STEPS};
+pub use read_path::{Description, Found, Need, ObjectFound, ReadPlan, Record, ScanBatch, ScanEntry, WARM_STEPS};
 pub use record::RecordRef;
 pub use recovery::{Corruption, Progress, RecoveryReport, is_file_name};
 pub use scrub::{DamagedPlace, ScrubStatus};

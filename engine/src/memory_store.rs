@@ -39,7 +39,7 @@ pub(crate) struct MemoryStore {
     cells: Cells,
     whole: Slab<Box<[u8]>>,
     whole_bytes: usize,
-    /// A short record with its header, on its way into or out of a cell.
+    /// A short record with its header, on its way out of a cell.
     scratch: [u8; SHORT_BYTES_MAX],
 }
 
@@ -50,17 +50,24 @@ fn cell_of(record: &[u8]) -> Option<([u8; LENGTHS_BYTES], &[u8])> {
     if record.len() > SHORT_BYTES_MAX || header.kind != Kind::Value as u8 || header.partition_incarnation != 0 {
         return None;
     }
-    let value = u16::try_from(header.value_bytes).ok()?;
-    let (key, optional) = (u8::try_from(header.key_bytes).ok()?, u8::try_from(header.optional_bytes).ok()?);
-    let [low, high] = value.to_le_bytes();
-    let rest = &record[RECORD_HEADER_BYTES..][..usize::from(value) + usize::from(key) + usize::from(optional)];
-    Some(([low, high, key, optional], rest))
+    let (optional, key, value) = (header.optional_bytes as usize, header.key_bytes.into(), header.value_bytes as usize);
+    Some((lengths_of(optional, key, value)?, &record[RECORD_HEADER_BYTES..][..optional + key + value]))
 }
 
+/// The beginning of a cell; `None` where a length has no room there.
 #[inline]
-fn fill(cell: &mut [u8], lengths: [u8; LENGTHS_BYTES], rest: &[u8]) {
-    cell[..LENGTHS_BYTES].copy_from_slice(&lengths);
-    cell[LENGTHS_BYTES..][..rest.len()].copy_from_slice(rest);
+fn lengths_of(optional: usize, key: usize, value: usize) -> Option<[u8; LENGTHS_BYTES]> {
+    let [low, high] = u16::try_from(value).ok()?.to_le_bytes();
+    Some([low, high, key.try_into().ok()?, optional.try_into().ok()?])
+}
+
+/// The lengths of a cell's optional fields, key and value, and their bytes.
+#[inline]
+fn parts_of(cell: &[u8]) -> ((u8, u8, u16), &[u8]) {
+    let (&[low, high, key, optional], rest) = cell.split_first_chunk().expect("a cell begins with its lengths");
+    assert!(optional != FREED, "the index names records that are there");
+    let value = u16::from_le_bytes([low, high]);
+    ((optional, key, value), &rest[..usize::from(optional) + usize::from(key) + usize::from(value)])
 }
 
 impl MemoryStore {
@@ -74,7 +81,9 @@ impl MemoryStore {
         let (number, kind) = match cell_of(&record) {
             Some((lengths, rest)) => {
                 let number = self.cells.take(LENGTHS_BYTES + rest.len());
-                fill(self.cells.get_mut(number), lengths, rest);
+                let cell = self.cells.get_mut(number);
+                cell[..LENGTHS_BYTES].copy_from_slice(&lengths);
+                cell[LENGTHS_BYTES..][..rest.len()].copy_from_slice(rest);
                 (number, IN_CELL)
             }
             None => {
@@ -97,12 +106,31 @@ impl MemoryStore {
             }
             return fits;
         }
-        let Some(record) = self.scratch.get_mut(..bytes) else { return false };
-        record::encode_in_memory(fields, record);
+        let optional = record::optional_bytes(fields);
+        let Some(lengths) = lengths_of(optional, fields.key.len(), fields.value.len()) else { return false };
         let cell = self.cells.get_mut(number ^ IN_CELL);
         assert!(cell[LENGTHS_BYTES - 1] != FREED, "the index names records that are there");
-        let new = cell_of(record).filter(|(_, rest)| cell_bytes(LENGTHS_BYTES + rest.len()) == cell.len());
-        new.map(|(lengths, rest)| fill(cell, lengths, rest)).is_some()
+        let is_short = bytes <= SHORT_BYTES_MAX && fields.kind == Kind::Value && fields.partition_incarnation == 0;
+        let fits =
+            is_short && cell_bytes(LENGTHS_BYTES + optional + fields.key.len() + fields.value.len()) == cell.len();
+        if fits {
+            cell[..LENGTHS_BYTES].copy_from_slice(&lengths);
+            record::encode_behind_header(fields, optional, &mut cell[LENGTHS_BYTES..]);
+        }
+        fits
+    }
+
+    /// The value that the record of `number` shows, if the record is of this key. The caller knows that a single version has not expired.
+    #[inline]
+    pub(crate) fn value(&self, number: u64, key: &[u8], now_ms: u64) -> Option<&[u8]> {
+        if number & IN_CELL == 0 {
+            let record = RecordRef::checked_before(self.memory(number));
+            let is_shown = record.key() == key && (!record.has_siblings() || record.is_shown(now_ms));
+            return is_shown.then(|| record.value(now_ms));
+        }
+        let ((optional, key_bytes, _), rest) = parts_of(self.cells.get(number ^ IN_CELL));
+        let (stored, value) = rest[usize::from(optional)..].split_at(usize::from(key_bytes));
+        (stored == key).then_some(value)
     }
 
     /// The record of `number`. `hash_of` gives the hash of its key.
@@ -111,11 +139,7 @@ impl MemoryStore {
         if number & IN_CELL == 0 {
             return RecordRef::checked_before(self.memory(number));
         }
-        let cell = self.cells.get(number ^ IN_CELL).split_first_chunk();
-        let (&[low, high, key, optional], rest) = cell.expect("a cell begins with its lengths");
-        assert!(optional != FREED, "the index names records that are there");
-        let value = u16::from_le_bytes([low, high]);
-        let rest = &rest[..usize::from(optional) + usize::from(key) + usize::from(value)];
+        let ((optional, key, value), rest) = parts_of(self.cells.get(number ^ IN_CELL));
         let bytes = record::align(RECORD_HEADER_BYTES + rest.len());
         let header = RecordHeader {
             crc: 0,
@@ -225,6 +249,8 @@ mod tests {
                 assert_eq!(read(&mut store, number), record::in_memory(&first));
                 let fits = store.overwrite(number, &second, record::encoded_bytes(&second));
                 assert_eq!(read(&mut store, number), record::in_memory(if fits { &second } else { &first }));
+                assert_eq!(store.value(number, first.key, 0), Some(if fits { second.value } else { first.value }));
+                assert_eq!(store.value(number, b"other", 0), None);
                 overwritten += usize::from(fits);
                 store.remove(number);
                 assert_eq!(store.bytes(), 0);

@@ -36,6 +36,17 @@ pub const WARM_STEPS: u8 = 3;
 /// Bytes of a record that are asked for; the processor sees by itself where a longer read goes.
 const WARM_BYTES: usize = 256;
 
+/// What is needed of a key: see [`Engine::warm_keys`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// Its versions, which the index has.
+    Versions,
+    /// Its record too.
+    Read,
+    /// Also what a write changes.
+    Write,
+}
+
 /// A read in flight.
 pub(crate) struct Reading<F> {
     plan: ReadPlan,
@@ -114,30 +125,51 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// The value that [`Engine::find`] would show, of a store without files (asserted). A short record's header is not put together for it.
+    #[inline]
+    pub fn value_in_memory(&self, key: &Key<'_>, now_ms: u64) -> Option<&[u8]> {
+        assert!(self.is_memory(), "with files a value may be pending, or on the disk");
+        let entry = self.visible(key.partition, IndexHash::of(key.hash), now_ms)?;
+        self.store.value(entry.place.raw(), key.bytes, now_ms)
+    }
+
     /// Asks for memory that looking this key up, or writing it, will need. To be called for several keys with step 0, then
     /// for all with step 1, and so on below [`WARM_STEPS`]: each step follows the pointers that the one before asked for, and
     /// the waits of all keys overlap.
     #[inline]
     pub fn warm(&self, key: &Key<'_>, step: u8) {
-        // With files a tree changes only when the write is durable.
-        if step < 2 && self.is_memory() {
-            self.trees.prefetch(key.partition, IndexHash::of(key.hash), step == 1);
-        }
-        self.warm_read(key, step);
+        self.warm_for(Need::Write, key, step);
     }
 
-    /// As [`Engine::warm`], of a key that is only read.
-    #[inline]
-    pub fn warm_read(&self, key: &Key<'_>, step: u8) {
+    /// All steps of [`Engine::warm`] for several keys, and for no more than is needed of them.
+    pub fn warm_keys<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, need: Need, keys: impl Fn() -> Keys) {
+        // Written out, so that each step is a short loop of its own.
+        keys().for_each(|key| self.warm_for(need, key, 0));
+        keys().for_each(|key| self.warm_for(need, key, 1));
+        keys().for_each(|key| self.warm_for(need, key, 2));
+    }
+
+    #[inline(always)]
+    fn warm_for(&self, need: Need, key: &Key<'_>, step: u8) {
         let hash = IndexHash::of(key.hash);
         if step < 2 {
+            // With files a tree changes only when the write is durable.
+            if need == Need::Write && self.is_memory() {
+                self.trees.prefetch(key.partition, hash, step == 1);
+            }
             // A node alone seldom needs the row before a write is durable.
             if !self.config.is_alone || self.is_memory() {
                 self.side.prefetch(key.partition, hash, step == 1);
             }
             return self.index.prefetch(key.partition, hash, step == 1);
         }
-        let Some(entry) = self.index.get(key.partition, hash) else {
+        if need != Need::Versions {
+            self.warm_record(key.partition, hash);
+        }
+    }
+
+    fn warm_record(&self, partition: u16, hash: IndexHash) {
+        let Some(entry) = self.index.get(partition, hash) else {
             return;
         };
         if entry.place.is_cold() && !self.is_memory() {
@@ -155,7 +187,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// The entry of a key that is there as far as the index knows.
-    #[inline]
+    #[inline(always)]
     fn visible(&self, partition: u16, hash: IndexHash, now_ms: u64) -> Option<Entry> {
         let entry = self.index.get(partition, hash)?;
         let hides = entry.is_tombstone() || self.has_expired(partition, &entry, now_ms);

@@ -187,6 +187,7 @@ pub const fn align(bytes: usize) -> usize {
 }
 
 impl RecordFields<'_> {
+    #[inline]
     fn assert_valid(&self) {
         assert!(self.dot.clock > Clock::ZERO, "no dot is at clock zero");
         assert!(self.context.len() <= CONTEXT_ENTRIES_MAX);
@@ -215,6 +216,7 @@ impl RecordFields<'_> {
 /// The exact length of the record that [`encode`] writes: a multiple of 16, at most
 /// [`RECORD_BYTES_MAX`]. Asserts the limits on key, value and context.
 #[must_use]
+#[inline]
 pub fn encoded_bytes(fields: &RecordFields<'_>) -> usize {
     assert!(fields.key.len() <= KEY_BYTES_MAX, "keys are bounded before they are stored");
     assert!(fields.value.len() <= VALUE_BYTES_MAX, "values are bounded before they are stored");
@@ -244,7 +246,6 @@ pub(crate) fn in_memory(fields: &RecordFields<'_>) -> Vec<u8> {
 
 /// As [`encode`], but without the checksum, which must be added before the record leaves memory.
 pub(crate) fn encode_in_memory(fields: &RecordFields<'_>, out: &mut [u8]) {
-    fields.assert_valid();
     let total_bytes = encoded_bytes(fields);
     assert_eq!(out.len(), total_bytes, "the space is of the record's size");
     let optional_bytes = optional::bytes(fields);
@@ -267,7 +268,20 @@ pub(crate) fn encode_in_memory(fields: &RecordFields<'_>, out: &mut [u8]) {
     out[total_bytes - RECORD_ALIGNMENT..].fill(0);
     let (head, rest) = out.split_at_mut(RECORD_HEADER_BYTES);
     head.copy_from_slice(bytemuck::bytes_of(&header));
-    let (optional, rest) = rest.split_at_mut(optional_bytes);
+    encode_behind_header(fields, optional_bytes, rest);
+}
+
+/// The length of a record's optional fields.
+#[inline]
+pub(crate) fn optional_bytes(fields: &RecordFields<'_>) -> usize {
+    optional::bytes(fields)
+}
+
+/// Writes the optional fields, which take [`optional_bytes`], the key and the value to the start of `out`.
+#[inline]
+pub(crate) fn encode_behind_header(fields: &RecordFields<'_>, optional_bytes: usize, out: &mut [u8]) {
+    fields.assert_valid();
+    let (optional, rest) = out.split_at_mut(optional_bytes);
     if optional_bytes > 0 {
         optional::encode(fields, optional);
     }

@@ -24,6 +24,7 @@ impl CoreMap {
     }
 
     /// The core that owns a partition.
+    #[inline]
     pub fn core_of(&self, partition: u16) -> u16 {
         self.core_of[usize::from(partition)]
     }

@@ -23,7 +23,7 @@ pub fn of_key(key: &[u8]) -> u16 {
 /// are none, the whole key.
 #[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|&byte| byte == b'{') else {
+    let Some(open) = memchr::memchr(b'{', key) else {
         return key;
     };
     let rest = &key[open + 1..];

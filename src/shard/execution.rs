@@ -26,7 +26,7 @@ use std::rc::Rc;
 
 use annulus_cluster::event::Now as ProtocolNow;
 use annulus_engine as engine;
-use annulus_engine::{Commit, Completion, Disk, Engine, Key, ReadError, ReadPlan, Record, WARM_STEPS};
+use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadError, ReadPlan, Record};
 use annulus_net::resp::writer;
 use annulus_replica_store::ReplicaStore;
 
@@ -174,17 +174,8 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Asks for the memory of several keys at once: waiting for it is most of what a small command costs.
-    pub fn warm<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, keys: impl Fn() -> Keys) {
-        for step in 0..WARM_STEPS {
-            keys().for_each(|key| self.store.engine().warm(key, step));
-        }
-    }
-
-    /// The same of keys that are only read.
-    pub fn warm_reads<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, keys: impl Fn() -> Keys) {
-        for step in 0..WARM_STEPS {
-            keys().for_each(|key| self.store.engine().warm_read(key, step));
-        }
+    pub fn warm<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, need: Need, keys: impl Fn() -> Keys) {
+        self.store.engine().warm_keys(need, keys);
     }
 
     /// Runs a command on keys. Its reply goes into `out`, or later to `to`.

@@ -7,7 +7,7 @@
 use annulus_cluster::event::Event;
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::message::Unverified;
-use annulus_engine::{Disk, Key};
+use annulus_engine::{Disk, Key, Need};
 use smallvec::SmallVec;
 
 use super::Shard;
@@ -35,7 +35,7 @@ impl<D: Disk> Shard<D> {
                 return;
             }
             let keys: SmallVec<[Key<'_>; KEYS_MAX]> = names.into_iter().filter_map(own_key).collect();
-            self.execution.warm(|| keys.iter());
+            self.execution.warm(Need::Write, || keys.iter());
         }
     }
 }
@@ -56,6 +56,7 @@ pub(super) struct Gathered {
     /// Who has sent each, and where it ends.
     ends: Vec<(NodeId, usize)>,
     keys: Vec<Key<'static>>,
+    needs_records: bool,
 }
 
 impl Gathered {
@@ -68,6 +69,7 @@ impl Gathered {
         }
         self.bytes.extend_from_slice(bytes);
         self.ends.push((from, self.bytes.len()));
+        self.needs_records |= key.is_some() && !Unverified::new(bytes).likely_asks_for_versions();
         self.keys.extend(key.map(|(partition, hash)| Key { bytes: &[], partition, hash }));
         if self.ends.len() == KEYS_MAX {
             self.tell(core, execution);
@@ -77,7 +79,7 @@ impl Gathered {
     /// Tells the protocol of all that wait.
     pub(super) fn tell<D: Disk>(&mut self, core: &Core, execution: &mut Execution<D>) {
         if self.keys.len() > 1 {
-            execution.warm(|| self.keys.iter());
+            execution.warm(if self.needs_records { Need::Write } else { Need::Versions }, || self.keys.iter());
         }
         let mut start = 0;
         for (from, end) in self.ends.drain(..) {
@@ -86,6 +88,7 @@ impl Gathered {
         }
         self.bytes.clear();
         self.keys.clear();
+        self.needs_records = false;
     }
 }
 

@@ -26,12 +26,15 @@ const _: () = assert!(
     EXPIRY_FIELD_BYTES + CONTEXT_FIELD_BYTES_MAX + VALUE_DOT_FIELD_BYTES + ENDS_FIELD_BYTES_MAX <= OPTIONAL_BYTES_MAX
 );
 
+#[inline]
 pub(super) fn bytes(fields: &RecordFields<'_>) -> usize {
     let expiry = if fields.expires_at_ms == 0 { 0 } else { EXPIRY_FIELD_BYTES };
     let value_dot = if fields.value_dot.is_none() { 0 } else { VALUE_DOT_FIELD_BYTES };
-    expiry + context_bytes(fields) + value_dot + ends_bytes(fields)
+    let context = if fields.context.is_empty() { 0 } else { context_bytes(fields) };
+    expiry + context + value_dot + ends_bytes(fields)
 }
 
+#[inline]
 fn ends_bytes(fields: &RecordFields<'_>) -> usize {
     match fields.ends_at_ms {
         0 => 0,
@@ -41,9 +44,6 @@ fn ends_bytes(fields: &RecordFields<'_>) -> usize {
 }
 
 fn context_bytes(fields: &RecordFields<'_>) -> usize {
-    if fields.context.is_empty() {
-        return 0;
-    }
     match stored_entries(fields).count() {
         0 => 0,
         count => FIELD_HEADER_BYTES + count * CONTEXT_ENTRY_BYTES,

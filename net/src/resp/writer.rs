@@ -165,6 +165,14 @@ fn count_line(out: &mut Vec<u8>, kind: u8, count: usize) {
 /// Filled from the back: one append, no intermediate text.
 #[inline]
 fn number_line(out: &mut Vec<u8>, kind: u8, value: i64) {
+    // Most lines are this short, and an append of a known length needs no call.
+    let digit = |power: i64| b'0' + (value / power % 10) as u8;
+    match value {
+        0..10 => return out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
+        10..100 => return out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+        100..1000 => return out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
+        _ => {}
+    }
     let mut line = [0u8; LINE_BYTES_MAX];
     line[LINE_BYTES_MAX - 2..].copy_from_slice(b"\r\n");
     let mut at = LINE_BYTES_MAX - 2;

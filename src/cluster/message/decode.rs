@@ -44,6 +44,12 @@ impl<'a> Unverified<'a> {
         Some((u16::from_le_bytes([header[2], header[3]]), u128::from_le_bytes(*hash)))
     }
 
+    /// Whether a message seems to need no more of its key than the versions. As [`Unverified::likely_key`], this is only for warming.
+    #[must_use]
+    pub fn likely_asks_for_versions(self) -> bool {
+        matches!(self.bytes.get(1), Some(&(kind::VERSION_READ | kind::CLAIM)))
+    }
+
     /// The message, if that is what the bytes are, whole and no longer than `bytes_max`. Nothing is allocated.
     pub fn check(self, bytes_max: usize) -> Result<(Header, Message<'a>), MessageError> {
         let mut reader = Reader { rest: self.bytes };

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use annulus_engine::record::Kind;
-use annulus_engine::{Commit, Disk, Engine, Found, Key, ReadError, Record, Refusal};
+use annulus_engine::{Commit, Disk, Durability, Engine, Found, Key, ReadError, Record, Refusal};
 
 use super::Outcome;
 use super::keys::{Deleted, Described, Keys, Looked, Made, Stop, ValueRef, Version, has_come, version_of};
@@ -22,6 +22,10 @@ impl<'v, D: Disk> Keys<'v> for EngineKeys<'_, D> {
     #[inline]
     fn read<T>(&mut self, key: &Key<'_>, now_ms: u64, look: impl FnOnce(&[u8]) -> T) -> Looked<T> {
         match self.fetched {
+            None if self.engine.durability() == Durability::Memory => match self.engine.value_in_memory(key, now_ms) {
+                Some(value) => Looked::Here(look(value), None),
+                None => Looked::Absent(None),
+            },
             None => match self.engine.find(key, now_ms) {
                 Found::Absent { after } => Looked::Absent(after),
                 Found::Here { record, after } => Looked::Here(look(record.value(now_ms)), after),

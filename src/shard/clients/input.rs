@@ -8,9 +8,10 @@
 //!
 //! Invariant: looking ahead changes nothing but caches. A command that was parsed ahead and not run is parsed again.
 
+use std::ops::Range;
 use std::time::Instant;
 
-use annulus_engine::Disk;
+use annulus_engine::{Disk, Need};
 use annulus_net::resp::{Parsed, Parser, Passed, Passing, ProtocolError, writer};
 use smallvec::SmallVec;
 
@@ -41,8 +42,8 @@ pub enum Ran {
 
 /// A command that was parsed.
 struct Ahead<'a> {
-    /// Its arguments.
-    args: SmallVec<[&'a [u8]; 6]>,
+    /// Where its arguments are among those of all commands.
+    args: Range<usize>,
     /// Where it ends, from the start of what was parsed.
     end: usize,
     /// What is known of it.
@@ -63,45 +64,54 @@ enum Then {
     Failed(ProtocolError),
 }
 
-/// Commands parsed ahead, and what comes behind them.
+/// Commands parsed ahead.
+#[derive(Default)]
 struct Lookahead<'a> {
     commands: SmallVec<[Ahead<'a>; COMMANDS_MAX]>,
-    then: Then,
+    args: SmallVec<[&'a [u8]; 5 * COMMANDS_MAX]>,
 }
 
 impl<'a> Lookahead<'a> {
-    /// Parses what `input` begins with. A client that may yet log in is not looked ahead of, since that changes what is
-    /// parsed.
-    fn parse(parser: &mut Parser, input: &'a [u8], authenticated: bool) -> Self {
+    /// Parses what `input` begins with, in place of the commands before. A client that may yet log in is not looked ahead of, since
+    /// that changes what is parsed.
+    fn parse(&mut self, parser: &mut Parser, input: &'a [u8], authenticated: bool) -> Then {
         let most = if authenticated { COMMANDS_MAX } else { 1 };
-        let mut commands = SmallVec::new();
+        self.commands.clear();
+        self.args.clear();
         let mut end = 0;
-        let then = loop {
-            if commands.len() == most {
-                break Then::More;
+        while end < input.len() {
+            if self.commands.len() == most {
+                return Then::More;
             }
-            if end == input.len() {
-                break Then::Incomplete { needed: 0 };
+            let rest = &input[end..];
+            let consumed = match parser.parse(rest, authenticated) {
+                Ok(Parsed::Command { consumed }) => consumed,
+                Ok(Parsed::Nothing { consumed }) => return Then::Nothing { consumed },
+                Ok(Parsed::Incomplete { needed }) => return Then::Incomplete { needed },
+                Err(error) => return Then::Failed(error),
+            };
+            let Some(args) = parser.arguments_in(rest) else { return Then::Inline { consumed } };
+            let first = self.args.len();
+            args.for_each(|argument| self.args.push(argument));
+            end += consumed;
+            let known = Known { raw: Some(&rest[..consumed]), ..Known::default() };
+            self.commands.push(Ahead { args: first..self.args.len(), end, known });
+        }
+        Then::Incomplete { needed: 0 }
+    }
+
+    /// Finds the commands' rows and keys, and asks for the memory of the keys.
+    fn warm<D: Disk>(&mut self, dispatch: &Dispatch<'_, D>) {
+        let mut need = Need::Read;
+        for Ahead { args, known, .. } in &mut self.commands {
+            let args = &self.args[args.clone()];
+            let Ok(row) = table::resolve(args[0], args.get(1).copied()) else { continue };
+            (known.row, known.key) = (Some(row), dispatch.own_key(row, args));
+            if row.writes() {
+                need = Need::Write;
             }
-            match parser.parse(&input[end..], authenticated) {
-                Ok(Parsed::Command { consumed }) => match parser.arguments_in(&input[end..]) {
-                    Some(args) => {
-                        let raw = &input[end..end + consumed];
-                        end += consumed;
-                        commands.push(Ahead {
-                            args: args.collect(),
-                            end,
-                            known: Known { raw: Some(raw), ..Known::default() },
-                        });
-                    }
-                    None => break Then::Inline { consumed },
-                },
-                Ok(Parsed::Nothing { consumed }) => break Then::Nothing { consumed },
-                Ok(Parsed::Incomplete { needed }) => break Then::Incomplete { needed },
-                Err(error) => break Then::Failed(error),
-            }
-        };
-        Self { commands, then }
+        }
+        dispatch.execution.warm(need, || self.commands.iter().filter_map(|command| command.known.key.as_ref()));
     }
 }
 
@@ -113,21 +123,15 @@ pub fn run<D: Disk>(
     dispatch: &mut Dispatch<'_, D>,
 ) -> Ran {
     assert!(*start <= input.len(), "only what has arrived is run");
+    let mut ahead = Lookahead::default();
     loop {
         if let Some(ran) = pass_over(passing, input, start, dispatch) {
             return ran;
         }
-        let mut ahead = Lookahead::parse(parser, &input[*start..], dispatch.requester.client.authenticated);
+        let then = ahead.parse(parser, &input[*start..], dispatch.requester.client.authenticated);
         // Alone, a command would only wait in another place.
         if ahead.commands.len() > 1 {
-            let mut writes = false;
-            for Ahead { args, known, .. } in &mut ahead.commands {
-                known.row = table::resolve(args[0], args.get(1).copied()).ok();
-                known.key = known.row.and_then(|row| dispatch.own_key(row, args));
-                writes |= known.row.is_some_and(|row| row.writes());
-            }
-            let keys = || ahead.commands.iter().filter_map(|command| command.known.key.as_ref());
-            if writes { dispatch.execution.warm(keys) } else { dispatch.execution.warm_reads(keys) }
+            ahead.warm(dispatch);
         }
         let parsed_from = *start;
         for command in &ahead.commands {
@@ -136,7 +140,7 @@ pub fn run<D: Disk>(
                 parser.reset();
                 return stopped;
             }
-            dispatch.run(&command.args, command.known);
+            dispatch.run(&ahead.args[command.args.clone()], command.known);
             *start = parsed_from + command.end;
             if dispatch.routing.has_due() {
                 parser.reset();
@@ -147,7 +151,7 @@ pub fn run<D: Disk>(
             parser.reset();
             return Ran::Stopped;
         }
-        match ahead.then {
+        match then {
             Then::More => {}
             Then::Inline { consumed } => {
                 if let Some(stopped) = stops(dispatch) {
@@ -221,6 +225,7 @@ pub fn refuse_long(core: &mut Core, requester: &mut Requester, text: &str) {
 }
 
 /// Why the client may not have its next command run now, if so.
+#[inline]
 fn stops<D: Disk>(dispatch: &Dispatch<'_, D>) -> Option<Ran> {
     if dispatch.requester.closing {
         return Some(Ran::Stopped);

@@ -240,6 +240,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// The key of a command on one key of this core; `None` also where its stored name is another one.
+    #[inline]
     pub fn own_key<'k>(&self, row: &Row, args: &[&'k [u8]]) -> Option<Key<'k>> {
         if row.route != Route::OneKey || !row.check_arity(args.len()) {
             return None;

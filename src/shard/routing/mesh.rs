@@ -266,8 +266,9 @@ impl Mesh {
     }
 
     /// True when any other core is congested.
+    #[inline]
     pub fn any_congested(&self) -> bool {
-        self.others().any(|core| self.is_congested(core))
+        self.neighbours.iter().flatten().any(|neighbour| neighbour.requests.len() >= limits::MESH_BATCH_BYTES)
     }
 
     /// Sends a message that is no batch; `false` when the queue is full.
