@@ -38,7 +38,7 @@ use std::time::Duration;
 use annulus_cluster::event::Event;
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::membership::Role;
-use annulus_engine::{Completion, Disk, Engine, Need, Work, WorkDone};
+use annulus_engine::{Completion, Disk, Engine, Work, WorkDone};
 use annulus_net::resp::{Parser, Passing, writer};
 use annulus_net::ring::ConnectionId;
 use smallvec::SmallVec;
@@ -423,7 +423,7 @@ impl<D: Disk> Shard<D> {
             if ahead.is_empty() {
                 return;
             }
-            self.execution.warm(Need::Write, || ahead.iter().filter_map(|forwarded| forwarded.key.as_ref()));
+            self.execution.warm(|| ahead.iter().filter_map(|forwarded| forwarded.key.as_ref()));
             for forwarded in &ahead {
                 self.run_request(&forwarded.request(), forwarded.to);
             }

@@ -11,9 +11,10 @@
 //!
 //! Invariant: a number is in use from `insert` to `remove`; any other one is refused with a panic.
 
-use annulus_object::{Clock, Dot};
+use annulus_object::{Clock, Dot, Key};
 
 use crate::cells::{CELL_BYTES_MAX, Cells, cell_bytes};
+use crate::read_path::shows;
 use crate::record::{self, Kind, RECORD_ALIGNMENT, RECORD_HEADER_BYTES, RecordFields, RecordHeader, RecordRef};
 use crate::slab::Slab;
 
@@ -122,15 +123,14 @@ impl MemoryStore {
 
     /// The value that the record of `number` shows, if the record is of this key. The caller knows that a single version has not expired.
     #[inline]
-    pub(crate) fn value(&self, number: u64, key: &[u8], now_ms: u64) -> Option<&[u8]> {
+    pub(crate) fn value(&self, number: u64, key: &Key<'_>, now_ms: u64) -> Option<&[u8]> {
         if number & IN_CELL == 0 {
             let record = RecordRef::checked_before(self.memory(number));
-            let is_shown = record.key() == key && (!record.has_siblings() || record.is_shown(now_ms));
-            return is_shown.then(|| record.value(now_ms));
+            return shows(&record, key, now_ms).then(|| record.value(now_ms));
         }
         let ((optional, key_bytes, _), rest) = parts_of(self.cells.get(number ^ IN_CELL));
         let (stored, value) = rest[usize::from(optional)..].split_at(usize::from(key_bytes));
-        (stored == key).then_some(value)
+        (stored == key.bytes).then_some(value)
     }
 
     /// The record of `number`. `hash_of` gives the hash of its key.
@@ -249,8 +249,9 @@ mod tests {
                 assert_eq!(read(&mut store, number), record::in_memory(&first));
                 let fits = store.overwrite(number, &second, record::encoded_bytes(&second));
                 assert_eq!(read(&mut store, number), record::in_memory(if fits { &second } else { &first }));
-                assert_eq!(store.value(number, first.key, 0), Some(if fits { second.value } else { first.value }));
-                assert_eq!(store.value(number, b"other", 0), None);
+                let key = Key { bytes: first.key, partition: first.partition, hash: first.hash };
+                assert_eq!(store.value(number, &key, 0), Some(if fits { second.value } else { first.value }));
+                assert_eq!(store.value(number, &Key { bytes: b"other", ..key }, 0), None);
                 overwritten += usize::from(fits);
                 store.remove(number);
                 assert_eq!(store.bytes(), 0);

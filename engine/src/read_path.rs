@@ -130,7 +130,7 @@ impl<D: Disk> Engine<D> {
     pub fn value_in_memory(&self, key: &Key<'_>, now_ms: u64) -> Option<&[u8]> {
         assert!(self.is_memory(), "with files a value may be pending, or on the disk");
         let entry = self.visible(key.partition, IndexHash::of(key.hash), now_ms)?;
-        self.store.value(entry.place.raw(), key.bytes, now_ms)
+        self.store.value(entry.place.raw(), key, now_ms)
     }
 
     /// Asks for memory that looking this key up, or writing it, will need. To be called for several keys with step 0, then
@@ -355,13 +355,18 @@ fn plan<F>(segments: &Segments<F>, files: &PartitionFiles<F>, partition: u16, en
     }
 }
 
-/// A record whose 72 bits of hash are the key's is nearly always the key's. That a single version is shown is known already.
 #[inline]
 fn shown_of<'a>(record: RecordRef<'a>, key: &Key<'_>, now_ms: u64) -> Found<'a> {
-    if record.key() == key.bytes && (!record.has_siblings() || record.is_shown(now_ms)) {
-        Found::Here { record, after: None }
-    } else {
-        assert!(IndexHash::of(record.hash()) == IndexHash::of(key.hash), "the index names the record of this hash");
-        Found::Absent { after: None }
-    }
+    if shows(&record, key, now_ms) { Found::Here { record, after: None } } else { Found::Absent { after: None } }
+}
+
+/// A record whose 72 bits of hash are the key's is nearly always the key's. That a single version is shown is known already.
+#[inline]
+pub(crate) fn shows(record: &RecordRef<'_>, key: &Key<'_>, now_ms: u64) -> bool {
+    let shows = record.key() == key.bytes && (!record.has_siblings() || record.is_shown(now_ms));
+    assert!(
+        shows || IndexHash::of(record.hash()) == IndexHash::of(key.hash),
+        "the index names the record of this hash"
+    );
+    shows
 }

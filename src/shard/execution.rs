@@ -174,8 +174,8 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Asks for the memory of several keys at once: waiting for it is most of what a small command costs.
-    pub fn warm<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, need: Need, keys: impl Fn() -> Keys) {
-        self.store.engine().warm_keys(need, keys);
+    pub fn warm<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, keys: impl Fn() -> Keys) {
+        self.store.engine().warm_keys(Need::Write, keys);
     }
 
     /// Runs a command on keys. Its reply goes into `out`, or later to `to`.

@@ -35,7 +35,7 @@ impl<D: Disk> Shard<D> {
                 return;
             }
             let keys: SmallVec<[Key<'_>; KEYS_MAX]> = names.into_iter().filter_map(own_key).collect();
-            self.execution.warm(Need::Write, || keys.iter());
+            self.execution.warm(|| keys.iter());
         }
     }
 }
@@ -79,7 +79,8 @@ impl Gathered {
     /// Tells the protocol of all that wait.
     pub(super) fn tell<D: Disk>(&mut self, core: &Core, execution: &mut Execution<D>) {
         if self.keys.len() > 1 {
-            execution.warm(if self.needs_records { Need::Write } else { Need::Versions }, || self.keys.iter());
+            let need = if self.needs_records { Need::Write } else { Need::Versions };
+            execution.engine().warm_keys(need, || self.keys.iter());
         }
         let mut start = 0;
         for (from, end) in self.ends.drain(..) {

@@ -111,7 +111,10 @@ impl<'a> Lookahead<'a> {
                 need = Need::Write;
             }
         }
-        dispatch.execution.warm(need, || self.commands.iter().filter_map(|command| command.known.key.as_ref()));
+        dispatch
+            .execution
+            .engine()
+            .warm_keys(need, || self.commands.iter().filter_map(|command| command.known.key.as_ref()));
     }
 }
 
