@@ -308,6 +308,7 @@ fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
         ("tombstones_reaped", Metric::TombstonesReaped),
         ("drains", Metric::Drains),
         ("compactions", Metric::Compactions),
+        ("compactions_running", Metric::CompactionsRunning),
         ("compactions_failed", Metric::CompactionsFailed),
         ("compaction_read_bytes", Metric::CompactionReadBytes),
         ("compaction_written_bytes", Metric::CompactionWrittenBytes),

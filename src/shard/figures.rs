@@ -34,6 +34,7 @@ pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links
         (Metric::Drains, counts.drains),
         (Metric::SegmentsRecycled, counts.segments_recycled),
         (Metric::Compactions, counts.compactions),
+        (Metric::CompactionsRunning, u64::from(execution.engine().is_compacting())),
         (Metric::CompactionsFailed, counts.compactions_failed),
         (Metric::CompactionReadBytes, counts.compaction_read_bytes),
         (Metric::CompactionWrittenBytes, counts.compaction_written_bytes),

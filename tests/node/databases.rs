@@ -56,6 +56,8 @@ fn every_node_of_a_cluster_has_all_databases() {
         let info = String::from_utf8_lossy(client.words("INFO keyspace").bytes()).into_owned();
         info.contains(&format!("db0:keys={KEYS},")) && info.contains(&format!("db3:keys={KEYS},"))
     });
+    // The wiped node may have answered under a new number at first. FLUSHDB needs it seen under its old one.
+    cluster.wait_members(&[0, 1, 2], 3, 3);
     // The members agree that another database has keys, and nothing goes at once.
     cluster.client(0).words("FLUSHDB").expect_ok();
     wait_sizes(&cluster, [0, KEYS]);

@@ -304,8 +304,9 @@ fn interrupted_runs(said: &str) -> u64 {
 fn wait_for_rest(client: &mut Client) {
     let mut before = None;
     wait_until("drains and compactions to end", || {
-        let now = Some(Figures::of(client).background());
-        let rests = before == now;
+        let figures = Figures::of(client);
+        let now = (figures.get("compactions_running") == 0).then(|| figures.background());
+        let rests = now.is_some() && before == now;
         before = now;
         // Background work begins with a tick; those are 20 ms apart.
         std::thread::sleep(Duration::from_millis(100));

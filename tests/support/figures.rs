@@ -27,7 +27,7 @@ impl Figures {
         self.0.lines().find_map(value).unwrap_or_else(|| panic!("INFO has no number {name}:\n{}", self.0))
     }
 
-    /// What drains and compactions have done so far: as long as it stays the same, none goes on.
+    /// What drains and compactions have done so far.
     pub fn background(&self) -> [u64; 7] {
         let names =
             ["drains", "compactions", "compactions_failed", "compaction_read_bytes", "compaction_written_bytes"];

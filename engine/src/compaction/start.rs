@@ -235,6 +235,11 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Whether a drain or a compaction is under way. Its counters stand still while it waits for the disk.
+    pub fn is_compacting(&self) -> bool {
+        self.compaction.is_some()
+    }
+
     /// Whether small records are being drained.
     pub(crate) fn is_draining(&self) -> bool {
         self.compaction.as_ref().is_some_and(|job| matches!(job.input, Input::Drain { instance: SMALL, .. }))

@@ -81,6 +81,7 @@ metrics! {
     Counter Drains "drains" "Drains of hot log segments into partition files";
     Counter SegmentsRecycled "segments_recycled" "Segments of the hot log that were used again";
     Counter Compactions "compactions" "Compactions of all files of a partition";
+    Gauge CompactionsRunning "compactions_running" "Drains and compactions that are under way";
     Counter CompactionsFailed "compactions_failed" "Drains and compactions that were given up";
     Counter CompactionReadBytes "compaction_read_bytes" "Bytes that drains and compactions read";
     Counter CompactionWrittenBytes "compaction_written_bytes" "Bytes that drains and compactions wrote";
