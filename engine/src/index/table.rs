@@ -11,13 +11,19 @@
 //! between. So a lookup walks from the home to the first empty or larger slot, and a range of hashes
 //! is a run of slots.
 //!
-//! Memory: tables grow by a quarter at nine tenths full and shrink by as much when that leaves them
+//! A table changes its size in place, a stretch of hashes with each key that comes or goes, so that no request waits for all of it.
+//! Meanwhile hashes below a border have their homes in the smaller size, and the others in the larger one. Homes then still grow with
+//! the hash, so the invariant holds throughout. The border moves down in a table that grows, and up in one that shrinks.
+//!
+//! Memory: tables grow by a quarter at nine tenths full, large ones by an eighth, and shrink by as much when that leaves them
 //! at most 0.85 full; every partition starts at a different point of that step, so that at any count
 //! the tables of a core are spread over it and the memory per key stays near its average. Slots lie
 //! in chunks that are all of one size, so that what one table frees fits every other one: with
 //! allocations as large as tables, the allocator would keep a fifth to a whole of it unused.
 //!
 //! What it is not: it knows nothing of what a slot means beyond its hash.
+
+use std::collections::VecDeque;
 
 use super::entry::IndexHash;
 use crate::prefetch::prefetch;
@@ -45,18 +51,27 @@ const CHUNK_SLOTS: usize = 85;
 /// Bytes of memory that a chunk takes.
 const CHUNK_BYTES: usize = 2048;
 const GROWTH: f64 = 1.25;
+/// From this level on, at about 6,000 keys, a table grows by half steps: that saves 1.5 bytes a key, and moves each key twice as often.
+const LARGE_LEVEL: f64 = 20.0;
 const PAD_MAX: usize = 24;
+/// About so many slots find their new places with each key that comes or goes.
+const STRETCH_SLOTS: u64 = 256;
+/// The border is counted in the upper 32 bits of a hash. This one lies above all hashes.
+const BORDER_MAX: u64 = 1 << 32;
 
 type Chunk<S> = [S; CHUNK_SLOTS];
 
 /// A hash table of one partition. Empty tables own no memory.
 pub(crate) struct Table<S> {
     chunks: Vec<Box<Chunk<S>>>,
-    /// Home positions; the slots behind them are the pad that the last entries may overflow into.
-    homes: usize,
+    /// Home positions for hashes below the border, and for the others. The two differ only while the table changes its size. The
+    /// slots behind the homes are the pad that the last entries may overflow into.
+    homes: [u32; 2],
+    border: u64,
     len: usize,
-    /// Growth steps taken.
-    level: u32,
+    /// Growth steps taken, and whether the last change added some.
+    level: u16,
+    grows: bool,
     /// Where in a growth step this table's sizes lie: 0 to 1.
     phase: f32,
 }
@@ -67,7 +82,7 @@ impl<S: Slot> Table<S> {
     pub(crate) fn new(ordinal: u16) -> Table<S> {
         const { assert!(size_of::<Chunk<S>>() + 8 <= CHUNK_BYTES) };
         let phase = (f64::from(ordinal) * 0.618_033_988_749_894_9).fract() as f32;
-        Table { chunks: Vec::new(), homes: 0, len: 0, level: 0, phase }
+        Table { chunks: Vec::new(), homes: [0; 2], border: 0, len: 0, level: 0, grows: true, phase }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -115,16 +130,14 @@ impl<S: Slot> Table<S> {
 
     /// Grows so that `more` slots fit.
     pub(crate) fn reserve(&mut self, more: usize) {
-        let fits = |level: &u32| (self.len + more) * 10 <= self.homes_at(*level) * 9;
-        let level = (self.level..).find(fits).expect("levels grow without end");
-        if level > self.level {
-            self.rebuild(level);
-        }
+        self.maybe_grow(more);
+        self.move_border(BORDER_MAX);
     }
 
     /// Shrinks the table to its slots.
     pub(crate) fn fit(&mut self) {
         self.maybe_shrink();
+        self.move_border(BORDER_MAX);
     }
 
     /// Stores `slot`, and returns the one of the same hash that it replaced.
@@ -151,6 +164,7 @@ impl<S: Slot> Table<S> {
         self.len -= 1;
         debug_assert!(self.find(hash).is_err(), "a hash has one slot");
         self.maybe_shrink();
+        self.go_on_resizing();
         Some(removed)
     }
 
@@ -185,17 +199,17 @@ impl<S: Slot> Table<S> {
             (end, kept) = (at + 1, kept + 1);
         }
         assert_eq!(kept, self.len, "only what was refused is gone");
-        self.maybe_shrink();
+        self.fit();
     }
 
     /// Removes everything and frees the memory.
     pub(crate) fn clear(&mut self) {
-        (self.chunks, self.homes, self.len, self.level) = (Vec::new(), 0, 0, 0);
+        (self.chunks, self.homes, self.len, self.level) = (Vec::new(), [0; 2], 0, 0);
     }
 
     #[inline]
     fn home(&self, high: u64) -> usize {
-        fast_range(high, self.homes)
+        fast_range(high, self.homes[usize::from(high >> 32 >= self.border)] as usize)
     }
 
     #[inline]
@@ -252,24 +266,14 @@ impl<S: Slot> Table<S> {
         None
     }
 
-    fn insert_at(&mut self, mut index: usize, slot: S) {
-        if (self.len + 1) * 10 > self.homes * 9 {
-            let fits = |level: &u32| (self.len + 1) * 10 <= self.homes_at(*level) * 9;
-            let level = (self.level..).find(fits).expect("levels grow without end");
-            self.rebuild(level);
-            index = self.find(slot.hash()).expect_err("the hash is not there");
-        }
-        // A full pad means growth too, unless the hashes are so uneven that it would not help:
-        // then rebuilding lengthens the pad.
-        let empty = loop {
-            if let Some(empty) = self.find_empty(index) {
-                break empty;
-            }
-            self.rebuild(self.level + u32::from(self.len * 2 > self.homes));
-            index = self.find(slot.hash()).expect_err("the hash is not there");
-        };
+    fn insert_at(&mut self, index: usize, slot: S) {
+        // A full pad becomes longer.
+        let empty = self.find_empty(index).unwrap_or(self.slots());
+        self.extend(empty + 1);
         self.open(index, empty, slot);
         self.len += 1;
+        self.maybe_grow(0);
+        self.go_on_resizing();
     }
 
     /// Puts `slot` at `index`. The slots from there on move by one, up to the empty slot at `empty`.
@@ -303,6 +307,16 @@ impl<S: Slot> Table<S> {
         chunk[last] = S::EMPTY;
     }
 
+    /// Begins to grow, unless `more` slots fit.
+    #[inline]
+    fn maybe_grow(&mut self, more: usize) {
+        let fits = |homes: usize| (self.len + more) * 10 <= homes * 9;
+        if !fits(self.homes[usize::from(self.grows)] as usize) {
+            let level = (self.level..).find(|level| fits(self.homes_at(*level))).expect("levels grow without end");
+            self.begin_resizing(level);
+        }
+    }
+
     fn maybe_shrink(&mut self) {
         if self.len == 0 {
             return self.clear();
@@ -312,55 +326,102 @@ impl<S: Slot> Table<S> {
             level -= 1;
         }
         if level < self.level {
-            self.rebuild(level);
+            self.begin_resizing(level);
         }
     }
 
-    /// Lays all slots out anew in a table of `level`, with room behind the last of them. Chunks are
-    /// used again as they are emptied, so that growing allocates only what is added.
-    fn rebuild(&mut self, level: u32) {
-        (self.level, self.homes) = (level, self.homes_at(level));
-        let filled = self.iter_slots(0).filter(|slot| !slot.is_empty());
-        let end = filled.fold(0, |end, slot| self.home(slot.high()).max(end) + 1);
-        let overflow = end.saturating_sub(self.homes);
-        let slots = self.total_at(level).max(end + 1 + overflow / 4);
-        let chunks = slots.div_ceil(CHUNK_SLOTS);
-        let old = std::mem::replace(&mut self.chunks, Vec::with_capacity(chunks));
-        let mut spare = Vec::new();
-        let (mut end, mut moved) = (0, 0);
-        for mut chunk in old {
-            let slots = std::mem::replace(&mut *chunk, [S::EMPTY; CHUNK_SLOTS]);
-            spare.push(chunk);
-            for slot in slots.iter().filter(|slot| !slot.is_empty()) {
-                let at = self.home(slot.high()).max(end);
-                self.extend(at / CHUNK_SLOTS + 1, &mut spare);
-                *self.slot_mut(at) = *slot;
-                (end, moved) = (at + 1, moved + 1);
+    /// Sets the border to where it changes no home yet.
+    fn begin_resizing(&mut self, level: u16) {
+        self.move_border(BORDER_MAX);
+        let homes = u32::try_from(self.homes_at(level)).expect("a partition has far fewer keys");
+        (self.level, self.grows) = (level, homes > self.homes[0]);
+        self.homes[usize::from(self.grows)] = homes;
+        self.border = if self.grows { BORDER_MAX } else { 0 };
+        self.extend(self.total_at(level));
+    }
+
+    #[inline]
+    fn go_on_resizing(&mut self) {
+        if self.homes[0] != self.homes[1] {
+            self.move_border(BORDER_MAX * STRETCH_SLOTS / u64::from(self.homes[1]));
+        }
+    }
+
+    /// Moves the border so far, if there is one, and with it the slots that it passes.
+    fn move_border(&mut self, by: u64) {
+        if self.homes[0] == self.homes[1] {
+            return;
+        }
+        let border = if self.grows { self.border.saturating_sub(by) } else { BORDER_MAX.min(self.border + by) };
+        let passed = self.take_out(border.min(self.border), border.max(self.border));
+        self.border = border;
+        self.put_back(passed);
+        if border == 0 || border == BORDER_MAX {
+            self.homes = [self.homes[usize::from(self.grows)]; 2];
+            let wanted = self.total_at(self.level);
+            while self.slots() > wanted && self.chunks.pop_if(|chunk| chunk.iter().all(Slot::is_empty)).is_some() {}
+            self.chunks.shrink_to_fit();
+        }
+    }
+
+    /// Takes out the slots between two borders, and those that follow them without a gap: these may have been displaced by them.
+    fn take_out(&mut self, from: u64, to: u64) -> VecDeque<S> {
+        let (Ok(first) | Err(first)) = self.find(IndexHash { high: from << 32, low: 0 });
+        let last_home = self.home((to - 1) << 32 | u64::from(u32::MAX));
+        let mut taken = VecDeque::with_capacity(2 * STRETCH_SLOTS as usize);
+        for index in first..self.slots() {
+            let slot = std::mem::replace(self.slot_mut(index), S::EMPTY);
+            if !slot.is_empty() {
+                taken.push_back(slot);
+            } else if index >= last_home {
+                break;
             }
         }
-        assert_eq!(moved, self.len, "a new layout keeps every slot");
-        self.extend(chunks, &mut spare);
-        assert!(self.len <= self.homes && self.chunks.len() == chunks);
+        taken
     }
 
-    /// Appends empty chunks until there are `chunks`, first those of `spare`.
+    /// Stores slots that ascend, and between which the table has none. A later slot that is in their way lines up behind them.
+    fn put_back(&mut self, mut slots: VecDeque<S>) {
+        let Some(first) = slots.front() else { return };
+        let mut next = self.find(first.hash()).expect_err("the slot was taken out");
+        while let Some(slot) = slots.pop_front() {
+            let at = self.home(slot.high()).max(next);
+            next = at + 1;
+            self.extend(next);
+            let later = std::mem::replace(self.slot_mut(at), slot);
+            if !later.is_empty() {
+                assert!(later.hash() > slots.back().unwrap_or(&slot).hash(), "slots keep their order");
+                slots.push_back(later);
+            }
+        }
+    }
+
+    /// Appends empty chunks until there are so many slots.
     #[inline]
-    fn extend(&mut self, chunks: usize, spare: &mut Vec<Box<Chunk<S>>>) {
-        while self.chunks.len() < chunks {
-            let chunk = spare.pop().unwrap_or_else(|| Box::new([S::EMPTY; CHUNK_SLOTS]));
-            self.chunks.push(chunk);
+    fn extend(&mut self, slots: usize) {
+        if slots > self.slots() {
+            let chunks = slots.div_ceil(CHUNK_SLOTS);
+            self.chunks.reserve_exact(chunks - self.chunks.len());
+            self.chunks.resize_with(chunks, || Box::new([S::EMPTY; CHUNK_SLOTS]));
         }
     }
 
     /// Slots of a table of `level`: whole chunks.
-    fn total_at(&self, level: u32) -> usize {
-        let chunks = GROWTH.powf(f64::from(level) + f64::from(self.phase)).round();
+    fn total_at(&self, level: u16) -> usize {
+        let steps = f64::from(level) + f64::from(self.phase);
+        let chunks = GROWTH.powf(steps.min(steps.midpoint(LARGE_LEVEL))).round();
         chunks as usize * CHUNK_SLOTS
     }
 
-    fn homes_at(&self, level: u32) -> usize {
+    fn homes_at(&self, level: u16) -> usize {
         let total = self.total_at(level);
         total - (total / 8).clamp(2, PAD_MAX)
+    }
+
+    /// Where each filled slot is.
+    #[cfg(test)]
+    pub(crate) fn places(&self) -> impl Iterator<Item = usize> {
+        self.iter_slots(0).enumerate().filter(|(_, slot)| !slot.is_empty()).map(|(at, _)| at)
     }
 
     /// Panics where the invariant at the top of this file does not hold.
@@ -376,7 +437,7 @@ impl<S: Slot> Table<S> {
             filled += 1;
         }
         assert_eq!(filled, self.len);
-        assert!(self.len * 10 <= self.homes * 9);
+        assert!(self.len * 10 <= self.homes[usize::from(self.grows)] as usize * 9);
     }
 }
 

@@ -100,6 +100,33 @@ fn long_histories_agree_with_a_map() {
     }
 }
 
+#[test]
+fn a_table_changes_its_size_a_stretch_at_a_time_and_is_whole_meanwhile() {
+    for (partition, grows) in (0..4).flat_map(|partition| [(partition, true), (partition, false)]) {
+        let mut table: Table<PackedEntry> = Table::new(partition);
+        let slot = |key| entry(hash_of(key), 1, Flags::NONE).pack();
+        (0..5_000).for_each(|key| assert!(table.insert(slot(key)).is_none()));
+        let bytes = table.bytes();
+        let mut before: Vec<usize> = table.places().collect();
+        for key in 0..1_500 {
+            match grows {
+                true => assert!(table.insert(slot(5_000 + key)).is_none()),
+                false => assert!(table.remove(hash_of(key)).is_some()),
+            }
+            let now: Vec<usize> = table.places().collect();
+            let stayed = now.iter().zip(&before).take_while(|(now, before)| now == before).count()
+                + now.iter().rev().zip(before.iter().rev()).take_while(|(now, before)| now == before).count();
+            if stayed + 1 < now.len() {
+                table.check();
+                let filled = now.iter().filter(|at| before.binary_search(at).is_err()).count();
+                assert!(filled <= 400, "one key has filled {filled} places");
+            }
+            before = now;
+        }
+        assert_eq!(table.bytes().cmp(&bytes), grows.cmp(&!grows), "the size has changed");
+    }
+}
+
 proptest! {
     /// Hashes that no keyed hash would yield: close together, at both ends, equal upper halves.
     #[test]
