@@ -232,6 +232,9 @@ impl<D: Disk> Engine<D> {
         } else {
             debug_assert!(self.side.get(partition, hash).is_none(), "an entry without the flag has no row");
         }
+        if old.is_none() {
+            self.grow_tree(partition);
+        }
         (entry, old)
     }
 

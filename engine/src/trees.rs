@@ -5,6 +5,8 @@
 //! Invariant: once a store is open, a partition's tree is the sum over the siblings of its index entries, tombstones included;
 //! built anew from the index it is the same.
 
+use std::collections::BTreeMap;
+
 use annulus_object::{Actor, Clock, Dot};
 use smallvec::{SmallVec, smallvec};
 
@@ -12,16 +14,27 @@ use crate::cuts::{Deltas, Epochs};
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::entries::FieldsView;
-use crate::index::{ActorTable, Entry, Index, IndexHash};
+use crate::index::{ActorTable, Entry, IndexHash};
 use crate::merkle::{MerkleTree, leaves_for};
 use crate::partitions::Partitions;
 use crate::prefetch::prefetch;
 use crate::side_table::SideTable;
 
+/// So many entries go into a finer tree with each new key of its partition.
+const FINER_ENTRIES: usize = 64;
+
+/// A tree with more leaves, which takes the place of a partition's when it is whole. No request waits for all of it.
+struct Finer {
+    /// The sum over the entries whose hashes begin below `until`.
+    tree: MerkleTree,
+    until: u64,
+}
+
 /// One tree for each partition of a core.
 pub(crate) struct Trees {
     partitions: Partitions,
     trees: Vec<MerkleTree>,
+    finer: BTreeMap<u16, Finer>,
     /// Of the core's own partitions.
     deltas: Vec<Deltas>,
     /// None while nobody compares anything.
@@ -36,7 +49,15 @@ impl Trees {
     pub(crate) fn new(partitions: &Partitions) -> Self {
         let trees = partitions.all().map(|_| MerkleTree::new()).collect();
         let deltas = partitions.owned().map(|_| Deltas::default()).collect();
-        Self { partitions: partitions.clone(), trees, deltas, epochs: None, follows: false, bytes: 0 }
+        Self {
+            partitions: partitions.clone(),
+            trees,
+            finer: BTreeMap::new(),
+            deltas,
+            epochs: None,
+            follows: false,
+            bytes: 0,
+        }
     }
 
     /// One more, of hints.
@@ -82,9 +103,12 @@ impl Trees {
         }
     }
 
-    /// Changes a partition's tree by what a version with this clock has brought.
+    /// Changes a partition's tree by what a key's version with this clock has brought.
     #[inline]
-    fn change(&mut self, partition: u16, clock: Clock, change: impl Fn(&mut MerkleTree)) {
+    fn change(&mut self, partition: u16, hash: IndexHash, clock: Clock, change: impl Fn(&mut MerkleTree)) {
+        if let Some(finer) = self.finer.get_mut(&partition).filter(|finer| hash.high < finer.until) {
+            change(&mut finer.tree);
+        }
         let slot = self.partitions.slot(partition);
         let tree = &mut self.trees[slot];
         let before = tree.bytes();
@@ -105,16 +129,17 @@ impl Trees {
     fn replace(&mut self, partition: u16, hash: IndexHash, new: &[Dot], old: &[Dot]) {
         let added = || new.iter().filter(|dot| !old.contains(dot));
         let removed = || old.iter().filter(|dot| !new.contains(dot));
-        added().for_each(|dot| self.change(partition, dot.clock, |tree| tree.add(hash, *dot)));
+        added().for_each(|dot| self.change(partition, hash, dot.clock, |tree| tree.add(hash, *dot)));
         if let Some(last) = removed().max() {
             let at = added().max().unwrap_or(last).clock;
-            self.change(partition, at, |tree| removed().for_each(|dot| tree.remove(hash, *dot)));
+            self.change(partition, hash, at, |tree| removed().for_each(|dot| tree.remove(hash, *dot)));
         }
     }
 
     /// Another tree of the same items, with another number of leaves. Changes of open epochs stay as they are; where they have
     /// fewer leaves than the tree, the tree at their cuts has as many as they.
     fn refit(&mut self, partition: u16, tree: MerkleTree) {
+        self.take_finer(partition);
         let slot = self.partitions.slot(partition);
         let (leaves, before) = (tree.leaf_count(), self.trees[slot].bytes());
         self.bytes = self.bytes + tree.bytes() - before;
@@ -124,6 +149,10 @@ impl Trees {
             deltas.coarsen(leaves);
             self.bytes = self.bytes + deltas.bytes() - before;
         }
+    }
+
+    fn take_finer(&mut self, partition: u16) -> Option<Finer> {
+        self.finer.remove(&partition).inspect(|finer| self.bytes -= finer.tree.bytes())
     }
 
     /// What recent epochs have changed is not known any more.
@@ -156,14 +185,6 @@ fn dots_of(actors: &ActorTable, side: &SideTable, partition: u16, entry: &Entry)
     smallvec![Dot::new(entry.clock, version_of(actors, side, partition, entry).0)]
 }
 
-fn built(index: &Index, actors: &ActorTable, side: &SideTable, partition: u16) -> MerkleTree {
-    let mut tree = MerkleTree::build(leaves_for(index.len_in(partition)), []);
-    index.scan(partition, 0, usize::MAX, |entry| {
-        dots_of(actors, side, partition, &entry).into_iter().for_each(|dot| tree.add(entry.hash, dot));
-    });
-    tree
-}
-
 impl<D: Disk> Engine<D> {
     /// The tree of a partition.
     pub fn merkle_tree(&self, partition: u16) -> &MerkleTree {
@@ -172,7 +193,16 @@ impl<D: Disk> Engine<D> {
 
     /// What [`Engine::merkle_tree`] must be equal to: built from the index.
     pub fn recount_merkle_tree(&self, partition: u16) -> MerkleTree {
-        built(&self.index, &self.actors, &self.side, partition)
+        let mut tree = MerkleTree::build(leaves_for(self.index.len_in(partition)), []);
+        self.add_entries(&mut tree, partition, 0, usize::MAX);
+        tree
+    }
+
+    /// Adds entries to a tree as [`crate::index::Index::scan`] finds them; where to go on.
+    fn add_entries(&self, tree: &mut MerkleTree, partition: u16, from: u64, most: usize) -> Option<u64> {
+        self.index.scan(partition, from, most, |entry| {
+            dots_of(&self.actors, &self.side, partition, &entry).into_iter().for_each(|dot| tree.add(entry.hash, dot));
+        })
     }
 
     /// Builds all trees; from now on they follow the index.
@@ -196,15 +226,12 @@ impl<D: Disk> Engine<D> {
         if !self.trees.follows || old == Some(new) {
             return;
         }
-        self.trees.change(partition, new.clock, |tree| {
+        self.trees.change(partition, hash, new.clock, |tree| {
             tree.add(hash, new);
             if let Some(old) = old {
                 tree.remove(hash, old);
             }
         });
-        if old.is_none() {
-            self.fit_tree(partition);
-        }
     }
 
     /// As [`Engine::tree_took`], where one of the two may have any number of siblings. To be told while the side table still
@@ -217,9 +244,6 @@ impl<D: Disk> Engine<D> {
         let old_dots = old.map(|old| dots_of(&self.actors, &self.side, partition, &old)).unwrap_or_default();
         let new_dots: SmallVec<[Dot; 2]> = new.dots().collect();
         self.trees.replace(partition, hash, &new_dots, &old_dots);
-        if old.is_none() {
-            self.fit_tree(partition);
-        }
     }
 
     /// The index has an entry no more. To be told while the side table still has what belongs to it.
@@ -229,7 +253,7 @@ impl<D: Disk> Engine<D> {
         }
         let dots = dots_of(&self.actors, &self.side, partition, entry);
         self.trees.replace(partition, entry.hash, &[], &dots);
-        self.fit_tree(partition);
+        self.shrink_tree(partition);
     }
 
     /// A key's versions are gone, each from a moment on.
@@ -237,21 +261,34 @@ impl<D: Disk> Engine<D> {
         if !self.trees.follows {
             return;
         }
-        // The index does not have them any more: a tree that is built anew now would lose them twice.
-        gone.for_each(|(dot, from)| self.trees.change(partition, from, |tree| tree.remove(hash, dot)));
-        self.fit_tree(partition);
+        gone.for_each(|(dot, from)| self.trees.change(partition, hash, from, |tree| tree.remove(hash, dot)));
+        self.shrink_tree(partition);
     }
 
-    fn fit_tree(&mut self, partition: u16) {
+    fn shrink_tree(&mut self, partition: u16) {
         let tree = self.trees.tree(partition);
-        match tree.wants_leaves(self.index.len_in(partition)) {
-            None => {}
-            Some(fewer) if fewer < tree.leaf_count() => {
-                let mut tree = tree.clone();
-                tree.coarsen(fewer);
-                self.trees.refit(partition, tree);
-            }
-            Some(_) => self.trees.refit(partition, self.recount_merkle_tree(partition)),
+        if let Some(fewer) =
+            tree.wants_leaves(self.index.len_in(partition)).filter(|leaves| *leaves < tree.leaf_count())
+        {
+            let mut tree = tree.clone();
+            tree.coarsen(fewer);
+            self.trees.refit(partition, tree);
+        }
+    }
+
+    /// A partition has one more key, in the side table as well. Where its tree has too few leaves, work on a finer one goes on.
+    pub(crate) fn grow_tree(&mut self, partition: u16) {
+        let tree = self.trees.tree(partition);
+        let wanted = tree.wants_leaves(self.index.len_in(partition));
+        let Some(more) = wanted.filter(|leaves| self.trees.follows && *leaves > tree.leaf_count()) else { return };
+        let begin = || Finer { tree: MerkleTree::build(more, []), until: 0 };
+        let Finer { mut tree, until } = self.trees.take_finer(partition).unwrap_or_else(begin);
+        if let Some(until) = self.add_entries(&mut tree, partition, until, FINER_ENTRIES) {
+            self.trees.bytes += tree.bytes();
+            self.trees.finer.insert(partition, Finer { tree, until });
+        } else {
+            debug_assert_eq!(tree.root(), self.trees.tree(partition).root(), "both trees have the same versions");
+            self.trees.refit(partition, tree);
         }
     }
 }
