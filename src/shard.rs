@@ -649,7 +649,7 @@ impl<D: Disk> Shard<D> {
     pub fn sleep_at_most(&self) -> Duration {
         let is_flushed = self.routing.mesh.is_flushed() && !self.links.has_more();
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
-        if !is_flushed || self.clients.has_ready() || is_due {
+        if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;
         }
         if self.clients.has_held() {

@@ -35,9 +35,9 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Lets go of what has ended, and of the bytes of values that have expired; whether there was anything.
-    pub(crate) fn end_passed(&mut self) -> bool {
+    pub(crate) fn end_passed(&mut self, most: usize) -> bool {
         let mut due = Vec::new();
-        self.side.passed(self.passed_ms, self.config.limits.expire_per_tick, &mut due);
+        self.side.passed(self.passed_ms, most, &mut due);
         for &(partition, hash) in &due {
             let entry = self.index.get(partition, hash).expect("what ends is indexed");
             let extra = self.side.get(partition, hash).expect("what ends is in the side table");

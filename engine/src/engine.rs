@@ -158,6 +158,8 @@ pub struct Engine<D: Disk> {
     pub(crate) now_ms: u64,
     /// All instants up to this one have passed everywhere; 0 while that is not known.
     pub(crate) passed_ms: u64,
+    /// So many keys may still expire before the next tick; 0 where none is due.
+    pub(crate) expiries_left: usize,
     pub(crate) closing: bool,
     pub(crate) counts: Counts,
     /// Memory of the core that is not the store's, and counts against the same limit.
@@ -234,6 +236,7 @@ impl<D: Disk> Engine<D> {
             now_us: 0,
             now_ms: config.now_unix_ms,
             passed_ms: 0,
+            expiries_left: 0,
             closing: false,
             counts: Counts::default(),
             outside_bytes: 0,

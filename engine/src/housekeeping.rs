@@ -20,6 +20,8 @@ use crate::write_path::commit_of;
 
 /// The log is quiet while less than this part of the least rate of compaction is written.
 const QUIET_SHARE: u64 = 64;
+/// Keys that expire, and keys that end, between two looks at the clients.
+const EXPIRIES_PER_TURN: usize = 128;
 
 /// The disk's space at the last look.
 #[derive(Debug, Default)]
@@ -63,10 +65,9 @@ impl<D: Disk> Engine<D> {
     /// About every 20 ms.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        let (have_expired, have_ended) = (self.expire_due(now_ms), self.end_passed());
-        if (have_expired || have_ended) && !self.pending.is_empty() {
-            self.recount_pending();
-        }
+        // Where turns were too few for the last tick's portions, the rest is made up for now.
+        let missed = std::mem::replace(&mut self.expiries_left, self.config.limits.expire_per_tick);
+        self.expire_some(missed.max(EXPIRIES_PER_TURN));
         if self.is_memory() {
             return;
         }
@@ -84,10 +85,35 @@ impl<D: Disk> Engine<D> {
         self.pace_scrub(now_ms);
     }
 
+    /// Whether the next turn goes on with keys that have expired or ended. A core does not sleep then.
+    pub fn is_expiring(&self) -> bool {
+        self.expiries_left > 0
+    }
+
+    /// Takes one more portion of the keys that were due at the last tick.
+    #[inline]
+    pub(crate) fn go_on_expiring(&mut self) {
+        if self.is_expiring() {
+            let most = self.expiries_left.min(EXPIRIES_PER_TURN);
+            self.expiries_left -= most;
+            self.expire_some(most);
+        }
+    }
+
+    fn expire_some(&mut self, most: usize) {
+        let (have_expired, have_ended) = (self.expire_due(most), self.end_passed(most));
+        if (have_expired || have_ended) && !self.pending.is_empty() {
+            self.recount_pending();
+        }
+        if !self.side.may_have_due(self.now_ms, self.passed_ms) {
+            self.expiries_left = 0;
+        }
+    }
+
     /// Notes what has expired; whether anything has.
-    fn expire_due(&mut self, now_ms: u64) -> bool {
+    fn expire_due(&mut self, most: usize) -> bool {
         let mut due = Vec::new();
-        self.side.due(now_ms, self.config.limits.expire_per_tick, &mut due);
+        self.side.due(self.now_ms, most, &mut due);
         due.iter().for_each(|(partition, hash)| self.expire(*partition, *hash));
         !due.is_empty()
     }

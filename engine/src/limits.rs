@@ -37,7 +37,7 @@ pub struct Limits {
     pub clock_adopt_ms: u64,
     /// Nodes that hints can be kept for.
     pub hint_partitions_max: usize,
-    /// Keys expired by one housekeeping.
+    /// Keys that expire between two ticks, a portion with each turn.
     pub expire_per_tick: usize,
     /// An instant has passed everywhere so long after the clocks of most members came to it: more than the others are behind, and
     /// more than a message takes.

@@ -440,6 +440,13 @@ impl SideTable {
         self.find_due(Awaited::Passed(passed_ms), max, due);
     }
 
+    /// False where neither [`SideTable::due`] nor [`SideTable::passed`] would find a key.
+    pub(crate) fn may_have_due(&self, now_ms: u64, passed_ms: u64) -> bool {
+        [Awaited::Expiry(now_ms), Awaited::Passed(passed_ms)]
+            .iter()
+            .any(|until| self.least[until.place()] <= until.instant())
+    }
+
     fn find_due(&mut self, until: Awaited, max: usize, due: &mut Vec<(u16, IndexHash)>) {
         let (until_ms, end) = (until.instant(), due.len().saturating_add(max));
         if self.least[until.place()] > until_ms {

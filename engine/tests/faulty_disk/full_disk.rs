@@ -8,6 +8,7 @@
 use crate::support::{Node, PARTITIONS, Random, partition_of};
 use annulus_engine::Durability;
 use annulus_engine::disk::memory::MemoryDisk;
+use annulus_object::Clock;
 
 /// Ticks, 20 ms each, in which nothing is taken before a disk counts as full: looks at the disk are a second apart.
 const FULL_TICKS: u32 = 150;
@@ -95,6 +96,18 @@ impl History {
         keys.sort_by_key(|key| partition_of(key));
         keys
     }
+}
+
+#[test]
+fn a_full_disk_spends_no_block_on_keeping_a_clock() {
+    let disk = MemoryDisk::new(1);
+    disk.set_total_bytes(4_000 << 10);
+    let mut history = History { node: Node::new(disk, 1, Durability::Sync), random: Random(1), next: 0 };
+    history.fill();
+    let core = &mut history.node.cores[0];
+    assert!(core.is_quiet() && !core.takes_values());
+    assert!(!core.keep_clock(Clock::from_unix_ms(history.node.now_ms + 1_000, 0)));
+    assert!(core.is_quiet(), "the last blocks are for deletes");
 }
 
 fn run(seed: u64) {

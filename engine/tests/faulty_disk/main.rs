@@ -21,6 +21,7 @@ mod moving_faults;
 mod object_crash_images;
 mod objects;
 mod partition_damage;
+mod portions;
 mod resident;
 mod rules;
 mod scripts;
