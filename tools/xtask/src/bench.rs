@@ -6,6 +6,7 @@
 //! Invariant: every process ends by its own id and every directory of data goes, whatever fails; what was measured before
 //! a failure is stored and says that it is not complete.
 
+mod aims;
 mod cluster;
 mod commands;
 mod compaction;
@@ -139,6 +140,8 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
     let context = Context { programs: &programs, options: &options, scratch: scratch.path() };
     let mut failures = Vec::new();
     for suite in SUITES.iter().filter(|suite| arguments.is_wanted(suite)) {
+        // What the build or the last suite has left to be written would hold up the servers' disk for seconds.
+        shell::run(std::process::Command::new("sync").arg("--file-system").arg(&data))?;
         let results = run_suite(&context, suite, arguments);
         store(&results, &out)?;
         println!("\n{}", table::markdown(&results));

@@ -5,6 +5,7 @@
 //!
 //! Invariant: those that are compared as equals promise the same: a write's reply after two servers have it on disk.
 
+use super::aims::beside;
 use super::results::Metric::{self, ClientShare, CpuUs, MeanUs, P50Us, P99Us, P999Us, Throughput};
 use super::results::Results;
 use super::server::{Product, Setup};
@@ -100,8 +101,8 @@ pub fn verdict(results: &Results) -> Vec<String> {
     };
     let cost = |case| at_most(&format!("{case}: CPU per write over Redis'"), of(case, (NODES, REDIS), CpuUs), COST_MAX);
     let mut lines = vec![cost("SET P1"), cost("SET P16")];
-    for case in ["GET P1", "GET P16"] {
-        lines.push(stated(&format!("{case}: CPU of R=2 over R=1"), of(case, (OF_TWO, OF_ONE), CpuUs)));
+    for (case, most) in [("GET P1", 1.2), ("GET P16", 1.4)] {
+        lines.push(beside(&results.tables, case, (OF_TWO, &[OF_ONE]), CpuUs, most));
     }
     for name in ["SET", "GET"] {
         let case = format!("{name} open at half of the slower's best P1");

@@ -19,6 +19,8 @@ const GRACE: Duration = Duration::from_secs(60);
 /// For storing all keys once: at least, and at so many bytes a second.
 const PRELOAD: Duration = Duration::from_secs(600);
 const PRELOAD_BYTES_PER_SECOND: u64 = 8 << 20;
+/// About what a key and its header take beside the value.
+const RECORD_BYTES: u64 = 96;
 /// Requests that are counted come at least so fast.
 const REQUESTS_PER_SECOND: u64 = 1_000;
 /// What is outstanding at once while storing them.
@@ -117,7 +119,7 @@ pub fn preload_with(
         words.extend(strings(&["--preload", "--warm-up", "0ms", "--count", "1", "--quiet", "--json", report]));
         words
     };
-    let deadline = PRELOAD.max(Duration::from_secs(keys * value_bytes / PRELOAD_BYTES_PER_SECOND));
+    let deadline = PRELOAD.max(Duration::from_secs(keys * (value_bytes + RECORD_BYTES) / PRELOAD_BYTES_PER_SECOND));
     start(programs, server, directory, deadline, arguments).map(|_| ())
 }
 

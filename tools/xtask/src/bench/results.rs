@@ -50,6 +50,9 @@ pub enum Metric {
     CopiedShare,
     CopyRate,
     ResidentMib,
+    BytesPerKey,
+    Drains,
+    Compactions,
 }
 
 impl Metric {
@@ -92,6 +95,9 @@ impl Metric {
             Metric::CopiedShare => "copied",
             Metric::CopyRate => "rate",
             Metric::ResidentMib => "resident memory",
+            Metric::BytesPerKey => "resident bytes per key",
+            Metric::Drains => "drains",
+            Metric::Compactions => "partitions compacted",
         }
     }
 
@@ -113,6 +119,9 @@ impl Metric {
             | Metric::Lost
             | Metric::ObjectsSent
             | Metric::CopiedShare
+            | Metric::BytesPerKey
+            | Metric::Drains
+            | Metric::Compactions
             | Metric::KeysCompared => "",
             Metric::CompactedMib | Metric::ResidentMib => "MiB",
             Metric::CopyRate => "MB/s",

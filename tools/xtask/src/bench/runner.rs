@@ -3,11 +3,13 @@
 //! Invariant: within a round all contestants run the same case directly after each other, at the same rate.
 
 use super::counters::{Cpu, Disk, Kernel, Machine};
-use super::figures;
+use super::figures::{self, Figures};
 use super::load::{self, Length, Load, Paced, WARM_UP_MS};
+use super::node::ANSWER;
 use super::results::{Contestant, Metric, Run, Table, Values};
-use super::server::{Programs, Server, Setup};
+use super::server::{Product, Programs, START, Server, Setup};
 use super::suite::{Block, Case, Options, Pace, Whose, Work};
+use super::wire;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -123,7 +125,7 @@ impl Runner<'_> {
         load::preload_with(programs, &mut server, (self.block.keys, self.block.value_bytes), &setup.load, scratch)?;
         println!("  {}: loaded in {:.1} s", setup.name, started.elapsed().as_secs_f64());
         if self.block.rests {
-            figures::rest(&mut server)?;
+            rest(&mut server, setup.product)?;
             println!("  {}: at rest {:.1} s later", setup.name, started.elapsed().as_secs_f64());
         }
         Ok(server)
@@ -152,7 +154,9 @@ impl Runner<'_> {
         pace: Option<Paced>,
     ) -> Result<(), String> {
         std::thread::sleep(SETTLE);
-        let (values, remarks) = match (&case.work, pace) {
+        let is_counted = setup.product == Product::Annulus && self.block.columns.contains(&Metric::Drains);
+        let before = is_counted.then(|| Figures::of(server)).transpose()?;
+        let (mut values, remarks) = match (&case.work, pace) {
             (Work::Load { workload, .. }, Some(paced)) => {
                 let (keys, value_bytes) = (self.block.keys, self.block.value_bytes);
                 let (length, distribution) = (Length::Seconds(self.context.options.seconds), "uniform");
@@ -166,12 +170,29 @@ impl Runner<'_> {
             }
             _ => (idle(server, if self.context.options.quick { IDLE_QUICK } else { IDLE })?, Vec::new()),
         };
+        if let Some(before) = before {
+            let after = Figures::of(server)?;
+            values.insert(Metric::Drains, (after.drains - before.drains) as f64);
+            values.insert(Metric::Compactions, (after.compactions - before.compactions) as f64);
+        }
+        if self.block.rests {
+            rest(server, setup.product)?;
+        }
         println!("  {} · {} · round {round}: {}", case.name, setup.name, summary(&values));
         remarks.iter().for_each(|remark| println!("    {remark}"));
         let (case, contestant) = (case.name.clone(), setup.name.to_string());
         self.table.runs.push(Run { case, contestant, round, values, remarks });
         Ok(())
     }
+}
+
+/// Waits until a server has no work in the background.
+fn rest(server: &mut Server, product: Product) -> Result<(), String> {
+    if product == Product::Annulus {
+        return figures::rest(server).map(drop);
+    }
+    let is_over = |info: String| wire::field(&info, "aof_rewrite_in_progress") == Some(0);
+    server.wait_until(START, |port| wire::ask(port, &["INFO", "persistence"], ANSWER).is_ok_and(is_over)).map(drop)
 }
 
 /// The best throughput of a case.
@@ -196,7 +217,9 @@ pub fn under_load(context: &Context, server: &mut Server, load: &Load) -> Result
     let mut values = report.values();
     values.insert(Metric::CpuUs, spent(&cpu, &cpu_now) as f64 / 1000.0 / served);
     values.insert(Metric::KernelCpuUs, kernel_now.since(&kernel) as f64 / 1000.0 / served);
-    values.insert(Metric::ResidentMib, server.resident_bytes()? as f64 / f64::from(1 << 20));
+    let resident = server.resident_bytes()? as f64;
+    values.insert(Metric::ResidentMib, resident / f64::from(1 << 20));
+    values.insert(Metric::BytesPerKey, resident / load.keys as f64);
     values.insert(Metric::StolenPercent, Machine::now().stolen_since(&machine));
     if let (Some(before), Some(after)) = (reads, server.record_reads()?) {
         values.insert(Metric::RecordReads, after.saturating_sub(before) as f64 / served);

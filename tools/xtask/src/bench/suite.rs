@@ -2,6 +2,7 @@
 //!
 //! Invariant: those that are compared within a part promise the same durability, or the part says that they do not.
 
+use super::aims;
 use super::cluster;
 use super::commands;
 use super::compaction::Compaction;
@@ -11,8 +12,8 @@ use super::moving::{self, Moving};
 use super::outage::{self, Outage};
 use super::overwrite::Overwrite;
 use super::results::Metric::{
-    self, ClientShare, CpuUs, DeviceReads, IdleCpuMs, KernelCpuUs, P50Us, P99Us, P999Us, QueueDepth, RecordReads,
-    ResidentMib, Throughput,
+    self, BytesPerKey, ClientShare, Compactions, CpuUs, DeviceReads, Drains, IdleCpuMs, KernelCpuUs, P50Us, P99Us,
+    P999Us, QueueDepth, RecordReads, ResidentMib, Throughput,
 };
 use super::results::Results;
 use super::server::{Product, Setup};
@@ -32,6 +33,8 @@ const OVERWRITTEN_BYTES: u64 = 1 << 30;
 const OVERWRITTEN_BYTES_QUICK: u64 = 128 << 20;
 const PASSES: u32 = 5;
 const PASSES_QUICK: u32 = 2;
+/// The case in which tails are compared.
+pub const TAILS: &str = "SET open at 40 % of Redis' best P1";
 
 /// Chosen on the command line.
 #[derive(Debug, Clone, Copy)]
@@ -105,7 +108,7 @@ pub struct Block {
     pub cases: Vec<Case>,
     /// only the one that is measured runs
     pub alone: bool,
-    /// drains and compactions that storing the keys set off are over before the first case
+    /// what storing the keys or a run has set off in the background is over before the next run
     pub rests: bool,
     pub notes: Vec<String>,
 }
@@ -145,14 +148,22 @@ pub enum Whose {
 
 /// All, in the order in which they are run.
 pub const SUITES: &[Suite] = &[
-    suite("memory", "Nothing is written to disk: what a request costs", memory),
-    suite("durable", "Writes that survive, at the same promise", durable),
+    Suite { verdict: aims::memory, ..suite("memory", "Nothing is written to disk: what a request costs", memory) },
+    Suite { verdict: aims::durable, ..suite("durable", "Writes that survive, at the same promise", durable) },
     suite("larger-than-memory", "Uniform GETs of values that are not cached", larger),
     suite("pipeline", "Requests outstanding on each of 50 connections", pipeline),
-    suite("values", "Sizes of values", values),
+    Suite { verdict: aims::values, ..suite("values", "Sizes of values", values) },
     suite("connections", "Connections, one request outstanding on each", connections),
-    suite("growth", "Ten and a hundred times the keys: cost of a request, and memory", growth),
-    suite("cores", "Two cores behind one port, beside one core and beside Valkey with two threads", cores),
+    Suite {
+        verdict: aims::growth,
+        ..suite("growth", "Ten and a hundred times the keys: cost of a request, and memory", growth)
+    },
+    Suite { verdict: aims::keys, ..suite("keys", "A hundred million small keys on disk: memory for each", keys) },
+    Suite { verdict: aims::tails, ..suite("tails", "The slowest writes while each server tidies its files", tails) },
+    Suite {
+        verdict: aims::cores,
+        ..suite("cores", "Two cores behind one port, beside one core and beside Valkey with two threads", cores)
+    },
     Suite {
         verdict: commands::verdict,
         ..suite("commands", "Expiry, locks and counters beside a plain SET", commands::parts)
@@ -302,6 +313,38 @@ fn growth(options: &Options) -> Vec<Part> {
     };
     let times: &[u64] = if options.quick { &[10] } else { &[10, 100] };
     times.iter().map(|times| block(KEYS * times)).collect()
+}
+
+fn keys(options: &Options) -> Vec<Part> {
+    let keys = if options.quick { 1_000_000 } else { 100_000_000 };
+    let cases = vec![closed("GET P1", "get", CONNECTIONS, 1), closed("SET P16", "set", CONNECTIONS, 16)];
+    vec![Part::Loads(Block {
+        contestants: vec![Setup::new("annulus", Product::Annulus, &["--durability", "sync", "--cache", "16mb"])],
+        columns: vec![Throughput, CpuUs, P999Us, ResidentMib, BytesPerKey],
+        rests: true,
+        notes: vec!["Resident memory is that of the whole process, with its cache and buffers.".into()],
+        ..in_memory(&format!("{keys} keys with values of 8 bytes"), 8, keys, cases)
+    })]
+}
+
+fn tails(_: &Options) -> Vec<Part> {
+    let aof = ["--appendonly", "yes", "--appendfsync", "always"];
+    let cases = vec![closed("SET P1", "set", CONNECTIONS, 1), open(TAILS, "set", 0.4, "SET P1", Whose::One("redis"))];
+    vec![Part::Loads(Block {
+        contestants: vec![
+            Setup::new("annulus", Product::Annulus, &["--durability", "sync", "--hot-log-bytes", "64mb"]),
+            Setup::new("redis", Product::Redis, &aof),
+            Setup::new("valkey", Product::Valkey, &aof),
+        ],
+        columns: vec![Throughput, CpuUs, P50Us, P99Us, P999Us, Drains, Compactions],
+        rests: true,
+        notes: vec![
+            "The node's log is short, so that it drains and compacts in every run. The others rewrite their log as they do by \
+             default, in a process that shares the server's CPU."
+                .into(),
+        ],
+        ..in_memory("Every reply after the data is on disk", 1024, KEYS, cases)
+    })]
 }
 
 fn cores(_: &Options) -> Vec<Part> {

@@ -82,7 +82,8 @@ fn raw_rate(rows: &[FloorRow]) -> Option<f64> {
     (!rates.is_empty()).then(|| rates.iter().sum::<f64>() / rates.len() as f64)
 }
 
-fn median(tables: &[Table], case: &str, contestant: &str, metric: Metric) -> Option<f64> {
+/// Of one contestant's rounds.
+pub fn median(tables: &[Table], case: &str, contestant: &str, metric: Metric) -> Option<f64> {
     let values = tables.iter().flat_map(|table| table.values(case, contestant, metric));
     Spread::of(values.map(|(_, value)| value).collect()).map(|spread| spread.median)
 }

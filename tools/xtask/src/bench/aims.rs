@@ -1,0 +1,79 @@
+//! The aims of speed and memory, each beside what a suite has measured.
+//!
+//! Invariant: an aim beside several others is judged by the one that is hardest to beat, and only where all of them have run.
+
+use super::results::Metric::{self, BytesPerKey, Compactions, CpuUs, Drains, P999Us, ResidentMib, Throughput};
+use super::results::{Results, Table};
+use super::suite::TAILS;
+use super::table::ratio;
+use super::verdict::{at_least, at_most, median};
+
+const NODE: &str = "annulus";
+const REDIS: &[&str] = &["redis"];
+const BOTH: &[&str] = &["redis", "valkey"];
+
+/// A contestant's figure over those of others, in the first table that has the case. Throughput has a floor, all else a ceiling.
+pub fn beside(tables: &[Table], case: &str, (own, others): (&str, &[&str]), metric: Metric, bound: f64) -> String {
+    let over = |other: &&str| Some(tables.iter().find_map(|table| ratio(table, case, (own, other), metric))?.median);
+    let ratios = others.iter().map(over).collect::<Option<Vec<f64>>>().into_iter().flatten();
+    let what = format!("{case}: {} of {own} over that of {}", metric.title(), others.join(" or "));
+    match metric {
+        Throughput => at_least(&what, ratios.min_by(f64::total_cmp), bound),
+        _ => at_most(&what, ratios.max_by(f64::total_cmp), bound),
+    }
+}
+
+pub fn memory(results: &Results) -> Vec<String> {
+    let aims = [("P1", BOTH, 0.7), ("P16", BOTH, 0.45), ("open at 10 % of Redis' best P1", REDIS, 1.0)];
+    let lines = |(load, others, most)| {
+        ["SET", "GET"].map(|command| beside(&results.tables, &format!("{command} {load}"), (NODE, others), CpuUs, most))
+    };
+    aims.into_iter().flat_map(lines).collect()
+}
+
+pub fn durable(results: &Results) -> Vec<String> {
+    let aims = [("SET P1", 1.4), ("SET P16", 2.5)];
+    aims.map(|(case, least)| beside(&results.tables, case, (NODE, REDIS), Throughput, least)).into()
+}
+
+pub fn values(results: &Results) -> Vec<String> {
+    ["SET 128 KiB", "SET 1 MiB"].map(|case| beside(&results.tables, case, (NODE, REDIS), CpuUs, 1.0)).into()
+}
+
+pub fn growth(results: &Results) -> Vec<String> {
+    vec![beside(&results.tables, "GET P16", (NODE, REDIS), ResidentMib, 1.0)]
+}
+
+pub fn cores(results: &Results) -> Vec<String> {
+    ["SET P1", "GET P1"].map(|case| beside(&results.tables, case, ("2 cores", &["1 core"]), CpuUs, 1.3)).into()
+}
+
+pub fn tails(results: &Results) -> Vec<String> {
+    let meanwhile = |metric: Metric| {
+        at_least(&format!("{} meanwhile", metric.title()), median(&results.tables, TAILS, NODE, metric), 1.0)
+    };
+    vec![beside(&results.tables, TAILS, (NODE, REDIS), P999Us, 1.0), meanwhile(Drains), meanwhile(Compactions)]
+}
+
+pub fn keys(results: &Results) -> Vec<String> {
+    vec![at_most(BytesPerKey.title(), median(&results.tables, "GET P1", NODE, BytesPerKey), 30.0)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bench::torture::{CASE, table_of};
+
+    #[test]
+    fn the_best_of_the_others_counts_and_none_may_be_missing() {
+        let tables = [table_of(&[
+            (NODE, 1, &[(CpuUs, 2.0), (Throughput, 6.0)]),
+            ("redis", 1, &[(CpuUs, 5.0), (Throughput, 2.0)]),
+            ("valkey", 1, &[(CpuUs, 4.0), (Throughput, 3.0)]),
+        ])];
+        let line = |others, metric, bound| beside(&tables, CASE, (NODE, others), metric, bound);
+        assert!(line(BOTH, CpuUs, 0.45).ends_with("0.50, at most 0.45: MISSED"));
+        assert!(line(BOTH, Throughput, 2.0).ends_with("2.00, at least 2.00: kept"));
+        assert!(line(&["redis", "absent"], CpuUs, 0.45).contains("NOT MEASURED"));
+    }
+}
