@@ -16,6 +16,8 @@ pub const SESSION_OUTSTANDING_MAX: usize = 4096;
 pub const SESSION_OUTPUT_PAUSE_BYTES: usize = 4 << 20;
 /// Bytes of an unfinished request that every client may have, whatever others hold.
 pub const SESSION_INPUT_FREE_BYTES: usize = 64 << 10;
+/// From this length on, the rest of a request is received straight into its client's buffer.
+pub const LONG_REQUEST_BYTES: usize = 256 << 10;
 /// Bytes of an idle client's buffers that are kept.
 pub const SESSION_BUFFER_KEEP_BYTES: usize = 16 << 10;
 /// How long replies may wait for those behind them, to leave together.

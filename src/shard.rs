@@ -227,6 +227,14 @@ impl<D: Disk> Shard<D> {
         execution.maybe_carry_out(core, &mut way);
     }
 
+    /// Where a client is in the middle of a long request, lets `receive` append more of it: see [`Clients::receive_rest`].
+    #[inline]
+    pub fn maybe_receive_rest(&mut self, connection: ConnectionId, receive: impl FnOnce(&mut Vec<u8>, usize)) {
+        if !self.links.peers.owns(connection) && self.clients.receive_rest(&mut self.core, connection, receive) {
+            self.on_received(connection, &[]);
+        }
+    }
+
     /// Runs the commands in what a session has kept and in `bytes`, which arrived behind it.
     fn run_input(&mut self, index: u32, bytes: &[u8]) {
         self.core.start_timing();

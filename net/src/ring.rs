@@ -364,9 +364,14 @@ impl<B: StableBytes> Ring<B> {
     }
 
     fn arm_receive(&mut self, connection: ConnectionId) {
-        let (fd, group) = self.sockets.start_receive(connection);
+        let (fd, group, is_single) = self.sockets.start_receive(connection);
         // The kernel picks a buffer of the registered group for each arrival.
-        let entry = opcode::RecvMulti::new(types::Fd(fd), group as u16).build();
+        let entry = if is_single {
+            let receive = opcode::Recv::new(types::Fd(fd), std::ptr::null_mut(), 0).buf_group(group as u16);
+            receive.build().flags(squeue::Flags::BUFFER_SELECT)
+        } else {
+            opcode::RecvMulti::new(types::Fd(fd), group as u16).build()
+        };
         self.push(entry, user_data(KIND_RECEIVE, connection.raw()));
     }
 

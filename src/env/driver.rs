@@ -239,7 +239,10 @@ impl Driver {
         shard.warm_arrivals(ring.arrivals());
         while let Some(event) = ring.next_event() {
             match event {
-                Event::Received { connection, bytes } => shard.on_received(connection, bytes),
+                Event::Received { connection, bytes } => {
+                    shard.on_received(connection, bytes);
+                    shard.maybe_receive_rest(connection, |input, due| ring.receive_into(connection, input, due));
+                }
                 Event::Sent { connection, buffer, result } => shard.on_sent(connection, buffer, result.is_ok()),
                 Event::File { operation, buffer, result } => shard.on_disk(completion(operation, buffer, result)),
                 Event::Ended { connection, error } => shard.on_ended(connection, error.is_none()),

@@ -238,6 +238,7 @@ impl Clients {
         }
         self.count_input(index);
         let session = self.sessions.get_mut(index);
+        session.needed_bytes = needed;
         if blocked != Blocked::No {
             if blocked == Blocked::Busy && session.blocked != Blocked::Busy {
                 self.busy.push(index);
@@ -249,6 +250,28 @@ impl Clients {
             }
         }
         self.mark_dirty(index);
+    }
+
+    /// Lets `receive` append to a long request that has not arrived whole, which saves a copy; whether it has. It is told how many bytes
+    /// may be waited for together.
+    #[inline]
+    pub fn receive_rest(
+        &mut self,
+        core: &mut Core,
+        connection: ConnectionId,
+        receive: impl FnOnce(&mut Vec<u8>, usize),
+    ) -> bool {
+        let session = self.sessions.get_mut(self.sessions.of(connection));
+        let (before, needed) = (session.input.len(), session.needed_bytes);
+        if needed == 0 || before + needed < limits::LONG_REQUEST_BYTES || session.is_over() {
+            return false;
+        }
+        // A slow client would seem idle while its bytes gather.
+        receive(&mut session.input, if core.runtime.timeout_s == 0 { needed } else { 0 });
+        let bytes = (session.input.len() - before) as u64;
+        session.requester.client.bytes_in += bytes;
+        core.counts.add(Metric::ReceivedBytes, bytes);
+        bytes > 0
     }
 
     /// Notes that a session's output may have to leave.

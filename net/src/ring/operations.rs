@@ -1,4 +1,4 @@
-//! What can be asked of a ring: listen, receive, send, file operations, waking another core. Everything only queues a
+//! What can be asked of a ring: listen, receive, send, file operations, waking another core. All but `receive_into` only queue a
 //! submission; the turn's system call hands it over.
 
 #![allow(unsafe_code)] // SAFETY: no unsafe block; the proofs for the pointers in submissions stand at each operation.
@@ -81,6 +81,20 @@ impl<B: StableBytes> Ring<B> {
             }
         }
         self.attempted_sends = attempted;
+    }
+
+    /// Appends what has arrived behind the last `Event::Received` to the room that `buffer` has, at once. The caller can do nothing with
+    /// fewer than `due` bytes, so the next event may wait for the rest of these.
+    ///
+    /// Bytes keep their order only while no receive is armed. So the first call takes nothing: from then on, and while calls
+    /// follow, the connection has one arrival in a turn. An end of the connection is left to the next receive.
+    pub fn receive_into(&mut self, connection: ConnectionId, buffer: &mut Vec<u8>, due: usize) {
+        if self.sockets.receive_singly(connection) {
+            self.cancel_receive(connection);
+        }
+        if self.sockets.wants_receive(connection) && buffer.len() < buffer.capacity() {
+            self.sockets.receive_now(connection, buffer, due);
+        }
     }
 
     /// Stops receiving until [`Ring::resume`]; a few events may still come.

@@ -5,12 +5,15 @@
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-use rustix::net::Shutdown;
+use rustix::buffer::spare_capacity;
+use rustix::net::{RecvFlags, Shutdown, recv};
 
 use super::provided::Group;
 
 /// After so many arrivals in a row that the other buffers would have suited, a connection gets those.
 const MISFITS_MAX: u8 = 4;
+/// Bytes that gather in a socket before its core is woken. Fewer are not worth a system call, and more would leave the caches.
+const GATHERED_BYTES: (usize, usize) = (32 << 10, 1 << 20);
 
 /// A connection of one ring, valid until its `Closed` event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -41,6 +44,11 @@ struct Socket {
     /// The buffers of its next receive, and how many arrivals in a row did not suit them.
     group: Group,
     misfits: u8,
+    /// So many more arrivals have a receive each, into a small buffer.
+    singles: u8,
+    /// Bytes that the next receive waits for, and what the kernel was told last. More than 1 only for a single arrival.
+    awaited: usize,
+    low_water: usize,
     /// The number of its last arrival among those of all sockets.
     last_arrival: u64,
     receiving: bool,
@@ -56,6 +64,15 @@ struct Sending {
     error: Option<i32>,
     /// The attempt without waiting did not take everything.
     fell_short: bool,
+}
+
+/// Lets a socket count as readable only with so many bytes, or at its end; whether it does now.
+#[allow(unsafe_code)] // SAFETY: the proof is at the block.
+fn set_low_water(socket: &OwnedFd, bytes: usize) -> bool {
+    let bytes = libc::c_int::try_from(bytes).expect("no more than GATHERED_BYTES");
+    let (value, length) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+    // SAFETY: the socket is open, and the kernel reads the one integer during the call.
+    unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_RCVLOWAT, value, length) == 0 }
 }
 
 #[derive(Default)]
@@ -79,6 +96,9 @@ impl Sockets {
             fd,
             group: Group::Small,
             misfits: 0,
+            singles: 0,
+            awaited: 1,
+            low_water: 1,
             last_arrival: 0,
             receiving: false,
             paused: false,
@@ -104,11 +124,32 @@ impl Sockets {
         self.slots[connection.index()].as_mut().expect("an id is used only until its Closed event")
     }
 
-    pub(super) fn start_receive(&mut self, connection: ConnectionId) -> (RawFd, Group) {
+    /// Takes what is there of the `due` bytes, or more; the next receive waits for the rest.
+    pub(super) fn receive_now(&mut self, connection: ConnectionId, buffer: &mut Vec<u8>, due: usize) {
+        let socket = self.get_mut(connection);
+        assert!(!socket.receiving && socket.singles > 0, "no earlier bytes are on their way");
+        let taken = recv(&socket.fd, spare_capacity(buffer), RecvFlags::DONTWAIT).map_or(0, |(bytes, _)| bytes);
+        let (rest, (least, most)) = (due.saturating_sub(taken), GATHERED_BYTES);
+        socket.awaited = if rest < least { 1 } else { rest.min(most) };
+    }
+
+    /// The next arrivals have a receive each. True when the armed receive must be cancelled for that.
+    pub(super) fn receive_singly(&mut self, connection: ConnectionId) -> bool {
+        let socket = self.get_mut(connection);
+        (socket.group, socket.misfits) = (Group::Small, 0);
+        std::mem::replace(&mut socket.singles, MISFITS_MAX) == 0 && socket.receiving
+    }
+
+    /// The descriptor, the buffers, and whether the receive ends with its first arrival.
+    pub(super) fn start_receive(&mut self, connection: ConnectionId) -> (RawFd, Group, bool) {
         let socket = self.get_mut(connection);
         assert!(!socket.receiving, "one receive is armed at a time");
         socket.receiving = true;
-        (socket.fd.as_raw_fd(), socket.group)
+        let awaited = std::mem::replace(&mut socket.awaited, 1);
+        if awaited != socket.low_water && set_low_water(&socket.fd, awaited) {
+            socket.low_water = awaited;
+        }
+        (socket.fd.as_raw_fd(), socket.group, socket.singles > 0)
     }
 
     /// Bytes have arrived that this group would suit. True when the armed receive must be cancelled, so that the next one uses it.
@@ -116,6 +157,7 @@ impl Sockets {
         self.arrivals += 1;
         self.get_mut(connection).last_arrival = self.arrivals;
         let socket = self.get_mut(connection);
+        socket.singles = socket.singles.saturating_sub(1);
         socket.misfits = if suits == socket.group { 0 } else { socket.misfits + 1 };
         if socket.misfits < MISFITS_MAX {
             return false;

@@ -214,6 +214,49 @@ fn a_large_send_to_a_slow_reader_arrives_whole_and_ends_once() {
 }
 
 #[test]
+fn long_messages_that_are_taken_past_the_ring_keep_their_order_and_hold_up_no_short_one() {
+    const LENGTHS: [usize; 11] = [3 << 20, 1, 300_000, 40_000, 1, 1, 1, 1, 1, 5 << 20, 2];
+    let mut bench = Bench::new(&RingLimits::PRODUCTION);
+    let (mut client, id) = bench.connect();
+    let writer = thread::spawn(move || {
+        for length in LENGTHS {
+            pattern(length, 3).chunks(50_001).for_each(|part| client.write_all(part).unwrap());
+            client.read_exact(&mut [0]).unwrap();
+        }
+        client.write_all(&[0; 100_000]).unwrap();
+    });
+    let (began, mut taken_past) = (Instant::now(), 0);
+    // Until so many bytes are there, or the client has gone.
+    let mut receive = |ring: &mut Ring<Block>, length: usize| {
+        let mut message = Vec::with_capacity(length);
+        while message.len() < length {
+            assert!(began.elapsed() < DEADLINE, "{} of {length} bytes have come", message.len());
+            ring.turn(Wait::AtMost(Duration::from_millis(20))).unwrap();
+            while let Some(event) = ring.next_event() {
+                match event {
+                    Event::Received { bytes, .. } => message.extend_from_slice(bytes),
+                    Event::Ended { .. } => return message,
+                    _ => continue,
+                }
+                let before = message.len();
+                if before < length {
+                    ring.receive_into(id, &mut message, length - before);
+                    taken_past += message.len() - before;
+                }
+            }
+        }
+        message
+    };
+    for length in LENGTHS {
+        assert!(receive(&mut bench.ring, length) == pattern(length, 3), "{length} bytes");
+        bench.ring.send(id, vec![0]);
+    }
+    assert_eq!(receive(&mut bench.ring, 1 << 20).len(), 100_000, "an end is not waited out");
+    assert!(taken_past > 0);
+    writer.join().unwrap();
+}
+
+#[test]
 fn a_paused_connection_receives_nothing_until_it_is_resumed() {
     let limits = RingLimits { provided_buffers: 8, provided_buffer_bytes: 4096, ..RingLimits::PRODUCTION };
     let mut bench = Bench::new(&limits);

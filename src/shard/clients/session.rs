@@ -135,6 +135,8 @@ pub struct Session {
     pub input: Vec<u8>,
     /// Memory of these as it was last counted.
     pub counted_bytes: usize,
+    /// Bytes that the unfinished command lacks at least.
+    pub needed_bytes: usize,
     /// A send is in flight.
     pub sending: bool,
     /// Until when it had read enough, Unix milliseconds.
@@ -172,6 +174,7 @@ impl Session {
             passing: None,
             input: Vec::new(),
             counted_bytes: 0,
+            needed_bytes: 0,
             sending: false,
             dirty: false,
             held_since_ns: None,
