@@ -56,6 +56,9 @@ const LARGE_LEVEL: f64 = 20.0;
 const PAD_MAX: usize = 24;
 /// About so many slots find their new places with each key that comes or goes.
 const STRETCH_SLOTS: u64 = 256;
+/// So many slots tell how full the end of a table is. A larger table looks whether it may shrink once for so many keys.
+const LAST_SLOTS: usize = 512;
+const SHRINK_LOOK_KEYS: usize = 4;
 /// The border is counted in the upper 32 bits of a hash. This one lies above all hashes.
 const BORDER_MAX: u64 = 1 << 32;
 
@@ -131,13 +134,13 @@ impl<S: Slot> Table<S> {
     /// Grows so that `more` slots fit.
     pub(crate) fn reserve(&mut self, more: usize) {
         self.maybe_grow(more);
-        self.move_border(BORDER_MAX);
+        self.end_resizing();
     }
 
     /// Shrinks the table to its slots.
     pub(crate) fn fit(&mut self) {
         self.maybe_shrink();
-        self.move_border(BORDER_MAX);
+        self.end_resizing();
     }
 
     /// Stores `slot`, and returns the one of the same hash that it replaced.
@@ -163,7 +166,9 @@ impl<S: Slot> Table<S> {
         self.close(index, index + displaced);
         self.len -= 1;
         debug_assert!(self.find(hash).is_err(), "a hash has one slot");
-        self.maybe_shrink();
+        if self.slots() <= LAST_SLOTS || self.len.is_multiple_of(SHRINK_LOOK_KEYS) {
+            self.maybe_shrink();
+        }
         self.go_on_resizing();
         Some(removed)
     }
@@ -321,18 +326,31 @@ impl<S: Slot> Table<S> {
         if self.len == 0 {
             return self.clear();
         }
-        let mut level = self.level;
-        while level > 0 && self.len * 100 < self.homes_at(level - 1) * 85 {
-            level -= 1;
+        if self.level_for(self.len) < self.level {
+            let level = self.level_for(self.len.max(self.len_by_last_slots()));
+            if level < self.level {
+                self.begin_resizing(level);
+            }
         }
-        if level < self.level {
-            self.begin_resizing(level);
-        }
+    }
+
+    /// The level that the table would shrink to with so many keys.
+    fn level_for(&self, len: usize) -> u16 {
+        (0..self.level).rev().take_while(|level| len * 100 < self.homes_at(*level) * 85).last().unwrap_or(self.level)
+    }
+
+    /// The keys that the table would have if all of it were as full as its end, less a tenth for chance.
+    ///
+    /// Expiry, and a client that deletes what it scans, remove keys in the order of their hashes. A table that shrank by their number
+    /// would press the others into one run, which every lookup and removal then walks.
+    fn len_by_last_slots(&self) -> usize {
+        let parts = (self.slots() / LAST_SLOTS).max(1);
+        self.iter_from(u64::MAX - u64::MAX / parts as u64).count() * parts / 10 * 9
     }
 
     /// Sets the border to where it changes no home yet.
     fn begin_resizing(&mut self, level: u16) {
-        self.move_border(BORDER_MAX);
+        self.end_resizing();
         let homes = u32::try_from(self.homes_at(level)).expect("a partition has far fewer keys");
         (self.level, self.grows) = (level, homes > self.homes[0]);
         self.homes[usize::from(self.grows)] = homes;
@@ -341,17 +359,26 @@ impl<S: Slot> Table<S> {
     }
 
     #[inline]
+    fn is_resizing(&self) -> bool {
+        self.homes[0] != self.homes[1]
+    }
+
+    #[inline]
     fn go_on_resizing(&mut self) {
-        if self.homes[0] != self.homes[1] {
-            self.move_border(BORDER_MAX * STRETCH_SLOTS / u64::from(self.homes[1]));
+        if self.is_resizing() {
+            self.move_border();
         }
     }
 
-    /// Moves the border so far, if there is one, and with it the slots that it passes.
-    fn move_border(&mut self, by: u64) {
-        if self.homes[0] == self.homes[1] {
-            return;
+    fn end_resizing(&mut self) {
+        while self.is_resizing() {
+            self.move_border();
         }
+    }
+
+    /// Moves the border by a stretch, and with it the slots that it passes.
+    fn move_border(&mut self) {
+        let by = BORDER_MAX * STRETCH_SLOTS / u64::from(self.homes[1]);
         let border = if self.grows { self.border.saturating_sub(by) } else { BORDER_MAX.min(self.border + by) };
         let passed = self.take_out(border.min(self.border), border.max(self.border));
         self.border = border;

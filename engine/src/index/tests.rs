@@ -127,6 +127,25 @@ fn a_table_changes_its_size_a_stretch_at_a_time_and_is_whole_meanwhile() {
     }
 }
 
+#[test]
+fn keys_that_go_in_the_order_of_their_hashes_do_not_press_the_others_together() {
+    for stays_one_in in [2, 10] {
+        let mut table: Table<PackedEntry> = Table::new(0);
+        (0..40_000).for_each(|key| assert!(table.insert(entry(hash_of(key), 1, Flags::NONE).pack()).is_none()));
+        let hashes: Vec<IndexHash> = table.iter_from(0).map(Slot::hash).collect();
+        for (number, hash) in hashes.into_iter().enumerate() {
+            assert!(number % stays_one_in == 0 || table.remove(hash).is_some());
+            if number % 1_000 == 0 {
+                let places: Vec<usize> = table.places().collect();
+                let longest = places.chunk_by(|left, right| left + 1 == *right).map(<[usize]>::len).max();
+                assert!(longest < Some(4_000), "a run of {longest:?} after {number} keys");
+            }
+        }
+        table.check();
+        assert!(table.bytes() < 48 * table.len(), "{} bytes for {} keys", table.bytes(), table.len());
+    }
+}
+
 proptest! {
     /// Hashes that no keyed hash would yield: close together, at both ends, equal upper halves.
     #[test]
