@@ -50,7 +50,7 @@ use crate::commands::table::Route;
 use crate::config::QuorumConfig;
 use crate::limits;
 use crate::node::cluster_view::ClusterView;
-use crate::node::control_inbox::{ControlSender, ToControl};
+use crate::node::control_inbox::ToControl;
 use crate::node::flushes::CoreFlush;
 use crate::node::metrics::Metric;
 use crate::node::operation::{Fulfilled, NotDone};
@@ -137,25 +137,6 @@ impl<D: Disk> Shard<D> {
         if let Some(view) = self.core.node.view.newer_than(self.core.cluster.view.number) {
             self.follow(view);
             self.follow_flushes();
-        }
-    }
-
-    /// The store stamps above what a FLUSHALL may delete, and lets go of what one has deleted. The control plane hears of it.
-    fn follow_flushes(&mut self) {
-        let view = &self.core.cluster.view;
-        let (question, dead) = (view.question, view.dead);
-        let (mut flush, store) = (self.flush, &mut self.execution.store);
-        if let Some(newer) = question.filter(|_| question > flush.heard) {
-            (flush.heard, flush.stamped) = (question, store.engine_mut().stamp_above(newer.clock));
-            flush.has_databases = store.has_databases();
-        }
-        if dead > flush.gone {
-            store.engine_mut().flush_to(dead);
-            flush.gone = dead;
-        }
-        if flush != std::mem::replace(&mut self.flush, flush) {
-            self.core.node.flushes.note(self.core.number, flush);
-            self.core.node.control.iter().for_each(ControlSender::ring);
         }
     }
 
@@ -638,8 +619,9 @@ impl<D: Disk> Shard<D> {
         self.go_on_with_rounds();
         self.resume_sessions();
         self.settle_protocol();
-        if !more_comes {
-            self.execution.write_log(&self.core);
+        match more_comes {
+            true => self.execution.engine_mut().go_on_expiring(),
+            false => self.execution.write_log(&self.core),
         }
         // What needs no disk has ended already.
         self.take_ended();

@@ -90,11 +90,12 @@ impl<D: Disk> Engine<D> {
         self.expiries_left > 0
     }
 
-    /// Takes one more portion of the keys that were due at the last tick.
+    /// Takes one more portion of the keys that were due at the last tick. [`Engine::end_turn`] does so too.
     #[inline]
-    pub(crate) fn go_on_expiring(&mut self) {
+    pub fn go_on_expiring(&mut self) {
         if self.is_expiring() {
-            let most = self.expiries_left.min(EXPIRIES_PER_TURN);
+            // All pending writes are counted anew behind a portion, which must not cost more than the portion.
+            let most = self.expiries_left.min(EXPIRIES_PER_TURN.max(self.pending.len() / 4));
             self.expiries_left -= most;
             self.expire_some(most);
         }

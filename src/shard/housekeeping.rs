@@ -1,11 +1,12 @@
-//! What a core does now and then: it publishes its figures, closes idle clients, and looks at the clocks of others. And its orderly
-//! end.
+//! What a core does now and then: it publishes its figures, closes idle clients, follows a FLUSHALL, and looks at the clocks of others.
+//! And its orderly end.
 
 use annulus_engine::Disk;
 
 use super::{Shard, figures};
 use crate::limits;
 use crate::node::Phase;
+use crate::node::control_inbox::ControlSender;
 use crate::node::metrics::Metric;
 
 /// How far a core's orderly end has come.
@@ -61,6 +62,25 @@ impl<D: Disk> Shard<D> {
                 self.core.node.metrics.look();
             }
             self.look_at_skews();
+        }
+    }
+
+    /// The store stamps above what a FLUSHALL may delete, and lets go of what one has deleted. The control plane hears of it.
+    pub(super) fn follow_flushes(&mut self) {
+        let view = &self.core.cluster.view;
+        let (question, dead) = (view.question, view.dead);
+        let (mut flush, store) = (self.flush, &mut self.execution.store);
+        if let Some(newer) = question.filter(|_| question > flush.heard) {
+            (flush.heard, flush.stamped) = (question, store.engine_mut().stamp_above(newer.clock));
+            flush.has_databases = store.has_databases();
+        }
+        if dead > flush.gone {
+            store.engine_mut().flush_to(dead);
+            flush.gone = dead;
+        }
+        if flush != std::mem::replace(&mut self.flush, flush) {
+            self.core.node.flushes.note(self.core.number, flush);
+            self.core.node.control.iter().for_each(ControlSender::ring);
         }
     }
 
