@@ -74,6 +74,9 @@ pub struct Arguments {
     /// Size of the data of cold-reads
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
     gib: u32,
+    /// Load of moving, in per cent of the capacity; the aim is for 50
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100))]
+    load: u32,
     /// Data of the servers goes below this directory [default: the target directory]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -96,17 +99,19 @@ impl Arguments {
             moving_seconds: seconds(MOVING_SECONDS, MOVING_SECONDS_QUICK),
             quick: self.quick,
             gib: self.gib,
+            load: self.load,
         }
     }
 
     /// What makes a suite again; where data and results go does not matter to it, and is somebody's own.
     fn shown(&self, suite: &str) -> String {
-        let Options { rounds, seconds, turn_seconds, outage_seconds, moving_seconds, quick, gib } = self.options();
+        let Options { rounds, seconds, turn_seconds, outage_seconds, moving_seconds, quick, gib, load } =
+            self.options();
         let rest = match suite {
             "cold-reads" if !quick => format!(" --seconds {seconds} --gib {gib}"),
             "compaction" => format!(" --seconds {turn_seconds}"),
             "outage" => format!(" --seconds {outage_seconds}"),
-            "moving" => format!(" --seconds {moving_seconds}"),
+            "moving" => format!(" --seconds {moving_seconds} --load {load}"),
             "copying" | "exchange" => String::new(),
             _ => format!(" --seconds {seconds}"),
         };

@@ -1,6 +1,6 @@
 //! The moving suite: what clients feel while three nodes become six and three again, under load, and how much is copied for it.
 //!
-//! Load is an open loop at half of the capacity, through all nodes. A run in which members stay and one in which they move take turns. In
+//! Load is an open loop at a part of the capacity, through all nodes. A run in which members stay and one in which they move take turns. In
 //! the latter three nodes join when the load has begun; once the status says that all is safe they leave again, and the run waits
 //! for the same.
 //!
@@ -116,11 +116,11 @@ fn measure(context: &Context, plan: &Moving, table: &mut Table) -> Result<(), St
         least = least.min(capacity);
     }
     load::preload(context.programs, &mut server, KEYS, VALUE_BYTES, context.scratch)?;
-    let rate = least / 2;
-    println!("  stored; half of the capacity is {rate} attempts a second");
+    let (load, rate) = (context.options.load, least * context.options.load / 100);
+    println!("  stored; {load} % of the capacity is {rate} attempts a second");
     table
         .notes
-        .push(format!("The load is {rate} attempts a second: half of what these clients reached without a limit, with three members or with six, whichever is less."));
+        .push(format!("The load is {rate} attempts a second: {load} % of what these clients reached without a limit, with three members or with six, whichever is less."));
     for round in 1..=plan.rounds {
         wait_until(&mut server, |server| is_safe(server))?;
         // What the preload or the last move has left to drain would count for the quiet run.

@@ -50,6 +50,8 @@ pub struct Options {
     pub quick: bool,
     /// of the data that is read cold
     pub gib: u32,
+    /// while members move, in per cent of the capacity
+    pub load: u32,
 }
 
 /// One comparison that can be run alone.
@@ -503,8 +505,16 @@ mod tests {
     use super::*;
 
     fn blocks(quick: bool) -> Vec<Block> {
-        let options =
-            Options { rounds: 3, seconds: 4, turn_seconds: 60, outage_seconds: 24, moving_seconds: 90, quick, gib: 8 };
+        let options = Options {
+            rounds: 3,
+            seconds: 4,
+            turn_seconds: 60,
+            outage_seconds: 24,
+            moving_seconds: 90,
+            quick,
+            gib: 8,
+            load: 50,
+        };
         let parts = SUITES.iter().flat_map(|suite| (suite.parts)(&options));
         parts.filter_map(|part| if let Part::Loads(block) = part { Some(block) } else { None }).collect()
     }
