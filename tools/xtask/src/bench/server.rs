@@ -3,6 +3,7 @@
 //!
 //! Invariant: a `Server` has answered PING, its copies are connected, and its processes end with it.
 
+use super::copies;
 use super::counters::{self, Cpu};
 use super::node::{ANSWER, LOOK, Launch, Node};
 use super::wire;
@@ -203,9 +204,12 @@ impl Server {
         let is_ok = |port, words: &[&str], wanted| wire::ask(port, words, ANSWER).is_ok_and(|reply| reply == wanted);
         server.wait_until(START, |port| is_ok(port, &["PING"], "PONG"))?;
         if setup.copies > 1 {
+            // A node answers before it knows all owners, and would send a cluster client elsewhere.
+            let says_safe = |status: String| copies::values(&status, "text").any(|text| text.starts_with("SAFE."));
+            let is_safe = |port| wire::ask(port, &["DYN.ADMIN", "STATUS"], ANSWER).is_ok_and(says_safe);
             let others = (setup.copies - 1).to_string();
             server.wait_until(START, |port| match setup.product {
-                Product::Annulus => ports(port, setup.copies).all(|port| is_ok(port, &["EXISTS", "bench"], "0")),
+                Product::Annulus => ports(port, setup.copies).all(is_safe),
                 Product::Redis | Product::Valkey => is_ok(port, &["WAIT", &others, "100"], &others),
             })?;
         }
