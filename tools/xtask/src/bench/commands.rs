@@ -5,7 +5,7 @@
 use super::results::Metric::CpuUs;
 use super::results::Results;
 use super::server::{Product, Setup};
-use super::suite::{Block, Options, Part, closed, in_memory};
+use super::suite::{Block, Company, Options, Part, closed, in_memory};
 use super::table::ratio;
 use super::verdict::at_most;
 
@@ -43,6 +43,9 @@ fn part(title: &str, set: &Setup, workload: &'static str, others: &[(&'static st
     Part::Loads(Block {
         contestants: std::iter::once(set.clone()).chain(others.iter().map(other)).collect(),
         pairs: others.iter().map(|(name, _)| (*name, SET)).collect(),
+        // Several clusters on one CPU would gather larger batches than each does by itself.
+        company: if set.copies == 1 { Company::Loaded } else { Company::Idle },
+        columns: vec![CpuUs],
         ..in_memory(title, VALUE_BYTES, KEYS, cases)
     })
 }

@@ -130,7 +130,7 @@ fn start(
     deadline: Duration,
     arguments: impl Fn(&str) -> Vec<String>,
 ) -> Result<Report, String> {
-    let (report, log) = (directory.join("load.json"), directory.join("load.log"));
+    let [report, log] = ["json", "log"].map(|ending| directory.join(format!("load-{}.{ending}", server.port())));
     for old in [&report, &log] {
         let _ = std::fs::remove_file(old);
     }

@@ -1,6 +1,6 @@
 //! Runs a block of cases: rounds interleaved, every run between two looks at the counters.
 //!
-//! Invariant: within a round all contestants run the same case directly after each other, at the same rate.
+//! Invariant: within a round all contestants run the same case together or directly after each other, at the same rate.
 
 use super::counters::{Cpu, Disk, Kernel, Machine};
 use super::figures::{self, Figures};
@@ -8,7 +8,7 @@ use super::load::{self, Length, Load, Paced, WARM_UP_MS};
 use super::node::ANSWER;
 use super::results::{Contestant, Metric, Run, Table, Values};
 use super::server::{Product, Programs, START, Server, Setup};
-use super::suite::{Block, Case, Options, Pace, Whose, Work};
+use super::suite::{Block, Case, Company, Options, Pace, Whose, Work};
 use super::wire;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,6 +23,7 @@ const IDLE_QUICK: Duration = Duration::from_secs(1);
 const ROUNDS_MAX: u32 = 100;
 /// A server that waits longer for its CPU, as a share of the time, shared it with somebody.
 const WAITED_MAX: f64 = 0.1;
+const DISTURBED: &str = "disturbed";
 
 /// What every part needs.
 pub struct Context<'a> {
@@ -50,7 +51,7 @@ pub fn run(context: &Context, block: &Block) -> (Table, Result<(), String>) {
     };
     println!("\n{}: {} keys of {} bytes", block.title, block.keys, block.value_bytes);
     let mut runner = Runner { context, block, setups, table };
-    let result = if block.alone { runner.one_by_one() } else { runner.side_by_side() };
+    let result = if block.company == Company::None { runner.one_by_one() } else { runner.side_by_side() };
     let removed = remove(context.scratch);
     (runner.table, result.and(removed))
 }
@@ -78,7 +79,7 @@ struct Runner<'a> {
 }
 
 impl Runner<'_> {
-    /// All servers run throughout; those that are not measured are idle.
+    /// All servers run throughout.
     fn side_by_side(&mut self) -> Result<(), String> {
         let mut servers = Vec::new();
         for setup in self.setups.clone() {
@@ -87,12 +88,18 @@ impl Runner<'_> {
         for case in &self.block.cases {
             let pace = self.pace(case)?;
             for round in 1..=self.context.options.rounds {
-                for (index, setup) in self.setups.clone().into_iter().enumerate() {
-                    if case.only.is_none_or(|only| only == setup.name) {
-                        // One that died while it was idle is found before it is measured again.
-                        servers[index].check_alive()?;
-                        self.measure(&mut servers[index], setup, case, round, pace)?;
-                    }
+                let takes_part = |(_, setup): &(_, &&Setup)| case.only.is_none_or(|only| only == setup.name);
+                let turns = servers.iter_mut().zip(&self.setups).filter(takes_part);
+                let measure = |(server, setup): (&mut Server, &&Setup)| self.measure(server, setup, case, round, pace);
+                let runs: Vec<_> = match self.block.company {
+                    Company::Loaded => std::thread::scope(|scope| {
+                        let threads: Vec<_> = turns.map(|turn| scope.spawn(move || measure(turn))).collect();
+                        threads.into_iter().map(|thread| thread.join().expect("measuring does not panic")).collect()
+                    }),
+                    Company::Idle | Company::None => turns.map(measure).collect(),
+                };
+                for run in runs {
+                    self.table.runs.push(run?);
                 }
             }
         }
@@ -107,7 +114,7 @@ impl Runner<'_> {
                 for setup in self.setups.clone() {
                     if case.only.is_none_or(|only| only == setup.name) {
                         let mut server = self.start(setup, &format!("{}-{round}", setup.name))?;
-                        self.measure(&mut server, setup, case, round, pace)?;
+                        self.table.runs.push(self.measure(&mut server, setup, case, round, pace)?);
                         server.stop()?;
                         remove(self.context.scratch)?;
                     }
@@ -146,17 +153,19 @@ impl Runner<'_> {
     }
 
     fn measure(
-        &mut self,
+        &self,
         server: &mut Server,
         setup: &Setup,
         case: &Case,
         round: u32,
         pace: Option<Paced>,
-    ) -> Result<(), String> {
+    ) -> Result<Run, String> {
+        // One that died while it was idle is found before it is measured again.
+        server.check_alive()?;
         std::thread::sleep(SETTLE);
         let is_counted = setup.product == Product::Annulus && self.block.columns.contains(&Metric::Drains);
         let before = is_counted.then(|| Figures::of(server)).transpose()?;
-        let (mut values, remarks) = match (&case.work, pace) {
+        let (mut values, mut remarks) = match (&case.work, pace) {
             (Work::Load { workload, .. }, Some(paced)) => {
                 let (keys, value_bytes) = (self.block.keys, self.block.value_bytes);
                 let (length, distribution) = (Length::Seconds(self.context.options.seconds), "uniform");
@@ -170,6 +179,7 @@ impl Runner<'_> {
             }
             _ => (idle(server, if self.context.options.quick { IDLE_QUICK } else { IDLE })?, Vec::new()),
         };
+        remarks.retain(|remark| self.block.company != Company::Loaded || !remark.starts_with(DISTURBED));
         if let Some(before) = before {
             let after = Figures::of(server)?;
             values.insert(Metric::Drains, (after.drains - before.drains) as f64);
@@ -181,8 +191,7 @@ impl Runner<'_> {
         println!("  {} · {} · round {round}: {}", case.name, setup.name, summary(&values));
         remarks.iter().for_each(|remark| println!("    {remark}"));
         let (case, contestant) = (case.name.clone(), setup.name.to_string());
-        self.table.runs.push(Run { case, contestant, round, values, remarks });
-        Ok(())
+        Ok(Run { case, contestant, round, values, remarks })
     }
 }
 
@@ -233,7 +242,7 @@ pub fn under_load(context: &Context, server: &mut Server, load: &Load) -> Result
     let waited = cpu_now[0].waited_since(&cpu[0]) as f64 / 1e9 / seconds;
     // Servers that keep the same data share their CPU on purpose.
     if waited > WAITED_MAX && cpu.len() == 1 {
-        remarks.push(format!("disturbed: the server waited {:.0} % of the time for its CPU", waited * 100.0));
+        remarks.push(format!("{DISTURBED}: the server waited {:.0} % of the time for its CPU", waited * 100.0));
     }
     Ok((values, remarks))
 }

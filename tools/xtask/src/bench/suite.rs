@@ -108,11 +108,21 @@ pub struct Block {
     pub keys: u64,
     pub value_bytes: u64,
     pub cases: Vec<Case>,
-    /// only the one that is measured runs
-    pub alone: bool,
+    pub company: Company,
     /// what storing the keys or a run has set off in the background is over before the next run
     pub rests: bool,
     pub notes: Vec<String>,
+}
+
+/// What the others do while one is measured.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Company {
+    /// They do not run.
+    None,
+    Idle,
+    /// They are measured too, on the same CPU. A machine whose speed changes by a third from one second to the next then changes it for
+    /// all. This compares CPU time within a few per cent, and says nothing of throughput and latency.
+    Loaded,
 }
 
 pub struct Case {
@@ -400,7 +410,7 @@ fn background(_: &Options) -> Vec<Part> {
                 Setup::new("with background", Product::Annulus, &busy),
             ],
             pairs: vec![("with background", "quiet")],
-            alone: true,
+            company: Company::None,
             ..in_memory(&title, VALUE_BYTES, KEYS, cases)
         })
     };
@@ -482,7 +492,7 @@ pub fn in_memory(title: &str, value_bytes: u64, keys: u64, cases: Vec<Case>) -> 
         keys,
         value_bytes,
         cases,
-        alone: false,
+        company: Company::Idle,
         rests: false,
         notes: Vec::new(),
     }
