@@ -20,8 +20,8 @@ use crate::write_path::commit_of;
 
 /// The log is quiet while less than this part of the least rate of compaction is written.
 const QUIET_SHARE: u64 = 64;
-/// Keys that expire, and keys that end, between two looks at the clients.
-const EXPIRIES_PER_TURN: usize = 128;
+/// Keys that expire, and keys that end, between two looks at the clients. Each takes up to 1.5 µs.
+const EXPIRIES_PER_TURN: usize = 64;
 
 /// The disk's space at the last look.
 #[derive(Debug, Default)]

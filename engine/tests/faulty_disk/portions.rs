@@ -43,8 +43,8 @@ fn with_expired_keys(count: u64) -> Node {
 fn keys_of_one_tick_expire_over_many_turns_and_then_the_core_may_sleep() {
     let mut node = with_expired_keys(3_000);
     let (core, mut before) = (&mut node.cores[0], 3_000);
-    for now_us in 0..32 {
-        assert!(before - core.keys() <= 200, "{before} keys, and then {}", core.keys());
+    for now_us in 0..64 {
+        assert!(before - core.keys() <= 128, "{before} keys, and then {}", core.keys());
         before = core.keys();
         core.end_turn(now_us);
     }
