@@ -1,7 +1,8 @@
 //! Hot records of one core, within a given number of bytes.
 //!
 //! What it is: quick_cache's Clock-PRO, which resists scans, over whole encoded records, weighed by
-//! what they really cost.
+//! what they really cost. A large cache is several such caches, which share the keys by their hashes: one
+//! table for gigabytes would hold the core for a fifth of a second, whether it grows or is first touched.
 //!
 //! What it is not: an authority. It may drop anything at any time, and does not know which version is
 //! current: readers compare its clock with the index.
@@ -10,6 +11,7 @@
 //! stay within the capacity. What the allocator rounds is counted; what it cannot use again after the
 //! sizes of records have changed altogether is not.
 
+use crate::index::fast_range;
 use crate::keyed_hash::{BuildPassThrough, KeyedHash};
 use crate::memory_store::allocation_bytes;
 use crate::record::RecordRef;
@@ -29,6 +31,10 @@ const BYTES_PER_ITEM: usize = 1024;
 const RECORD_WEIGHT_USUAL: usize = 256;
 /// Dropped keys remembered per item that fits.
 const GHOSTS_PER_ITEM: f64 = 0.5;
+/// The least capacity of a part where there are several. The longest record fits.
+const PART_BYTES: usize = 64 << 20;
+/// A part doubles its table by itself up to between one and two times so many records, which is quick.
+const GROWN_RECORDS: usize = 2048;
 
 type Records = QuickCache<KeyedHash, Rc<[u8]>, Weigh, BuildPassThrough>;
 
@@ -44,25 +50,56 @@ impl Weighter<KeyedHash, Rc<[u8]>> for Weigh {
 
 /// A byte-bounded cache of encoded records, by keyed hash.
 pub struct Cache {
-    /// `None` when the capacity is too small for anything: the cache is off.
-    records: Option<Records>,
+    /// None when the capacity is too small for anything: the cache is off.
+    parts: Vec<Part>,
     capacity_bytes: usize,
     hits: u64,
     misses: u64,
+}
+
+/// The records of some hashes.
+struct Part {
+    records: Records,
+    capacity_bytes: usize,
+    /// With so many records it takes room for all that it will have. Each part does that at another moment.
+    reserves_at: Option<usize>,
+}
+
+impl Part {
+    fn new(capacity_bytes: usize, reserves_at: usize) -> Part {
+        let options = OptionsBuilder::new()
+            .shards(1)
+            .estimated_items_capacity(capacity_bytes / BYTES_PER_ITEM)
+            .ghost_allocation(GHOSTS_PER_ITEM)
+            .weight_capacity((capacity_bytes - ghost_bytes(capacity_bytes)) as u64)
+            .build()
+            .expect("capacity and estimate are given");
+        let records =
+            QuickCache::with_options(options, Weigh, BuildPassThrough::default(), DefaultLifecycle::default());
+        Part { records, capacity_bytes, reserves_at: Some(reserves_at) }
+    }
+
+    #[inline]
+    fn insert(&mut self, hash: u128, record: Rc<[u8]>) {
+        if let Some(count) = self.reserves_at.take_if(|count| self.records.len() >= *count) {
+            self.records.reserve((self.capacity_bytes / RECORD_WEIGHT_USUAL).saturating_sub(count));
+        }
+        self.records.insert(KeyedHash::new(hash), record);
+    }
 }
 
 impl Cache {
     /// A cache that takes at most `capacity_bytes` of memory; 0 switches it off.
     #[must_use]
     pub fn new(capacity_bytes: usize) -> Cache {
-        Cache { records: Cache::build(capacity_bytes), capacity_bytes, hits: 0, misses: 0 }
+        Cache { parts: Cache::build(capacity_bytes), capacity_bytes, hits: 0, misses: 0 }
     }
 
     /// The record of the key, if it is cached; counts as a hit or a miss.
     #[must_use]
     #[inline]
     pub fn get(&mut self, hash: u128) -> Option<&Rc<[u8]>> {
-        let found = self.records.as_ref()?.get(&KeyedHash::new(hash));
+        let found = self.parts.get(self.part_of(hash))?.records.get(&KeyedHash::new(hash));
         match found {
             Some(_) => self.hits += 1,
             None => self.misses += 1,
@@ -72,10 +109,10 @@ impl Cache {
 
     /// Caches a copy of `record`, unless it is cached already. Counts neither as a hit nor as a miss.
     pub fn keep(&mut self, hash: u128, record: &RecordRef<'_>) {
-        let Some(records) = &mut self.records else { return };
-        let cached = records.get(&KeyedHash::new(hash));
+        let Some(part) = self.parts.get(self.part_of(hash)) else { return };
+        let cached = part.records.get(&KeyedHash::new(hash));
         if cached.is_none_or(|cached| RecordRef::checked_before(cached).dot() != record.dot()) {
-            records.insert(KeyedHash::new(hash), Rc::from(record.bytes()));
+            self.insert(hash, Rc::from(record.bytes()));
         }
     }
 
@@ -83,23 +120,21 @@ impl Cache {
     /// kept, and the older one goes all the same.
     #[inline]
     pub fn insert(&mut self, hash: u128, record: Rc<[u8]>) {
-        if let Some(records) = &mut self.records {
-            records.insert(KeyedHash::new(hash), record);
+        let number = self.part_of(hash);
+        if let Some(part) = self.parts.get_mut(number) {
+            part.insert(hash, record);
         }
     }
 
     /// Drops everything and frees the memory; the counters go on.
     pub fn clear(&mut self) {
-        self.records = Cache::build(self.capacity_bytes);
+        self.parts = Cache::build(self.capacity_bytes);
     }
 
     /// Bytes of memory in use, with what is set aside for remembering dropped keys.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let Some(records) = &self.records else {
-            return 0;
-        };
-        records.weight() as usize + ghost_bytes(self.capacity_bytes)
+        self.parts.iter().map(|part| part.records.weight() as usize + ghost_bytes(part.capacity_bytes)).sum()
     }
 
     /// The most that [`Cache::bytes`] may be.
@@ -120,23 +155,19 @@ impl Cache {
         self.misses
     }
 
-    fn build(capacity_bytes: usize) -> Option<Records> {
+    /// By one half of the hash. A part's own table mixes in the other one.
+    #[inline]
+    fn part_of(&self, hash: u128) -> usize {
+        fast_range(hash as u64, self.parts.len())
+    }
+
+    fn build(capacity_bytes: usize) -> Vec<Part> {
         if capacity_bytes < BYTES_PER_ITEM {
-            return None;
+            return Vec::new();
         }
-        let options = OptionsBuilder::new()
-            .shards(1)
-            .estimated_items_capacity(capacity_bytes / BYTES_PER_ITEM)
-            .ghost_allocation(GHOSTS_PER_ITEM)
-            .weight_capacity((capacity_bytes - ghost_bytes(capacity_bytes)) as u64)
-            .build()
-            .expect("capacity and estimate are given");
-        let hasher = BuildPassThrough::default();
-        let mut records = QuickCache::with_options(options, Weigh, hasher, DefaultLifecycle::default());
-        // Room from the start, so that nothing is moved while the cache fills: to rehash a million
-        // entries would hold the core up. Memory that is not touched yet costs nothing.
-        records.reserve(capacity_bytes / RECORD_WEIGHT_USUAL);
-        Some(records)
+        let count = (capacity_bytes / PART_BYTES).max(1);
+        let part = |number| Part::new(capacity_bytes / count, GROWN_RECORDS + GROWN_RECORDS * number / count);
+        (0..count).map(part).collect()
     }
 }
 
@@ -160,7 +191,7 @@ mod tests {
     use super::*;
 
     fn len(cache: &Cache) -> usize {
-        cache.records.as_ref().map_or(0, QuickCache::len)
+        cache.parts.iter().map(|part| part.records.len()).sum()
     }
 
     fn record(bytes: usize, fill: u8) -> Rc<[u8]> {
@@ -196,6 +227,21 @@ mod tests {
             assert!(len(&cache) > 0);
             assert!(capacity < 64 << 10 || cache.bytes() > capacity / 10 * 9);
         }
+    }
+
+    #[test]
+    fn a_large_cache_takes_its_room_a_part_at_a_time() {
+        let mut cache = Cache::new(1 << 30);
+        let reserved = |cache: &Cache| cache.parts.iter().filter(|part| part.reserves_at.is_none()).count();
+        let records = 2 * GROWN_RECORDS as u64 * 16 + 1000;
+        let mut moments = Vec::new();
+        for n in 0..records {
+            cache.insert(hash(n), record(8, 0));
+            moments.resize(reserved(&cache), n);
+        }
+        assert!(moments.len() == 16 && moments[0] > records / 3, "{moments:?}");
+        assert!(moments[15] - moments[0] > records / 3, "{moments:?}");
+        assert!((0..records).all(|n| cache.get(hash(n)).is_some()));
     }
 
     #[test]
