@@ -59,6 +59,8 @@ fn end_of(version: &Version) -> u64 {
 /// The footer of a run that is being written.
 pub struct FooterBuilder {
     buckets: Vec<Vec<PackedEntry>>,
+    /// Entries that all buckets have room for. A drain asks a thousand footers for it with every tick.
+    room: usize,
     actors: ActorTable,
     extras: BTreeMap<IndexHash, OwnedExtra>,
     entries: u32,
@@ -89,6 +91,7 @@ impl FooterBuilder {
         const BUCKET_ENTRIES: usize = 2048;
         Self {
             buckets: vec![Vec::new(); (expected / BUCKET_ENTRIES).max(1)],
+            room: 0,
             actors: ActorTable::new(),
             extras: BTreeMap::new(),
             entries: 0,
@@ -142,7 +145,10 @@ impl FooterBuilder {
         let size_class = size_class(record.total_bytes());
         let entry = Entry { hash, clock: dot.clock, actor_slot, place, size_class, flags };
         let bucket = fast_range(hash.high, self.buckets.len());
-        self.buckets[bucket].push(entry.pack());
+        let bucket = &mut self.buckets[bucket];
+        self.room -= bucket.capacity();
+        bucket.push(entry.pack());
+        self.room += bucket.capacity();
         self.entries += 1;
         self.tombstones += u32::from(flags.contains(Flags::TOMBSTONE));
         let (min, max) = self.clocks.unwrap_or((dot.clock, dot.clock));
@@ -156,8 +162,7 @@ impl FooterBuilder {
 
     /// Memory in use.
     pub fn memory_bytes(&self) -> usize {
-        let entries: usize = self.buckets.iter().map(|bucket| bucket.capacity() * ENTRY_BYTES).sum();
-        entries + self.extras.len() * (size_of::<(IndexHash, OwnedExtra)>() + 32)
+        self.room * ENTRY_BYTES + self.extras.len() * (size_of::<(IndexHash, OwnedExtra)>() + 32)
     }
 
     /// Sorts the entries by their hashes.
