@@ -53,9 +53,9 @@ const TURN_SECONDS_QUICK: u32 = 5;
 const OUTAGE_SECONDS: u32 = 24;
 const OUTAGE_SECONDS_QUICK: u32 = 12;
 
-/// Of a run in which members move, or stay.
-const MOVING_SECONDS: u32 = 130;
-const MOVING_SECONDS_QUICK: u32 = 30;
+/// Of a run in which members stay: about as long as they move.
+const MOVING_SECONDS: u32 = 45;
+const MOVING_SECONDS_QUICK: u32 = 10;
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -65,7 +65,7 @@ pub struct Arguments {
     /// Interleaved rounds of every case
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
-    /// Length of one run [default: 4, with --quick 1; of compaction 60 and 5, of outage 24 and 12, of moving 130 and 30]
+    /// Length of one run [default: 4, with --quick 1; of compaction 60 and 5, of outage 24 and 12, of moving 45 and 10]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: Option<u32>,
     /// Short runs, at most a million keys: for trying out, not for figures

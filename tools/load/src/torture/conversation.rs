@@ -132,7 +132,8 @@ impl Conversation {
             return Err(Failure::Malformed);
         }
         let left = Self::left(deadline)?;
-        let mut part = [0; 64 << 10];
+        // Cleared for every read, and nearly all answers are short.
+        let mut part = [0; 4 << 10];
         let read = self.stream.set_read_timeout(Some(left)).and_then(|()| self.stream.read(&mut part));
         match read {
             Ok(0) => Err(Failure::Disconnected),

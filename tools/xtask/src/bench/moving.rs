@@ -1,27 +1,28 @@
 //! The moving suite: what clients feel while three nodes become six and three again, under load, and how much is copied for it.
 //!
-//! Load is an open loop at a part of the capacity, through all nodes. A run in which members stay and one in which they move take turns. In
-//! the latter three nodes join when the load has begun; once the status says that all is safe they leave again, and the run waits
-//! for the same.
+//! Load is an open loop at a part of the capacity, through all nodes. A round has four runs: three members stay, three more join, the six
+//! stay, and three leave. A run in which members move lasts until the status says that all is safe.
 //!
-//! Invariant: a run in which nothing was copied, or whose members are not back where they were at its end, is an error.
+//! Invariant: a run in which nothing was copied, or whose members still move at its end, is an error.
 
 use super::copies;
 use super::figures;
 use super::load;
 use super::node::{ANSWER, Node};
-use super::results::{Metric, Results, Table, Values};
+use super::results::{Contestant, Metric, Results, Table, Values};
 use super::runner::{Context, remove};
 use super::scrape::Page;
 use super::server::{COPIES, METRICS_OFFSET, Product, Server, Setup};
 use super::suite::{Options, Part};
 use super::table::ratio;
-use super::torture::{CASE, QUIET, Torture};
+use super::torture::{CASE, QUIET, Report, Torture};
 use super::verdict::at_most;
 use std::time::{Duration, Instant};
 
-/// The side on which members move.
-const MOVING: &str = "moving";
+/// The sides on which members move, and that on which six stay.
+const JOINING: &str = "joining";
+const LEAVING: &str = "leaving";
+const SIX: &str = "quiet, six members";
 /// Stored before: what has to move.
 const KEYS: u64 = 200_000;
 const VALUE_BYTES: u64 = 1_000;
@@ -32,8 +33,6 @@ const CAPACITY_SECONDS: u32 = 5;
 /// capacity would be theirs and not the nodes', and requests would queue in the load generator.
 const CLIENTS: u32 = 48;
 const TORTURED_KEYS: u32 = 2_000;
-/// When members begin to move.
-const BEGIN: Duration = Duration::from_secs(3);
 /// Between two looks at how far they are, and until they are back.
 const LOOK: Duration = Duration::from_millis(500);
 const MOVED: Duration = Duration::from_secs(600);
@@ -44,9 +43,9 @@ const COPIED_MAX: f64 = 1.3;
 /// One comparison.
 pub struct Moving {
     pub setup: Setup,
-    /// of one run
+    /// of one run in which members stay
     pub seconds: u32,
-    /// pairs of runs
+    /// of four runs each
     pub rounds: u32,
 }
 
@@ -71,13 +70,18 @@ pub fn run(context: &Context, plan: &Moving) -> (Table, Result<(), String>) {
     ];
     let note = format!(
         "Three nodes on one CPU are members at first, with {KEYS} keys of {VALUE_BYTES} bytes, N=3, R=W=2. Three others on the second \
-         CPU, where a load generator goes before them, join after {} s, and leave again when all is safe. Latencies are of writes, from when they were due. A gap is the \
-         longest time in which no write of a client succeeded. Moved after: from the first join until all is safe with three members \
-         again. Copied: bytes of records that nodes sent each other because partitions moved, over the size of the copies that had \
-         to move.",
-        BEGIN.as_secs()
+         CPU, where a load generator goes before them, join and leave. Latencies are of writes, from when they were due. A gap is the \
+         longest time in which no write of a client succeeded. Moved after: from the command until all is safe; the run ends then. \
+         Copied: bytes of records that nodes sent each other because partitions moved, over the size of the copies that had to move. \
+         The load is {} % of what these clients reach without a limit, with three members or with six, whichever is less.",
+        context.options.load
     );
-    let mut table = torture(plan.seconds, None, 0).table(&plan.setup, MOVING, plan.rounds, (columns, note));
+    let mut table = torture(plan.seconds, None, 0).table(&plan.setup, JOINING, plan.rounds, (columns, note));
+    for side in [LEAVING, SIX] {
+        table.contestants.push(Contestant { name: side.into(), ..table.contestants[0].clone() });
+        table.pairs.push((side.into(), QUIET.into()));
+    }
+    table.pairs.extend([JOINING, LEAVING].map(|side| (side.into(), SIX.into())));
     println!("\n{}", table.title);
     let result = measure(context, plan, &mut table);
     let removed = remove(context.scratch);
@@ -90,6 +94,7 @@ fn torture(seconds: u32, rate: Option<u32>, seed: u32) -> Torture {
 
 /// The most attempts a second that these clients get through. Reports count writes, which are a fixed share of the attempts.
 fn capacity(context: &Context, server: &mut Server) -> Result<u32, String> {
+    figures::rest(server)?;
     let mut writes = |rate| {
         let report = torture(CAPACITY_SECONDS, rate, 0).run(context.programs, server, context.scratch, |_, _| Ok(()));
         report.map(|report| report.acknowledged())
@@ -106,100 +111,54 @@ fn measure(context: &Context, plan: &Moving, table: &mut Table) -> Result<(), St
         Ok(spares(server).all(is_known) && is_safe(server)?)
     })?;
     // On one machine six members may do less than three: they bring no CPU and no disk, and share fewer commits.
-    let mut least = u32::MAX;
-    for (word, members) in [("JOIN", "six"), ("LEAVE", "three")] {
+    let mut with = |word| {
         change(&server, word)?;
         wait_until(&mut server, |server| is_safe(server))?;
-        figures::rest(&mut server)?;
-        let capacity = capacity(context, &mut server)?;
-        println!("  {members} members take {capacity} attempts a second");
-        least = least.min(capacity);
-    }
+        capacity(context, &mut server)
+    };
+    let (six, three) = (with("JOIN")?, with("LEAVE")?);
+    println!("  six members take {six} attempts a second, three {three}");
+    let share = (f64::from(six) / f64::from(three)).min(1.0) * f64::from(context.options.load) / 100.0;
     load::preload(context.programs, &mut server, KEYS, VALUE_BYTES, context.scratch)?;
-    let (load, rate) = (context.options.load, least * context.options.load / 100);
-    println!("  stored; {load} % of the capacity is {rate} attempts a second");
-    table
-        .notes
-        .push(format!("The load is {rate} attempts a second: {load} % of what these clients reached without a limit, with three members or with six, whichever is less."));
     for round in 1..=plan.rounds {
-        wait_until(&mut server, |server| is_safe(server))?;
-        // What the preload or the last move has left to drain would count for the quiet run.
-        figures::rest(&mut server)?;
-        let report =
-            torture(plan.seconds, Some(rate), round)
-                .run(context.programs, &mut server, context.scratch, |_, _| Ok(()))?;
-        report.enter(table, QUIET, round, Values::new())?;
-        let mut members = Members::default();
-        let beside = |server: &mut Server, elapsed| members.step(server, elapsed);
-        let report =
-            torture(plan.seconds, Some(rate), round).run(context.programs, &mut server, context.scratch, beside)?;
-        report.enter(table, MOVING, round, members.end(&mut server)?)?;
+        // A machine that is shared has another speed after some minutes.
+        let rate = (f64::from(capacity(context, &mut server)?) * share) as u32;
+        println!("  round {round}: {rate} attempts a second");
+        table.notes.push(format!("Round {round}: {rate} attempts a second."));
+        for (quiet, word, side) in [(QUIET, "JOIN", JOINING), (SIX, "LEAVE", LEAVING)] {
+            // What the run before has left to drain would count for this one.
+            figures::rest(&mut server)?;
+            let load = torture(plan.seconds, Some(rate), round);
+            let report = load.run(context.programs, &mut server, context.scratch, |_, _| Ok(()))?;
+            report.enter(table, quiet, round, Values::new())?;
+            let (report, found) = move_under(context, &mut server, word, load)?;
+            report.enter(table, side, round, found)?;
+        }
     }
     server.stop()
 }
 
-/// How far the members have moved.
-#[derive(Default)]
-struct Members {
-    step: Step,
-    began: Option<Instant>,
-    looked: Option<Instant>,
-    moved: Option<Duration>,
-    /// bytes of records that had been sent before
-    sent_before: u64,
-    /// bytes of copies that have to move
-    wanted: u64,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Step {
-    #[default]
-    Quiet,
-    Joining,
-    Leaving,
-    Back,
-}
-
-impl Members {
-    /// Changes the members when the time has come.
-    fn step(&mut self, server: &mut Server, elapsed: Duration) -> Result<(), String> {
-        if elapsed < BEGIN || self.looked.is_some_and(|at| at.elapsed() < LOOK) {
-            return Ok(());
+/// Lets the spare nodes join or leave under a load that lasts as long as that does; also tells what it took.
+fn move_under(context: &Context, server: &mut Server, word: &str, load: Torture) -> Result<(Report, Values), String> {
+    let (began, sent_before) = (Instant::now(), sent(server)?);
+    let wanted = change(server, word)?;
+    let (mut looked, mut moved) = (Instant::now(), None);
+    let is_over = |server: &mut Server, _| {
+        if looked.elapsed() >= LOOK {
+            looked = Instant::now();
+            moved = is_safe(server)?.then(|| began.elapsed());
         }
-        self.looked = Some(Instant::now());
-        self.step = match self.step {
-            Step::Quiet => {
-                (self.began, self.sent_before) = (Some(Instant::now()), sent(server)?);
-                self.wanted += change(server, "JOIN")?;
-                Step::Joining
-            }
-            Step::Joining if is_safe(server)? => {
-                self.wanted += change(server, "LEAVE")?;
-                Step::Leaving
-            }
-            Step::Leaving if is_safe(server)? => {
-                self.moved = self.began.map(|began| began.elapsed());
-                Step::Back
-            }
-            step => step,
-        };
-        Ok(())
+        Ok(moved.is_some())
+    };
+    let load = Torture { seconds: MOVED.as_secs() as u32, ..load };
+    let report = load.run_until(context.programs, server, context.scratch, is_over)?;
+    let Some(moved) = moved else { return Err(format!("members still move after the load: {}", status(server)?)) };
+    let copied = sent(server)? - sent_before;
+    if copied == 0 || wanted == 0 {
+        return Err(format!("{copied} bytes were copied, and {wanted} had to be: nothing has moved"));
     }
-
-    /// Waits until they are back, and tells what that took.
-    fn end(mut self, server: &mut Server) -> Result<Values, String> {
-        wait_until(server, |server| {
-            self.step(server, BEGIN)?;
-            Ok(self.step == Step::Back)
-        })?;
-        let copied = sent(server)? - self.sent_before;
-        if copied == 0 || self.wanted == 0 {
-            return Err(format!("{copied} bytes were copied, and {} had to be: nothing has moved", self.wanted));
-        }
-        let moved = self.moved.expect("the members are back");
-        let share = copied as f64 / self.wanted as f64;
-        Ok(Values::from([(Metric::MovedS, moved.as_secs_f64()), (Metric::CopiedShare, share)]))
-    }
+    let share = copied as f64 / wanted as f64;
+    Ok((report, Values::from([(Metric::MovedS, moved.as_secs_f64()), (Metric::CopiedShare, share)])))
 }
 
 fn spares(server: &Server) -> impl Iterator<Item = &Node> {
@@ -265,12 +224,16 @@ pub fn verdict(results: &Results) -> Vec<String> {
 
 fn judged(table: &Table) -> Vec<String> {
     let of = |side: &str, metric| table.values(CASE, side, metric).into_iter().map(|(_, value)| value);
-    let worst = |metric| of(MOVING, metric).max_by(f64::total_cmp);
-    let lost: Vec<f64> = of(MOVING, Metric::Lost).chain(of(QUIET, Metric::Lost)).collect();
-    let ratio = ratio(table, CASE, (MOVING, QUIET), Metric::P999Us).map(|spread| spread.median);
+    let copied = [JOINING, LEAVING].into_iter().flat_map(|side| of(side, Metric::CopiedShare)).max_by(f64::total_cmp);
+    let lost: Vec<f64> = [QUIET, JOINING, SIX, LEAVING].into_iter().flat_map(|side| of(side, Metric::Lost)).collect();
+    let tail = |side| {
+        let ratio = ratio(table, CASE, (side, QUIET), Metric::P999Us).map(|spread| spread.median);
+        at_most(&format!("p99.9 of writes, {side} over {QUIET}, median of the rounds"), ratio, P999_RATIO_MAX)
+    };
     vec![
-        at_most("p99.9 of writes while members move over that without, median of the rounds", ratio, P999_RATIO_MAX),
-        at_most("bytes copied over those that had to be, largest", worst(Metric::CopiedShare), COPIED_MAX),
+        tail(JOINING),
+        tail(LEAVING),
+        at_most("bytes copied over those that had to be, largest", copied, COPIED_MAX),
         at_most("acknowledged writes that were lost, all runs", (!lost.is_empty()).then(|| lost.iter().sum()), 0.0),
     ]
 }
@@ -285,13 +248,16 @@ mod tests {
         use Metric::{CopiedShare, Lost, P999Us};
         let table = table_of(&[
             (QUIET, 1, &[(P999Us, 10.0), (Lost, 0.0)]),
-            (MOVING, 1, &[(P999Us, 15.0), (Lost, 0.0), (CopiedShare, 1.1)]),
+            (JOINING, 1, &[(P999Us, 15.0), (Lost, 0.0), (CopiedShare, 1.1)]),
+            (LEAVING, 1, &[(P999Us, 25.0), (Lost, 0.0), (CopiedShare, 1.4)]),
             (QUIET, 2, &[(P999Us, 10.0), (Lost, 0.0)]),
-            (MOVING, 2, &[(P999Us, 17.0), (Lost, 2.0), (CopiedShare, 1.4)]),
+            (JOINING, 2, &[(P999Us, 17.0), (Lost, 0.0), (CopiedShare, 1.0)]),
+            (SIX, 2, &[(P999Us, 20.0), (Lost, 2.0)]),
         ]);
         let lines = judged(&table);
         assert!(lines[0].contains("1.60") && lines[0].ends_with("kept"), "{lines:?}");
-        assert!(lines[1].contains("1.40") && lines[1].ends_with("MISSED"), "{lines:?}");
-        assert!(lines[2].contains("2.00") && lines[2].ends_with("MISSED"), "{lines:?}");
+        assert!(lines[1].contains("2.50") && lines[1].ends_with("MISSED"), "{lines:?}");
+        assert!(lines[2].contains("1.40") && lines[2].ends_with("MISSED"), "{lines:?}");
+        assert!(lines[3].contains("2.00") && lines[3].ends_with("MISSED"), "{lines:?}");
     }
 }

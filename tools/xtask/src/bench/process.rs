@@ -104,7 +104,7 @@ impl Process {
     /// Asks it to end, and waits.
     pub fn stop(mut self, deadline: Duration) -> Result<(), String> {
         self.check_alive()?;
-        shell::output(&mut shell::command("kill", &["-TERM", &self.id().to_string()]))?;
+        terminate(self.id())?;
         let status = self.wait(deadline)?;
         if status.success() { Ok(()) } else { Err(self.failure(&format!("ended with {status} after SIGTERM"))) }
     }
@@ -132,6 +132,11 @@ impl Drop for Process {
             let _ = self.child.wait();
         }
     }
+}
+
+/// Asks a process to end that was started here and not waited for yet.
+pub fn terminate(id: u32) -> Result<(), String> {
+    shell::output(&mut shell::command("kill", &["-TERM", &id.to_string()])).map(drop)
 }
 
 /// The last lines of a file, indented.

@@ -45,7 +45,7 @@ pub struct Options {
     pub turn_seconds: u32,
     /// of one run with or without an outage
     pub outage_seconds: u32,
-    /// of one run in which members move, or stay
+    /// of one run in which members stay
     pub moving_seconds: u32,
     pub quick: bool,
     /// of the data that is read cold

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a run in which nothing was acknowledged, or whose report cannot be read, is an error and never a row of zeros.
 
-use super::process::{Process, pinned_first};
+use super::process::{Process, pinned_first, terminate};
 use super::results::{Contestant, Metric, Run, Table, Values};
 use super::runner::contestant;
 use super::server::{Programs, Server, Setup};
@@ -67,6 +67,17 @@ impl Torture {
         directory: &Path,
         mut beside: impl FnMut(&mut Server, Duration) -> Result<(), String>,
     ) -> Result<Report, String> {
+        self.run_until(programs, server, directory, |server, elapsed| beside(server, elapsed).map(|()| false))
+    }
+
+    /// The same, and the load ends early when `is_over` says so.
+    pub fn run_until(
+        &self,
+        programs: &Programs,
+        server: &mut Server,
+        directory: &Path,
+        mut is_over: impl FnMut(&mut Server, Duration) -> Result<bool, String>,
+    ) -> Result<Report, String> {
         let (report, log) = (directory.join("torture.json"), directory.join("torture.log"));
         for old in [&report, &log] {
             let _ = std::fs::remove_file(old);
@@ -76,9 +87,14 @@ impl Torture {
         command.args(self.arguments(&ports, &report.to_string_lossy()));
         let (mut process, started) = (Process::start(command, "annulus-load", &log)?, Instant::now());
         let deadline = Duration::from_secs(self.seconds.into()) + GRACE;
+        let (id, mut goes_on) = (process.id(), true);
         let status = process.wait_beside(deadline, || {
             server.check_alive()?;
-            beside(server, started.elapsed())
+            if goes_on && is_over(server, started.elapsed())? {
+                goes_on = false;
+                terminate(id)?;
+            }
+            Ok(())
         })?;
         let text =
             std::fs::read_to_string(&report).map_err(|error| process.failure(&format!("left no report: {error}")))?;
