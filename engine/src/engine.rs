@@ -333,7 +333,13 @@ impl<D: Disk> Engine<D> {
         self.work.pop_front()
     }
 
-    /// A started operation has ended. How often a disk may fail is judged by the steady clock of [`Engine::end_turn`], not by this
+    /// Tells the steady clock, as [`Engine::end_turn`] does. A core that has slept does so before a completion: how long log writes take
+    /// sets the pace of background work.
+    pub fn set_time(&mut self, now_us: u64) {
+        self.now_us = now_us;
+    }
+
+    /// A started operation has ended. How often a disk may fail is judged by the steady clock of [`Engine::set_time`], not by this
     /// one, which may be set.
     pub fn on_completion(&mut self, completion: Completion, _now_unix_ms: u64) {
         match completion.operation {

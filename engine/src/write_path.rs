@@ -317,7 +317,7 @@ impl<D: Disk> Engine<D> {
 
     /// Ends a turn: starts the write of waiting frames that are due.
     pub fn end_turn(&mut self, now_us: u64) {
-        self.now_us = now_us;
+        self.set_time(now_us);
         self.go_on_expiring();
         if self.is_memory() {
             return;

@@ -356,6 +356,7 @@ impl<D: Disk> Execution<D> {
 
     /// A file operation of the engine has ended.
     pub fn on_disk(&mut self, core: &mut Core, answers: &mut impl Answers, completion: Completion) {
+        self.store.engine_mut().set_time(core.now_us());
         self.store.on_completion(completion, core.protocol_now());
         self.take_ended(core, answers);
     }
