@@ -28,12 +28,24 @@ struct Entry {
     newer: u32,
 }
 
+/// The beginning of a chain.
+#[derive(Clone, Copy)]
+struct Head {
+    first: u32,
+    /// One bit for each entry, by its hash. Most keys are in no chain, and then no entry has to be fetched from memory.
+    marks: u32,
+}
+
+fn mark_of(hash: u128) -> u32 {
+    1 << (hash >> 123)
+}
+
 /// See the module.
 pub struct OwnWrites {
     entries_max: usize,
     entries: Vec<Entry>,
     /// A power of two of them; none before the first entry.
-    heads: Vec<u32>,
+    heads: Vec<Head>,
     oldest: u32,
     newest: u32,
 }
@@ -67,7 +79,7 @@ impl OwnWrites {
     /// late, the newer stays.
     pub fn insert(&mut self, client: u64, hash: u128, (dot, is_alone): (Dot, bool), expires_at_ms: u64) {
         if self.heads.is_empty() {
-            self.heads = vec![NONE; self.entries_max.next_power_of_two()];
+            self.heads = vec![Head { first: NONE, marks: 0 }; self.entries_max.next_power_of_two()];
             self.entries.reserve_exact(self.entries_max);
         }
         if let Some(number) = self.find(client, hash) {
@@ -90,7 +102,8 @@ impl OwnWrites {
             self.entries[oldest as usize] = entry;
             oldest
         };
-        self.entries[number as usize].next = std::mem::replace(&mut self.heads[head], number);
+        self.entries[number as usize].next = std::mem::replace(&mut self.heads[head].first, number);
+        self.heads[head].marks |= mark_of(hash);
         self.append(number);
     }
 
@@ -102,7 +115,8 @@ impl OwnWrites {
     }
 
     fn find(&self, client: u64, hash: u128) -> Option<u32> {
-        let mut number = self.heads[self.head_of(client, hash)];
+        let head = self.heads[self.head_of(client, hash)];
+        let mut number = if head.marks & mark_of(hash) == 0 { NONE } else { head.first };
         while number != NONE {
             let entry = &self.entries[number as usize];
             if entry.client == client && entry.hash == hash {
@@ -116,16 +130,20 @@ impl OwnWrites {
     fn leave_chain(&mut self, number: u32) {
         let Entry { client, hash, next, .. } = self.entries[number as usize];
         let head = self.head_of(client, hash);
-        if self.heads[head] == number {
-            self.heads[head] = next;
-            return;
+        let (mut marks, mut is_found) = (0, self.heads[head].first == number);
+        if is_found {
+            self.heads[head].first = next;
         }
-        let mut before = self.heads[head];
-        assert_ne!(before, NONE, "an entry is in the chain of its key");
-        while self.entries[before as usize].next != number {
-            before = self.entries[before as usize].next;
+        let mut other = self.heads[head].first;
+        while other != NONE {
+            let entry = &mut self.entries[other as usize];
+            if entry.next == number {
+                (entry.next, is_found) = (next, true);
+            }
+            (marks, other) = (marks | mark_of(entry.hash), entry.next);
         }
-        self.entries[before as usize].next = next;
+        assert!(is_found, "an entry is in the chain of its key");
+        self.heads[head].marks = marks;
     }
 
     fn leave_list(&mut self, number: u32) {
