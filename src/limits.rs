@@ -88,6 +88,10 @@ pub const SPIN_CREDIT_MAX: u32 = 16;
 pub const SPIN_RETRY_TURNS: u32 = 64;
 /// Turns in a row that may gather requests before what they wrote is committed.
 pub const GATHER_TURNS_MAX: u32 = 8;
+/// How long repairs wait for a log write that a request needs, before they get one of their own.
+pub const REPAIRS_GATHER: Duration = Duration::from_millis(10);
+/// Bytes of repairs that wait for other messages to the same core, or for a tick.
+pub const REPAIRS_GATHER_BYTES: usize = 32 << 10;
 /// Sub-requests of one multi-key command.
 pub const GATHER_PARTS_MAX: usize = 1 << 20;
 /// How long a core with nothing to do sleeps between looks at its timers.

@@ -619,7 +619,7 @@ impl<D: Disk> Shard<D> {
         self.go_on_with_rounds();
         self.resume_sessions();
         self.settle_protocol();
-        match more_comes {
+        match more_comes || self.execution.gathers_repairs(&self.core) {
             true => self.execution.engine_mut().go_on_expiring(),
             false => self.execution.write_log(&self.core),
         }

@@ -61,6 +61,11 @@ pub struct ClientToken(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreToken(pub u64);
 
+impl StoreToken {
+    /// Of an operation that no request waits for.
+    pub const NOBODY: Self = Self(0);
+}
+
 /// What a ring is recognised by: nodes with the same fingerprint own the same (rule S13).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint(pub u64);

@@ -7,10 +7,9 @@
 
 use annulus_object::ObjectView;
 
-use crate::ids::NodeId;
+use crate::ids::{NodeId, StoreToken};
 use crate::message::Message;
 use crate::mutation::{Mutation, mutated};
-use crate::slab::NOBODY;
 use crate::strays::{Left, without_strays};
 use crate::turn::Turn;
 use crate::{event::Key, ids::Home, ids::RequestId};
@@ -60,7 +59,7 @@ fn send(
             }
             let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
             let object_span = turn.effects.write(|out| out.extend_from_slice(object));
-            turn.store_object(NOBODY, Home::Owned(key.partition), key.hash, (key_span, object_span));
+            turn.store_object(StoreToken::NOBODY, Home::Owned(key.partition), key.hash, (key_span, object_span));
             continue;
         }
         let message = message.get_or_insert_with(|| {

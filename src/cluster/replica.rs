@@ -11,12 +11,12 @@ use smallvec::SmallVec;
 
 use crate::event::{Key, StoreFailure};
 use crate::held::Held;
-use crate::ids::{Home, NodeId};
+use crate::ids::{Home, NodeId, StoreToken};
 use crate::message::{Header, Message, Refusal, WriteOutcome};
 use crate::mutation::{Mutation, mutated};
 use crate::promises::is_guard;
 use crate::put::merge_into;
-use crate::slab::{Handle, Kind, NOBODY, Slab};
+use crate::slab::{Handle, Kind, Slab};
 use crate::strays::{Left, without_strays};
 use crate::turn::Turn;
 
@@ -165,7 +165,7 @@ impl Replica {
         if turn.takes(key.partition) && !object.is_empty() {
             let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
             let object_span = turn.effects.write(|out| out.extend_from_slice(object));
-            turn.store_object(NOBODY, Home::Owned(key.partition), key.hash, (key_span, object_span));
+            turn.store_object(StoreToken::NOBODY, Home::Owned(key.partition), key.hash, (key_span, object_span));
         }
         self.encoded = rest;
     }

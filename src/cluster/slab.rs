@@ -90,9 +90,6 @@ impl Handle {
     }
 }
 
-/// The token of an operation that no request waits for.
-pub(crate) const NOBODY: StoreToken = StoreToken(0);
-
 #[derive(Debug)]
 struct Place<T> {
     thing: T,
@@ -217,7 +214,7 @@ mod tests {
         let handle = slab.claim().unwrap();
         assert_eq!(Handle::of_request(handle.request()), Some(handle));
         assert_eq!(Handle::of_token(handle.token(0x83)), Some((handle, 0x83)));
-        assert_eq!(Handle::of_token(NOBODY), None);
+        assert_eq!(Handle::of_token(StoreToken::NOBODY), None);
         assert_eq!(Handle::of_request(RequestId(u64::MAX)), None);
     }
 }

@@ -44,7 +44,9 @@ impl Peers {
         now_us: u64,
     ) -> Result<(), Unsent> {
         self.look_at_clock(now_us);
-        self.send_now(peer, address, (channel, None), bytes)
+        let link = self.queue(peer, address, (channel, None), bytes)?;
+        link.into_iter().for_each(|link| self.make_ready(link));
+        Ok(())
     }
 
     /// The same for a message whose order matters: those of one lane, of whatever length, arrive in the order of their sending as
@@ -60,16 +62,34 @@ impl Peers {
         now_us: u64,
     ) -> Result<(), Unsent> {
         self.look_at_clock(now_us);
-        self.send_now(peer, address, (channel, Some(lane)), bytes)
+        let link = self.queue(peer, address, (channel, Some(lane)), bytes)?;
+        link.into_iter().for_each(|link| self.make_ready(link));
+        Ok(())
     }
 
-    fn send_now(
+    /// The same for a message that is not worth a send of its own: it leaves with the next one, or with [`Peers::tick`].
+    ///
+    /// Errors: see [`Unsent`].
+    pub fn send_soon(
+        &mut self,
+        peer: PeerCore,
+        address: Option<SocketAddr>,
+        (channel, lane): (Channel, u32),
+        bytes: &[u8],
+        now_us: u64,
+    ) -> Result<(), Unsent> {
+        self.look_at_clock(now_us);
+        self.queue(peer, address, (channel, Some(lane)), bytes).map(drop)
+    }
+
+    /// Gives the connection that has taken the message, if one stands.
+    fn queue(
         &mut self,
         peer: PeerCore,
         address: Option<SocketAddr>,
         way: (Channel, Option<u32>),
         bytes: &[u8],
-    ) -> Result<(), Unsent> {
+    ) -> Result<Option<ConnectionId>, Unsent> {
         let sent = self.try_send(peer, address, way, bytes);
         if sent.is_err() {
             self.counters.unsent += 1;
@@ -86,7 +106,7 @@ impl Peers {
         address: Option<SocketAddr>,
         way: (Channel, Option<u32>),
         bytes: &[u8],
-    ) -> Result<(), Unsent> {
+    ) -> Result<Option<ConnectionId>, Unsent> {
         let at = self.find_or_add(id);
         let peer = &mut self.peers[at];
         peer.needed_us = self.steady_us;
@@ -96,7 +116,7 @@ impl Peers {
             Route::Link(connection) => {
                 let link = self.link_mut(connection).expect("a peer's connections are those that stand");
                 push(link, way, bytes)?;
-                self.make_ready(connection);
+                return Ok(Some(connection));
             }
             Route::Waiting => {
                 let link = peer.waiting.get_or_insert_with(|| Box::new(Link::new(self.limits.link, self.attended_us)));
@@ -111,7 +131,7 @@ impl Peers {
             }
             Route::BackingOff => return Err(Unsent::BackingOff),
         }
-        Ok(())
+        Ok(None)
     }
 }
 

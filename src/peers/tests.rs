@@ -96,6 +96,20 @@ fn the_first_message_dials_and_the_next_wait_with_it() {
 }
 
 #[test]
+fn a_message_that_may_wait_leaves_with_the_next_one_or_with_a_tick() {
+    let mut peers = peers();
+    peers.on_connected(connection(4), accepted(A), 0);
+    let soon = |peers: &mut Peers, bytes: &[u8]| peers.send_soon(A, place(), (Channel::Data, 0), bytes, 0).unwrap();
+    soon(&mut peers, b"one");
+    assert_eq!(sent(&mut peers), []);
+    send(&mut peers, A, b"two", 0).unwrap();
+    assert_eq!(sent(&mut peers), [(4, vec![(1, b"one".to_vec()), (1, b"two".to_vec())])]);
+    soon(&mut peers, b"three");
+    peers.tick(20 * MS);
+    assert_eq!(sent(&mut peers), [(4, vec![(1, b"three".to_vec())])]);
+}
+
+#[test]
 fn whichever_connection_comes_first_takes_what_waits() {
     let mut peers = peers();
     send(&mut peers, A, b"one", 0).unwrap();

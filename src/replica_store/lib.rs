@@ -187,6 +187,11 @@ impl<D: Disk> ReplicaStore<D> {
         self.take_events(now);
     }
 
+    /// Whether objects wait for the log, and no request waits for any of them: they are repairs, or copies for a new owner.
+    pub fn has_only_repairs(&self) -> bool {
+        !self.commits.is_empty() && !self.commits.is_awaited() && !self.awaits_clock && self.waiting.is_empty()
+    }
+
     /// The next result. The bytes of a load are put into `bytes`.
     pub fn next_ended(&mut self, bytes: &mut LoadedBytes) -> Option<Ended> {
         self.ended.next(bytes)

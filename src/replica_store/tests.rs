@@ -368,3 +368,21 @@ fn the_store_has_room_for_all_batches_that_are_asked_for() {
     let asked = annulus_cluster::limits::Limits::default().batch_bytes_max;
     assert!(asked < Limits::PRODUCTION.received_bytes_max, "what finds no room has travelled in vain");
 }
+
+#[test]
+fn a_log_write_may_wait_only_while_no_request_waits_for_it() {
+    let mut bench = Bench::new();
+    let (nobody, value) = (StoreToken::NOBODY.0, object(dot(5, 1), b"v"));
+    assert!(!bench.store.has_only_repairs());
+    for (name, awaited) in [(b"a", b"b"), (b"c", b"c")] {
+        bench.store(nobody, OWNED, name, &value);
+        assert!(bench.store.has_only_repairs());
+        // The second time nothing new is written, and the request waits for the repair's commit.
+        bench.store(1, OWNED, awaited, &value);
+        assert!(!bench.store.has_only_repairs());
+        assert_eq!(bench.settle(), [Told::Stored(nobody, Ok(())), Told::Stored(1, Ok(()))]);
+    }
+    bench.store(nobody, OWNED, b"d", &value);
+    assert!(!bench.store.keep_clock(Clock::from_unix_ms(START_MS + 60_000, 0)));
+    assert!(!bench.store.has_only_repairs(), "a promise waits");
+}

@@ -207,12 +207,18 @@ impl Waiting {
 pub(super) struct Commits {
     /// The ordinal of the newest durable commit of each instance.
     durable: [u64; 2],
+    /// The same of the newest one that a request waits for.
+    awaited: [u64; 2],
     queues: [VecDeque<(Commit, StoreToken)>; 2],
 }
 
 impl Commits {
     pub(super) fn wait(&mut self, commit: Commit, token: StoreToken) {
         assert!(commit.ordinal > self.durable[usize::from(commit.instance)], "the end of the commit is still to come");
+        if token != StoreToken::NOBODY {
+            let awaited = &mut self.awaited[usize::from(commit.instance)];
+            *awaited = commit.ordinal.max(*awaited);
+        }
         let queue = &mut self.queues[usize::from(commit.instance)];
         // Nearly always the newest commit. Only a store whose object was written already waits for an older one.
         let mut place = queue.len();
@@ -246,6 +252,11 @@ impl Commits {
             }
             *other != commit
         });
+    }
+
+    /// Whether a request may wait for a commit.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.awaited.iter().zip(&self.durable).any(|(awaited, durable)| awaited > durable)
     }
 
     pub(super) fn is_empty(&self) -> bool {

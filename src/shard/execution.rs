@@ -35,6 +35,7 @@ use super::slab::Slab;
 use crate::commands;
 use crate::commands::data::{EngineKeys, Outcome};
 use crate::commands::table::Route;
+use crate::limits;
 use crate::node::core_facts::{CoreFacts, LinkFact};
 use crate::node::logging::panics;
 use crate::peers::Channel;
@@ -111,6 +112,8 @@ pub struct Execution<D: Disk> {
     snapshot: Option<snapshot::Part>,
     /// Commands that found the engine's buffers full or the protocol without room, in order.
     pub(super) stalled: VecDeque<Parked>,
+    /// Since when nothing but repairs has waited for the log.
+    repairs_since_us: Option<u64>,
 }
 
 impl<D: Disk> Execution<D> {
@@ -128,6 +131,7 @@ impl<D: Disk> Execution<D> {
             scans: Scans::default(),
             snapshot: None,
             stalled: VecDeque::new(),
+            repairs_since_us: None,
         }
     }
 
@@ -381,6 +385,17 @@ impl<D: Disk> Execution<D> {
     /// What waits for the log is written now: whatever this turn wrote shares one commit.
     pub fn write_log(&mut self, core: &Core) {
         self.store.end_turn(core.protocol_now());
+    }
+
+    /// Whether the log write is put off, because nothing but repairs would be in it. A node that is being filled gets every write as
+    /// one, and a commit for each would cost as much as if it counted.
+    pub fn gathers_repairs(&mut self, core: &Core) -> bool {
+        let (now_us, since_us) = (core.now_us(), self.repairs_since_us.take());
+        if self.store.has_only_repairs() && self.commits.is_empty() {
+            let is_recent = |since_us: &u64| u128::from(now_us - since_us) < limits::REPAIRS_GATHER.as_micros();
+            self.repairs_since_us = Some(since_us.unwrap_or(now_us)).filter(is_recent);
+        }
+        self.repairs_since_us.is_some()
     }
 
     /// The engine tells of a commit, or of what a command on this core has asked it for.

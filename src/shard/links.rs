@@ -1,10 +1,11 @@
 //! This core's links to cores of other nodes: frames in, frames out, and who cannot be reached.
 //!
-//! Invariant: what is sent to a peer leaves as soon as the network takes it, or the protocol is told that it does not.
+//! Invariant: what is sent to a peer leaves as soon as the network takes it, or the protocol is told that it does not. Only repairs
+//! that nothing waits for may stay for a tick or two, to leave with others.
 
 use std::net::SocketAddr;
 
-use annulus_cluster::message::partition_of;
+use annulus_cluster::message::{may_wait, partition_of};
 
 use super::core::{Core, Outbox};
 use crate::limits;
@@ -44,8 +45,12 @@ impl Links {
         let sent = match channel {
             // A client's commands for one key keep their order, whatever their lengths.
             Channel::Data => {
-                let lane = partition_of(bytes).unwrap_or(0);
-                self.peers.send_in_lane(peer, address, (channel, lane.into()), bytes, now_us)
+                let way = (channel, partition_of(bytes).unwrap_or(0).into());
+                if may_wait(bytes) && self.peers.queued_bytes(peer) + bytes.len() <= limits::REPAIRS_GATHER_BYTES {
+                    self.peers.send_soon(peer, address, way, bytes, now_us)
+                } else {
+                    self.peers.send_in_lane(peer, address, way, bytes, now_us)
+                }
             }
             Channel::Control | Channel::Command | Channel::Reply => {
                 self.peers.send(peer, address, channel, bytes, now_us)

@@ -276,3 +276,14 @@ fn older_members_get_objects_that_never_end() {
     });
     assert!(seen >= 4, "every message that carries an object: {seen}");
 }
+
+#[test]
+fn only_repairs_without_a_request_may_wait() {
+    visit_all(&mut |message| {
+        for request in [0, 7] {
+            let mut bytes = Vec::new();
+            message.encode(&Header { request: RequestId(request), ..Header::default() }, &mut bytes);
+            assert_eq!(may_wait(&bytes), request == 0 && matches!(message, Message::Repair { .. }), "{message:?}");
+        }
+    });
+}

@@ -5,12 +5,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use annulus_cluster::event::Event;
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::membership::{Membership, Role};
+use annulus_cluster::message::{Header, Message};
 use annulus_cluster::ring::Ring;
 use annulus_cluster::route_table::RouteTable;
 use annulus_engine::disk::memory::MemoryDisk;
-use annulus_object::Clock;
+use annulus_object::{Actor, Clock, Context, Dot, Object, Sibling};
 
 use super::{Cluster, LinkEnd, bulk, limits};
 use crate::config::{Announce, Config, Environment, Sources, WhenCutOff};
@@ -487,4 +489,29 @@ fn touching_an_old_value_does_not_hide_a_newer_one() {
         assert_eq!(said[..3], [":1|", &bulk("new"), ":100|"]);
         assert!(said[3].starts_with("*2|") && said[3].ends_with("|$3|new|"), "{said:?}");
     }
+}
+
+#[test]
+fn repairs_share_log_writes_and_none_waits_for_long() {
+    let mut fleet = Fleet::new(3, 1);
+    let node = &mut fleet.nodes[0];
+    node.settle();
+    let before = node.cores[0].shard.engine().statistics().counts.commits;
+    let dot = Dot::new(Clock::from_unix_ms(node.now.unix_ms, 1), Actor::new(2, 1));
+    let sibling = Sibling { dot, expires_at_ms: 0, value: Some(vec![1]), value_dot: None, ends_at_ms: 0 };
+    let mut object = Vec::new();
+    Object::single(sibling, Context::default()).encode(&mut object);
+    // A turn takes a millisecond.
+    for number in 0..60 {
+        let Shard { core, execution, .. } = &mut node.cores[0].shard;
+        let (key, mut bytes) = ([number], Vec::new());
+        let repair = Message::Repair { hash: execution.key(&key, 0).hash, key: &key, object: &object };
+        repair.encode(&Header::default(), &mut bytes);
+        execution.tell(core, Event::Message { from: node_id(1), bytes: &bytes });
+        node.turn(0);
+        let durable = node.cores[0].shard.engine().entries_in(0);
+        assert!(durable + 12 >= u64::from(number), "{durable} of {number} are on the disk");
+    }
+    let commits = node.cores[0].shard.engine().statistics().counts.commits - before;
+    assert!((5..=12).contains(&commits), "{commits}");
 }
