@@ -39,7 +39,7 @@ use crate::index::IndexHash;
 use crate::partition_files::Trail;
 use crate::work::Work;
 
-pub(crate) use self::input::{Layout, Next, Reader};
+pub(crate) use self::input::{Few, Layout, Next, Reader};
 pub(crate) use self::output::{Part, Writer};
 pub(crate) use self::received::Received;
 pub use self::received::TakeError;
@@ -92,6 +92,8 @@ pub(crate) struct Compaction<F> {
     buffered: usize,
     /// A mark of the input was written anew.
     mark_carried: bool,
+    /// The first reader holds records that no turn has had time for yet.
+    has_unjudged: bool,
     /// A step is under way.
     busy: bool,
     /// Records of other nodes cannot be taken: known while a step was under way.
@@ -132,6 +134,8 @@ pub(crate) struct Pacing {
     pub(crate) leftovers: Option<leftovers::Leftovers>,
     /// Clients write, and nothing is short: background work goes in small steps.
     pub(crate) is_gentle: bool,
+    /// The [`weight`] of the last log write. Clients that bring much in a turn feel little of a longer step, and it has to keep up with them.
+    pub(crate) commit_weight: usize,
     /// What the compaction under way took at the last tick. Every write of a new key asks, and counting goes through all its runs.
     pub(crate) memory_bytes: usize,
     /// After a failure nothing is begun before this time.
@@ -152,6 +156,21 @@ impl Pacing {
     /// How much one step takes of what it may: no more than `gentle` beside clients.
     pub(crate) fn portion(&self, most: usize, gentle: usize) -> usize {
         if self.is_gentle { most.min(gentle) } else { most }
+    }
+}
+
+/// A step may work on so many times as much as the last log write brought.
+const STEP_PER_COMMIT: usize = 4;
+
+/// How long work on records takes, in units of about a microsecond: one for each record, and one for every 512 bytes.
+pub(crate) fn weight(records: usize, bytes: usize) -> usize {
+    records + bytes / 512
+}
+
+impl<D: Disk> Engine<D> {
+    /// The [`weight`] that one turn of a compaction may work on.
+    fn step_weight(&self) -> usize {
+        self.config.limits.compaction_step_weight.max(STEP_PER_COMMIT * self.pacing.commit_weight)
     }
 }
 
@@ -188,7 +207,7 @@ impl<D: Disk> Engine<D> {
             return;
         }
         let waits = self.pacing.tokens == 0 && job.stage == Stage::Reading && job.input != Input::Received;
-        if job.busy || self.pacing.paused || waits {
+        if job.busy || self.pacing.paused || waits && !job.has_unjudged {
             self.compaction = Some(job);
             return;
         }
@@ -228,8 +247,8 @@ impl<D: Disk> Engine<D> {
         if let Err(error) = done.result {
             return self.abandon(*job, &error);
         }
-        if let Some(bytes) = done.read
-            && let Err(what) = self.judge_records(&mut job, bytes)
+        if (done.read.is_some() || job.has_unjudged)
+            && let Err(what) = self.judge_records(&mut job, done.read)
         {
             return self.quarantine(*job, what);
         }

@@ -5,6 +5,7 @@
 
 use annulus_object::Clock;
 
+use crate::compaction::weight;
 use crate::disk::{Completion, Disk};
 use crate::engine::{Engine, Event};
 use crate::entries::lost;
@@ -29,6 +30,7 @@ impl<D: Disk> Engine<D> {
                 self.pacing.latency.note(took_us, self.compaction.is_some());
                 self.transfer_pace.note(self.now_us, took_us);
                 let written = self.logs[instance].on_written(&mut self.segments);
+                self.pacing.commit_weight = weight(written.records as usize, written.payload_bytes);
                 self.kept_clock = self.kept_clock.max(written.clock_ceiling);
                 self.apply(instance, &written, written.payload(&buffer));
                 self.events.push_back(Event::Durable(commit_of(instance, written.ordinal)));

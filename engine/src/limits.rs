@@ -52,6 +52,8 @@ pub struct Limits {
     pub log_kept_per_mille: u64,
     /// Compaction reads so many bytes at a time.
     pub compaction_read_bytes: usize,
+    /// About so many microseconds of a compaction's work go into one turn, unless log writes are long.
+    pub compaction_step_weight: usize,
     /// Bytes of all files, per thousand live bytes of records, from which on partitions are compacted.
     pub space_per_mille: u64,
     /// Garbage below this share of its files is not worth a compaction of a partition: per thousand.
@@ -114,6 +116,7 @@ impl Limits {
         // It stays below, as writers are delayed most at one and a half.
         log_kept_per_mille: 2_000,
         compaction_read_bytes: 256 << 10,
+        compaction_step_weight: 96,
         space_per_mille: 1_470,
         garbage_per_mille_min: 150,
         compaction_sets_bytes: 16 << 20,
@@ -153,7 +156,7 @@ impl Limits {
     /// Asserts how those of compaction relate; part of [`Limits::assert_valid`].
     fn assert_compaction_valid(&self) {
         assert!(self.compaction_read_bytes.is_multiple_of(BLOCK_BYTES) && self.compaction_read_bytes > 0);
-        assert!(self.compaction_move_entries > 0 && self.compaction_rate_min > 0);
+        assert!(self.compaction_move_entries > 0 && self.compaction_step_weight > 0 && self.compaction_rate_min > 0);
         assert!(self.scrub_cycle_s > 0 && self.scrub_rate_max > 0 && self.scrub_judge_entries > 0);
         let longest = self.partition_file_bytes_max + (self.record_bytes_max() + BLOCK_BYTES) as u64;
         assert!(longest < crate::index::Place::FILE_BYTES_MAX, "places name every record of a file");

@@ -17,12 +17,9 @@
 
 pub(crate) mod pace;
 
-use smallvec::SmallVec;
-
 use crate::ReadError;
-use crate::compaction::{Layout, Next, Reader};
+use crate::compaction::{Few, Layout, Next, Reader};
 use crate::disk::Disk;
-use crate::durable::WARM_RECORDS;
 use crate::engine::{Engine, Event};
 use crate::entries::{FieldsView, Pieces};
 use crate::frame::BLOCK_BYTES;
@@ -302,28 +299,11 @@ impl<D: Disk> Engine<D> {
         let (number, mut reader) = transfer.reader.take().expect("a piece is of a file");
         reader.push(bytes);
         transfer.bytes.reserve(bytes.len());
-        let mut records: SmallVec<[(u64, usize); WARM_RECORDS as usize]> = SmallVec::new();
+        let mut records = Few::new();
         while transfer.bytes.len() < transfer.bytes_max {
-            let mut room = transfer.bytes_max - transfer.bytes.len();
-            let end = loop {
-                match reader.next() {
-                    Next::Record { offset, bytes } => {
-                        records.push((offset, bytes));
-                        room = room.saturating_sub(bytes);
-                        if room == 0 || records.len() == WARM_RECORDS as usize {
-                            break None;
-                        }
-                    }
-                    Next::NeedsBytes if reader.wanted(1).1 > 0 => break Some(false),
-                    Next::NeedsBytes | Next::End => break Some(true),
-                }
-            };
-            // The index' memory of all of them is asked for together.
-            for is_near in [false, true] {
-                let hashes = records.iter().map(|(offset, bytes)| IndexHash::of(reader.record(*offset, *bytes).hash()));
-                hashes.for_each(|hash| self.index.prefetch(transfer.partition, hash, is_near));
-            }
-            for (offset, bytes) in records.drain(..) {
+            let end = reader.next_few(&mut records, transfer.bytes_max - transfer.bytes.len());
+            self.warm_few(&reader, &records);
+            for &(offset, bytes) in &records {
                 let record = reader.record(offset, bytes);
                 if self.is_current(&record, Place::at(reader.place_file, offset)) {
                     self.give(&record, &mut transfer.bytes);
@@ -331,8 +311,8 @@ impl<D: Disk> Engine<D> {
             }
             match end {
                 None => {}
-                Some(false) => break,
-                Some(true) => {
+                Some(Next::NeedsBytes) => break,
+                Some(_) => {
                     self.counts.transfer_damaged_records += reader.damaged;
                     transfer.position = Position::Files(number, reader.end());
                     return;

@@ -7,7 +7,10 @@
 
 use std::collections::VecDeque;
 
+use smallvec::SmallVec;
+
 use crate::buffer::AlignedBuffer;
+use crate::durable::WARM_RECORDS;
 use crate::frame::{BLOCK_BYTES, CRC_START, FRAME_HEADER_BYTES, FrameHeader};
 use crate::record::{RECORD_HEADER_BYTES, RecordRef, peek_total_bytes};
 
@@ -56,6 +59,9 @@ struct FrameSum {
     hasher: crc32fast::Hasher,
     is_whole: bool,
 }
+
+/// Offsets and lengths of records whose places in the index are asked for together.
+pub(crate) type Few = SmallVec<[(u64, usize); WARM_RECORDS as usize]>;
 
 /// The next item of the input.
 pub(crate) enum Next {
@@ -139,6 +145,24 @@ impl<F> Reader<F> {
     /// The record that [`Reader::next`] told of.
     pub(crate) fn record(&self, offset: u64, bytes: usize) -> RecordRef<'_> {
         RecordRef::checked_before(&self.held(offset)[..bytes])
+    }
+
+    /// Goes on over the next few records, until they have `bytes_max`: their offsets and lengths replace `records`. Tells what has
+    /// ended them before that. They can be looked at until more bytes are pushed.
+    pub(crate) fn next_few(&mut self, records: &mut Few, bytes_max: usize) -> Option<Next> {
+        records.clear();
+        let mut room = bytes_max;
+        while room > 0 && records.len() < records.inline_size() {
+            match self.next() {
+                Next::Record { offset, bytes } => {
+                    records.push((offset, bytes));
+                    room = room.saturating_sub(bytes);
+                }
+                Next::NeedsBytes if self.wanted(1).1 > 0 => return Some(Next::NeedsBytes),
+                Next::NeedsBytes | Next::End => return Some(Next::End),
+            }
+        }
+        None
     }
 
     /// Goes on to the next record.

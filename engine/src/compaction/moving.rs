@@ -17,8 +17,8 @@ use crate::segments::Use;
 use crate::work::Work;
 use crate::write_path::oldest_clock;
 
-/// Entries of the index that a gentle step moves.
-const GENTLE_ENTRIES: usize = 256;
+/// Entries of the index that move in the time of one [`super::weight`].
+const MOVED_PER_WEIGHT: usize = 4;
 
 impl<D: Disk> Engine<D> {
     /// Makes all that was written durable.
@@ -71,7 +71,7 @@ impl<D: Disk> Engine<D> {
 
     /// Lets the index point at the new runs, some entries at a time.
     pub(super) fn move_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
-        let mut left = self.pacing.portion(self.config.limits.compaction_move_entries, GENTLE_ENTRIES);
+        let mut left = self.config.limits.compaction_move_entries.min(MOVED_PER_WEIGHT * self.step_weight());
         while left > 0
             && let Some(mut sealed) = job.sealed.pop_front()
         {

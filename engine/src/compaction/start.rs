@@ -329,6 +329,7 @@ impl<D: Disk> Engine<D> {
             trails: BTreeMap::new(),
             buffered: 0,
             mark_carried: false,
+            has_unjudged: false,
             busy: false,
             refused: None,
             read_bytes: 0,

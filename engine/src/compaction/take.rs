@@ -5,10 +5,10 @@
 
 use annulus_object::Clock;
 
-use super::input::Next;
+use super::input::{Few, Next};
 use super::output::{Part, Target, Writer};
 use super::step::{Step, WriteOp};
-use super::{Compaction, Input, Reader};
+use super::{Compaction, Input, Reader, weight};
 use crate::buffer::AlignedBuffer;
 use crate::contexts::shortened;
 use crate::disk::Disk;
@@ -23,12 +23,16 @@ use crate::sealed_run::{PartitionFileHeader, RUN_BLOCK_BYTES, Replayed};
 const RECEIVED_BUFFER_BYTES: usize = 2 << 20;
 /// Bytes that a gentle step reads, writes or seals.
 const GENTLE_BYTES: usize = 64 << 10;
+/// Bytes that another step takes out of the writers beyond their budget. Each run that is written costs the turn an allocation.
+const FLUSHED_BYTES_MAX: usize = 1 << 20;
+/// Entries of a footer that are sorted and encoded in the time of one [`weight`].
+const SEALED_PER_WEIGHT: usize = 8;
 
 impl<D: Disk> Engine<D> {
     /// The next read, with writes of the fullest writers where these hold too much.
     pub(super) fn read_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
         let mut step = Step { writes: self.flush_writers(job), ..Step::default() };
-        if let Some(reader) = job.readers.front() {
+        if let Some(reader) = job.readers.front().filter(|_| !job.has_unjudged) {
             let (offset, bytes) =
                 reader.wanted(self.pacing.portion(self.config.limits.compaction_read_bytes, GENTLE_BYTES));
             if bytes > 0 {
@@ -41,7 +45,7 @@ impl<D: Disk> Engine<D> {
         step
     }
 
-    /// When writers hold more than the budget, the fullest are written out until they hold half of it; in a gentle step, until they are below it.
+    /// When writers hold more than the budget, the fullest are written out until they are well below it.
     fn flush_writers(&mut self, job: &mut Compaction<D::File>) -> Vec<WriteOp<D::File>> {
         let budget = match job.input {
             // Their sender waits until they are on the disk, so writing begins early.
@@ -55,7 +59,7 @@ impl<D: Disk> Engine<D> {
         fullest.sort_unstable_by(|a, b| b.cmp(a));
         let mut writes = Vec::new();
         for (_, part) in fullest {
-            if job.buffered <= budget - self.pacing.portion(budget / 2, GENTLE_BYTES) {
+            if job.buffered <= budget - self.pacing.portion((budget / 2).min(FLUSHED_BYTES_MAX), GENTLE_BYTES) {
                 break;
             }
             let writer = job.writers.get_mut(&part).expect("it was just listed");
@@ -73,29 +77,30 @@ impl<D: Disk> Engine<D> {
         self.counts.compaction_written_bytes += bytes as u64;
     }
 
-    /// Works on the bytes of a read. An error names a record that counts and cannot be read.
+    /// Works on the bytes of a read, or on what the last turn has left of them. An error names a record that counts and cannot be read.
     pub(super) fn judge_records(
         &mut self,
         job: &mut Compaction<D::File>,
-        bytes: AlignedBuffer,
+        bytes: Option<AlignedBuffer>,
     ) -> Result<(), (u16, &'static str)> {
         let hidden_from = self.hidden_from(job);
         let mut reader = job.readers.pop_front().expect("something was read");
-        reader.push(&bytes);
-        loop {
-            match reader.next() {
-                Next::Record { offset, bytes } => {
-                    let partition = reader.record(offset, bytes).partition();
-                    let judged = self.judge_record(job, &reader, (offset, bytes), hidden_from);
-                    judged.map_err(|what| (partition, what))?;
-                }
-                Next::NeedsBytes if reader.wanted(1).1 > 0 => {
-                    self.note_trail(job, &reader);
-                    job.readers.push_front(reader);
-                    return Ok(());
-                }
-                Next::NeedsBytes | Next::End => break,
+        bytes.iter().for_each(|bytes| reader.push(bytes));
+        let (mut records, mut left, mut end) = (Few::new(), self.step_weight(), None);
+        while end.is_none() && left > 0 {
+            end = reader.next_few(&mut records, GENTLE_BYTES);
+            self.warm_few(&reader, &records);
+            for &(offset, bytes) in &records {
+                let partition = reader.record(offset, bytes).partition();
+                self.judge_record(job, &reader, (offset, bytes), hidden_from).map_err(|what| (partition, what))?;
+                left = left.saturating_sub(weight(1, bytes));
             }
+        }
+        job.has_unjudged = end.is_none();
+        if !matches!(end, Some(Next::End)) {
+            self.note_trail(job, &reader);
+            job.readers.push_front(reader);
+            return Ok(());
         }
         self.note_trail(job, &reader);
         self.counts.compaction_damaged_records += reader.damaged;
@@ -103,6 +108,16 @@ impl<D: Disk> Engine<D> {
             return Err((reader.partition, "a record cannot be read"));
         }
         Ok(())
+    }
+
+    /// Asks for the index' memory of some records, all at once.
+    pub(crate) fn warm_few(&self, reader: &Reader<D::File>, records: &Few) {
+        for is_near in [false, true] {
+            let records = records.iter().map(|(offset, bytes)| reader.record(*offset, *bytes));
+            for record in records.filter(|record| self.partitions.contains(record.partition())) {
+                self.index.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
+            }
+        }
     }
 
     /// Notes how far the input and the output of a set have come.
@@ -188,16 +203,12 @@ impl<D: Disk> Engine<D> {
 
     pub(super) fn copy(&mut self, job: &mut Compaction<D::File>, record: &RecordRef<'_>) -> Result<(), &'static str> {
         let partition = record.partition();
-        let last = job.writers.range((partition, 0)..=(partition, u16::MAX)).next_back().map(|(part, _)| part.1);
         let limit = self.config.limits.partition_file_bytes_max;
-        let fits = last.is_some_and(|part| {
-            let writer = &job.writers[&(partition, part)];
-            writer.end() < limit && writer.has_room(record.total_bytes())
-        });
-        let part = match (fits, last) {
-            (true, Some(part)) => part,
-            (_, last) => {
-                let part = last.map_or(0, |part| part + 1);
+        let last = job.writers.range_mut(..=(partition, u16::MAX)).next_back().filter(|((of, _), _)| *of == partition);
+        let writer = match last {
+            Some((_, writer)) if writer.end() < limit && writer.has_room(record.total_bytes()) => writer,
+            last => {
+                let part = last.map_or(0, |((_, part), _)| part + 1);
                 let target = self.target(job, partition, part > 0).ok_or("a partition has as many files as it can")?;
                 let mut writer = Writer::new(target, self.index.len_in(partition));
                 if self.passed_ms > 0 {
@@ -205,11 +216,9 @@ impl<D: Disk> Engine<D> {
                     writer.footer.tell_expiry();
                 }
                 job.buffered += writer.buffer.len();
-                job.writers.insert((partition, part), writer);
-                part
+                job.writers.entry((partition, part)).or_insert(writer)
             }
         };
-        let writer = job.writers.get_mut(&(partition, part)).expect("it is there");
         writer.append(record, class_bytes(size_class(record.total_bytes())));
         job.buffered += record.total_bytes();
         Ok(())
@@ -245,7 +254,7 @@ impl<D: Disk> Engine<D> {
     /// Seals some runs and writes their remaining bytes.
     pub(super) fn seal_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
         let mut step = Step::default();
-        let mut bytes = 0;
+        let (mut bytes, mut entries) = (0, 0);
         if let Input::Sets { partitions } = job.input.clone() {
             for partition in partitions
                 .into_iter()
@@ -263,12 +272,14 @@ impl<D: Disk> Engine<D> {
         let unsealed: Vec<Part> =
             job.writers.iter().filter(|(_, writer)| !writer.is_sealed).map(|(part, _)| *part).collect();
         for part in unsealed {
-            if bytes > self.pacing.portion(self.config.limits.compaction_seal_bytes, GENTLE_BYTES) {
+            let bytes_max = self.pacing.portion(self.config.limits.compaction_seal_bytes, GENTLE_BYTES);
+            if bytes > bytes_max || entries > SEALED_PER_WEIGHT * self.step_weight() {
                 break;
             }
             let (sequence, replaces_below, drained) = self.run_identity(job, part);
             let writer = job.writers.get_mut(&part).expect("it was just listed");
             job.buffered -= writer.buffer.len();
+            entries += writer.footer.entries() as usize;
             writer.seal(sequence, replaces_below, drained);
             let write = writer.take_blocks(part).expect("a footer, or a trailer, ends with a whole block");
             assert!(writer.buffer.is_empty(), "a sealed run ends with a whole block");

@@ -1,6 +1,7 @@
 //! Work on many keys is done a portion at a time, and ends as if it had been done at once.
 
 use crate::support::{Node, partition_of};
+use annulus_engine::disk::memory::block_on;
 use annulus_engine::{Durability, Limits};
 use annulus_object::{Actor, Clock, Context, Dot, Object, Sibling};
 
@@ -57,4 +58,36 @@ fn a_core_with_few_turns_does_not_fall_behind_with_expiry() {
     assert!(node.cores[0].is_expiring());
     node.tick();
     assert_eq!(node.cores[0].keys(), 0);
+}
+
+#[test]
+fn the_records_of_one_read_are_drained_over_many_turns() {
+    // A segment is one read.
+    let bytes = 256 << 10;
+    let limits =
+        Limits { segment_bytes_min: bytes, segment_bytes_max: bytes, frame_bytes_max: 128 << 10, ..Limits::PRODUCTION };
+    let mut node = Node::among_others(Durability::Sync, limits);
+    node.settle_all();
+    node.cores[0].let_compaction_run(false);
+    let object = written_by(&node, 1..2, 0);
+    // The last log write is short: behind a long one a step takes more.
+    for numbers in (0..14).map(|frame| frame * 1_000..(frame + 1) * 1_000).chain(std::iter::once(14_000..14_001)) {
+        numbers.for_each(|number| assert!(node.take(format!("key-{number}").as_bytes(), &object)));
+        node.settle_all();
+    }
+    let core = &mut node.cores[0];
+    core.let_compaction_run(true);
+    let mut turns = 0;
+    for tick in 0..1_000 {
+        core.end_turn(node.now_us + tick * 20_000);
+        core.tick(node.now_ms);
+        while let Some(work) = core.next_work() {
+            core.on_work_done(block_on(work.run()), node.now_ms);
+            turns += u64::from(core.statistics().counts.runs_sealed == 0);
+        }
+    }
+    let moved = core.statistics().counts.records_moved;
+    assert!(moved >= 2_000 && turns >= moved / 112, "{moved} records in {turns} turns");
+    assert_eq!(core.keys(), 14_001);
+    node.check_trees();
 }

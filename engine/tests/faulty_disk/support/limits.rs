@@ -22,6 +22,7 @@ pub fn limits() -> Limits {
         compaction_buffer_bytes: 16 << 10,
         compaction_seal_bytes: 4 << 10,
         compaction_move_entries: 5,
+        compaction_step_weight: 2,
         compaction_retry_us: 30_000,
         partition_file_bytes_max: 24 << 10,
         // Half of the memory that these stores have.
