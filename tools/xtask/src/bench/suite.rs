@@ -361,6 +361,7 @@ fn tails(_: &Options) -> Vec<Part> {
 
 fn cores(_: &Options) -> Vec<Part> {
     let node = |name| Setup::new(name, Product::Annulus, &["--durability", "memory"]);
+    let direct = node("2 cores, cluster client").with_cores("2").under(&["--cluster"]);
     let valkey = Setup::new("valkey, 2 threads", Product::Valkey, &["--appendonly", "no", "--io-threads", "2"]);
     let cases = vec![
         closed("SET P1", "set", CONNECTIONS, 1),
@@ -368,9 +369,13 @@ fn cores(_: &Options) -> Vec<Part> {
         closed("GET P16", "get", CONNECTIONS, 16),
     ];
     vec![Part::Loads(Block {
-        contestants: vec![node("2 cores").with_cores("2"), node("1 core"), valkey.with_cores("2")],
-        pairs: vec![("2 cores", "1 core"), ("2 cores", "valkey, 2 threads")],
-        notes: vec!["On a machine with two CPUs the second core shares its CPU with the load generator.".into()],
+        contestants: vec![node("2 cores").with_cores("2"), node("1 core"), direct, valkey.with_cores("2")],
+        pairs: vec![("2 cores", "1 core"), ("2 cores, cluster client", "1 core"), ("2 cores", "valkey, 2 threads")],
+        notes: vec![
+            "On a machine with two CPUs the second core shares its CPU with the load generator. A cluster client asks the right \
+             core, so it shows what two cores cost where nothing is passed on."
+                .into(),
+        ],
         ..in_memory("Memory only", VALUE_BYTES, KEYS, cases)
     })]
 }
