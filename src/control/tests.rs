@@ -106,6 +106,22 @@ fn a_node_that_returns_finds_the_others_by_its_stored_map() {
     assert!(after.cluster.generation > before.cluster.generation);
 }
 
+/// A process that is killed refuses connections seconds before the failure detector misses it. Routes change only with the first.
+#[test]
+fn a_node_that_was_avoided_before_it_fell_silent_is_no_whole_copy() {
+    let mut world = founded();
+    let (id, view) = (world.id(2), |world: &World| world.node(0).view.get());
+    world.until("nothing else changes", |world| !view(world).is_settling && view(world).safety.fewest == 3);
+    // No probe is answered.
+    world.pause_cores();
+    world.tell(0, ToControl::Unreachable { peer: id });
+    world.until("it is avoided", |world| !world.is_up(0, id));
+    world.stop(2);
+    world
+        .until("the others are needed", |world| view(world).safety.fewest == 2 && view(world).safety.needed.len() == 2);
+    assert!(view(&world).members.iter().all(|member| member.silent_since_ms.is_some() == (member.node == id)));
+}
+
 #[test]
 fn who_forgot_its_incarnations_takes_one_above() {
     let mut world = founded();

@@ -50,8 +50,7 @@ impl Control {
         let keeps_hints = !self.node.have_cores_looked() || self.node.metrics.sum(Metric::HintsKept) > 0;
         self.event(NodeEvent::Hints(keeps_hints));
         self.event(NodeEvent::Tick);
-        let (view, now_us) = (self.node.view.get(), self.now().steady_us);
-        if self.control.held_back() != view.held_back || self.control.is_settling(now_us) != view.is_settling {
+        if !self.is_view_true() {
             self.outgoing.view_is_old();
         }
         self.go_on_operating();
@@ -66,6 +65,14 @@ impl Control {
         self.deliver();
         self.counts.node = self.control.counts();
         self.inbox.status().note(&self.counts);
+    }
+
+    /// Whether the view is right in what changes without an effect. A member that requests avoid already has none when it falls silent.
+    fn is_view_true(&self) -> bool {
+        let view = self.node.view.get();
+        view.held_back == self.control.held_back()
+            && view.is_settling == self.control.is_settling(self.now().steady_us)
+            && view.members.iter().all(|member| member.silent_since_ms.is_none() == self.control.is_heard(member.node))
     }
 
     /// This node ends, whoever needs it: nothing is lost by that, but what only it has whole is away until it is back.

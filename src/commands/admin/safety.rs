@@ -116,7 +116,12 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
             if more == 1 { "node" } else { "nodes" }
         ));
     }
-    if safety.needed.is_empty() {
+    if let Some(doubted) = view.members.iter().find(|member| is_doubted(member)) {
+        lines.push(format!(
+            "{} has just failed to answer: take no node down, and ask again in some seconds.",
+            name_of(view, doubted.node)
+        ));
+    } else if safety.needed.is_empty() {
         lines.push("You may take down any one node.".to_owned());
     } else if view.members.len() > 1 {
         lines.push(format!("Do not take down {} now.", names(view, safety.needed.iter().copied(), "or")));
@@ -126,6 +131,11 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
 
 fn is_missed(member: &MemberView) -> bool {
     member.role == Role::Active && member.silent_since_ms.is_some()
+}
+
+/// Whether requests avoid an owner that the failure detector still hears. Its copies count, but it may have died a moment ago.
+fn is_doubted(member: &MemberView) -> bool {
+    member.role == Role::Active && !member.is_up && member.silent_since_ms.is_none()
 }
 
 /// Whether a node that shall own nothing answers and has something that others still get from it.
@@ -235,6 +245,15 @@ mod tests {
     fn line(view: &ClusterView) -> String {
         let told = tell(view, (1_000_000, 0), true);
         format!("{}. {}", told.state, told.text)
+    }
+
+    #[test]
+    fn no_node_may_go_while_one_may_have_just_died() {
+        let mut view = view(3, &[]);
+        view.members[1].is_up = false;
+        let name = name_of(&view, view.members[1].node);
+        let advice = "has just failed to answer: take no node down, and ask again in some seconds.";
+        assert_eq!(line(&view), format!("SAFE. Every key has 3 whole copies. {name} {advice}"));
     }
 
     #[test]
