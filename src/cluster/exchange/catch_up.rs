@@ -33,8 +33,13 @@ use crate::turn::Turn;
 
 /// Trees as they are now.
 pub(super) const NO_CUT: u64 = u64::MAX;
-/// So often the same is asked for before an errand is given up.
+/// So often the same objects are asked for before an errand is given up.
 const TRIES_MAX: u8 = 5;
+/// For so many of its timeouts a batch may wait for a disk, on either side. Batches wait behind drains and for the pace, which are slow
+/// beside clients. The walk would fetch the same keys one by one, at the clients' expense.
+const BATCH_TIMEOUTS: u8 = 30;
+/// The same where the other side has offered the partition, and waits for the errand's end.
+const OFFERED_TIMEOUTS: u8 = 2;
 
 /// How far an errand is.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +76,11 @@ impl CatchUp {
     /// Whether it could ask for its next batch, but for room.
     fn waits_for_room(&self) -> bool {
         !self.awaits && matches!(self.step, Step::Batches(_))
+    }
+
+    /// After so many timeouts of a batch the walk begins without it.
+    fn batch_timeouts(&self) -> u8 {
+        if self.errand.is_some_and(|errand| errand.offer.is_some()) { OFFERED_TIMEOUTS } else { BATCH_TIMEOUTS }
     }
 
     /// Forgets what has come meanwhile.
@@ -227,8 +237,9 @@ impl Exchanges {
             one.waits_for_room() && turn.common.taking.may_ask(partition) && self.has_room_for_batch(turn, peer);
         let one = self.catch_ups.get(handle).expect("it is under way");
         let taking = &turn.common.taking;
-        // A disk that is busy with what clients want may take long; the walk does not need the last batches.
-        let is_late = turn.now.steady_us >= one.asked_us + 2 * turn.common.limits.batch_timeout_us();
+        // The walk does not need the last batches.
+        let timeouts = u64::from(one.batch_timeouts());
+        let is_late = turn.now.steady_us >= one.asked_us + timeouts * turn.common.limits.batch_timeout_us();
         match one.step {
             Step::Batches(from) if may_ask => {
                 one.asked_us = turn.now.steady_us;
@@ -295,6 +306,10 @@ impl Exchanges {
         one.awaits = false;
         let partition = one.errand.expect("it has an errand").partition;
         if let Step::Batches(from) = one.step {
+            if !is_same && matches!(answer, ExchangeMessage::Refused { why: ExchangeRefusal::Ring, .. }) {
+                // The other side has not heard of the change yet. It gives batches a moment later, and a walk would bring single keys.
+                return self.fail_errand(turn, handle);
+            }
             one.step = take_batch(turn, partition, from, answer);
             one.tries = 0;
             return self.go_on_with_errand(turn, handle);
@@ -334,7 +349,7 @@ impl Exchanges {
         let one = self.catch_ups.get(handle).expect("it is under way");
         let Step::Batches(from) = one.step else { return false };
         one.tries += 1;
-        if one.tries > TRIES_MAX {
+        if one.tries > one.batch_timeouts() {
             // There may be time for the walk nevertheless.
             return self.end_batches(handle);
         }
@@ -348,7 +363,7 @@ impl Exchanges {
     fn end_batches(&mut self, handle: Handle) -> bool {
         let one = self.catch_ups.get(handle).expect("it is under way");
         let Step::Batches(_) = one.step else { return false };
-        (one.step, one.awaits) = (Step::Taking, false);
+        (one.step, one.awaits, one.tries) = (Step::Taking, false, 0);
         self.errand_timers.clear(handle.slot());
         true
     }

@@ -13,7 +13,7 @@ const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
 
 /// Two owners with the same keys, one of which loses its disk and has not asked for anything yet. Regular exchanges do not come.
 fn one_is_empty() -> World {
-    let limits = Limits { batches_read_max: 1, exchange_interval_us: NEVER_US, ..limits() };
+    let limits = Limits { batches_read_max: 1, exchange_interval_us: NEVER_US, exchange_epoch_bits: 31, ..limits() };
     let mut world = World::with_limits(2, limits);
     for (clock, key) in (10..).zip(KEYS) {
         (0..2).for_each(|index| keep(&mut world, index, key, &single(clock, 1, Some(key))));
@@ -114,12 +114,49 @@ fn a_disk_that_takes_long_is_not_waited_for_and_what_comes_late_does_no_harm() {
     let mut world = one_is_empty();
     until_asked(&mut world);
     let late = world.nodes[0].store.batch_reads.pop_front().unwrap();
-    world.wait_in_steps(20_000, 100);
+    world.wait_in_steps(300_000, 100);
     assert!(world.is_whole(1) && has_all(&world), "the walk went on");
     world.nodes[0].store.batch_reads.push_back(late);
     let before = counters(&world, 1).late_replies;
     world.settle();
     assert_eq!((counters(&world, 1).late_replies, counters(&world, 1).batches_taken), (before + 1, 0));
+}
+
+#[test]
+fn a_node_that_hears_of_the_change_a_moment_later_still_gives_batches() {
+    let mut world = one_is_empty();
+    let ring = world.nodes[0].ring.clone();
+    world.nodes[0].ring.owners.truncate(1);
+    world.nodes[0].ring.fingerprint += 1;
+    while world.packets.is_empty() {
+        world.tick(5);
+    }
+    world.deliver(0);
+    assert!(world.nodes[0].store.batch_reads.is_empty() && asked(&world) == (0, 1), "it has refused");
+    world.nodes[0].ring = ring;
+    world.wait(ROUND_MS);
+    assert!(world.is_whole(1) && has_all(&world));
+    assert_eq!(counters(&world, 1).exchange_objects_received, 0);
+}
+
+#[test]
+fn batches_that_wait_for_a_disk_are_not_fetched_key_by_key_for_minutes() {
+    for is_giver_slow in [false, true] {
+        let mut world = one_is_empty();
+        let wait = |world: &mut World, seconds| {
+            for _ in 0..seconds * 10 {
+                world.tick(100);
+                while world.step() {
+                    world.nodes[1].store.batches.clear();
+                    world.nodes[0].store.batch_reads.retain(|_| !is_giver_slow);
+                }
+            }
+            counters(world, 1).exchange_objects_received
+        };
+        assert_eq!(wait(&mut world, 120), 0, "{is_giver_slow}");
+        assert_eq!(wait(&mut world, 480), 5, "a disk that ends no batch at all does not stop the move");
+        assert!(world.is_whole(1) && has_all(&world));
+    }
 }
 
 #[test]
