@@ -69,7 +69,7 @@ const STORE_RETRY: Duration = Duration::from_secs(1);
 const TELL_RETRY: Duration = Duration::from_millis(5);
 /// The pause behind a turn that has stored who holds what. While partitions move, that changes hundreds of times a second, and each time
 /// costs a synced file and a new view for every core. Far below the time in which a probe must be answered.
-const GATHER_HOLDINGS: Duration = Duration::from_millis(50);
+const GATHER_HOLDINGS: Duration = Duration::from_millis(100);
 
 /// What the control plane starts with.
 pub struct ControlSetup {

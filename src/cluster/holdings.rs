@@ -112,7 +112,8 @@ struct Holder {
 #[derive(Debug, Clone, Default)]
 struct Known {
     /// By node. Those that have handed everything over among them: that is another thing than never having said anything.
-    holders: SmallVec<[Holder; 4]>,
+    /// Three old and three new owners need no allocation.
+    holders: SmallVec<[Holder; 6]>,
     /// Who was whole and had a seat when that was looked at last.
     counted: Nodes,
     /// The incarnation under which this node gave its copy up last, or got one: its stamps of before are forgotten (rule S4).

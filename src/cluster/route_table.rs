@@ -82,6 +82,16 @@ impl RouteTable {
     /// The same, where those have the data that `holdings` says, which knows this ring.
     #[must_use]
     pub fn with_holdings(own: NodeId, ring: &Ring, holdings: &Holdings, up: &BTreeSet<NodeId>) -> Self {
+        Self::after(None, (own, ring, up), holdings)
+    }
+
+    /// The same, with the rows that have not changed since an earlier table of this ring and these nodes, and its holdings. While
+    /// partitions move, a table is made many times a second for a few new rows.
+    fn after(
+        earlier: Option<(&Self, &Holdings)>,
+        (own, ring, up): (NodeId, &Ring, &BTreeSet<NodeId>),
+        holdings: &Holdings,
+    ) -> Self {
         let partitions = usize::from(ring.partitions());
         let mut table = Self {
             own,
@@ -100,11 +110,25 @@ impl RouteTable {
         // By place in the ring.
         let is_up: Vec<bool> = ring.loads().map(|(member, _)| table.is_up(member.node)).collect();
         let mut ranked = Vec::new();
+        let earlier = earlier.map(|(table, of)| (table, holdings.has_rows_of(of)));
         for partition in 0..ring.partitions() {
             table.heirs.extend(ring.owners(partition));
-            table.add_row(ring, partition, holdings.row(partition), (&is_up, &mut ranked));
+            match &earlier {
+                Some((earlier, is_same)) if is_same(partition) => table.copy_row(earlier, partition),
+                _ => table.add_row(ring, partition, holdings.row(partition), (&is_up, &mut ranked)),
+            }
         }
         table
+    }
+
+    fn copy_row(&mut self, from: &Self, partition: PartitionId) {
+        let start = self.next_place();
+        self.nodes.extend_from_slice(from.row(partition));
+        self.rows.push(Row { start, end: self.next_place(), ..from.place(partition) });
+    }
+
+    fn next_place(&self) -> u32 {
+        u32::try_from(self.nodes.len()).expect("at most 2^14 rows of a few dozen nodes")
     }
 
     fn add_row(
@@ -114,7 +138,7 @@ impl RouteTable {
         mut row: holdings::Row,
         (is_up, ranked): (&[bool], &mut Vec<u16>),
     ) {
-        let start = self.nodes.len();
+        let (start, first) = (self.nodes.len(), self.next_place());
         // To itself no node is a ghost: it can keep a hint.
         if let Some(at) = row.ghosts.iter().position(|ghost| *ghost == self.own) {
             row.ghosts.remove(at);
@@ -156,11 +180,10 @@ impl RouteTable {
             nodes.iter().enumerate().all(|(at, node)| !nodes[..at].contains(node)),
             "a node in a row twice would count for two copies"
         );
-        let place = |at: usize| u32::try_from(at).expect("at most 2^14 rows of a few dozen nodes");
         let count = |nodes: &holdings::Nodes| u16::try_from(nodes.len()).expect("a cluster has few nodes");
         self.rows.push(Row {
-            start: place(start),
-            end: place(self.nodes.len()),
+            start: first,
+            end: self.next_place(),
             owners: count(&row.seats),
             ghosts: count(&row.ghosts),
             guests: count(&row.guests),
@@ -173,7 +196,6 @@ impl RouteTable {
     }
 
     /// All nodes of a partition's row.
-    #[cfg(test)]
     fn row(&self, partition: PartitionId) -> &[NodeId] {
         let row = self.place(partition);
         &self.nodes[row.start as usize..row.end as usize]
@@ -257,6 +279,8 @@ pub struct Routing {
     ring: Ring,
     up: BTreeSet<NodeId>,
     table: Arc<RouteTable>,
+    /// What `table` was made of; `None` once the ring or who answers has changed.
+    holdings: Option<Holdings>,
     is_stale: bool,
 }
 
@@ -266,7 +290,7 @@ impl Routing {
     pub fn new(own: NodeId, partitions: u16, copies: u8) -> Self {
         let ring = Ring::of(&Membership::default(), partitions, copies);
         let table = Arc::new(RouteTable::new(own, &ring, &BTreeSet::new()));
-        Self { own, ring, up: BTreeSet::new(), table, is_stale: false }
+        Self { own, ring, up: BTreeSet::new(), table, holdings: None, is_stale: false }
     }
 
     /// The ring of now.
@@ -283,8 +307,12 @@ impl Routing {
                 let copies = u8::try_from(self.ring.wanted()).expect("it was a byte");
                 return self.on_ring(Ring::of(map, self.ring.partitions(), copies));
             }
-            NodeEffect::Liveness { node, up: true } => self.is_stale |= self.up.insert(*node),
-            NodeEffect::Liveness { node, up: false } => self.is_stale |= self.up.remove(node),
+            NodeEffect::Liveness { node, up } => {
+                let is_news = if *up { self.up.insert(*node) } else { self.up.remove(node) };
+                if is_news {
+                    self.forget_rows();
+                }
+            }
             _ => {}
         }
         None
@@ -294,7 +322,9 @@ impl Routing {
     pub fn on_ring(&mut self, ring: Ring) -> Option<RingNews> {
         let is_same = ring.fingerprint() == self.ring.fingerprint();
         // Zones that have other names, or weights that move nothing, change who stands in at most.
-        self.is_stale |= !is_same || ring.loads().map(|load| load.0).ne(self.ring.loads().map(|load| load.0));
+        if !is_same || ring.loads().map(|load| load.0).ne(self.ring.loads().map(|load| load.0)) {
+            self.forget_rows();
+        }
         let old = std::mem::replace(&mut self.ring, ring);
         let ring = &self.ring;
         debug_assert!(
@@ -309,11 +339,19 @@ impl Routing {
         self.is_stale = true;
     }
 
+    /// Any row may be another one in the next table.
+    fn forget_rows(&mut self) {
+        (self.is_stale, self.holdings) = (true, None);
+    }
+
     /// The table of now, made anew if anything has changed: to be called when all effects of an event were told. Those have the data
     /// that `holdings` says, which knows the ring of now.
     pub fn table(&mut self, holdings: &Holdings) -> &Arc<RouteTable> {
         if std::mem::take(&mut self.is_stale) {
-            self.table = Arc::new(RouteTable::with_holdings(self.own, &self.ring, holdings, &self.up));
+            let earlier = self.holdings.as_ref().map(|holdings| (&*self.table, holdings));
+            let table = RouteTable::after(earlier, (self.own, &self.ring, &self.up), holdings);
+            debug_assert!(table == RouteTable::with_holdings(self.own, &self.ring, holdings, &self.up));
+            (self.table, self.holdings) = (Arc::new(table), Some(holdings.clone()));
         }
         assert!(
             self.table.fingerprint == self.ring.fingerprint(),

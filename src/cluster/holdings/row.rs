@@ -6,7 +6,7 @@ use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
 
-use super::{Holdings, MARK_KEY, Nodes, State};
+use super::{Holdings, Known, MARK_KEY, Member, Nodes, Said, State};
 use crate::ids::{Fingerprint, NodeId, PartitionId};
 use crate::mutation::{Mutation, mutated};
 use crate::route::Standing;
@@ -72,6 +72,25 @@ impl Holdings {
             lost_by: known.lost_by,
         };
         row
+    }
+
+    /// Tells of a partition whether [`Holdings::row`] would find in `earlier` all that it finds here.
+    pub(crate) fn has_rows_of<'a>(&'a self, earlier: &'a Self) -> impl Fn(PartitionId) -> bool {
+        // Every field is named, so that a new one is not overlooked.
+        let Self { own, wanted, heirs, copies, ring, members, said, partitions, unknown, is_mixed, awaits_others: _ } =
+            self;
+        let role = |(node, member): (&NodeId, &Member)| (*node, member.is_removed, member.returned, member.silent);
+        let epoch = |(node, said): (&NodeId, &Said)| (*node, said.epoch);
+        let is_rest_same = (own, wanted, copies, ring)
+            == (&earlier.own, &earlier.wanted, &earlier.copies, &earlier.ring)
+            && (heirs, unknown, is_mixed) == (&earlier.heirs, &earlier.unknown, &earlier.is_mixed)
+            && members.iter().map(role).eq(earlier.members.iter().map(role))
+            && said.iter().map(epoch).eq(earlier.said.iter().map(epoch));
+        move |partition| {
+            let Known { holders, lost_by, counted: _, is_copied: _ } = &partitions[usize::from(partition)];
+            let earlier = &earlier.partitions[usize::from(partition)];
+            is_rest_same && (holders, lost_by) == (&earlier.holders, &earlier.lost_by)
+        }
     }
 
     /// Covers who shall own a partition, who counts and since when; and where too few are whole, all that may have something.
