@@ -29,6 +29,8 @@ const BULK: usize = 32;
 
 /// Between two comparisons while each brings much.
 const BEHIND_US: u64 = 1_000_000;
+/// Between two comparisons while an operator waits. In this time news reaches most members by itself.
+const AWAITED_US: u64 = 500_000;
 
 /// To be told some more times.
 #[derive(Debug)]
@@ -60,6 +62,8 @@ pub struct Gossip {
     compare_wait_us: u64,
     /// The last comparison brought so much that there is likely more.
     is_behind: bool,
+    /// When an operator last changed the map at this node.
+    operated_us: Option<u64>,
     random: Random,
 }
 
@@ -76,6 +80,7 @@ impl Gossip {
             next_compare_us: 0,
             compare_wait_us: limits.compare_every_us,
             is_behind: false,
+            operated_us: None,
             random,
         }
     }
@@ -140,6 +145,12 @@ impl Gossip {
         self.compare_wait_us = self.limits.compare_every_us;
     }
 
+    /// An operator has changed our map, and waits until the digests of others are ours. A rumour that has missed a member would keep
+    /// them apart for seconds, so for a while maps that differ are compared soon.
+    pub fn on_operated(&mut self, now_us: u64) {
+        self.operated_us = Some(now_us);
+    }
+
     /// The digest of another's map was seen. True when it is time to compare ours with it.
     pub fn on_digest(&mut self, now_us: u64, theirs: MapDigest, ours: MapDigest) -> bool {
         if theirs == ours {
@@ -154,7 +165,10 @@ impl Gossip {
         let is_settled = now_us - begins_us >= self.limits.settle_us;
         // In a map that changes all the time nothing settles.
         let is_overdue = now_us.saturating_sub(self.compared_us) >= self.limits.compare_every_us_max;
-        (is_settled || is_overdue || self.is_behind) && now_us >= self.next_compare_us
+        let is_awaited = self.operated_us.is_some_and(|since_us| {
+            (since_us.max(self.compared_us) + AWAITED_US..since_us + self.limits.settle_us).contains(&now_us)
+        });
+        is_awaited || ((is_settled || is_overdue || self.is_behind) && now_us >= self.next_compare_us)
     }
 
     /// A comparison has brought so many entries. True when they are to be told one by one.

@@ -147,6 +147,9 @@ impl ControlNode {
     /// An operator wants something.
     pub(super) fn operate(&mut self, now_us: u64, node: NodeId, change: MapChange, effects: &mut NodeEffects) {
         let result = self.change(now_us, node, change, effects);
+        if result.is_ok() {
+            self.gossip.on_operated(now_us);
+        }
         effects.push(NodeEffect::Operated { node, result });
     }
 

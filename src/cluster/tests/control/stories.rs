@@ -4,7 +4,7 @@ use annulus_cluster::event::Now;
 use annulus_cluster::holdings::{Clocks, Holdings};
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::membership::{Announced, Membership, Role, Weight, Zone};
-use annulus_cluster::node::{ControlNode, MapChange, NodeEffects, NodeEvent, Refusal};
+use annulus_cluster::node::{ControlNode, Heard, MapChange, NodeEffects, NodeEvent, Refusal};
 use annulus_cluster::ring::Ring;
 use annulus_object::{Clock, HybridClock};
 
@@ -288,4 +288,19 @@ fn whoever_was_told_of_itself_is_not_alone() {
     assert_eq!(lacking(true, &map, &mut holdings), partitions);
     map.set_role(node(2), at(2), own, Role::Active).unwrap();
     assert_eq!(lacking(false, &map, &mut holdings), partitions, "it is filled first");
+}
+
+/// Maps are compared as a whole, so one that lacks an old rumour is like no other, whoever has heard of its own change.
+#[test]
+fn an_operator_soon_hears_that_others_know_of_a_change_at_a_node_that_has_missed_a_rumour() {
+    let mut world = cluster(6);
+    (2..=6).for_each(|from| world.cut(node(from), node(1)));
+    world.hold(node(2), 9);
+    world.run_s(2);
+    world.mend();
+    world.operate_at(1, 3, MapChange::Weight(Weight::new(50).unwrap()));
+    assert_eq!(world.control(node(1)).heard(), Heard::ByNobody);
+    world.run_s(3);
+    assert_ne!(world.control(node(1)).heard(), Heard::ByNobody);
+    assert!(world.agrees());
 }
