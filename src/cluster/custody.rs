@@ -15,7 +15,7 @@
 //!
 //! Invariant: a partition that is being given up takes nothing new.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 
@@ -80,6 +80,8 @@ struct Leaving {
     pause_us: u64,
     /// All heirs have what it had by these routes, and are too few for it to be given up.
     copied: Option<Fingerprint>,
+    /// It rests because an heir is not whole, or is away.
+    awaits_heirs: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +114,9 @@ pub(crate) struct Custody {
     has_begun: bool,
     filling: BTreeMap<PartitionId, Filling>,
     leaving: BTreeMap<PartitionId, Leaving>,
+    /// Partitions of `filling` whose last errand has brought their data. Their next errand goes first. Otherwise all partitions
+    /// would become whole at the end of a move, and all would be handed over and erased at once.
+    begun: BTreeSet<PartitionId>,
     reports: BTreeMap<PartitionId, Report>,
     offers: Vec<(PartitionId, Offer)>,
     /// How many partitions take no writes.
@@ -144,6 +149,7 @@ impl Custody {
             self.follow_one(turn, partition);
             next = partition.checked_add(1).and_then(|from| turn.store.partition_from(from));
         }
+        self.begun.retain(|partition| self.filling.contains_key(partition));
         self.count_closed();
     }
 
@@ -181,14 +187,11 @@ impl Custody {
             self.leaving.remove(&partition);
             return;
         }
-        let leaving = self.leaving.entry(partition).or_insert(Leaving {
-            step: Step::Resting,
-            round: 0,
-            promised: Nodes::new(),
-            until_us: 0,
-            pause_us: PAUSE_US.0,
-            copied: None,
-        });
+        let leaving = self.leaving.entry(partition).or_insert_with(Leaving::new);
+        if leaving.awaits_heirs && may_be_copied(turn, partition) {
+            // Partitions are offered at the pace at which they arrive. Their pauses began together, and would end together.
+            (leaving.awaits_heirs, leaving.until_us, leaving.pause_us) = (false, 0, PAUSE_US.0);
+        }
         if leaving.step == Step::Released && !is_undecided {
             // The node has refused it: somebody else counts by now, or shall own it.
             leaving.rest(turn.now);
@@ -246,19 +249,22 @@ impl Custody {
                 turn.effects.push(report.effect(*partition));
             }
         }
-        let mut busy = self.leaving.values().filter(|leaving| leaving.step != Step::Resting).count();
-        for _ in 0..LOOKS_MAX.min(self.leaving.len()) {
-            let next = self.leaving.range(self.next_leaving..).next().or_else(|| self.leaving.iter().next());
-            let Some((&partition, leaving)) = next else { break };
-            let is_resting = leaving.step == Step::Resting;
+        let busy = self.leaving.values().filter(|leaving| leaving.step != Step::Resting).count();
+        let mut room = OFFERED_MAX.saturating_sub(busy);
+        let mut due: SmallVec<[PartitionId; OFFERED_MAX]> = SmallVec::new();
+        let round = self.leaving.range(self.next_leaving..).chain(self.leaving.range(..self.next_leaving));
+        for (&partition, leaving) in round.take(LOOKS_MAX) {
             self.next_leaving = partition.wrapping_add(1);
-            if is_resting && (busy >= OFFERED_MAX || now_us < leaving.until_us) {
-                continue;
+            let is_resting = leaving.step == Step::Resting;
+            if !is_resting || (room > 0 && now_us >= leaving.until_us) {
+                room -= usize::from(is_resting);
+                due.push(partition);
             }
-            busy += usize::from(is_resting);
-            self.go_on(turn, partition);
         }
-        self.count_closed();
+        if !due.is_empty() {
+            due.into_iter().for_each(|partition| self.go_on(turn, partition));
+            self.count_closed();
+        }
     }
 
     /// The next step of giving a partition up.
@@ -266,6 +272,7 @@ impl Custody {
         let (may, standing) = (may_be_copied(turn, partition), turn.routes.standing(partition));
         let leaving = self.leaving.get_mut(&partition).expect("it is being given up");
         let is_over = turn.now.steady_us >= leaving.until_us;
+        leaving.awaits_heirs = !may && leaving.step != Step::Released;
         match leaving.step {
             Step::Released => {}
             _ if !may => leaving.rest(turn.now),
@@ -363,15 +370,25 @@ impl Custody {
             let (partition, offer) = self.offers.remove(index);
             return Some(Errand { partition, peer: offer.from, offer: Some(offer) });
         }
-        let looks = if may_fill { LOOKS_MAX.min(self.filling.len()) } else { 0 };
-        for _ in 0..looks {
-            let next = self.filling.range(self.next_filling..).next().or_else(|| self.filling.iter().next());
-            let (&partition, filling) = next?;
-            self.next_filling = partition.wrapping_add(1);
-            let may = turn.now.steady_us >= filling.not_before_us && !is_under_way(partition);
-            if !may || self.reports.contains_key(&partition) {
+        if may_fill { self.next_to_fill(turn, is_under_way) } else { None }
+    }
+
+    /// The next errand for a partition that this node lacks something of: one that is begun, or each in turn.
+    fn next_to_fill(&mut self, turn: &mut Turn<'_>, is_under_way: impl Fn(PartitionId) -> bool) -> Option<Errand> {
+        let now_us = turn.now.steady_us;
+        let is_ready = |partition, filling: &Filling| now_us >= filling.not_before_us && !is_under_way(partition);
+        let mut begun = self.begun.iter().copied().take(LOOKS_MAX).collect::<SmallVec<[_; 16]>>().into_iter();
+        for _ in 0..begun.len() + LOOKS_MAX.min(self.filling.len()) {
+            let partition = begun.next().or_else(|| {
+                let (&partition, _) = self.filling.range(self.next_filling..).chain(&self.filling).next()?;
+                self.next_filling = partition.wrapping_add(1);
+                Some(partition)
+            })?;
+            let filling = self.filling.get(&partition).expect("what is begun is being filled");
+            if !is_ready(partition, filling) || self.reports.contains_key(&partition) {
                 continue;
             }
+            self.begun.remove(&partition);
             let peer = filling.next_peer(turn, partition);
             // It may be that nobody else could have any of it.
             if !self.end_filling(turn, partition)
@@ -395,6 +412,7 @@ impl Custody {
             turn.reply(offer.from, &offer.asked, &promise);
         }
         let Some(filling) = self.filling.get_mut(&partition) else { return };
+        self.begun.insert(partition);
         if !is_same || filling.mark != turn.routes.standing(partition).mark {
             filling.not_before_us = turn.now.steady_us + PAUSE_US.0;
             return;
@@ -446,6 +464,12 @@ impl Report {
 }
 
 impl Leaving {
+    /// A partition that may be offered at once.
+    fn new() -> Self {
+        let (step, promised) = (Step::Resting, Nodes::new());
+        Self { step, round: 0, promised, until_us: 0, pause_us: PAUSE_US.0, copied: None, awaits_heirs: false }
+    }
+
     /// Not now: it takes writes again, and is offered later.
     fn rest(&mut self, now: Now) {
         self.step = Step::Resting;
@@ -547,8 +571,7 @@ mod tests {
     fn stays_closed() -> bool {
         let (partition, now) = (3, Now { unix_ms: 1, steady_us: 1 });
         let promised = Nodes::from_slice(&[NodeId::new(7)]);
-        let leaving =
-            Leaving { step: Step::Asking, round: 5, promised, until_us: 9, pause_us: PAUSE_US.0, copied: None };
+        let leaving = Leaving { step: Step::Asking, round: 5, promised, until_us: 9, ..Leaving::new() };
         let mut custody = Custody { leaving: [(partition, leaving)].into(), closed: 1, ..Custody::default() };
         custody.on_taken(partition, now);
         assert_eq!(custody.is_closed(partition), !custody.leaving[&partition].promised.is_empty());

@@ -245,6 +245,23 @@ fn nothing_is_deleted_before_the_node_has_stored_that_it_has_none() {
     assert!(!story.is_empty() && story.iter().all(|line| line.contains("reports: Released")), "{story:?}");
 }
 
+#[test]
+fn a_partition_is_handed_over_as_soon_as_its_heirs_are_whole() {
+    let mut world = World::with_limits(2, limits());
+    (0..2).for_each(|index| keep(&mut world, index, b"k", &single(10, 1, Some(b"v"))));
+    let heir = world.nodes[0].ring.owners[1];
+    world.nodes.iter_mut().for_each(|node| node.ring.heirs = vec![heir]);
+    world.nodes[0].ring.lacking.insert(heir);
+    world.follow_all();
+    // The pause between two looks has grown to ten seconds.
+    world.wait_in_steps(25_000, 100);
+    assert_eq!(world.nodes[0].decided, 0);
+    world.nodes[0].ring.lacking.clear();
+    world.follow_all();
+    world.wait(500);
+    assert!(world.nodes[0].decided > 0, "it has reported that the heir keeps everything");
+}
+
 #[cfg(feature = "mutations")]
 mod mutations {
     use annulus_cluster::mutation::{Mutation, switch};

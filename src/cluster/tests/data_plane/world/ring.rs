@@ -38,7 +38,7 @@ impl Routes for Ring {
     fn standing(&self, _: PartitionId) -> Standing {
         let seats = self.owners.iter().enumerate();
         let whole = seats.fold(0, |whole, (seat, node)| whole | u32::from(!self.lacking.contains(node)) << seat);
-        let has_heirs = !self.heirs.is_empty();
+        let has_heirs = !self.heirs.is_empty() && self.heirs.iter().all(|heir| !self.lacking.contains(heir));
         Standing {
             mark: self.fingerprint(),
             whole,
