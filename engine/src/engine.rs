@@ -219,7 +219,7 @@ impl<D: Disk> Engine<D> {
             pacing: Pacing::default(),
             transfers_waiting: Vec::new(),
             transfers_held: VecDeque::new(),
-            transfer_pace: TransferPace::new(config.limits.compaction_rate_min.div_ceil(2)),
+            transfer_pace: TransferPace::new(config.limits.compaction_rate_min.div_ceil(4)),
             received: Received::default(),
             scrub: Scrub::new(config.now_unix_ms),
             snapshot: None,
