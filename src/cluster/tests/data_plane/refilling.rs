@@ -6,10 +6,11 @@ use annulus_cluster::effect::{Effect, Effects, Failure};
 use annulus_cluster::event::Quorum;
 use annulus_cluster::holdings::Finding;
 use annulus_cluster::limits::Limits;
+use annulus_cluster::message::{ExchangeMessage, Message, Unverified};
 use annulus_object::Object;
 
 use crate::data_plane::exchanges::{ROUND_MS, counters, keep, limits, single};
-use crate::data_plane::world::{Node, Told, Wish, World, values};
+use crate::data_plane::world::{Heard, Node, PARTITION, Told, Wish, World, quiet_limits, values};
 
 /// Time in which an owner that can be compared with all others is whole again.
 const REFILL_MS: u64 = 2 * ROUND_MS;
@@ -201,6 +202,22 @@ fn who_lacks_something_does_not_wait_for_the_regular_exchanges() {
     world.wait(REFILL_MS);
     assert!(world.is_whole(1));
     assert_eq!(values(&world.owned(1, b"k")), ["v"]);
+}
+
+/// B lacks two partitions, and needs both other owners for each.
+#[test]
+fn a_partition_that_is_begun_is_finished_before_the_next_one_begins() {
+    let mut world = world(Limits { errands_max: 1, ..quiet_limits() });
+    world.nodes.iter_mut().for_each(|node| node.store.last_partition = PARTITION + 1);
+    world.begin_filling(1);
+    world.wait(REFILL_MS);
+    let asked_for_root = |heard: &Heard| {
+        let Heard::Sent { from: 1, bytes, .. } = heard else { return None };
+        let (header, message) = Unverified::new(bytes).check(usize::MAX).unwrap();
+        matches!(message, Message::Exchange(ExchangeMessage::RootRead { .. })).then_some(header.partition)
+    };
+    let errands: Vec<_> = world.heard.iter().filter_map(asked_for_root).take(3).collect();
+    assert_eq!(errands, [PARTITION, PARTITION, PARTITION + 1]);
 }
 
 /// Whether a node that owns nothing and has something tells that, and whether it deletes it.

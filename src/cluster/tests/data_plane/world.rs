@@ -432,7 +432,7 @@ impl World {
         let store = &mut self.nodes[index].store;
         match effect {
             Effect::Send { to, partition, message } => {
-                assert_eq!(*partition, PARTITION);
+                assert!((PARTITION..=store.last_partition).contains(partition), "{partition}");
                 let packet =
                     Packet { is_copied: false, from: index, to: place(*to), bytes: effects.bytes(message).to_vec() };
                 self.heard.push(Heard::Sent { from: index, to: packet.to, bytes: packet.bytes.clone() });

@@ -55,6 +55,8 @@ pub struct ModelStore {
     pub floor: Clock,
     /// Others were told that there are no hints up to here.
     pub low: Clock,
+    /// The core has the partitions from [`PARTITION`] up to this one. Only the first has keys.
+    pub last_partition: PartitionId,
 }
 
 /// The name of a hint: not the key's hash, but in the same order.
@@ -79,6 +81,7 @@ impl ModelStore {
             is_stable: true,
             floor: Clock::ZERO,
             low: Clock::ZERO,
+            last_partition: PARTITION,
         }
     }
 
@@ -278,7 +281,7 @@ impl Store for ModelStore {
     }
 
     fn partition_from(&self, from: PartitionId) -> Option<PartitionId> {
-        (from <= PARTITION).then_some(PARTITION)
+        (from <= self.last_partition).then_some(from.max(PARTITION))
     }
 
     fn has_any(&self, partition: PartitionId) -> bool {
