@@ -31,6 +31,9 @@ use crate::turn::Turn;
 const CLOSED_US_MAX: u64 = 1_000_000;
 /// Between two offers of the same, and between two looks at a partition that could not be given up: at first, and at most.
 const PAUSE_US: (u64, u64) = (200_000, 10_000_000);
+/// For so long at most a holder waits for one that gives the same partition up before it. That takes two rounds, a stored report and
+/// the news of it.
+const TURN_US: u64 = 3_000_000;
 /// Partitions that are offered at a time.
 const OFFERED_MAX: usize = 8;
 /// Offers of others that are kept in mind; they come again.
@@ -334,6 +337,9 @@ impl Custody {
         match leaving.filter(|leaving| leaving.round == round && !leaving.promised.contains(&from)) {
             Some(leaving) => {
                 leaving.promised.push(from);
+                if leaving.step == Step::Offered && leaving.has_all(turn, partition) {
+                    leaving.until_us = turn.now.steady_us + TURN_US;
+                }
                 self.go_on(turn, partition);
                 self.count_closed();
             }

@@ -165,10 +165,14 @@ impl Gossip {
         let is_settled = now_us - begins_us >= self.limits.settle_us;
         // In a map that changes all the time nothing settles.
         let is_overdue = now_us.saturating_sub(self.compared_us) >= self.limits.compare_every_us_max;
-        let is_awaited = self.operated_us.is_some_and(|since_us| {
-            (since_us.max(self.compared_us) + AWAITED_US..since_us + self.limits.settle_us).contains(&now_us)
-        });
+        let is_awaited = self.awaited_since_us(now_us).is_some_and(|since_us| now_us >= since_us + AWAITED_US);
         is_awaited || ((is_settled || is_overdue || self.is_behind) && now_us >= self.next_compare_us)
+    }
+
+    /// While an operator waits: since when nothing was compared for it.
+    fn awaited_since_us(&self, now_us: u64) -> Option<u64> {
+        let operated_us = self.operated_us.filter(|since_us| now_us < since_us + self.limits.settle_us)?;
+        Some(operated_us.max(self.compared_us))
     }
 
     /// A comparison has brought so many entries. True when they are to be told one by one.
@@ -185,7 +189,9 @@ impl Gossip {
         (self.compared_us, self.differs_us) = (now_us, None);
         self.next_compare_us = now_us + self.random.about(self.compare_wait_us);
         // Unless something changes, the next one is later.
-        self.compare_wait_us = (self.compare_wait_us * 2).min(self.limits.compare_every_us_max);
+        if self.awaited_since_us(now_us).is_none() {
+            self.compare_wait_us = (self.compare_wait_us * 2).min(self.limits.compare_every_us_max);
+        }
     }
 }
 
@@ -280,6 +286,20 @@ mod tests {
         assert!((8..=13).contains(&waits[0]) && waits.last() >= Some(&225) && waits.len() < 10, "{waits:?}");
         gossip.on_map_changed();
         assert_eq!(gossip.compare_wait_us, gossip.limits.compare_every_us);
+    }
+
+    #[test]
+    fn comparisons_for_an_operator_come_twice_a_second_and_do_not_put_off_later_ones() {
+        let mut gossip = gossip();
+        gossip.on_operated(0);
+        let compared_ms: Vec<u64> = (0..20_000)
+            .filter(|ms| {
+                let is_due = gossip.on_digest(ms * 1000, MapDigest(1), MapDigest(2));
+                is_due.then(|| gossip.on_compare(ms * 1000)).is_some()
+            })
+            .collect();
+        assert_eq!(compared_ms[..9], [500, 1000, 1500, 2000, 2500, 3000, 3500, 4000, 4500]);
+        assert!(compared_ms.len() == 10 && compared_ms[9] > 10_000, "{compared_ms:?}");
     }
 
     #[test]

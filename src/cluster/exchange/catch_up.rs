@@ -35,10 +35,12 @@ use crate::turn::Turn;
 pub(super) const NO_CUT: u64 = u64::MAX;
 /// So often the same objects are asked for before an errand is given up.
 const TRIES_MAX: u8 = 5;
-/// For so many of its timeouts a batch may wait for a disk, on either side. Batches wait behind drains and for the pace, which are slow
-/// beside clients. The walk would fetch the same keys one by one, at the clients' expense.
-const BATCH_TIMEOUTS: u8 = 30;
-/// The same where the other side has offered the partition, and waits for the errand's end.
+/// For so many of its timeouts a batch may wait for the own disk. Batches wait behind drains and for the pace, which are slow beside
+/// clients. The walk would fetch the same keys one by one, at the clients' expense.
+const TAKING_TIMEOUTS: u8 = 30;
+/// The same for the other side's disk. Fewer, because a node whose disk stalls takes up errands that other owners could serve.
+const GIVING_TIMEOUTS: u8 = 12;
+/// Either, where the other side has offered the partition and waits for the errand's end.
 const OFFERED_TIMEOUTS: u8 = 2;
 
 /// How far an errand is.
@@ -78,9 +80,9 @@ impl CatchUp {
         !self.awaits && matches!(self.step, Step::Batches(_))
     }
 
-    /// After so many timeouts of a batch the walk begins without it.
-    fn batch_timeouts(&self) -> u8 {
-        if self.errand.is_some_and(|errand| errand.offer.is_some()) { OFFERED_TIMEOUTS } else { BATCH_TIMEOUTS }
+    /// After so many timeouts of a batch the walk begins without it; `filling` where nobody waits for the errand.
+    fn batch_timeouts(&self, filling: u8) -> u8 {
+        if self.errand.is_some_and(|errand| errand.offer.is_some()) { OFFERED_TIMEOUTS } else { filling }
     }
 
     /// Forgets what has come meanwhile.
@@ -238,7 +240,7 @@ impl Exchanges {
         let one = self.catch_ups.get(handle).expect("it is under way");
         let taking = &turn.common.taking;
         // The walk does not need the last batches.
-        let timeouts = u64::from(one.batch_timeouts());
+        let timeouts = u64::from(one.batch_timeouts(TAKING_TIMEOUTS));
         let is_late = turn.now.steady_us >= one.asked_us + timeouts * turn.common.limits.batch_timeout_us();
         match one.step {
             Step::Batches(from) if may_ask => {
@@ -349,7 +351,7 @@ impl Exchanges {
         let one = self.catch_ups.get(handle).expect("it is under way");
         let Step::Batches(from) = one.step else { return false };
         one.tries += 1;
-        if one.tries > one.batch_timeouts() {
+        if one.tries > one.batch_timeouts(GIVING_TIMEOUTS) {
             // There may be time for the walk nevertheless.
             return self.end_batches(handle);
         }

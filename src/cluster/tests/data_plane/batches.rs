@@ -153,7 +153,7 @@ fn batches_that_wait_for_a_disk_are_not_fetched_key_by_key_for_minutes() {
             }
             counters(world, 1).exchange_objects_received
         };
-        assert_eq!(wait(&mut world, 120), 0, "{is_giver_slow}");
+        assert_eq!(wait(&mut world, 90), 0, "{is_giver_slow}");
         assert_eq!(wait(&mut world, 480), 5, "a disk that ends no batch at all does not stop the move");
         assert!(world.is_whole(1) && has_all(&world));
     }

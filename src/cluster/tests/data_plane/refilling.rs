@@ -263,6 +263,19 @@ fn nothing_is_deleted_before_the_node_has_stored_that_it_has_none() {
 }
 
 #[test]
+fn a_holder_waits_for_the_one_that_goes_before_it_but_not_for_ever() {
+    let mut world = World::with_limits(3, limits());
+    let heir = world.nodes[0].ring.owners[2];
+    world.nodes.iter_mut().for_each(|node| node.ring.heirs = vec![heir]);
+    world.follow_all();
+    // Here the first one stays a holder, whatever it reports.
+    world.wait(2_000);
+    assert!(world.nodes[0].decided > 0 && world.nodes[1].decided == 0);
+    world.wait(2_000);
+    assert!(world.nodes[1].decided > 0);
+}
+
+#[test]
 fn a_partition_is_handed_over_as_soon_as_its_heirs_are_whole() {
     let mut world = World::with_limits(2, limits());
     (0..2).for_each(|index| keep(&mut world, index, b"k", &single(10, 1, Some(b"v"))));
