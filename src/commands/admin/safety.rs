@@ -133,9 +133,9 @@ fn is_missed(member: &MemberView) -> bool {
     member.role == Role::Active && member.silent_since_ms.is_some()
 }
 
-/// Whether requests avoid an owner that the failure detector still hears. Its copies count, but it may have died a moment ago.
+/// Whether requests avoid an owner or a holder that the failure detector still hears. Its copies count, but it may have died a moment ago.
 fn is_doubted(member: &MemberView) -> bool {
-    member.role == Role::Active && !member.is_up && member.silent_since_ms.is_none()
+    !member.is_up && (member.role == Role::Active && member.silent_since_ms.is_none() || still_hands_over(member))
 }
 
 /// Whether a node that shall own nothing answers and has something that others still get from it.
@@ -254,6 +254,12 @@ mod tests {
         let name = name_of(&view, view.members[1].node);
         let advice = "has just failed to answer: take no node down, and ask again in some seconds.";
         assert_eq!(line(&view), format!("SAFE. Every key has 3 whole copies. {name} {advice}"));
+        view.members[1].role = Role::Leaving;
+        for (draining, is_doubted) in [(1, true), (0, false)] {
+            let announced = view.members[1].announced.as_mut().unwrap();
+            announced.holdings = annulus_cluster::membership::Holdings { draining, ..Default::default() };
+            assert_eq!(super::is_doubted(&view.members[1]), is_doubted);
+        }
     }
 
     #[test]
