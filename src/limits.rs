@@ -88,6 +88,8 @@ pub const SPIN_CREDIT_MAX: u32 = 16;
 pub const SPIN_RETRY_TURNS: u32 = 64;
 /// Turns in a row that may gather requests before what they wrote is committed.
 pub const GATHER_TURNS_MAX: u32 = 8;
+/// From so many sends of a turn on, its file operations get a system call of their own before them.
+pub const SENDS_BEHIND_DISK: usize = 3;
 /// How long repairs wait for a log write that a request needs, before they get one of their own.
 pub const REPAIRS_GATHER: Duration = Duration::from_millis(10);
 /// Bytes of repairs that wait for other messages to the same core, or for a tick.

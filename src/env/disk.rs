@@ -89,9 +89,10 @@ impl RingDisk {
         &self.helper
     }
 
-    /// Hands the operations that were started to the ring.
-    pub fn submit(&self, ring: &mut Ring<InFlight>) {
+    /// Hands the operations that were started to the ring; false where there are none.
+    pub fn submit(&self, ring: &mut Ring<InFlight>) -> bool {
         let mut hot = self.hot.borrow_mut();
+        let has_any = !hot.is_empty();
         while let Some(HotOperation { fd, operation, offset, in_flight }) = hot.pop_front() {
             if in_flight.writes {
                 ring.write_file(fd, operation.0, offset, in_flight);
@@ -99,6 +100,7 @@ impl RingDisk {
                 ring.read_file(fd, operation.0, offset, in_flight);
             }
         }
+        has_any
     }
 
     fn path(&self, relative: &str) -> PathBuf {

@@ -132,6 +132,7 @@ impl Driver {
             self.take_mesh();
             let more_comes = self.more_comes();
             self.shard.end_turn(more_comes);
+            self.start_disk()?;
             self.carry_out();
             self.watch_for_stall();
             match self.shard.progress() {
@@ -362,6 +363,15 @@ impl Driver {
         if let Some(address) = self.doorbells[usize::from(core)].get().and_then(Doorbell::must_ring) {
             self.ring.wake(address);
         }
+    }
+
+    /// Gives the device its work before many replies are sent, so that both take their time side by side. In one system call with the
+    /// sends, the kernel would hold it back until the last of them has left.
+    fn start_disk(&mut self) -> io::Result<()> {
+        if self.shard.outbox().sends.len() >= limits::SENDS_BEHIND_DISK && self.disk.submit(&mut self.ring) {
+            self.ring.submit()?;
+        }
+        Ok(())
     }
 
     fn carry_out(&mut self) {
