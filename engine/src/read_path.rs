@@ -45,6 +45,8 @@ pub enum Need {
     Read,
     /// Also what a write changes.
     Write,
+    /// What a write changes that does not look at the old value.
+    Overwrite,
 }
 
 /// A read in flight.
@@ -154,7 +156,7 @@ impl<D: Disk> Engine<D> {
         let hash = IndexHash::of(key.hash);
         if step < 2 {
             // With files a tree changes only when the write is durable.
-            if need == Need::Write && self.is_memory() {
+            if matches!(need, Need::Write | Need::Overwrite) && self.is_memory() {
                 self.trees.prefetch(key.partition, hash, step == 1);
             }
             // A node alone seldom needs the row before a write is durable.
@@ -163,7 +165,8 @@ impl<D: Disk> Engine<D> {
             }
             return self.index.prefetch(key.partition, hash, step == 1);
         }
-        if need != Need::Versions {
+        // In memory the new record takes the place of the old one.
+        if matches!(need, Need::Read | Need::Write) || need == Need::Overwrite && self.is_memory() {
             self.warm_record(key.partition, hash);
         }
     }

@@ -16,7 +16,8 @@ use annulus_net::resp::{Parsed, Parser, Passed, Passing, ProtocolError, writer};
 use smallvec::SmallVec;
 
 use super::session::{Blocked, Requester};
-use crate::commands::{table, transactions};
+use crate::commands::table::{self, Command};
+use crate::commands::transactions;
 use crate::node::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
@@ -102,15 +103,19 @@ impl<'a> Lookahead<'a> {
 
     /// Finds the commands' rows and keys, and asks for the memory of the keys.
     fn warm<D: Disk>(&mut self, dispatch: &Dispatch<'_, D>) {
-        let mut need = Need::Read;
+        let (mut writes, mut only_sets) = (false, true);
         for Ahead { args, known, .. } in &mut self.commands {
             let args = &self.args[args.clone()];
             let Ok(row) = table::resolve(args[0], args.get(1).copied()) else { continue };
             (known.row, known.key) = (Some(row), dispatch.own_key(row, args));
-            if row.writes() {
-                need = Need::Write;
-            }
+            writes |= row.writes();
+            only_sets &= matches!(row.command(), Some(Command::Set | Command::SetEx | Command::PSetEx));
         }
+        let need = match (writes, only_sets) {
+            (false, _) => Need::Read,
+            (true, false) => Need::Write,
+            (true, true) => Need::Overwrite,
+        };
         dispatch
             .execution
             .engine()
