@@ -155,7 +155,7 @@ impl Copies {
             return;
         }
         let repair = Message::Repair { hash: self.hash, key: key.bytes, object: &self.object };
-        let message = turn.write_message(self.partition, RequestId(0), &repair);
+        let message = turn.write_message(self.partition, RequestId::NONE, &repair);
         for &guest in guests {
             if guest != turn.common.node && turn.routes.is_up(guest) {
                 turn.send(guest, self.partition, &message);

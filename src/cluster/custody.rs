@@ -325,7 +325,7 @@ impl Custody {
             leaving.pause_us = (2 * leaving.pause_us).min(PAUSE_US.1);
         }
         let offer = ExchangeMessage::Offer { round: leaving.round };
-        let message = turn.write_message(partition, RequestId(0), &Message::Exchange(offer));
+        let message = turn.write_message(partition, RequestId::NONE, &Message::Exchange(offer));
         for heir in turn.routes.heirs(partition).iter().filter(|heir| !leaving.promised.contains(heir)) {
             turn.send(*heir, partition, &message);
         }

@@ -48,6 +48,11 @@ pub type PartitionId = u16;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
+impl RequestId {
+    /// Of a message that belongs to no request of its sender.
+    pub const NONE: Self = Self(0);
+}
+
 /// One life of one core: no core of the cluster ever had the same before. It goes with every request and comes back in the
 /// reply, so that an answer to what a core asked before it was restarted is never taken for one to what it asks now.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

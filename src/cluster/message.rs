@@ -56,7 +56,7 @@ pub(crate) fn asked_by(message: &[u8]) -> Option<(Session, RequestId)> {
 /// Whether an encoded message of this node's own is a repair that nothing waits for: one of a read, or a write's copy for a guest.
 #[must_use]
 pub fn may_wait(message: &[u8]) -> bool {
-    message.get(1) == Some(&kind::REPAIR) && asked_by(message).is_some_and(|(_, request)| request == RequestId(0))
+    message.get(1) == Some(&kind::REPAIR) && asked_by(message).is_some_and(|(_, request)| request == RequestId::NONE)
 }
 
 /// What every message begins with.

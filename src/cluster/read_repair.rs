@@ -64,7 +64,7 @@ fn send(
         }
         let message = message.get_or_insert_with(|| {
             let repair = Message::Repair { hash: key.hash, key: key.bytes, object };
-            turn.write_message(key.partition, RequestId(0), &repair)
+            turn.write_message(key.partition, RequestId::NONE, &repair)
         });
         turn.send(node, key.partition, message);
     }

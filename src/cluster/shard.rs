@@ -374,7 +374,7 @@ impl Parts {
                 self.exchanges.on_question(turn, (from, &header), &question);
             }
             Message::Repair { hash, key, object } => {
-                if header.request != RequestId(0) {
+                if header.request != RequestId::NONE {
                     turn.common.counters.exchange_objects_received += 1;
                     turn.note_pair((partition, from), |fact| {
                         fact.objects_received += 1;
