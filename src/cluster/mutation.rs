@@ -270,8 +270,6 @@ mutations! {
     ReleasedActorStamps = "released-actor-stamps",
     /// That a key is unknown counts though a node without a seat may have it.
     AbsentWithoutWitness = "absent-without-witness",
-    /// A plain delete that waited for an actor does not ask again what there is, though this node may have given its copy away (S7).
-    DeleteForgetsOwn = "delete-forgets-own",
     /// Who has got all batches of a partition's records is taken to have everything.
     BatchesAreEnough = "batches-are-enough",
     /// Records that come in a batch replace what stands there.
@@ -326,6 +324,8 @@ mutations! {
     BatchCountsBeforeTaken = "batch-counts-before-taken",
     /// A copy is deleted though there are fewer heirs than copies are wanted (K7).
     ReleasedToFewer = "released-to-fewer",
+    /// A plain delete that waited for an actor does not ask again what there is, though this node may have given its copy away (S7).
+    DeleteForgetsOwn = "delete-forgets-own",
 
     map:
     /// Of two maps' entries of a node the later one is kept whole (S13).

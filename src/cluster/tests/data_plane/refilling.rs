@@ -292,6 +292,27 @@ fn a_partition_is_handed_over_as_soon_as_its_heirs_are_whole() {
     assert!(world.nodes[0].decided > 0, "it has reported that the heir keeps everything");
 }
 
+/// Only A has a value. Its delete waits for an actor, and meanwhile A's copy goes to B and C: what B has in the end.
+fn left_by_a_delete_that_waited() -> Vec<String> {
+    let mut world = World::new(3);
+    let value = single(10, 2, Some(b"v"));
+    keep(&mut world, 0, b"k", &value);
+    let actor = world.nodes[0].store.actor.take();
+    let client = world.put(0, b"k", &Wish::default());
+    world.settle();
+    world.nodes[0].store.wipe();
+    (1..3).for_each(|index| keep(&mut world, index, b"k", &value));
+    world.nodes[0].store.actor = actor;
+    world.wait(100);
+    assert!(matches!(world.told[&client], Told::Written { .. }));
+    values(&world.owned(1, b"k"))
+}
+
+#[test]
+fn a_delete_that_waited_replaces_what_its_node_has_given_away_meanwhile() {
+    assert_eq!(left_by_a_delete_that_waited(), ["(del)"]);
+}
+
 #[cfg(feature = "mutations")]
 mod mutations {
     use annulus_cluster::mutation::{Mutation, switch};
@@ -319,6 +340,12 @@ mod mutations {
     fn it_counts_for_strict_writes() {
         let _on = switch(Some(Mutation::PartOwnerCountsForPw));
         assert!(matches!(strict_write_beside_an_owner_that_lost_its_disk(), Told::Written { .. }));
+    }
+
+    #[test]
+    fn a_delete_forgets_what_its_node_had() {
+        let _on = switch(Some(Mutation::DeleteForgetsOwn));
+        assert_eq!(left_by_a_delete_that_waited(), ["v", "(del)"]);
     }
 
     #[test]
