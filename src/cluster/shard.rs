@@ -183,6 +183,12 @@ impl Shard {
         self.parts.clocks.judge(now)
     }
 
+    /// Whether the node's next life may go on stamping as this actor, as far as this core is concerned (rule S4).
+    #[must_use]
+    pub fn may_keep_actor(&self, actor: Actor) -> bool {
+        self.common.stamping.remembers_all(actor)
+    }
+
     /// What was done so far.
     #[must_use]
     pub fn counters(&self) -> Counters {

@@ -28,7 +28,7 @@ pub(crate) struct Stamping {
     retired: Option<Actor>,
     /// Per partition: the newest actor of which a stamp was forgotten.
     forgot: BTreeMap<PartitionId, Actor>,
-    /// An actor of earlier lives: it may have forgotten stamps that it made as a fallback.
+    /// An actor of earlier lives: it may have forgotten stamps that it made as a fallback, if an older version ended that life.
     earlier: Option<Actor>,
     /// The last dot that the store gave.
     last: Option<Dot>,
@@ -79,6 +79,12 @@ impl Stamping {
     fn has_forgotten(&self, actor: Actor, partition: PartitionId, lost_by: u16) -> bool {
         self.forgot.get(&partition).is_some_and(|forgetful| actor <= *forgetful)
             || (actor.incarnation() <= lost_by && !mutated(Mutation::ReleasedActorStamps))
+    }
+
+    /// Whether an actor has forgotten nothing in this life. Only such an actor may go on after a restart: the next life does not know
+    /// in which partitions something was forgotten, and may own them.
+    pub(crate) fn remembers_all(&self, actor: Actor) -> bool {
+        self.forgot.values().chain(&self.retired).all(|forgetful| *forgetful < actor)
     }
 
     /// Whether a stamp could be had now. Costs nothing while all is well.
@@ -167,6 +173,18 @@ mod tests {
         assert_eq!(stamping.stamp(&mut store, (0, Clock::ZERO), (7, false, 0), &mut effects), Err(NotNow));
         assert_eq!((effects.list(), stamping.needed()), (&[Effect::NeedIncarnation][..], 1));
         assert_eq!(stamps(&mut stamping, 3, 7, false), (true, 0));
+    }
+
+    #[test]
+    fn an_actor_that_has_forgotten_a_stamp_does_not_outlive_the_process() {
+        let mut stamping = Stamping::new(NodeId::new(5), Some(actor(2)));
+        assert!(stamping.remembers_all(actor(2)));
+        let mut context = Context::default();
+        context.insert(Dot::new(Clock::from_raw(8).unwrap(), actor(2)));
+        stamping.forget(7, &context);
+        assert!(!stamping.remembers_all(actor(2)) && stamping.remembers_all(actor(3)));
+        stamping.retire(actor(3), &mut Effects::default());
+        assert!(!stamping.remembers_all(actor(3)) && stamping.remembers_all(actor(4)));
     }
 
     #[test]

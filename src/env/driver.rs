@@ -44,6 +44,8 @@ pub struct Ended {
     pub clock: Clock,
     /// Everything that it acknowledged is on stable storage.
     pub kept_everything: bool,
+    /// It has handed over hints that it stamped itself, so its incarnation must not outlive the process (rule S4).
+    pub has_forgotten_stamps: bool,
 }
 
 /// One core and what it runs on.
@@ -151,8 +153,9 @@ impl Driver {
             while self.ring.next_event().is_some() {}
             self.background.give_way().await;
         }
+        let has_forgotten_stamps = self.shard.has_forgotten_stamps();
         let engine = self.shard.engine();
-        Ok(Ended { clock: engine.clock(), kept_everything: !engine.may_have_lost_writes() })
+        Ok(Ended { clock: engine.clock(), kept_everything: !engine.may_have_lost_writes(), has_forgotten_stamps })
     }
 
     fn doorbell(&self) -> &Doorbell {

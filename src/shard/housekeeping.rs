@@ -123,6 +123,11 @@ impl<D: Disk> Shard<D> {
         self.clients.abandon_all(&mut self.core);
     }
 
+    /// Whether this core has forgotten something that it stamped under the incarnation of now.
+    pub fn has_forgotten_stamps(&self) -> bool {
+        self.execution.has_forgotten_stamps()
+    }
+
     /// Whether the driver goes on.
     pub fn progress(&self) -> Progress {
         match self.drain {

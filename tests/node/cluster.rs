@@ -3,7 +3,7 @@
 //! Each test prints how many writes were acknowledged, survived and were lost; more than none lost fails it. What is cut, and
 //! which way, is up to the relay on each link.
 
-use crate::relayed_cluster::Cluster;
+use crate::relayed_cluster::{Cluster, hints};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 use support::figures::{Figures, members_status, status};
@@ -92,6 +92,26 @@ fn killed_with_9_and_started_again() {
         cluster.restart(2);
     });
     println!("hints delivered and roots equal after {:?}", cluster.wait_converged());
+}
+
+/// The next process would not know for which partitions its stamps are gone, and may come to own them (rule S4).
+#[test]
+fn a_node_that_has_handed_over_its_own_writes_starts_as_a_new_incarnation() {
+    let one_copy = |options: Options| options.argument("--copies").argument("1");
+    let mut cluster = Cluster::start_with("cluster-forgetful", 2, |options, _| one_copy(options));
+    cluster.wait_members(&[0, 1], 2, 2);
+    cluster.stop(1);
+    expect_writes(&cluster, &[0]);
+    assert!(hints(&mut cluster.client(0)) > 0);
+    cluster.restart_with(1, one_copy);
+    wait_until("the hints to be handed over", || hints(&mut cluster.client(0)) == 0);
+    let incarnation = |cluster: &Cluster| Figures::of_section(&mut cluster.client(0), "all").get("incarnation");
+    let before = incarnation(&cluster);
+    for _ in 0..2 {
+        cluster.stop(0);
+        cluster.restart_with(0, one_copy);
+        assert_eq!(incarnation(&cluster), before + 1, "the second process has forgotten nothing");
+    }
 }
 
 #[test]

@@ -105,6 +105,11 @@ impl<D: Disk> Execution<D> {
         self.replication.shard.counters()
     }
 
+    /// Whether this core has forgotten something that it stamped under the incarnation of now.
+    pub fn has_forgotten_stamps(&self) -> bool {
+        !self.replication.shard.may_keep_actor(self.engine().actor())
+    }
+
     /// Partitions that this core is to have all of and has not, and such as it hands over to others.
     pub fn custody(&self) -> (usize, usize) {
         self.replication.shard.custody()

@@ -264,6 +264,8 @@ pub trait Protocol<S: Store> {
     fn follow(&mut self, now: Now, known: Rc<Known>, decided: u64, store: &mut S, effects: &mut Effects);
     /// Requests that are under way and repairs, hints and the like that wait: what has to be bounded.
     fn load(&self) -> Load;
+    /// Whether the next life may go on stamping as this actor.
+    fn may_keep_actor(&self, actor: Actor) -> bool;
     /// What its exchanges came to so far.
     fn exchanges(&self) -> ExchangeCounts;
     /// What its refilling came to so far.

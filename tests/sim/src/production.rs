@@ -76,6 +76,10 @@ impl<S: Store> Protocol<S> for Production {
         self.shard.follow(now, decided, store, &self.view.table, effects);
     }
 
+    fn may_keep_actor(&self, actor: annulus_object::Actor) -> bool {
+        self.shard.may_keep_actor(actor)
+    }
+
     fn load(&self) -> Load {
         let (requests, operations, hints_in_flight) = self.shard.in_flight();
         Load { requests, operations, hints_in_flight, exchanges: self.shard.exchanges_in_flight() }

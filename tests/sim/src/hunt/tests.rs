@@ -18,6 +18,13 @@ fn a_removed_heir_and_the_next_one_do_not_both_grant_claims() {
     assert!(super::is_clean(9424, &Options { kinds: options.kinds.with_moves(), claims: true, ..options }));
 }
 
+/// An old holder stamps as a fallback, hands the hint over, stops in order, and comes back as an owner.
+#[test]
+fn a_fallback_that_returns_as_an_owner_does_not_replace_what_it_has_forgotten() {
+    let options = Options::default();
+    assert!(super::is_clean(2841, &Options { kinds: options.kinds.with_moves(), ..options }));
+}
+
 /// Rare histories with moves and expiry. The campaign of every change has too few seeds to meet them.
 #[test]
 fn seeds_that_have_shown_real_faults_are_clean() {

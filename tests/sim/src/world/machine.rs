@@ -377,10 +377,14 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             return Ok(());
         }
         let may_have_lost = machine.wants_incarnation;
+        let keeps_actor = machine.cores.iter().all(|core| core.protocol.may_keep_actor(machine.actor(node)));
         let clock = machine.cores.iter().map(|core| core.store.inner.clock()).max().unwrap_or(Clock::ZERO);
         self.crash(node);
         let machine = &mut self.machines[node];
         if is_idle && !may_have_lost {
+            if !keeps_actor {
+                machine.take_incarnation();
+            }
             machine.meta.is_clean = true;
             machine.meta.clock = machine.meta.clock.max(clock);
             self.injected.add(Kind::Stop, 1);
