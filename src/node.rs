@@ -208,9 +208,15 @@ impl Node {
         self.incarnation.load(Ordering::Relaxed)
     }
 
-    /// Notes that a newer incarnation was stored.
+    /// Notes that an incarnation was stored. Cores take theirs side by side, and tell of them in any order. What is noted must be the
+    /// greatest, because it says up to which incarnation a partition was given up (rule S4).
     pub fn note_incarnation(&self, actor: Actor) {
-        self.incarnation.store(actor.incarnation(), Ordering::Relaxed);
+        if actor.node() == self.node_id {
+            self.incarnation.fetch_max(actor.incarnation(), Ordering::Relaxed);
+        } else {
+            // All were used, and they begin anew under another number.
+            self.incarnation.store(actor.incarnation(), Ordering::Relaxed);
+        }
     }
 
     /// Lets every core stamp by another actor from its first write on.

@@ -41,6 +41,7 @@ use annulus_cluster::membership::Role;
 use annulus_engine::{Completion, Disk, Engine, Work, WorkDone};
 use annulus_net::resp::{Parser, Passing, writer};
 use annulus_net::ring::ConnectionId;
+use annulus_object::Actor;
 use smallvec::SmallVec;
 
 use crate::commands::admin::write_plan;
@@ -506,8 +507,17 @@ impl<D: Disk> Shard<D> {
                 self.links.send(&self.core, peer, address, Channel::Control, &bytes);
             }
             CoreEvent::Operated { token, result } => self.on_operated(token, result.map_err(NotDone::from)),
-            CoreEvent::Adopt(actor) => self.engine().adopt_incarnation(actor),
+            CoreEvent::Adopt(actor) => self.adopt_incarnation(actor),
             CoreEvent::RefuseWrites => self.engine().refuse_writes(),
+        }
+    }
+
+    /// Stamps under an incarnation that was stored, unless a newer one has overtaken it.
+    pub fn adopt_incarnation(&mut self, actor: Actor) {
+        self.core.node.note_incarnation(actor);
+        let own = self.engine().present_actor();
+        if actor.node() != own.node() || actor.incarnation() > own.incarnation() {
+            self.engine().adopt_incarnation(actor);
         }
     }
 

@@ -272,6 +272,11 @@ impl<D: Disk> Engine<D> {
         self.config.actor
     }
 
+    /// The actor that stamps now: see [`Engine::adopt_incarnation`].
+    pub fn present_actor(&self) -> Actor {
+        self.actor
+    }
+
     /// The durability that the store was opened with.
     pub fn durability(&self) -> Durability {
         self.config.durability

@@ -115,7 +115,9 @@ impl Control {
                 ToControl::Operate { core, operation: Operation { token, wish } } => {
                     self.operate(Asker { core, token }, wish);
                 }
-                ToControl::Incarnation(incarnation) => self.announce(|announced| announced.incarnation = incarnation),
+                ToControl::Incarnation(incarnation) => {
+                    self.announce(|announced| announced.incarnation = incarnation.max(announced.incarnation));
+                }
                 ToControl::Report { core, number, partition, mark, finding } => {
                     let incarnation = self.node.incarnation();
                     self.event(NodeEvent::Report { core, number, incarnation, partition, mark, finding });

@@ -315,8 +315,7 @@ impl Driver {
                         incarnation = actor.incarnation(),
                         "a new incarnation: the one before may have forgotten some of its writes"
                     );
-                    self.node.note_incarnation(actor);
-                    self.shard.engine().adopt_incarnation(actor);
+                    self.shard.adopt_incarnation(actor);
                     self.announce_incarnation(actor);
                 }
                 BackgroundDone::Incarnation(Err(error)) => {

@@ -107,7 +107,7 @@ impl<D: Disk> Execution<D> {
 
     /// Whether this core has forgotten something that it stamped under the incarnation of now.
     pub fn has_forgotten_stamps(&self) -> bool {
-        !self.replication.shard.may_keep_actor(self.engine().actor())
+        !self.replication.shard.may_keep_actor(self.engine().present_actor())
     }
 
     /// Partitions that this core is to have all of and has not, and such as it hands over to others.

@@ -222,3 +222,13 @@ fn a_scan_over_deleted_keys_gives_the_core_back() {
     assert!(first.ends_with("*0|") && !first.starts_with("*2|$1|0|"), "{first}");
     assert_eq!(scan(&mut cluster, client, "COUNT 10"), ["last".to_owned()].into());
 }
+
+#[test]
+fn incarnations_that_arrive_out_of_order_never_go_down() {
+    let mut cluster = Cluster::new(2, 0);
+    for (core, incarnation) in [(1, 6), (0, 5), (1, 4)] {
+        cluster.cores[core].shard.adopt_incarnation(Actor::new(NODE_ID, incarnation));
+    }
+    let of_cores = [0, 1].map(|core| cluster.cores[core].shard.engine().present_actor().incarnation());
+    assert_eq!((cluster.node.incarnation(), of_cores), (6, [5, 6]));
+}
