@@ -195,16 +195,17 @@ fn preflight(config: &Config) -> Result<DataLock, BootError> {
 
 /// Stores how the run has ended.
 fn store_end(meta: &SharedMeta, ended: &Ended) -> Result<(), BootError> {
+    let mut has_actor = ended.may_keep_actor;
     save(meta, |stored| {
         // Where no new incarnation can be had now, the next start takes one as after a crash.
-        let has_actor = !ended.has_forgotten_stamps || stored.take_incarnation().is_ok();
+        has_actor = has_actor || stored.take_incarnation().is_ok();
         stored.clean = ended.kept_everything && has_actor;
         stored.clock = stored.clock.max(ended.clock.raw());
     })?;
-    if ended.kept_everything {
-        tracing::info!("ended cleanly");
-    } else {
-        tracing::warn!("ended after failed writes: the next start takes a new incarnation");
+    match (ended.kept_everything, has_actor) {
+        (true, true) => tracing::info!("ended cleanly"),
+        (true, false) => tracing::warn!("ended without a new incarnation: the next start is as after a crash"),
+        (false, _) => tracing::warn!("ended after failed writes: the next start takes a new incarnation"),
     }
     Ok(())
 }
@@ -408,13 +409,13 @@ fn run(node: &Arc<Node>, reports: &Receiver<Report>, files: &mut Files) -> Resul
     if node.phase() == Phase::Ready {
         print_ready(node);
     }
-    let mut ended = Ended { clock: Clock::ZERO, kept_everything: true, has_forgotten_stamps: false };
+    let mut ended = Ended { clock: Clock::ZERO, kept_everything: true, may_keep_actor: true };
     for _ in 0..node.map.cores() {
         match files.watch(node, reports) {
             Some(Report::Ended { result: Ok(of_core), .. }) => {
                 ended.clock = ended.clock.max(of_core.clock);
                 ended.kept_everything &= of_core.kept_everything;
-                ended.has_forgotten_stamps |= of_core.has_forgotten_stamps;
+                ended.may_keep_actor &= of_core.may_keep_actor;
             }
             Some(Report::Ended { core, result: Err(error) }) => return Err(BootError::Core { core, error }),
             Some(Report::Recovered { core, .. }) => unreachable!("core {core} recovers once"),

@@ -186,7 +186,7 @@ impl Shard {
     /// Whether the node's next life may go on stamping as this actor, as far as this core is concerned (rule S4).
     #[must_use]
     pub fn may_keep_actor(&self, actor: Actor) -> bool {
-        self.common.stamping.remembers_all(actor)
+        self.common.stamping.may_keep_actor(actor)
     }
 
     /// What was done so far.

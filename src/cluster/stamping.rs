@@ -83,7 +83,7 @@ impl Stamping {
 
     /// Whether an actor has forgotten nothing in this life. Only such an actor may go on after a restart: the next life does not know
     /// in which partitions something was forgotten, and may own them.
-    pub(crate) fn remembers_all(&self, actor: Actor) -> bool {
+    pub(crate) fn may_keep_actor(&self, actor: Actor) -> bool {
         self.forgot.values().chain(&self.retired).all(|forgetful| *forgetful < actor)
     }
 
@@ -178,13 +178,13 @@ mod tests {
     #[test]
     fn an_actor_that_has_forgotten_a_stamp_does_not_outlive_the_process() {
         let mut stamping = Stamping::new(NodeId::new(5), Some(actor(2)));
-        assert!(stamping.remembers_all(actor(2)));
+        assert!(stamping.may_keep_actor(actor(2)));
         let mut context = Context::default();
         context.insert(Dot::new(Clock::from_raw(8).unwrap(), actor(2)));
         stamping.forget(7, &context);
-        assert!(!stamping.remembers_all(actor(2)) && stamping.remembers_all(actor(3)));
+        assert!(!stamping.may_keep_actor(actor(2)) && stamping.may_keep_actor(actor(3)));
         stamping.retire(actor(3), &mut Effects::default());
-        assert!(!stamping.remembers_all(actor(3)) && stamping.remembers_all(actor(4)));
+        assert!(!stamping.may_keep_actor(actor(3)) && stamping.may_keep_actor(actor(4)));
     }
 
     #[test]

@@ -89,10 +89,14 @@ impl RingDisk {
         &self.helper
     }
 
-    /// Hands the operations that were started to the ring; false where there are none.
-    pub fn submit(&self, ring: &mut Ring<InFlight>) -> bool {
+    /// Whether operations were started that the ring does not have yet.
+    pub fn has_started(&self) -> bool {
+        !self.hot.borrow().is_empty()
+    }
+
+    /// Hands the operations that were started to the ring.
+    pub fn submit(&self, ring: &mut Ring<InFlight>) {
         let mut hot = self.hot.borrow_mut();
-        let has_any = !hot.is_empty();
         while let Some(HotOperation { fd, operation, offset, in_flight }) = hot.pop_front() {
             if in_flight.writes {
                 ring.write_file(fd, operation.0, offset, in_flight);
@@ -100,7 +104,6 @@ impl RingDisk {
                 ring.read_file(fd, operation.0, offset, in_flight);
             }
         }
-        has_any
     }
 
     fn path(&self, relative: &str) -> PathBuf {

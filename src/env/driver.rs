@@ -44,8 +44,8 @@ pub struct Ended {
     pub clock: Clock,
     /// Everything that it acknowledged is on stable storage.
     pub kept_everything: bool,
-    /// It has handed over hints that it stamped itself, so its incarnation must not outlive the process (rule S4).
-    pub has_forgotten_stamps: bool,
+    /// False where it has handed over hints that it stamped itself: then its incarnation must not outlive the process (rule S4).
+    pub may_keep_actor: bool,
 }
 
 /// One core and what it runs on.
@@ -153,9 +153,9 @@ impl Driver {
             while self.ring.next_event().is_some() {}
             self.background.give_way().await;
         }
-        let has_forgotten_stamps = self.shard.has_forgotten_stamps();
+        let may_keep_actor = self.shard.may_keep_actor();
         let engine = self.shard.engine();
-        Ok(Ended { clock: engine.clock(), kept_everything: !engine.may_have_lost_writes(), has_forgotten_stamps })
+        Ok(Ended { clock: engine.clock(), kept_everything: !engine.may_have_lost_writes(), may_keep_actor })
     }
 
     fn doorbell(&self) -> &Doorbell {
@@ -370,7 +370,8 @@ impl Driver {
     /// Gives the device its work before many replies are sent, so that both take their time side by side. In one system call with the
     /// sends, the kernel would hold it back until the last of them has left.
     fn start_disk(&mut self) -> io::Result<()> {
-        if self.shard.outbox().sends.len() >= limits::SENDS_BEHIND_DISK && self.disk.submit(&mut self.ring) {
+        if self.shard.outbox().sends.len() >= limits::SENDS_BEHIND_DISK && self.disk.has_started() {
+            self.disk.submit(&mut self.ring);
             self.ring.submit()?;
         }
         Ok(())

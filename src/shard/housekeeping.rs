@@ -123,9 +123,9 @@ impl<D: Disk> Shard<D> {
         self.clients.abandon_all(&mut self.core);
     }
 
-    /// Whether this core has forgotten something that it stamped under the incarnation of now.
-    pub fn has_forgotten_stamps(&self) -> bool {
-        self.execution.has_forgotten_stamps()
+    /// Whether the node's next life may go on stamping as the actor of now, as far as this core is concerned.
+    pub fn may_keep_actor(&self) -> bool {
+        self.execution.may_keep_actor()
     }
 
     /// Whether the driver goes on.

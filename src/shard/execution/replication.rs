@@ -105,9 +105,9 @@ impl<D: Disk> Execution<D> {
         self.replication.shard.counters()
     }
 
-    /// Whether this core has forgotten something that it stamped under the incarnation of now.
-    pub fn has_forgotten_stamps(&self) -> bool {
-        !self.replication.shard.may_keep_actor(self.engine().present_actor())
+    /// Whether the node's next life may go on stamping as the actor of now, as far as this core is concerned.
+    pub fn may_keep_actor(&self) -> bool {
+        self.replication.shard.may_keep_actor(self.engine().present_actor())
     }
 
     /// Partitions that this core is to have all of and has not, and such as it hands over to others.
