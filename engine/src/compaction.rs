@@ -37,6 +37,7 @@ use crate::disk::{Disk, DiskError};
 use crate::engine::Engine;
 use crate::index::IndexHash;
 use crate::partition_files::Trail;
+use crate::sealed_run::FooterBuilder;
 use crate::work::Work;
 
 pub(crate) use self::input::{Few, Layout, Next, Reader};
@@ -90,6 +91,12 @@ pub(crate) struct Compaction<F> {
     trails: BTreeMap<u16, Trail>,
     /// Bytes that writers hold.
     buffered: usize,
+    /// Bytes that the footers of `writers` and `sealed` take. A drain has a thousand of them, too many to go through in a turn.
+    footer_bytes: usize,
+    /// Writers that are written out next, the fullest last.
+    fullest: Vec<Part>,
+    /// Writers before this one are sealed.
+    sealed_before: Part,
     /// A mark of the input was written anew.
     mark_carried: bool,
     /// The first reader holds records that no turn has had time for yet.
@@ -177,9 +184,9 @@ impl<D: Disk> Engine<D> {
 impl<F> Compaction<F> {
     /// Memory in use.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let footers: usize = self.writers.values().map(|writer| writer.footer.memory_bytes()).sum();
-        let sealed: usize = self.sealed.iter().map(|sealed| sealed.footer.memory_bytes()).sum();
-        self.buffered + footers + sealed + self.readers.front().map_or(0, Reader::memory_bytes)
+        let footers = self.writers.values().map(|it| &it.footer).chain(self.sealed.iter().map(|it| &it.footer));
+        debug_assert_eq!(self.footer_bytes, footers.map(FooterBuilder::memory_bytes).sum());
+        self.buffered + self.footer_bytes + self.readers.front().map_or(0, Reader::memory_bytes)
     }
 
     /// Whether a step is under way.
@@ -269,11 +276,12 @@ impl<D: Disk> Engine<D> {
     /// Goes to the next stage when the present one is through; whether that was the last.
     fn advance_stage(&mut self, job: &mut Compaction<D::File>) -> bool {
         let before = job.stage;
-        let has_all_trailers = job.writers.values().all(|writer| writer.has_trailer);
         job.stage = match job.stage {
             Stage::Reading if job.readers.is_empty() && !self.received.has_more_to_copy() => Stage::Sealing,
-            Stage::Sealing if job.writers.values().all(|writer| writer.is_sealed) => Stage::Syncing,
-            Stage::Syncing | Stage::Trailers if !has_all_trailers => Stage::Trailers,
+            Stage::Sealing if job.writers.range(job.sealed_before..).next().is_none() => Stage::Syncing,
+            Stage::Syncing | Stage::Trailers if job.writers.values().any(|writer| !writer.has_trailer) => {
+                Stage::Trailers
+            }
             Stage::Syncing | Stage::Trailers => {
                 self.adopt_runs(job);
                 Stage::Moving

@@ -84,6 +84,8 @@ impl<D: Disk> Engine<D> {
             sealed.moved += count;
             if sealed.moved < sealed.footer.entries() as usize {
                 job.sealed.push_front(sealed);
+            } else {
+                job.footer_bytes -= sealed.footer.memory_bytes();
             }
         }
         Step::default()

@@ -14,6 +14,7 @@ use crate::contexts::shortened;
 use crate::disk::Disk;
 use crate::ending::as_tombstone;
 use crate::engine::Engine;
+use crate::frame::BLOCK_BYTES;
 use crate::index::{Flags, IndexHash, Place, class_bytes, size_class};
 use crate::read_path::expiries_in;
 use crate::record::{Kind, RecordRef};
@@ -27,6 +28,19 @@ const GENTLE_BYTES: usize = 64 << 10;
 const FLUSHED_BYTES_MAX: usize = 1 << 20;
 /// Entries of a footer that are sorted and encoded in the time of one [`weight`].
 const SEALED_PER_WEIGHT: usize = 8;
+
+impl<F> Compaction<F> {
+    /// One of the fullest writers, if any has a whole block. A quarter of them is listed at a time, since that means looking at all.
+    fn next_fullest(&mut self) -> Option<Part> {
+        if self.fullest.is_empty() {
+            let sizes = self.writers.iter().map(|(part, writer)| (writer.buffer.len(), *part));
+            let mut sizes: Vec<_> = sizes.filter(|(bytes, _)| *bytes >= BLOCK_BYTES).collect();
+            sizes.sort_unstable();
+            self.fullest.extend(sizes[sizes.len() * 3 / 4..].iter().map(|(_, part)| *part));
+        }
+        self.fullest.pop()
+    }
+}
 
 impl<D: Disk> Engine<D> {
     /// The next read, with writes of the fullest writers where these hold too much.
@@ -55,14 +69,12 @@ impl<D: Disk> Engine<D> {
         if job.buffered <= budget {
             return Vec::new();
         }
-        let mut fullest: Vec<_> = job.writers.iter().map(|(part, writer)| (writer.buffer.len(), *part)).collect();
-        fullest.sort_unstable_by(|a, b| b.cmp(a));
+        let enough = budget - self.pacing.portion((budget / 2).min(FLUSHED_BYTES_MAX), GENTLE_BYTES);
         let mut writes = Vec::new();
-        for (_, part) in fullest {
-            if job.buffered <= budget - self.pacing.portion((budget / 2).min(FLUSHED_BYTES_MAX), GENTLE_BYTES) {
-                break;
-            }
-            let writer = job.writers.get_mut(&part).expect("it was just listed");
+        while job.buffered > enough
+            && let Some(part) = job.next_fullest()
+        {
+            let writer = job.writers.get_mut(&part).expect("writers stay until all is read");
             if let Some(write) = writer.take_blocks(part) {
                 job.buffered -= write.buffer.len();
                 self.note_written(job, write.buffer.len());
@@ -216,10 +228,13 @@ impl<D: Disk> Engine<D> {
                     writer.footer.tell_expiry();
                 }
                 job.buffered += writer.buffer.len();
+                job.footer_bytes += writer.footer.memory_bytes();
                 job.writers.entry((partition, part)).or_insert(writer)
             }
         };
+        job.footer_bytes -= writer.footer.memory_bytes();
         writer.append(record, class_bytes(size_class(record.total_bytes())));
+        job.footer_bytes += writer.footer.memory_bytes();
         job.buffered += record.total_bytes();
         Ok(())
     }
@@ -266,12 +281,11 @@ impl<D: Disk> Engine<D> {
                 let target = self.target(job, partition, false).expect("a set that goes leaves room for a file");
                 let writer = Writer::new(target, 0);
                 job.buffered += writer.buffer.len();
+                job.footer_bytes += writer.footer.memory_bytes();
                 job.writers.insert((partition, 0), writer);
             }
         }
-        let unsealed: Vec<Part> =
-            job.writers.iter().filter(|(_, writer)| !writer.is_sealed).map(|(part, _)| *part).collect();
-        for part in unsealed {
+        while let Some((&part, _)) = job.writers.range(job.sealed_before..).next() {
             let bytes_max = self.pacing.portion(self.config.limits.compaction_seal_bytes, GENTLE_BYTES);
             if bytes > bytes_max || entries > SEALED_PER_WEIGHT * self.step_weight() {
                 break;
@@ -280,7 +294,10 @@ impl<D: Disk> Engine<D> {
             let writer = job.writers.get_mut(&part).expect("it was just listed");
             job.buffered -= writer.buffer.len();
             entries += writer.footer.entries() as usize;
+            job.footer_bytes -= writer.footer.memory_bytes();
             writer.seal(sequence, replaces_below, drained);
+            job.footer_bytes += writer.footer.memory_bytes();
+            job.sealed_before = (part.0, part.1 + 1);
             let write = writer.take_blocks(part).expect("a footer, or a trailer, ends with a whole block");
             assert!(writer.buffer.is_empty(), "a sealed run ends with a whole block");
             bytes += write.buffer.len();

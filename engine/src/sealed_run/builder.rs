@@ -59,7 +59,7 @@ fn end_of(version: &Version) -> u64 {
 /// The footer of a run that is being written.
 pub struct FooterBuilder {
     buckets: Vec<Vec<PackedEntry>>,
-    /// Entries that all buckets have room for. A drain asks a thousand footers for it with every tick.
+    /// Entries that all buckets have room for. A compaction asks for it with every record.
     room: usize,
     actors: ActorTable,
     extras: BTreeMap<IndexHash, OwnedExtra>,
