@@ -19,6 +19,7 @@ mod deliver;
 mod flushing;
 mod former;
 mod founding;
+mod gathering;
 mod holding;
 mod names;
 mod operations;
@@ -56,6 +57,7 @@ use contest::Contest;
 use deliver::Outgoing;
 use flushing::Flushing;
 use former::Former;
+use gathering::Gathering;
 use names::Names;
 use operations::Operations;
 use wishes::Wishes;
@@ -67,9 +69,6 @@ const SLEEP_MAX: Duration = Duration::from_millis(500);
 /// Between two tries to store the map, and to tell a core what its inbox had no room for.
 const STORE_RETRY: Duration = Duration::from_secs(1);
 const TELL_RETRY: Duration = Duration::from_millis(5);
-/// The pause behind a turn that has stored who holds what. While partitions move, that changes hundreds of times a second, and each time
-/// costs a synced file and a new view for every core. Far below the time in which a probe must be answered.
-const GATHER_HOLDINGS: Duration = Duration::from_millis(100);
 
 /// What the control plane starts with.
 pub struct ControlSetup {
@@ -166,6 +165,7 @@ struct Control {
     former: Former,
     /// What this node held at the last look, in short.
     summary: Holdings,
+    gathering: Gathering,
     operations: Operations,
     flushing: Flushing,
     on_fatal: Box<dyn Fn(Fatal) + Send>,
@@ -222,6 +222,7 @@ impl Control {
             contest: Contest::new(generation),
             former: Former::default(),
             summary,
+            gathering: Gathering::default(),
             operations: Operations::default(),
             flushing: Flushing::default(),
             on_fatal,
@@ -235,9 +236,6 @@ impl Control {
         while !self.is_over {
             self.turn();
             if !self.is_over {
-                if self.outgoing.take_stored_holdings() {
-                    std::thread::sleep(GATHER_HOLDINGS);
-                }
                 self.wait();
             }
         }
@@ -246,7 +244,12 @@ impl Control {
     /// Sleeps until something happens.
     fn wait(&self) {
         let now_us = self.now().steady_us;
-        let due_us = [self.control.next_due_us(), self.wishes.next_due_us(), self.outgoing.next_due_us(now_us)];
+        let due_us = [
+            self.control.next_due_us(),
+            self.wishes.next_due_us(),
+            self.outgoing.next_due_us(now_us),
+            self.gathering.due_us(),
+        ];
         let wait_us = due_us.into_iter().flatten().min().map_or(u64::MAX, |due_us| due_us.saturating_sub(now_us));
         let wait = SLEEP_MAX.min(Duration::from_micros(wait_us));
         let timeout = Timespec::try_from(wait).expect("half a second");

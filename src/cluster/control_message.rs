@@ -328,6 +328,12 @@ pub fn write_ask_holdings(out: &mut Vec<u8>, node: NodeId, known: (Clock, Clock)
     });
 }
 
+/// Whether a message that was not checked looks like [`ControlMessage::Holdings`].
+#[must_use]
+pub fn likely_tells_holdings(bytes: &[u8]) -> bool {
+    bytes.get(..HEADER_BYTES).is_some_and(|head| bytemuck::pod_read_unaligned::<Header>(head).kind == HOLDINGS)
+}
+
 /// Appends [`ControlMessage::Holdings`].
 pub fn write_holdings(out: &mut Vec<u8>, saying: &[u8]) {
     write(HOLDINGS, 0, out, |out| out.extend_from_slice(saying));

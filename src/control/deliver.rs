@@ -26,7 +26,6 @@ pub(super) struct Outgoing {
     are_holdings_new: bool,
     /// As they were stored last.
     holdings: Vec<u8>,
-    has_stored_holdings: bool,
     is_view_old: bool,
     /// `node.meta` says that there are others.
     has_others: bool,
@@ -45,7 +44,6 @@ impl Outgoing {
             is_map_stored: true,
             are_holdings_new: true,
             holdings: Vec::new(),
-            has_stored_holdings: false,
             is_view_old: true,
             has_others,
             store_from_us: 0,
@@ -72,11 +70,6 @@ impl Outgoing {
     /// Who holds what is something else: it has to be stored, and the view with it.
     pub(super) fn holdings_changed(&mut self) {
         (self.are_holdings_new, self.is_view_old) = (true, true);
-    }
-
-    /// Whether who holds what was stored since the last call.
-    pub(super) fn take_stored_holdings(&mut self) -> bool {
-        std::mem::take(&mut self.has_stored_holdings)
     }
 
     pub(super) fn view_is_old(&mut self) {
@@ -168,7 +161,7 @@ impl Control {
         self.control.holdings().encode(&mut bytes);
         if bytes != self.outgoing.holdings {
             holdings_file::write(&self.node.config.data, &bytes).map_err(|error| error.to_string())?;
-            (self.outgoing.holdings, self.outgoing.has_stored_holdings) = (bytes, true);
+            self.outgoing.holdings = bytes;
         }
         self.relieve_meta().map_err(|error| error.to_string())?;
         self.tell_holdings();

@@ -37,6 +37,7 @@ impl Control {
     pub(super) fn turn(&mut self) {
         self.take_datagrams();
         self.take_told();
+        self.take_gathered();
         self.take_names();
         for peer in self.outgoing.take_unreachable() {
             self.event(NodeEvent::Unreachable { peer });
@@ -108,29 +109,45 @@ impl Control {
                 return;
             }
             let Some(told) = self.inbox.next() else { return };
-            match told {
-                ToControl::Message { from, bytes } => self.event(NodeEvent::Message { from, bytes: &bytes }),
-                ToControl::Unreachable { peer } => self.event(NodeEvent::Unreachable { peer }),
-                ToControl::Observed { peer, outcome } => self.event(NodeEvent::Observed { peer, outcome }),
-                ToControl::Operate { core, operation: Operation { token, wish } } => {
-                    self.operate(Asker { core, token }, wish);
-                }
-                ToControl::Incarnation(incarnation) => {
-                    self.announce(|announced| announced.incarnation = incarnation.max(announced.incarnation));
-                }
-                ToControl::Report { core, number, partition, mark, finding } => {
-                    let incarnation = self.node.incarnation();
-                    self.event(NodeEvent::Report { core, number, incarnation, partition, mark, finding });
-                }
-                ToControl::Leave if self.is_leaving => {}
-                ToControl::Leave => {
-                    self.is_leaving = true;
-                    self.event(NodeEvent::Leave);
-                }
+            if let Some(told) = self.gathering.keep(told) {
+                self.on_told(told);
             }
         }
         // There may be more.
         self.node.control.as_ref().expect("it was there at the start").ring();
+    }
+
+    fn take_gathered(&mut self) {
+        if self.is_draining() {
+            // This node may be the only witness of what another has handed over.
+            self.gathering.hurry();
+        }
+        for news in self.gathering.take(self.now().steady_us) {
+            self.on_told(news);
+        }
+    }
+
+    fn on_told(&mut self, told: ToControl) {
+        match told {
+            ToControl::Message { from, bytes } => self.event(NodeEvent::Message { from, bytes: &bytes }),
+            ToControl::Unreachable { peer } => self.event(NodeEvent::Unreachable { peer }),
+            ToControl::Observed { peer, outcome } => self.event(NodeEvent::Observed { peer, outcome }),
+            ToControl::Operate { core, operation: Operation { token, wish } } => {
+                self.operate(Asker { core, token }, wish);
+            }
+            ToControl::Incarnation(incarnation) => {
+                self.announce(|announced| announced.incarnation = incarnation.max(announced.incarnation));
+            }
+            ToControl::Report { core, number, partition, mark, finding } => {
+                let incarnation = self.node.incarnation();
+                self.event(NodeEvent::Report { core, number, incarnation, partition, mark, finding });
+            }
+            ToControl::Leave if self.is_leaving => {}
+            ToControl::Leave => {
+                self.is_leaving = true;
+                self.event(NodeEvent::Leave);
+            }
+        }
     }
 
     fn take_names(&mut self) {
