@@ -6,8 +6,9 @@
 //! coordinator counts already. When room for new writes runs short, the coordinator does the same earlier for writes that were
 //! answered. A copy of which not even a hint is kept is left to anti-entropy.
 //!
-//! While data moves, nodes that are no owners have some of it, or shall (guests): each is sent the object as a repair, and nobody waits
-//! for it. What is lost on that way they get when they catch up.
+//! While data moves, new owners that have all of a partition wait for a seat (successors): each is sent the object as a repair, and nobody
+//! waits for it. What is lost on that way they get when they catch up. New owners that are not filled yet are sent nothing: their filling
+//! brings it in bulk, and otherwise every write of a whole move would cost up to twice as much.
 //!
 //! An owner may be up although the connection to it was lost. The coordinator then sends the copy again until the client has its
 //! answer. Otherwise two connections that break at the same moment would fail a write where there is no fallback. A copy that
@@ -132,7 +133,7 @@ impl Copies {
                 turn.send(owner, self.partition, &message);
             }
         }
-        self.tell_guests(turn, key);
+        self.tell_successors(turn, key);
         if !self.tally.was_asked(turn.common.node) {
             self.stand_in_itself(turn, id, &message);
         }
@@ -148,17 +149,17 @@ impl Copies {
         }
     }
 
-    /// Sends the object to those that have some of the partition and are no owners.
-    fn tell_guests(&self, turn: &mut Turn<'_>, key: &Key<'_>) {
-        let guests = turn.routes.guests(self.partition);
-        if guests.is_empty() {
+    /// Sends the object to those that have all of the partition and are no owners yet.
+    fn tell_successors(&self, turn: &mut Turn<'_>, key: &Key<'_>) {
+        let successors = turn.routes.successors(self.partition);
+        if successors.is_empty() {
             return;
         }
         let repair = Message::Repair { hash: self.hash, key: key.bytes, object: &self.object };
         let message = turn.write_message(self.partition, RequestId::NONE, &repair);
-        for &guest in guests {
-            if guest != turn.common.node && turn.routes.is_up(guest) {
-                turn.send(guest, self.partition, &message);
+        for &successor in successors {
+            if successor != turn.common.node && turn.routes.is_up(successor) {
+                turn.send(successor, self.partition, &message);
             }
         }
     }

@@ -36,6 +36,8 @@ const PAUSE_US: (u64, u64) = (200_000, 10_000_000);
 const TURN_US: u64 = 3_000_000;
 /// Partitions that are offered at a time.
 const OFFERED_MAX: usize = 8;
+/// So many more may be released, and wait until the node has stored that. They cost the heirs nothing any more.
+const RELEASED_MAX: usize = 32;
 /// Offers of others that are kept in mind; they come again.
 const OFFERS_MAX: usize = 1024;
 /// After so long a report is repeated: the node may have had no room for it.
@@ -252,8 +254,9 @@ impl Custody {
                 turn.effects.push(report.effect(*partition));
             }
         }
+        let released = self.leaving.values().filter(|leaving| leaving.step == Step::Released).count();
         let busy = self.leaving.values().filter(|leaving| leaving.step != Step::Resting).count();
-        let mut room = OFFERED_MAX.saturating_sub(busy);
+        let mut room = OFFERED_MAX.saturating_sub(busy - released.min(RELEASED_MAX));
         let mut due: SmallVec<[PartitionId; OFFERED_MAX]> = SmallVec::new();
         let round = self.leaving.range(self.next_leaving..).chain(self.leaving.range(..self.next_leaving));
         for (&partition, leaving) in round.take(LOOKS_MAX) {

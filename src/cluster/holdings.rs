@@ -13,7 +13,8 @@
 //!
 //! *Seats* are the nodes that count for a partition: as many as copies are wanted, those that have been whole for the longest time.
 //! Where fewer are whole, heirs fill the other seats: they take writes, and their "absent" says nothing. So new heirs wait behind
-//! old holders, and move up when one of these has handed over. *Guests* have no seat, and are sent what is written nevertheless.
+//! old holders, and move up when one of these has handed over. *Guests* have no seat. Those that are whole, *successors*, are sent what is
+//! written nevertheless.
 //!
 //! While some member of protocol version 1 is left, which says nothing of what it holds, it is taken to be whole of what the ring
 //! gives it. That is the counting of that version.
@@ -149,6 +150,11 @@ struct Member {
 }
 
 impl Member {
+    /// What decides whether a node counts.
+    fn role((node, member): (&NodeId, &Self)) -> (NodeId, bool, Clock, Option<State>) {
+        (*node, member.is_removed, member.returned, member.silent)
+    }
+
     /// Whether it is there, and says nothing of what it holds.
     fn is_silent(&self) -> bool {
         self.silent.is_some() && !self.is_removed
@@ -215,7 +221,7 @@ impl Holdings {
     /// Goes on with what was stored. True when this node says something else now.
     pub fn resume(&mut self, map: &Membership, ring: &Ring, clocks: &mut Clocks<'_>) -> bool {
         self.take_ring(ring);
-        self.on_map(map, clocks)
+        self.on_map(map, clocks) | self.look(clocks)
     }
 
     /// This is the first ring of a new cluster: nobody has anything that its owners lack.
@@ -252,7 +258,13 @@ impl Holdings {
         let gone: Vec<NodeId> = self.said.keys().copied().filter(is_gone).collect();
         gone.into_iter().for_each(|node| self.drop_said(node));
         self.awaits_others &= !members.keys().any(|node| *node != self.own);
+        let is_same = members.iter().map(Member::role).eq(self.members.iter().map(Member::role));
         self.members = members;
+        // While partitions move, each member announces another digest every second. Only a node that is alone depends on those.
+        if is_same && self.has_fellows() {
+            self.find_unknown();
+            return false;
+        }
         self.look(clocks)
     }
 
@@ -547,10 +559,7 @@ impl Holdings {
     /// Brings what this node says into line with the ring, the map and what others say. True when it says something else now.
     fn look(&mut self, clocks: &mut Clocks<'_>) -> bool {
         self.is_mixed = self.members.values().any(Member::is_silent);
-        let unknown = self.members.iter().filter(|(node, member)| {
-            **node != self.own && member.silent.is_none() && member.digest != 0 && !self.said.contains_key(node)
-        });
-        self.unknown = unknown.map(|(node, _)| *node).collect();
+        self.find_unknown();
         let before = self.said.get(&self.own).copied();
         let returned = self.members.get(&self.own).map_or(Clock::ZERO, |member| member.returned);
         if before.is_some_and(|said| said.epoch < returned) && !mutated(Mutation::ReturnedCountsAtOnce) {
@@ -560,6 +569,13 @@ impl Holdings {
         }
         self.all().for_each(|partition| self.look_at(partition, clocks));
         self.said.get(&self.own).copied() != before
+    }
+
+    fn find_unknown(&mut self) {
+        let unknown = self.members.iter().filter(|(node, member)| {
+            **node != self.own && member.silent.is_none() && member.digest != 0 && !self.said.contains_key(node)
+        });
+        self.unknown = unknown.map(|(node, _)| *node).collect();
     }
 
     fn look_at(&mut self, partition: PartitionId, clocks: &mut Clocks<'_>) {
@@ -625,11 +641,12 @@ impl Holdings {
     fn is_only_holder(&self, partition: PartitionId) -> bool {
         let holders = &self.partitions[usize::from(partition)].holders;
         let holds = |holder: &Holder| holder.node != self.own && holder.state.is_any();
-        let is_there = |(node, member): (&NodeId, &Member)| *node != self.own && !member.is_removed;
-        !self.awaits_others
-            && !self.members.iter().any(is_there)
-            && !holders.iter().any(holds)
-            && self.behind().next().is_none()
+        !self.awaits_others && !self.has_fellows() && !holders.iter().any(holds) && self.behind().next().is_none()
+    }
+
+    /// Whether another member is there that was not removed.
+    fn has_fellows(&self) -> bool {
+        self.members.iter().any(|(node, member)| *node != self.own && !member.is_removed)
     }
 
     /// What a node of version 1 is taken to have of a partition that the ring gives it.

@@ -48,8 +48,13 @@ pub trait Routes {
         self.owners(partition)
     }
 
-    /// Nodes that have some of a partition, or shall, and are no owners: they are sent what is written.
+    /// Nodes that have some of a partition, or shall, and are no owners.
     fn guests(&self, _partition: PartitionId) -> &[NodeId] {
+        &[]
+    }
+
+    /// Those of the guests that have all of the partition and wait for a seat: they are sent what is written.
+    fn successors(&self, _partition: PartitionId) -> &[NodeId] {
         &[]
     }
 

@@ -59,6 +59,8 @@ struct Row {
     owners: u16,
     ghosts: u16,
     guests: u16,
+    /// The first of the guests.
+    successors: u16,
     standing: Standing,
 }
 
@@ -187,6 +189,7 @@ impl RouteTable {
             owners: count(&row.seats),
             ghosts: count(&row.ghosts),
             guests: count(&row.guests),
+            successors: row.successors,
             standing: row.standing,
         });
     }
@@ -221,6 +224,10 @@ impl Routes for RouteTable {
     fn guests(&self, partition: PartitionId) -> &[NodeId] {
         let row = self.place(partition);
         &self.nodes[row.guests_from()..row.guests_from() + usize::from(row.guests)]
+    }
+
+    fn successors(&self, partition: PartitionId) -> &[NodeId] {
+        &self.guests(partition)[..usize::from(self.place(partition).successors)]
     }
 
     fn ghosts(&self, partition: PartitionId) -> &[NodeId] {

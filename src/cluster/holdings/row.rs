@@ -20,6 +20,8 @@ pub struct Row {
     pub ghosts: Nodes,
     /// They hold something, or shall, and have no seat.
     pub guests: Nodes,
+    /// So many of the guests, the first ones, are heirs that have everything.
+    pub successors: u16,
     /// How its data stands.
     pub standing: Standing,
 }
@@ -53,6 +55,11 @@ impl Holdings {
         let is_whole = |heir: &NodeId| {
             counted.contains(heir) || self.said_of(partition, *heir) == Some(State::Whole) && !is_removed(heir)
         };
+        // A node of version 1 takes its seat without a handover, which would bring it what it has missed.
+        let succeeds = |guest: &NodeId| heirs.contains(guest) && (self.is_mixed || is_whole(guest));
+        let (successors, others): (Nodes, Nodes) = row.guests.iter().copied().partition(succeeds);
+        row.successors = u16::try_from(successors.len()).expect("a partition has few heirs");
+        row.guests = successors.into_iter().chain(others).collect();
         let are_enough = heirs.len() >= self.wanted || (!heirs.is_empty() && mutated(Mutation::ReleasedToFewer));
         let are_heirs_whole = !self.is_mixed && !heirs.is_empty() && heirs.iter().all(is_whole);
         let can_take_over = are_heirs_whole && are_enough;
@@ -79,12 +86,11 @@ impl Holdings {
         // Every field is named, so that a new one is not overlooked.
         let Self { own, wanted, heirs, copies, ring, members, said, partitions, unknown, is_mixed, awaits_others: _ } =
             self;
-        let role = |(node, member): (&NodeId, &Member)| (*node, member.is_removed, member.returned, member.silent);
         let epoch = |(node, said): (&NodeId, &Said)| (*node, said.epoch);
         let is_rest_same = (own, wanted, copies, ring)
             == (&earlier.own, &earlier.wanted, &earlier.copies, &earlier.ring)
             && (heirs, unknown, is_mixed) == (&earlier.heirs, &earlier.unknown, &earlier.is_mixed)
-            && members.iter().map(role).eq(earlier.members.iter().map(role))
+            && members.iter().map(Member::role).eq(earlier.members.iter().map(Member::role))
             && said.iter().map(epoch).eq(earlier.said.iter().map(epoch));
         move |partition| {
             let Known { holders, lost_by, counted: _, is_copied: _ } = &partitions[usize::from(partition)];

@@ -121,7 +121,10 @@ fn a_new_heir_waits_until_an_old_holder_has_handed_over() {
     }
     assert_eq!(nodes.holdings[3].row(partition).standing.lost_by, 1, "it may have stood in for the others");
     assert!(!nodes.find(leaver, partition, Finding::Released), "its heirs are not whole");
+    assert_eq!(nodes.holdings[0].row(partition).successors, 0, "its filling brings what is written");
     nodes.become_whole();
+    let row = nodes.holdings[0].row(partition);
+    assert_eq!(row.guests[..usize::from(row.successors)], [node(3)]);
     assert!(!nodes.holdings[0].row(partition).seats.contains(&node(3)), "whole, and behind the others");
     assert!(nodes.find(leaver, partition, Finding::Released));
     nodes.settle();
