@@ -31,10 +31,11 @@ mod server;
 mod suite;
 mod table;
 mod torture;
+mod training;
 mod verdict;
 mod wire;
 
-use crate::shell;
+use crate::{pgo, shell};
 use machine::Machine;
 use process::Scratch;
 use results::{FORMAT, Results};
@@ -83,6 +84,9 @@ pub struct Arguments {
     /// Where the results are stored [default: bench in the target directory]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+    /// Measure the server as the package has it: built by `cargo xtask pgo`
+    #[arg(long)]
+    pgo: bool,
     /// Use the release binaries as they are
     #[arg(long)]
     no_build: bool,
@@ -115,7 +119,8 @@ impl Arguments {
             "copying" | "exchange" => String::new(),
             _ => format!(" --seconds {seconds}"),
         };
-        format!("cargo xtask bench {suite} --rounds {rounds}{rest}{}", if quick { " --quick" } else { "" })
+        let (quick, pgo) = (if quick { " --quick" } else { "" }, if self.pgo { " --pgo" } else { "" });
+        format!("cargo xtask bench {suite} --rounds {rounds}{rest}{quick}{pgo}")
     }
 
     fn is_wanted(&self, suite: &Suite) -> bool {
@@ -126,17 +131,19 @@ impl Arguments {
 /// Builds, runs every wanted suite, stores.
 pub fn run(arguments: &Arguments) -> Result<(), String> {
     if !arguments.no_build {
-        let options = ["build", "--release", "--locked", "--package", "annulus", "--package", "annulus-load"];
-        shell::run(&mut shell::cargo(&options))?;
+        if arguments.pgo {
+            pgo::run()?;
+        } else {
+            let options = ["build", "--release", "--locked", "--package", "annulus", "--package", "annulus-load"];
+            shell::run(&mut shell::cargo(&options))?;
+        }
         let has_floor = |part: &Part| matches!(part, Part::Floor { .. });
         let wanted = || SUITES.iter().filter(|suite| arguments.is_wanted(suite));
         if wanted().any(|suite| (suite.parts)(&arguments.options()).iter().any(has_floor)) {
             floor::build()?;
         }
     }
-    let release = shell::target().join("release");
-    let cpus = machine::cpus();
-    let programs = Programs::find(release.join("annulus"), release.join("annulus-load"), &cpus)?;
+    let programs = programs(if arguments.pgo { pgo::program()? } else { shell::target().join("release/annulus") })?;
     let data = absolute(arguments.data.clone().unwrap_or_else(shell::target))?;
     let out = absolute(arguments.out.clone().unwrap_or_else(|| shell::target().join("bench")))?;
     std::fs::create_dir_all(&out).map_err(|error| format!("{}: {error}", out.display()))?;
@@ -157,6 +164,16 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
     }
     println!("{:.1} minutes; results are in {}", started.elapsed().as_secs_f64() / 60.0, out.display());
     if failures.is_empty() { Ok(()) } else { Err(format!("not complete: {}", failures.join(", "))) }
+}
+
+/// Lets a server that counts its branches do all kinds of work.
+pub fn train(server: PathBuf) -> Result<(), String> {
+    let scratch = Scratch::create(&absolute(shell::target())?, "bench-data")?;
+    training::run(&programs(server)?, scratch.path())
+}
+
+fn programs(server: PathBuf) -> Result<Programs, String> {
+    Programs::find(server, shell::target().join("release/annulus-load"), &machine::cpus())
 }
 
 /// Cargo's directory may be relative, and the servers' is another.
@@ -243,6 +260,7 @@ mod tests {
         assert!(parse(&["cold-reads", "--gib", "2"]).unwrap().shown("cold-reads").ends_with("--seconds 4 --gib 2"));
         assert!(two.shown("outage").ends_with("--rounds 3 --seconds 12 --quick"));
         assert!(parse(&["exchange"]).unwrap().shown("exchange").ends_with("exchange --rounds 3"));
+        assert!(parse(&["--pgo"]).unwrap().shown("memory").ends_with("--seconds 4 --pgo"));
         assert!(SUITES.iter().all(|suite| parse(&[]).unwrap().is_wanted(suite)));
         assert!(parse(&["no-such"]).is_err() && parse(&["--rounds", "0"]).is_err());
     }

@@ -1,4 +1,4 @@
-//! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, bench, placement, package.
+//! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, bench, placement, pgo, package.
 //!
 //! Not part of the product. A chore prints what it does and ends with a status other than 0 when anything failed.
 
@@ -8,6 +8,7 @@ mod bench;
 mod ci;
 mod clients;
 mod package;
+mod pgo;
 mod placement;
 mod shell;
 mod soak;
@@ -37,6 +38,8 @@ enum Chore {
     Bench(bench::Arguments),
     /// How evenly partitions are placed, beside the strategies of the Dynamo paper, and what moves when nodes join and leave
     Placement(placement::Arguments),
+    /// The server, optimised by a profile of its own work
+    Pgo,
     /// The Debian package, and its trial on a clean root file system
     Package(package::Arguments),
 }
@@ -50,6 +53,7 @@ fn main() -> ExitCode {
         Chore::Clients(arguments) => clients::run(&arguments),
         Chore::Bench(arguments) => bench::run(&arguments),
         Chore::Placement(arguments) => placement::run(&arguments),
+        Chore::Pgo => pgo::run(),
         Chore::Package(arguments) => package::run(&arguments),
     };
     match result {

@@ -3,19 +3,21 @@
 //! The files of `tools/package/`, the programs, and what the server prints about its command line are gathered in one
 //! directory, which cargo-deb packs. CI does not run this, because the release build takes minutes.
 
-use crate::shell;
+use crate::{pgo, shell};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
 const CARGO_DEB_VERSION: &str = "3.8.0";
-const PROGRAMS: [&str; 2] = ["annulus", "annulus-inspect"];
 
 #[derive(clap::Args)]
 pub struct Arguments {
     /// Pack annulus and annulus-inspect from this directory instead of making a release build
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
+    /// Do not optimise the server by a profile, which takes a second build and a machine on which a node can run
+    #[arg(long, conflicts_with = "binaries")]
+    no_pgo: bool,
     /// The number behind the version; apt upgrades to a package with a higher one
     #[arg(long, value_name = "N", default_value_t = 1)]
     revision: u32,
@@ -34,16 +36,8 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
         return Err("dpkg-shlibdeps is missing: apt install dpkg-dev".into());
     }
     let target = shell::root().join(shell::target());
-    let binaries = match &arguments.binaries {
-        Some(directory) => directory.clone(),
-        None => {
-            let build = ["build", "--release", "--locked", "-p", "annulus", "-p", "annulus-inspect"];
-            shell::run(&mut shell::cargo(&build))?;
-            target.join("release")
-        }
-    };
     let files = target.join("package-files");
-    gather(&binaries, &files)?;
+    gather(&programs(arguments, &target)?, &files)?;
 
     let package = target.join("package/annulus.deb");
     let version = format!("{}-{}", env!("CARGO_PKG_VERSION"), arguments.revision);
@@ -62,8 +56,26 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
     Ok(())
 }
 
+/// The server and the inspector, built unless they were given.
+fn programs(arguments: &Arguments, target: &Path) -> Result<[PathBuf; 2], String> {
+    let both = |directory: &Path| ["annulus", "annulus-inspect"].map(|name| directory.join(name));
+    if let Some(directory) = &arguments.binaries {
+        return Ok(both(directory));
+    }
+    let [server, inspector] = both(&target.join("release"));
+    let mut build = shell::cargo(&["build", "--release", "--locked", "-p", "annulus-inspect"]);
+    let missing = |why: &String| println!("MISSING {why}; the server is not optimised by a profile");
+    if arguments.no_pgo || pgo::merger().inspect_err(missing).is_err() {
+        shell::run(build.args(["-p", "annulus"]))?;
+        return Ok([server, inspector]);
+    }
+    shell::run(&mut build)?;
+    pgo::run().map_err(|why| format!("{why}; --no-pgo builds the package without a profile"))?;
+    Ok([pgo::program()?, inspector])
+}
+
 /// Fills `files` anew with everything that `tools/package/deb.toml` names.
-fn gather(binaries: &Path, files: &Path) -> Result<(), String> {
+fn gather([server, inspector]: &[PathBuf; 2], files: &Path) -> Result<(), String> {
     if files.exists() {
         fs::remove_dir_all(files).map_err(at(files))?;
     }
@@ -72,9 +84,8 @@ fn gather(binaries: &Path, files: &Path) -> Result<(), String> {
         fs::create_dir_all(directory).map_err(at(directory))?;
     }
     let copy = |from: PathBuf, name: &str| fs::copy(&from, files.join(name)).map_err(at(&from));
-    for name in PROGRAMS {
-        copy(binaries.join(name), name)?;
-    }
+    copy(server.clone(), "annulus")?;
+    copy(inspector.clone(), "annulus-inspect")?;
     let sources = shell::root().join("tools/package");
     for name in ["annulus.service", "annulus.toml", "scripts/postinst", "scripts/prerm", "scripts/postrm"] {
         copy(sources.join(name), name)?;

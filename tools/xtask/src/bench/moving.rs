@@ -166,7 +166,7 @@ fn spares(server: &Server) -> impl Iterator<Item = &Node> {
 }
 
 /// Lets the spare nodes join or leave; the bytes of copies that have to move for that.
-fn change(server: &Server, word: &str) -> Result<u64, String> {
+pub fn change(server: &Server, word: &str) -> Result<u64, String> {
     let names: Vec<String> = spares(server).map(|node| format!("127.0.0.1:{}", node.port())).collect();
     let words: Vec<&str> = ["DYN.ADMIN", "PLAN", word].into_iter().chain(names.iter().map(String::as_str)).collect();
     let plan = server.ask(&words)?;

@@ -1,0 +1,84 @@
+//! The work by which `cargo xtask pgo` tells the compiler what runs often.
+//!
+//! What does not run here is compiled to be small and not to be fast. So the training has all that users wait for: requests of each
+//! kind and size, drains and compactions, a start with data, reads from the disk, several cores, copies, and a node that joins.
+//!
+//! Invariant: every node is stopped in order, since only then does it write what it has counted.
+
+use super::load::{self, Length, Load, Paced};
+use super::moving;
+use super::runner::remove;
+use super::server::{Product, Programs, Server, Setup};
+use super::torture::Torture;
+use std::path::Path;
+
+const KEYS: u64 = 200_000;
+const VALUE_BYTES: u64 = 100;
+const LARGE_VALUE_BYTES: u64 = 64 << 10;
+const CONNECTIONS: u32 = 50;
+/// Workloads, each with further options of the load generator.
+const WORK: [(&str, &[&str]); 6] = [
+    ("set", &[]),
+    ("get", &[]),
+    ("a", &[]),
+    ("set", &["--write", "ex"]),
+    ("set", &["--write", "incr"]),
+    ("insert", &["--write", "nx"]),
+];
+
+/// All of it, with data below `scratch`.
+pub fn run(programs: &Programs, scratch: &Path) -> Result<(), String> {
+    let node = |name, flags| Setup::new(name, Product::Annulus, flags);
+    let memory = ["--durability", "memory"];
+    // A short log and a small cache, so that drains, compactions and reads of the disk come soon.
+    let disk = ["--durability", "sync", "--hot-log-bytes", "64mb", "--cache", "16mb"];
+    let setups = [
+        node("in memory", &memory),
+        node("two cores", &memory).with_cores("2"),
+        node("on disk", &disk),
+        node("three nodes", &disk[..2]).replicated().with_spares(1),
+    ];
+    for setup in &setups {
+        println!("Training: {}", setup.name);
+        let data = scratch.join("training");
+        let mut server = Server::start(programs, setup, &data)?;
+        load::preload(programs, &mut server, KEYS, VALUE_BYTES, scratch)?;
+        requests(programs, &mut server, scratch)?;
+        if setup.copies > 1 {
+            let torture = Torture { seconds: 3, rate: None, clients: CONNECTIONS, keys: 2_000, seed: 0 };
+            torture.run(programs, &mut server, scratch, |_, _| Ok(()))?;
+            moving::change(&server, "JOIN")?;
+            moving::wait_until(&mut server, |server| moving::is_safe(server))?;
+        } else if setup.flags == disk {
+            server.stop()?;
+            server = Server::start(programs, setup, &data)?;
+            closed("get", 16).run(programs, &mut server, scratch)?;
+        }
+        server.stop()?;
+        remove(scratch)?;
+    }
+    Ok(())
+}
+
+fn requests(programs: &Programs, server: &mut Server, scratch: &Path) -> Result<(), String> {
+    for (workload, extra) in WORK {
+        for pipeline in [1, 16] {
+            Load { extra: extra.to_vec(), ..closed(workload, pipeline) }.run(programs, server, scratch)?;
+        }
+    }
+    Load { keys: 500, value_bytes: LARGE_VALUE_BYTES, ..closed("a", 1) }.run(programs, server, scratch).map(drop)
+}
+
+fn closed(workload: &'static str, pipeline: u32) -> Load {
+    Load {
+        workload,
+        distribution: "uniform",
+        paced: Paced::Closed { connections: CONNECTIONS, pipeline },
+        keys: KEYS,
+        value_bytes: VALUE_BYTES,
+        length: Length::Seconds(1),
+        seed: pipeline,
+        warm_up_ms: 0,
+        extra: Vec::new(),
+    }
+}
