@@ -20,7 +20,7 @@ pub struct Row {
     pub ghosts: Nodes,
     /// They hold something, or shall, and have no seat.
     pub guests: Nodes,
-    /// So many of the guests, the first ones, are heirs that have everything.
+    /// So many of the guests, the first ones, are heirs that have everything; beside a node of version 1, all heirs.
     pub successors: u16,
     /// How its data stands.
     pub standing: Standing,

@@ -237,6 +237,17 @@ fn beside_a_node_of_version_1_the_ring_says_who_counts() {
 }
 
 #[test]
+fn beside_a_node_of_version_1_an_heir_gets_writes_while_it_is_filled() {
+    let (mut nodes, partition) = Nodes::joined();
+    let stays = (0..3).find(|index| *index != nodes.leaver(partition)).unwrap();
+    nodes.announce(stays, 1);
+    nodes.hear(3);
+    let row = nodes.holdings[3].row(partition);
+    assert!(row.standing.is_part);
+    assert_eq!(row.guests[..usize::from(row.successors)], [node(3)]);
+}
+
+#[test]
 fn who_was_heard_before_it_announced_is_not_behind() {
     let (mut nodes, _) = Nodes::joined();
     let is_behind = |nodes: &Nodes| nodes.holdings[0].behind().any(|(behind, ..)| behind == node(1));

@@ -39,6 +39,18 @@ fn a_write_is_read_at_every_owner_and_through_every_other_node() {
 }
 
 #[test]
+fn a_write_goes_to_a_new_owner_only_once_that_is_filled() {
+    let mut world = World::new(5);
+    for one in &mut world.nodes {
+        (one.ring.guests, one.ring.successors) = (vec![node(3), node(4)], 1);
+    }
+    world.put(0, b"k", &set("v"));
+    world.settle();
+    assert_eq!(values(&world.owned(3, b"k")), ["v"]);
+    assert!(values(&world.owned(4, b"k")).is_empty());
+}
+
+#[test]
 fn nothing_is_found_of_a_key_that_was_never_written_and_a_deleted_one_is_a_tombstone() {
     let mut world = World::new(3);
     let get = world.get(1, b"k", None);

@@ -144,6 +144,8 @@ impl World {
             is_part: false,
             is_handed_over: false,
             heirs: Vec::new(),
+            guests: Vec::new(),
+            successors: 0,
         };
         let mut world = World {
             nodes: Vec::new(),

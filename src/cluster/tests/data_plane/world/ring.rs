@@ -20,6 +20,9 @@ pub struct Ring {
     pub is_handed_over: bool,
     /// Who shall own everything, and has it; the owners, where none are told.
     pub heirs: Vec<NodeId>,
+    /// Nodes without a seat that have some of it, and how many of them, the first ones, have all.
+    pub guests: Vec<NodeId>,
+    pub successors: usize,
 }
 
 impl Routes for Ring {
@@ -33,6 +36,14 @@ impl Routes for Ring {
 
     fn heirs(&self, _: PartitionId) -> &[NodeId] {
         if self.heirs.is_empty() { &self.owners } else { &self.heirs }
+    }
+
+    fn guests(&self, _: PartitionId) -> &[NodeId] {
+        &self.guests
+    }
+
+    fn successors(&self, _: PartitionId) -> &[NodeId] {
+        &self.guests[..self.successors]
     }
 
     fn standing(&self, _: PartitionId) -> Standing {
