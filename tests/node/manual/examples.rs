@@ -23,6 +23,7 @@ use super::{documents, read};
 const NOT_RUN: &[(&str, &str)] = &[
     ("10.0.0.", "needs other machines"),
     ("sudo ", "changes the machine"),
+    ("rustup ", "changes the toolchain"),
     ("docker ", "needs a container engine"),
     ("cargo ", "would build or test the project within its own test"),
     ("redis-benchmark ", "is a benchmark"),
