@@ -143,7 +143,8 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
             floor::build()?;
         }
     }
-    let programs = programs(if arguments.pgo { pgo::program()? } else { shell::target().join("release/annulus") })?;
+    let server = if arguments.pgo { pgo::program()? } else { shell::target().join("release/annulus") };
+    let programs = programs(server)?.with_others();
     let data = absolute(arguments.data.clone().unwrap_or_else(shell::target))?;
     let out = absolute(arguments.out.clone().unwrap_or_else(|| shell::target().join("bench")))?;
     std::fs::create_dir_all(&out).map_err(|error| format!("{}: {error}", out.display()))?;
@@ -173,7 +174,7 @@ pub fn train(server: PathBuf) -> Result<(), String> {
 }
 
 fn programs(server: PathBuf) -> Result<Programs, String> {
-    Programs::find(server, shell::target().join("release/annulus-load"), &machine::cpus())
+    Programs::new(server, shell::target().join("release/annulus-load"), &machine::cpus())
 }
 
 /// Cargo's directory may be relative, and the servers' is another.

@@ -64,7 +64,7 @@ fn programs(arguments: &Arguments, target: &Path) -> Result<[PathBuf; 2], String
     }
     let [server, inspector] = both(&target.join("release"));
     let mut build = shell::cargo(&["build", "--release", "--locked", "-p", "annulus-inspect"]);
-    let missing = |why: &String| println!("MISSING {why}; the server is not optimised by a profile");
+    let missing = |what: &String| println!("MISSING {what}. Without it the server is not optimised by a profile");
     if arguments.no_pgo || pgo::merger().inspect_err(missing).is_err() {
         shell::run(build.args(["-p", "annulus"]))?;
         return Ok([server, inspector]);

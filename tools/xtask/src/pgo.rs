@@ -15,6 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const MERGER: &str = "llvm-profdata";
+/// The compiler's flags, in the form in which a path may have spaces.
+const FLAGS: &str = "CARGO_ENCODED_RUSTFLAGS";
+const SEPARATOR: &str = "\x1f";
 
 /// Where the optimised server is, once it is built.
 pub fn program() -> Result<PathBuf, String> {
@@ -23,9 +26,9 @@ pub fn program() -> Result<PathBuf, String> {
 
 /// Builds, trains and builds again.
 pub fn run() -> Result<(), String> {
-    let merger = merger()?;
-    // The compiler is not told of another profile under the same name, and counts of earlier runs would be added to.
+    let merger = merger().map_err(|what| format!("missing {what}"))?;
     let profiles = directory().join("profiles");
+    // Counts of an earlier training would be added to those of this one.
     if directory().exists() {
         fs::remove_dir_all(directory()).map_err(|error| format!("{}: {error}", directory().display()))?;
     }
@@ -39,15 +42,23 @@ pub fn run() -> Result<(), String> {
     Ok(())
 }
 
-/// The program that makes one profile of many. It has to be of the compiler's LLVM, so that of the toolchain goes first.
+/// The program that makes one profile of many: the toolchain's, or one on the path. That of another LLVM may not read them.
 pub fn merger() -> Result<PathBuf, String> {
-    let libraries = shell::output(&mut shell::command("rustc", &["--print", "target-libdir"]))?;
-    let own = Path::new(libraries.trim()).with_file_name("bin").join(MERGER);
-    match () {
-        () if own.exists() => Ok(own),
-        () if shell::exists(MERGER) => Ok(MERGER.into()),
-        () => Err(format!("{MERGER} is missing: rustup component add llvm-tools")),
-    }
+    let rustc = |arguments| shell::output(&mut shell::command("rustc", arguments));
+    let own = Path::new(rustc(&["--print", "target-libdir"])?.trim()).with_file_name("bin").join(MERGER);
+    let compiler = rustc(&["--version", "--verbose"])?;
+    let wanted = llvm_release(&compiler).ok_or("rustc does not name its LLVM")?;
+    let fits = |program: &PathBuf| {
+        let said = shell::output(Command::new(program).args(["merge", "--version"]));
+        said.is_ok_and(|said| llvm_release(&said) == Some(wanted))
+    };
+    let found = [own, MERGER.into()].into_iter().find(fits);
+    found.ok_or_else(|| format!("{MERGER} of LLVM {wanted}: `rustup component add llvm-tools` installs it"))
+}
+
+/// The major version of LLVM in what a program says of itself.
+fn llvm_release(said: &str) -> Option<&str> {
+    said.split_once("LLVM version")?.1.trim_start_matches([':', ' ']).split('.').next()
 }
 
 /// A directory of its own, because other flags would make cargo build all else anew.
@@ -63,5 +74,23 @@ fn host() -> Result<String, String> {
 fn build(step: &str, path: &Path) -> Result<(), String> {
     let mut build = shell::cargo(&["build", "--release", "--locked", "--package", "annulus", "--target", &host()?]);
     build.arg("--target-dir").arg(directory());
-    shell::run(build.env("CARGO_ENCODED_RUSTFLAGS", format!("-Cprofile-{step}={}", path.display()))).map(drop)
+    // This variable takes the place of both that a user may have set.
+    let plain =
+        || std::env::var("RUSTFLAGS").unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(SEPARATOR);
+    let inherited = std::env::var(FLAGS).unwrap_or_else(|_| plain());
+    let flags = format!("{inherited}{SEPARATOR}-Cprofile-{step}={}", path.display());
+    shell::run(build.env(FLAGS, flags.trim_start_matches(SEPARATOR))).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_release_of_llvm_is_read_from_the_compiler_and_from_its_tools() {
+        assert_eq!(llvm_release("release: 1.95.0\nLLVM version: 22.1.2\n"), Some("22"));
+        assert_eq!(llvm_release("LLVM (http://llvm.org/):\n  LLVM version 22.1.2-rust-1.95.0\n"), Some("22"));
+        assert_eq!(llvm_release("Debian LLVM version 14.0.6\n"), Some("14"));
+        assert_eq!(llvm_release("Unknown command!"), None);
+    }
 }

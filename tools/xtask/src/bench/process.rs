@@ -136,7 +136,8 @@ impl Drop for Process {
 
 /// Asks a process to end that was started here and not waited for yet.
 pub fn terminate(id: u32) -> Result<(), String> {
-    shell::output(&mut shell::command("kill", &["-TERM", &id.to_string()])).map(drop)
+    // The shell's own `kill`: a small Debian has no program of that name.
+    shell::output(&mut shell::command("sh", &["-c", &format!("kill -TERM {id}")])).map(drop)
 }
 
 /// The last lines of a file, indented.

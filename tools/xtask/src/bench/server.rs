@@ -170,11 +170,20 @@ impl Programs {
         }
     }
 
-    /// Looks for the other products on the path, and says which are missing.
-    pub fn find(annulus: PathBuf, load: PathBuf, cpus: &[usize]) -> Result<Programs, String> {
+    /// Annulus alone, on these CPUs.
+    pub fn new(annulus: PathBuf, load: PathBuf, cpus: &[usize]) -> Result<Programs, String> {
         if !shell::exists("taskset") {
             return Err("taskset is missing (package util-linux): servers and clients could not be pinned".into());
         }
+        let (Some(&server_cpu), Some(&client_cpu)) = (cpus.first(), cpus.last()) else {
+            return Err("this process may run on no CPU that is known".into());
+        };
+        let second_cpu = cpus.get(1).copied().unwrap_or(client_cpu);
+        Ok(Programs { annulus, load, redis: None, valkey: None, server_cpu, second_cpu, client_cpu })
+    }
+
+    /// Looks for the other products on the path, and says which are missing.
+    pub fn with_others(self) -> Programs {
         let on_path = |name: &str| {
             let found = shell::exists(name);
             if !found {
@@ -182,12 +191,7 @@ impl Programs {
             }
             found.then(|| PathBuf::from(name))
         };
-        let (redis, valkey) = (on_path("redis-server"), on_path("valkey-server"));
-        let (Some(&server_cpu), Some(&client_cpu)) = (cpus.first(), cpus.last()) else {
-            return Err("this process may run on no CPU that is known".into());
-        };
-        let second_cpu = cpus.get(1).copied().unwrap_or(client_cpu);
-        Ok(Programs { annulus, load, redis, valkey, server_cpu, second_cpu, client_cpu })
+        Programs { redis: on_path("redis-server"), valkey: on_path("valkey-server"), ..self }
     }
 }
 

@@ -38,7 +38,8 @@ pub fn run(programs: &Programs, scratch: &Path) -> Result<(), String> {
         node("on disk", &disk),
         node("three nodes", &disk[..2]).replicated().with_spares(1),
     ];
-    for setup in &setups {
+    let has_cpus = |setup: &&Setup| setup.cores == "1" || programs.second_cpu != programs.server_cpu;
+    for setup in setups.iter().filter(has_cpus) {
         println!("Training: {}", setup.name);
         let data = scratch.join("training");
         let mut server = Server::start(programs, setup, &data)?;
@@ -46,7 +47,7 @@ pub fn run(programs: &Programs, scratch: &Path) -> Result<(), String> {
         requests(programs, &mut server, scratch)?;
         if setup.copies > 1 {
             let torture = Torture { seconds: 3, rate: None, clients: CONNECTIONS, keys: 2_000, seed: 0 };
-            torture.run(programs, &mut server, scratch, |_, _| Ok(()))?;
+            torture.run(programs, &mut server, scratch, |_, _| Ok(()))?.failure.map_or(Ok(()), Err)?;
             moving::change(&server, "JOIN")?;
             moving::wait_until(&mut server, |server| moving::is_safe(server))?;
         } else if setup.flags == disk {
