@@ -7,8 +7,8 @@
 //! answered. A copy of which not even a hint is kept is left to anti-entropy.
 //!
 //! While data moves, new owners that have all of a partition wait for a seat (successors): each is sent the object as a repair, and nobody
-//! waits for it. What is lost on that way they get when they catch up. New owners that are not filled yet are sent nothing: their filling
-//! brings it in bulk, and otherwise every write of a whole move would cost up to twice as much.
+//! waits for it. What is lost on that way they get when they catch up. While all owners are whole, new ones that are not filled yet are sent
+//! nothing: their filling brings it in bulk, and otherwise every write of a whole move would cost up to twice as much.
 //!
 //! An owner may be up although the connection to it was lost. The coordinator then sends the copy again until the client has its
 //! answer. Otherwise two connections that break at the same moment would fail a write where there is no fallback. A copy that
@@ -149,7 +149,7 @@ impl Copies {
         }
     }
 
-    /// Sends the object to those that have all of the partition and are no owners yet.
+    /// Sends the object to those that are no owners, and may be the next.
     fn tell_successors(&self, turn: &mut Turn<'_>, key: &Key<'_>) {
         let successors = turn.routes.successors(self.partition);
         if successors.is_empty() {

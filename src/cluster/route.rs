@@ -53,7 +53,7 @@ pub trait Routes {
         &[]
     }
 
-    /// Those of the guests that have all of the partition and wait for a seat: they are sent what is written.
+    /// Those of the guests that may count next: they are sent what is written. While all owners are whole, these are the whole heirs.
     fn successors(&self, _partition: PartitionId) -> &[NodeId] {
         &[]
     }

@@ -20,7 +20,7 @@ pub struct Row {
     pub ghosts: Nodes,
     /// They hold something, or shall, and have no seat.
     pub guests: Nodes,
-    /// So many of the guests, the first ones, are heirs that have everything; beside a node of version 1, all heirs.
+    /// So many of the guests, the first ones, are sent what is written: heirs that have everything, or all where one could count unseen.
     pub successors: u16,
     /// How its data stands.
     pub standing: Standing,
@@ -55,10 +55,11 @@ impl Holdings {
         let is_whole = |heir: &NodeId| {
             counted.contains(heir) || self.said_of(partition, *heir) == Some(State::Whole) && !is_removed(heir)
         };
-        // A node of version 1 takes its seat without a handover, which would bring it what it has missed.
-        let succeeds = |guest: &NodeId| heirs.contains(guest) && (self.is_mixed || is_whole(guest));
+        // A handover brings a guest what it has missed. There is none before a free seat is taken, or one of a node of version 1.
+        let may_count_unseen = counted.len() < row.seats.len() || self.is_mixed;
+        let succeeds = |guest: &NodeId| may_count_unseen || heirs.contains(guest) && is_whole(guest);
         let (successors, others): (Nodes, Nodes) = row.guests.iter().copied().partition(succeeds);
-        row.successors = u16::try_from(successors.len()).expect("a partition has few heirs");
+        row.successors = u16::try_from(successors.len()).expect("a cluster has few nodes");
         row.guests = successors.into_iter().chain(others).collect();
         let are_enough = heirs.len() >= self.wanted || (!heirs.is_empty() && mutated(Mutation::ReleasedToFewer));
         let are_heirs_whole = !self.is_mixed && !heirs.is_empty() && heirs.iter().all(is_whole);

@@ -248,6 +248,16 @@ fn beside_a_node_of_version_1_an_heir_gets_writes_while_it_is_filled() {
 }
 
 #[test]
+fn where_a_seat_is_not_whole_every_guest_gets_writes() {
+    let (mut nodes, partition) = Nodes::joined();
+    let leaver = nodes.leaver(partition);
+    nodes.holdings[leaver].on_loss(&mut Clocks { clock: &mut nodes.clock, unix_ms: 1_000 });
+    nodes.settle();
+    let row = nodes.holdings[0].row(partition);
+    assert_eq!((row.guests.as_slice(), row.successors), (&[node(leaver)][..], 1));
+}
+
+#[test]
 fn who_was_heard_before_it_announced_is_not_behind() {
     let (mut nodes, _) = Nodes::joined();
     let is_behind = |nodes: &Nodes| nodes.holdings[0].behind().any(|(behind, ..)| behind == node(1));
