@@ -8,7 +8,7 @@
 //!
 //! While data moves, new owners that have all of a partition wait for a seat (successors): each is sent the object as a repair, and nobody
 //! waits for it. What is lost on that way they get when they catch up. While all owners are whole, new ones that are not filled yet are sent
-//! nothing: their filling brings it in bulk, and otherwise every write of a whole move would cost up to twice as much.
+//! only strict writes: their filling brings the rest in bulk, and otherwise every write of a whole move would cost up to twice as much.
 //!
 //! An owner may be up although the connection to it was lost. The coordinator then sends the copy again until the client has its
 //! answer. Otherwise two connections that break at the same moment would fail a write where there is no fallback. A copy that
@@ -133,7 +133,7 @@ impl Copies {
                 turn.send(owner, self.partition, &message);
             }
         }
-        self.tell_successors(turn, key);
+        self.tell_guests(turn, key, quorum.pw > 0 || is_claimed);
         if !self.tally.was_asked(turn.common.node) {
             self.stand_in_itself(turn, id, &message);
         }
@@ -149,17 +149,19 @@ impl Copies {
         }
     }
 
-    /// Sends the object to those that are no owners, and may be the next.
-    fn tell_successors(&self, turn: &mut Turn<'_>, key: &Key<'_>) {
-        let successors = turn.routes.successors(self.partition);
-        if successors.is_empty() {
+    /// Sends the object to those that are no owners, and may be the next. A strict write goes to all of them: one may count already,
+    /// and this node may not have heard of it.
+    fn tell_guests(&self, turn: &mut Turn<'_>, key: &Key<'_>, is_strict: bool) {
+        let routes = turn.routes;
+        let guests = if is_strict { routes.guests(self.partition) } else { routes.successors(self.partition) };
+        if guests.is_empty() {
             return;
         }
         let repair = Message::Repair { hash: self.hash, key: key.bytes, object: &self.object };
         let message = turn.write_message(self.partition, RequestId::NONE, &repair);
-        for &successor in successors {
-            if successor != turn.common.node && turn.routes.is_up(successor) {
-                turn.send(successor, self.partition, &message);
+        for &guest in guests {
+            if guest != turn.common.node && turn.routes.is_up(guest) {
+                turn.send(guest, self.partition, &message);
             }
         }
     }
