@@ -8,7 +8,11 @@
 //!
 //! While data moves, new owners that have all of a partition wait for a seat (successors): each is sent the object as a repair, and nobody
 //! waits for it. What is lost on that way they get when they catch up. While all owners are whole, new ones that are not filled yet are sent
-//! only strict writes: their filling brings the rest in bulk, and otherwise every write of a whole move would cost up to twice as much.
+//! nothing: their filling brings it in bulk, and otherwise every write of a whole move would cost up to twice as much.
+//!
+//! The coordinator may take a node for an owner that has no seat, because it has not heard of one that was whole earlier. Strict reads do not
+//! count such a node, so PW must not. An answer that bears the coordinator's mark shows that its sender knows of its seat. An owner whose
+//! answer bears another is asked for its versions, which tell that too; and again after a while, since it may be the one that is behind.
 //!
 //! An owner may be up although the connection to it was lost. The coordinator then sends the copy again until the client has its
 //! answer. Otherwise two connections that break at the same moment would fail a write where there is no fallback. A copy that
@@ -35,6 +39,19 @@ pub(crate) const OWN_COPY: u8 = 0x40;
 /// With the slot behind it: a hint that this node keeps beside its own copy.
 const OWN_HINT: u8 = 0x80;
 
+/// Which of the owners' answers count for PW, by the mark that they bear.
+#[derive(Debug, Default, Clone, Copy)]
+enum Strictness {
+    /// The write has no PW.
+    #[default]
+    None,
+    /// Those of whole owners that go by these routes. One that goes by others counts once it has said that it has a seat.
+    Seated(Fingerprint),
+    /// Only those by these routes. The key was claimed by them; or owners count that are being filled, and by other routes there may be
+    /// an owner that this node does not ask.
+    Fixed(Fingerprint),
+}
+
 /// The copies of a write.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
@@ -46,9 +63,7 @@ pub(crate) struct Copies {
     deadline_us: u64,
     owners: SmallVec<[NodeId; 5]>,
     tally: WriteTally,
-    /// Owners that are being filled count for PW, too, because those that have everything are too few: only by these routes, as by others
-    /// there may be an owner that this node does not ask.
-    strict_by: Option<Fingerprint>,
+    strictness: Strictness,
     /// The write's key was claimed: only owners that have everything count, and these take it only if they have promised nothing newer.
     is_claimed: bool,
     /// Per slot: when a node was last asked for it.
@@ -104,16 +119,9 @@ impl Copies {
         self.owners.extend_from_slice(list.owners);
         assert!(!self.object.is_empty(), "what is sent was composed");
         self.tally.start(self.owners.len(), quorum);
-        (self.strict_by, self.is_claimed) = (None, is_claimed);
-        if is_claimed {
-            let standing = turn.routes.standing(key.partition);
-            self.strict_by = (!mutated(Mutation::PromisesToOtherGuards)).then_some(standing.mark);
-            self.tally.count_owners(standing.whole & ((1 << self.owners.len()) - 1));
-        } else if quorum.pw > 0 {
-            let counted = counted_owners(turn, key.partition, (self.owners.len(), quorum.pw));
-            let standing = turn.routes.standing(key.partition);
-            self.strict_by = (standing.whole & counted != counted).then_some(standing.mark);
-            self.tally.count_owners(counted);
+        (self.strictness, self.is_claimed) = (Strictness::None, is_claimed);
+        if is_claimed || quorum.pw > 0 {
+            self.count_strictly(turn, quorum.pw);
         }
         self.asked_us.clear();
         self.asked_us.resize(self.owners.len(), turn.now.steady_us);
@@ -133,7 +141,7 @@ impl Copies {
                 turn.send(owner, self.partition, &message);
             }
         }
-        self.tell_guests(turn, key, quorum.pw > 0 || is_claimed);
+        self.tell_successors(turn, key);
         if !self.tally.was_asked(turn.common.node) {
             self.stand_in_itself(turn, id, &message);
         }
@@ -149,11 +157,27 @@ impl Copies {
         }
     }
 
-    /// Sends the object to those that are no owners, and may be the next. A strict write goes to all of them: one may count already,
-    /// and this node may not have heard of it.
-    fn tell_guests(&self, turn: &mut Turn<'_>, key: &Key<'_>, is_strict: bool) {
-        let routes = turn.routes;
-        let guests = if is_strict { routes.guests(self.partition) } else { routes.successors(self.partition) };
+    /// Decides which owners count for PW.
+    fn count_strictly(&mut self, turn: &Turn<'_>, pw: u8) {
+        let standing = turn.routes.standing(self.partition);
+        let whole = standing.whole & ((1 << self.owners.len()) - 1);
+        let counted =
+            if self.is_claimed { whole } else { counted_owners(turn, self.partition, (self.owners.len(), pw)) };
+        self.tally.count_owners(counted);
+        if self.is_claimed && mutated(Mutation::PromisesToOtherGuards) {
+            return;
+        }
+        if self.is_claimed || counted != whole {
+            self.strictness = Strictness::Fixed(standing.mark);
+        } else if !mutated(Mutation::UnseatedCountsForPw) {
+            self.strictness = Strictness::Seated(standing.mark);
+            self.tally.await_confirmations();
+        }
+    }
+
+    /// Sends the object to those that are no owners, and may be the next.
+    fn tell_successors(&self, turn: &mut Turn<'_>, key: &Key<'_>) {
+        let guests = turn.routes.successors(self.partition);
         if guests.is_empty() {
             return;
         }
@@ -288,8 +312,11 @@ impl Copies {
         is_stored: bool,
         is_durable: bool,
     ) {
-        if self.strict_by.is_some_and(|strict_by| strict_by != mark) {
-            self.tally.discount(node);
+        match self.strictness {
+            // This node took its own copy by those routes, whatever it has heard since.
+            Strictness::Seated(same) if mark == same || node == turn.common.node => self.tally.confirm(node),
+            Strictness::Fixed(only) if mark != only => self.tally.discount(node),
+            Strictness::None | Strictness::Seated(_) | Strictness::Fixed(_) => {}
         }
         assert!(is_stored || !is_durable, "what is on a disk is stored");
         let is_stored = is_stored || mutated(Mutation::FailureCounts);
@@ -299,13 +326,27 @@ impl Copies {
             (true, false) => Keeping::Stored,
             (true, true) => Keeping::Durable,
         };
-        if let Some(slot) = self.tally.answer(node, keeping)
-            && !is_stored
-            && !self.tally.is_kept(slot)
-            && !self.is_stood_in_for(slot, node)
-        {
+        let Some(slot) = self.tally.answer(node, keeping) else { return };
+        if !is_stored && !self.tally.is_kept(slot) && !self.is_stood_in_for(slot, node) {
             self.stand_in(turn, id, slot);
+        } else if self.tally.is_unconfirmed(slot) {
+            self.ask_for_seat(turn, id, slot);
         }
+    }
+
+    /// The slot's owner keeps the write, and goes by other routes.
+    fn ask_for_seat(&mut self, turn: &mut Turn<'_>, id: Handle, slot: usize) {
+        self.asked_us[slot] = turn.now.steady_us;
+        if turn.routes.is_up(self.owners[slot]) {
+            let read = Message::VersionRead { hash: self.hash, key: &self.key };
+            let message = turn.write_message(self.partition, id.request(), &read);
+            turn.send(self.owners[slot], self.partition, &message);
+        }
+    }
+
+    /// A node has said that it has a seat, at a time when it had the write.
+    pub(crate) fn on_seated(&mut self, node: NodeId) {
+        self.tally.confirm(node);
     }
 
     /// What a node was sent may be lost: others are asked when the request's time comes, which is now. With `is_up` it is there
@@ -315,12 +356,14 @@ impl Copies {
         news.is_some()
     }
 
-    /// Sends copies again that were lost some time ago and that no node keeps.
+    /// Sends copies again that were lost some time ago and that no node keeps, and asks owners again that knew of no seat then.
     pub(crate) fn send_again(&mut self, turn: &mut Turn<'_>, id: Handle) {
         for slot in 0..self.owners.len() {
             let owner = self.owners[slot];
             let is_due = self.due_us(turn, slot) <= turn.now.steady_us;
-            if is_due && self.tally.is_lost(slot) && !self.tally.is_kept(slot) && turn.routes.is_up(owner) {
+            if is_due && self.tally.is_unconfirmed(slot) {
+                self.ask_for_seat(turn, id, slot);
+            } else if is_due && self.tally.is_lost(slot) && !self.tally.is_kept(slot) && turn.routes.is_up(owner) {
                 self.tally.ask_again(slot);
                 self.asked_us[slot] = turn.now.steady_us;
                 turn.common.counters.copies_again += 1;
@@ -359,13 +402,20 @@ impl Copies {
 
     /// When a slot has to be looked at again: as long as one is waited for, or, with `sends_again`, to be asked for again.
     pub(crate) fn next_reroute_us(&self, turn: &Turn<'_>, sends_again: bool) -> Option<u64> {
-        let is_open = |slot: &usize| {
-            let is_waiting = self.tally.is_waiting(*slot) || (sends_again && self.tally.is_lost(*slot));
-            is_waiting && !self.tally.is_kept(*slot)
+        let soon_us = turn.now.steady_us + 1;
+        let next_us = |slot: usize| {
+            let (due_us, is_kept) = (self.due_us(turn, slot), self.tally.is_kept(slot));
+            let is_lost = !is_kept && self.tally.is_lost(slot);
+            let can_ask = self.tally.is_unconfirmed(slot) || (is_lost && turn.routes.is_up(self.owners[slot]));
+            if sends_again && can_ask {
+                // Timers pass late, so another answer may come between the time that is due and its timer.
+                return Some(due_us.max(soon_us));
+            }
+            // Once no node is left to ask, only the deadline changes anything.
+            let is_open = !is_kept && (self.tally.is_waiting(slot) || (sends_again && is_lost));
+            (is_open && due_us >= soon_us).then_some(due_us)
         };
-        // Once no node is left to ask, only the deadline changes anything.
-        let due = (0..self.owners.len()).filter(is_open).map(|slot| self.due_us(turn, slot));
-        due.filter(|due_us| *due_us > turn.now.steady_us).min()
+        (0..self.owners.len()).filter_map(next_us).min()
     }
 
     /// The deadline has passed: this node keeps a hint for every owner of which no copy is known.

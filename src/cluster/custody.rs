@@ -372,8 +372,9 @@ impl Custody {
         is_under_way: impl Fn(PartitionId) -> bool,
     ) -> Option<Errand> {
         // Whom requests avoid because it is slow is not avoided here: nobody else can give what it has.
-        let is_due =
-            |(partition, offer): &(PartitionId, Offer)| !is_under_way(*partition) && turn.routes.is_up(offer.from);
+        let is_due = |(partition, offer): &(PartitionId, Offer)| {
+            !is_under_way(*partition) && turn.routes.is_up(offer.from) && knows_its_turn(turn, *partition)
+        };
         self.offers.retain(|(_, offer)| turn.now.steady_us < offer.until_us);
         if let Some(index) = self.offers.iter().position(is_due) {
             let (partition, offer) = self.offers.remove(index);
@@ -549,6 +550,12 @@ pub(crate) fn enough(owners: usize) -> usize {
 fn keeps_all(turn: &Turn<'_>, partition: PartitionId) -> bool {
     let is_heir = turn.routes.heirs(partition).contains(&turn.common.node);
     is_heir && turn.is_holder(partition) && !turn.routes.standing(partition).is_part
+}
+
+/// Whether this node knows which heir takes the seat that a handover frees. One that had not heard of an heir that was whole earlier
+/// would take the same seat, and strict quorums of the two need not meet.
+fn knows_its_turn(turn: &Turn<'_>, partition: PartitionId) -> bool {
+    turn.routes.standing(partition).are_heirs_whole || mutated(Mutation::PromisesOutOfTurn)
 }
 
 /// Whether all that shall own a partition are whole and there.

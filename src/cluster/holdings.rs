@@ -591,13 +591,8 @@ impl Holdings {
                 State::Part if is_heir && self.is_only_holder(partition) => State::Whole,
                 // It would move up later without what those that leave have given to the heirs only.
                 State::Whole if !is_heir && !has_seat && !mutated(Mutation::SpareStaysWhole) => State::Part,
-                // Somebody has left the list without handing over.
                 State::Whole
-                    if is_new
-                        && before
-                            .iter()
-                            .any(|node| !counted.contains(node) && !self.has_handed_over(partition, *node))
-                        && !mutated(Mutation::MovesUpUncompared) =>
+                    if is_new && !self.is_next(partition, &counted) && !mutated(Mutation::MovesUpUncompared) =>
                 {
                     State::Part
                 }
@@ -617,6 +612,14 @@ impl Holdings {
             }
             self.say(partition, next, clocks);
         }
+    }
+
+    /// Whether this node, which is among the `counted` from now on, has all that those had whose seat it takes. They must have handed
+    /// over. All heirs were whole then: one that is not any more may have had the seat meanwhile.
+    fn is_next(&self, partition: PartitionId, counted: &Nodes) -> bool {
+        let is_whole = |heir: &NodeId| counted.contains(heir) || self.said_of(partition, *heir) == Some(State::Whole);
+        let mut gone = self.partitions[usize::from(partition)].counted.iter().filter(|node| !counted.contains(node));
+        gone.all(|node| self.has_handed_over(partition, *node) && self.heirs(partition).iter().all(is_whole))
     }
 
     /// Whether a node has said to have nothing any more, so that all heirs have what it had.

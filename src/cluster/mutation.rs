@@ -316,6 +316,10 @@ mutations! {
     UnheardHasNothing = "unheard-has-nothing",
     /// An owner that is being filled counts for PW, while enough others have everything.
     PartOwnerCountsForPw = "part-owner-counts-for-pw",
+    /// An owner counts for PW although it goes by other routes, by which it may have no seat.
+    UnseatedCountsForPw = "unseated-counts-for-pw",
+    /// An heir promises before it knows that the other heirs are whole, and so which of them has the next seat.
+    PromisesOutOfTurn = "promises-out-of-turn",
     /// A new heir that is whole takes the seat of an owner that is being filled.
     TakesFilledSeat = "takes-filled-seat",
     /// A copy is deleted before it is stored that this node has none (K9).

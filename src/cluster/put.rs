@@ -209,6 +209,11 @@ impl Put {
         (from, mark): (NodeId, Fingerprint),
         (is_owner, versions): (bool, VersionsView<'_>),
     ) {
+        // An answer that has not seen the write is a late one of a delete's gathering.
+        if self.stamped.is_some_and(|stamped| is_owner && versions.context().covers(stamped.dot)) {
+            self.copies.on_seated(from);
+            return self.settle(turn, id);
+        }
         let knowing = if versions.context().is_empty() { Knowing::Absent } else { Knowing::Found };
         if !is_owner {
             self.gathered.see_routes(mark);

@@ -4,8 +4,8 @@
 //! once even when both have it, because the hint will be handed to that owner (invariant I2). A node is asked for one slot only,
 //! so that W counts machines.
 //!
-//! PW counts owners that have everything, as PR does. Nodes may differ about who an owner is that is still being filled, for as long as
-//! the news travel.
+//! PW counts owners that have everything, as PR does. Nodes may differ about who an owner is, for as long as the news travel. So both
+//! count a node only where it knows of its seat itself.
 //!
 //! A read counts owners, and those fallbacks that have something. That a fallback knows nothing proves nothing. The same is true
 //! of an owner that may lack data, unless all owners have answered and nobody else has any: then no other node could know more.
@@ -62,6 +62,8 @@ pub struct WriteTally {
     closed: u32,
     /// Slots whose owners count for PW.
     counted: u32,
+    /// Of these, such as count only once they have shown that they know of their seats.
+    unconfirmed: u32,
 }
 
 /// What has become of the slots so far: one bit per slot.
@@ -74,6 +76,8 @@ struct Slots {
     owner_waiting: u32,
     /// What may be asked for again: all of owners.
     lost: u32,
+    /// Their owners keep them, and would count for PW if they knew of their seats.
+    unconfirmed: u32,
 }
 
 impl WriteTally {
@@ -83,7 +87,7 @@ impl WriteTally {
         self.slots = slots as u8;
         self.need = (quorum.w.max(1), quorum.pw, quorum.dw);
         self.keepers.clear();
-        (self.closed, self.counted) = (0, self.all());
+        (self.closed, self.counted, self.unconfirmed) = (0, self.all(), 0);
     }
 
     /// Only the owners of these slots count for PW, one bit each.
@@ -93,9 +97,28 @@ impl WriteTally {
 
     /// This node does not count for PW, whatever it says.
     pub fn discount(&mut self, node: NodeId) {
+        self.counted &= !self.owned_by(node);
+    }
+
+    /// No owner counts for PW before [`WriteTally::confirm`].
+    pub(crate) fn await_confirmations(&mut self) {
+        self.unconfirmed = self.counted;
+    }
+
+    /// This node knows of its seat.
+    pub(crate) fn confirm(&mut self, node: NodeId) {
+        self.unconfirmed &= !self.owned_by(node);
+    }
+
+    /// Whether the slot's owner keeps the write, and has yet to show that it knows of its seat.
+    pub(crate) fn is_unconfirmed(&self, slot: usize) -> bool {
+        self.unconfirmed != 0 && self.look().unconfirmed >> slot & 1 == 1
+    }
+
+    /// The slot for which a node was asked as its owner, as a bit.
+    fn owned_by(&self, node: NodeId) -> u32 {
         let owned = self.keepers.iter().filter(|keeper| keeper.node == node && keeper.is_owner);
-        let slots = owned.fold(0, |slots, keeper| slots | 1 << keeper.slot);
-        self.counted &= !slots;
+        owned.fold(0, |slots, keeper| slots | 1 << keeper.slot)
     }
 
     /// A node is asked to keep the write, as the slot's owner or for it. A node is asked once (asserted).
@@ -203,9 +226,10 @@ impl WriteTally {
         // A kept slot is not given to others; one that is neither kept nor closed may be.
         let open = self.all() & !self.closed & !slots.kept;
         let hope = slots.waiting | slots.lost | open;
+        let owners_hope = slots.owner_waiting | slots.lost | slots.unconfirmed;
         if is_enough(slots.kept, slots.owned, slots.durable) {
             Verdict::Met
-        } else if is_enough(slots.kept | hope, slots.owned | slots.owner_waiting | slots.lost, slots.durable | hope) {
+        } else if is_enough(slots.kept | hope, slots.owned | owners_hope, slots.durable | hope) {
             Verdict::Pending
         } else {
             Verdict::Impossible
@@ -231,7 +255,8 @@ impl WriteTally {
                 }
                 Keeping::Stored | Keeping::Durable => {
                     slots.kept |= bit;
-                    slots.owned |= owner;
+                    slots.owned |= owner & !self.unconfirmed;
+                    slots.unconfirmed |= owner & self.unconfirmed;
                     slots.durable |= if keeper.keeping == Keeping::Durable { bit } else { 0 };
                 }
             }

@@ -65,16 +65,20 @@ impl Nodes {
             for index in 0..self.holdings.len() {
                 let behind: Vec<_> = self.holdings[index].behind().collect();
                 for (of, epoch, newest) in behind {
-                    let mut bytes = Vec::new();
-                    let teller = of.raw() as usize - 1;
-                    assert!(self.holdings[teller].write_saying(of, (epoch, newest), &mut bytes));
-                    let saying = UncheckedHoldings(&bytes).check(PARTITIONS).unwrap();
-                    let mut clocks = Clocks { clock: &mut self.clock, unix_ms: 1_000 };
-                    assert!(self.holdings[index].on_saying(&saying, &mut clocks));
+                    self.tell(of.raw() as usize - 1, index, (epoch, newest));
                 }
             }
         }
         assert!(self.holdings.iter().all(|holdings| holdings.behind().next().is_none()), "all know all");
+    }
+
+    /// A node hears what another has said since it heard last.
+    fn tell(&mut self, teller: usize, hearer: usize, known: (Clock, Clock)) {
+        let mut bytes = Vec::new();
+        assert!(self.holdings[teller].write_saying(node(teller), known, &mut bytes));
+        let saying = UncheckedHoldings(&bytes).check(PARTITIONS).unwrap();
+        let mut clocks = Clocks { clock: &mut self.clock, unix_ms: 1_000 };
+        assert!(self.holdings[hearer].on_saying(&saying, &mut clocks));
     }
 
     fn find(&mut self, index: usize, partition: u16, finding: Finding) -> bool {
@@ -160,6 +164,25 @@ fn who_takes_the_seat_of_a_removed_node_is_compared_again() {
     nodes.give(leaver, Role::Active);
     nodes.settle();
     assert_eq!(nodes.holdings[leaver].own_state(partition), State::Part, "what it said before does not count");
+}
+
+#[test]
+fn who_moves_up_behind_an_heir_that_lost_its_disk_is_compared_again() {
+    let (mut nodes, _) = Nodes::joined();
+    nodes.holdings.push(Holdings::new(node(4), PARTITIONS, 3));
+    nodes.give(4, Role::Active);
+    nodes.settle();
+    nodes.become_whole();
+    let has_both = |partition: &u16| (3..5).all(|index| nodes.holdings[0].heirs(*partition).contains(&node(index)));
+    let partition = (0..PARTITIONS).find(has_both).unwrap();
+    let leaver = nodes.leaver(partition);
+    assert!(nodes.find(leaver, partition, Finding::Released));
+    // Node 3 has had the seat, and node 4 hears first that it has lost everything.
+    nodes.holdings[3].on_loss(&mut Clocks { clock: &mut nodes.clock, unix_ms: 1_000 });
+    for teller in [3, leaver] {
+        nodes.tell(teller, 4, nodes.holdings[4].known_of(node(teller)));
+    }
+    assert_eq!(nodes.holdings[4].own_state(partition), State::Part);
 }
 
 #[test]

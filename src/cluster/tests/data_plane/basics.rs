@@ -39,7 +39,7 @@ fn a_write_is_read_at_every_owner_and_through_every_other_node() {
 }
 
 #[test]
-fn a_write_goes_to_a_new_owner_only_once_that_is_filled_unless_it_is_strict() {
+fn a_write_goes_to_a_new_owner_only_once_that_is_filled() {
     let mut world = World::new(5);
     for one in &mut world.nodes {
         (one.ring.guests, one.ring.successors) = (vec![node(3), node(4)], 1);
@@ -48,10 +48,6 @@ fn a_write_goes_to_a_new_owner_only_once_that_is_filled_unless_it_is_strict() {
     world.settle();
     assert_eq!(values(&world.owned(3, b"k")), ["v"]);
     assert!(values(&world.owned(4, b"k")).is_empty());
-    world.quorum.pw = 2;
-    world.put(0, b"k", &set("w"));
-    world.settle();
-    assert_eq!(values(&world.owned(4, b"k")), ["w"]);
 }
 
 #[test]

@@ -292,6 +292,52 @@ fn a_partition_is_handed_over_as_soon_as_its_heirs_are_whole() {
     assert!(world.nodes[0].decided > 0, "it has reported that the heir keeps everything");
 }
 
+/// A writes with PW 2 while C is down. B goes by other routes, by which it has a seat after so many milliseconds.
+fn strict_write_among_other_routes(seated_ms: u64) -> Told {
+    let mut world = World::new(3);
+    world.quorum.pw = 2;
+    world.set_up(2, false);
+    let ring = &mut world.nodes[1].ring;
+    (ring.fingerprint, ring.guests) = (2, vec![ring.owners.remove(1)]);
+    let client = world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+    world.wait(seated_ms);
+    assert!(seated_ms >= 1_000 || !world.told.contains_key(&client), "B has no seat");
+    let ring = &mut world.nodes[1].ring;
+    ring.owners.append(&mut ring.guests);
+    world.wait(seated_ms.min(150));
+    world.settle();
+    world.told[&client].clone()
+}
+
+#[test]
+fn an_owner_counts_for_a_strict_write_once_it_knows_of_its_seat() {
+    assert_eq!(strict_write_among_other_routes(1_100), Told::Failed(Failure::InDoubt));
+    for seated_ms in [0, 300] {
+        assert!(matches!(strict_write_among_other_routes(seated_ms), Told::Written { .. }), "{seated_ms}");
+    }
+}
+
+/// A hands over to B and C, and B has not heard that C is whole: whether A was promised all that it needs.
+fn is_handed_over_to_an_heir_that_is_behind() -> (bool, World) {
+    let mut world = World::with_limits(3, limits());
+    let heirs = world.nodes[0].ring.owners[1..].to_vec();
+    world.nodes.iter_mut().for_each(|node| node.ring.heirs.clone_from(&heirs));
+    world.nodes[1].ring.lacking.insert(heirs[1]);
+    world.follow_all();
+    world.wait(500);
+    (world.nodes[0].decided > 0, world)
+}
+
+#[test]
+fn an_heir_promises_once_it_knows_that_all_heirs_are_whole() {
+    let (is_handed_over, mut world) = is_handed_over_to_an_heir_that_is_behind();
+    assert!(!is_handed_over);
+    world.nodes[1].ring.lacking.clear();
+    world.follow_all();
+    world.wait(100);
+    assert!(world.nodes[0].decided > 0, "the offer has waited, and need not be made again");
+}
+
 /// Only A has a value. Its delete waits for an actor, and meanwhile A's copy goes to B and C: what B has in the end.
 fn left_by_a_delete_that_waited() -> Vec<String> {
     let mut world = World::new(3);
@@ -340,6 +386,18 @@ mod mutations {
     fn it_counts_for_strict_writes() {
         let _on = switch(Some(Mutation::PartOwnerCountsForPw));
         assert!(matches!(strict_write_beside_an_owner_that_lost_its_disk(), Told::Written { .. }));
+    }
+
+    #[test]
+    fn an_owner_by_other_routes_counts_for_strict_writes() {
+        let _on = switch(Some(Mutation::UnseatedCountsForPw));
+        assert!(matches!(strict_write_among_other_routes(1_100), Told::Written { .. }));
+    }
+
+    #[test]
+    fn an_heir_that_is_behind_promises() {
+        let _on = switch(Some(Mutation::PromisesOutOfTurn));
+        assert!(is_handed_over_to_an_heir_that_is_behind().0);
     }
 
     #[test]
