@@ -407,12 +407,14 @@ impl Copies {
             let (due_us, is_kept) = (self.due_us(turn, slot), self.tally.is_kept(slot));
             let is_lost = !is_kept && self.tally.is_lost(slot);
             let can_ask = self.tally.is_unconfirmed(slot) || (is_lost && turn.routes.is_up(self.owners[slot]));
-            if sends_again && can_ask {
+            let is_waiting = !is_kept && self.tally.is_waiting(slot);
+            let can_reroute = is_waiting && !self.tally.is_closed(slot) && self.own_hints >> slot & 1 == 0;
+            if can_reroute || (sends_again && can_ask) {
                 // Timers pass late, so another answer may come between the time that is due and its timer.
                 return Some(due_us.max(soon_us));
             }
             // Once no node is left to ask, only the deadline changes anything.
-            let is_open = !is_kept && (self.tally.is_waiting(slot) || (sends_again && is_lost));
+            let is_open = is_waiting || (sends_again && is_lost);
             (is_open && due_us >= soon_us).then_some(due_us)
         };
         (0..self.owners.len()).filter_map(next_us).min()

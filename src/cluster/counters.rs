@@ -7,6 +7,8 @@ pub struct Counters {
     pub puts: u64,
     /// Clients' reads that were coordinated here.
     pub gets: u64,
+    /// Messages in which reads have asked another owner together.
+    pub bundles: u64,
     /// Keys that were claimed for clients' commands.
     pub claims: u64,
     /// Claims that began anew, because another one was newer.

@@ -168,6 +168,9 @@ pub enum Event<'a> {
     },
     /// The store has kept a newer clock since [`crate::store::Store::keep_clock`] said no.
     ClockKept,
+    /// No more events come for now: the questions that reads have gathered leave. Needed only while
+    /// [`crate::shard::Shard::gathers_questions`] says so.
+    TurnEnds,
     /// Time has passed; about every 10 ms.
     Tick,
     /// A member answers again, or does not any more, as far as the failure detector can tell.

@@ -52,6 +52,15 @@ impl Evidence {
         self.look_at_object();
     }
 
+    /// Begins with this node's own object, which was read earlier.
+    pub(crate) fn start_with(&mut self, node: NodeId, object: &[u8]) {
+        self.start(&Versions::default());
+        self.object.extend_from_slice(object);
+        self.look_at_object();
+        self.reference.clone_from(&self.have);
+        self.same.push(node);
+    }
+
     /// The merged object; empty where there is none.
     pub(crate) fn object(&self) -> &[u8] {
         &self.object
@@ -128,11 +137,7 @@ impl Evidence {
         }
         let mut encoded = std::mem::take(&mut self.encoded);
         encoded.clear();
-        match ObjectView::check(object) {
-            _ if object.is_empty() => Versions::default().encode(&mut encoded),
-            Ok(view) => encode_of_object(view, &mut encoded),
-            Err(_) => {}
-        }
+        encode_versions(object, &mut encoded);
         let is_valid = VersionsView::check(&encoded).map(|versions| self.see(node, versions)).is_ok();
         self.encoded = encoded;
         is_valid && self.add(object)
@@ -275,6 +280,15 @@ impl Evidence {
     /// The end: large buffers go back.
     pub(crate) fn shrink(&mut self, keep: usize) {
         shrink(&mut self.object, keep);
+    }
+}
+
+/// Appends the versions of an object, which is empty where there is none; nothing where it does not decode.
+pub(crate) fn encode_versions(object: &[u8], out: &mut Vec<u8>) {
+    match ObjectView::check(object) {
+        _ if object.is_empty() => Versions::default().encode(out),
+        Ok(view) => encode_of_object(view, out),
+        Err(_) => {}
     }
 }
 

@@ -8,6 +8,9 @@
 //! would cost a message both ways and tell nothing new. It asks the rest as soon as one of the first is late, fails or tells of
 //! other versions.
 //!
+//! The most common reads begin without any of this, in `requests/bundles.rs`. They come here only where the owner that they ask has
+//! something else, or is late.
+//!
 //! When fewer answer than the client asked for, the read begins anew after a while, as long as the client waits: clients that are
 //! told to send a read again also send what they wrote behind it. It does not once a client of this core has written the key: that
 //! write may be one behind the read.
@@ -24,14 +27,16 @@ use smallvec::SmallVec;
 use crate::compose::shrink;
 use crate::effect::{Failure, Reach};
 use crate::event::{Key, Quorum};
-use crate::evidence::{Evidence, Nodes};
+use crate::evidence::{Evidence, Nodes, encode_versions};
 use crate::ids::{Fingerprint, Home, NodeId};
-use crate::message::Message;
+use crate::limits::Limits;
+use crate::message::{Message, Telling};
 use crate::mutation::{Mutation, mutated};
 use crate::put::{NODES_RETRY_US, merge_into, next_retry_us};
 use crate::quorum::{Knowing, ReadTally, Verdict};
 use crate::read_repair::repair;
 use crate::replica::counts_as_owner;
+use crate::route::Standing;
 use crate::slab::Handle;
 use crate::turn::{Origin, Turn};
 use crate::versions::VersionsView;
@@ -78,6 +83,29 @@ pub(crate) struct GetCommand<'a> {
     pub(crate) writes: u32,
 }
 
+/// When a read began, and by which routes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Begun {
+    at_us: u64,
+    mark: Fingerprint,
+    owners: u8,
+    /// Nobody but owners may have anything.
+    are_all: bool,
+}
+
+impl Begun {
+    /// Now.
+    pub(crate) fn new(turn: &Turn<'_>, owners: &[NodeId], standing: &Standing) -> Self {
+        let owners = u8::try_from(owners.len()).expect("a key has few owners");
+        Self { at_us: turn.now.steady_us, mark: standing.mark, owners, are_all: !standing.is_elsewhere }
+    }
+
+    /// Until when the owners that are asked first are the only ones.
+    pub(crate) fn hesitates_us(&self, limits: &Limits) -> u64 {
+        self.at_us + limits.ask_all_after_us.min(limits.reroute_after_us)
+    }
+}
+
 /// One read.
 #[derive(Debug, Default)]
 pub(crate) struct Get {
@@ -101,6 +129,8 @@ pub(crate) struct Get {
     evidence: Evidence,
     /// Whether something was read, or there is nothing to read.
     has_object: bool,
+    /// The store has just said that it cannot give the own object at once.
+    pub(crate) is_cold: bool,
     /// Reads of this node's homes that are under way, and what they gave so far; nothing once one could not tell.
     loads: u8,
     own: Option<Vec<u8>>,
@@ -128,7 +158,7 @@ impl Get {
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
         (self.own_last, self.quorum, self.deadline_us) = (command.own_last, command.quorum, command.deadline_us);
-        (self.has_object, self.loads) = (false, 0);
+        (self.has_object, self.is_cold, self.loads) = (false, false, 0);
         (self.asked, self.is_late, self.is_answered) = (Asked::Nobody, false, false);
         (self.retry_us, self.writes) = (NODES_RETRY_US, command.writes);
         turn.common.counters.gets += 1;
@@ -149,8 +179,7 @@ impl Get {
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
         let list = turn.preference_list(self.partition, self.quorum.n);
         let node = turn.common.node;
-        // While the read stood in line the ring may have changed.
-        self.ring = turn.routes.standing(self.partition).mark;
+        let is_cold = std::mem::take(&mut self.is_cold);
         self.is_owner = list.owners.contains(&node);
         self.counts = self.is_owner && counts_as_owner(turn, self.partition);
         let primaries = list.owners.iter().filter(|owner| **owner == node || turn.routes.is_up(**owner)).count();
@@ -160,20 +189,20 @@ impl Get {
             }
             return;
         }
+        // While the read stood in line the ring may have changed.
+        self.start_counting(turn, Begun::new(turn, list.owners, &turn.routes.standing(self.partition)));
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
         turn.common.held.look_up(&*turn.store, &key);
         self.evidence.start(&turn.common.held.versions);
-        let are_all = !turn.routes.standing(self.partition).is_elsewhere;
-        self.tally.start((list.owners.len(), are_all, self.ring), self.quorum.r, self.quorum.pr);
-        self.tally.ask(node, self.is_owner);
         if turn.common.held.homes.is_empty() {
             self.tally.answer(node, Knowing::Absent, self.counts);
             self.has_object = self.evidence.see_object(node, &[]);
         } else {
             let homes: SmallVec<[Home; 2]> = turn.common.held.homes.clone();
             let store = &mut *turn.store;
-            let is_here =
-                homes.len() == 1 && self.evidence.see_own(node, |object| store.object_at_once(homes[0], &key, object));
+            let is_here = !is_cold
+                && homes.len() == 1
+                && self.evidence.see_own(node, |object| store.object_at_once(homes[0], &key, object));
             if is_here {
                 self.tally.answer(node, Knowing::Found, self.counts);
                 self.has_object = true;
@@ -183,17 +212,58 @@ impl Get {
                 homes.into_iter().for_each(|home| turn.load(id.token(0), home, &key));
             }
         }
-        self.late_us = turn.now.steady_us + turn.common.limits.reroute_after_us;
         let wanted = usize::from(self.quorum.r.max(self.quorum.pr).max(1)) - usize::from(self.counts);
         if self.own_last.is_some_and(|own| !self.evidence.began_with(own)) {
             self.ask_all(turn, id);
         } else if wanted > 0 {
             self.ask_enough(turn, id, wanted);
         }
-        self.all_us = turn.now.steady_us + turn.common.limits.ask_all_after_us;
         let next_us = if self.asked == Asked::Enough { self.all_us.min(self.late_us) } else { self.late_us };
         self.wake_us = self.deadline_us.min(next_us);
         self.proceed(turn, id);
+    }
+
+    fn start_counting(&mut self, turn: &Turn<'_>, begun: Begun) {
+        let limits = &turn.common.limits;
+        self.ring = begun.mark;
+        (self.all_us, self.late_us) = (begun.at_us + limits.ask_all_after_us, begun.at_us + limits.reroute_after_us);
+        self.tally.start((begun.owners.into(), begun.are_all, begun.mark), self.quorum.r, self.quorum.pr);
+        self.tally.ask(turn.common.node, self.is_owner);
+    }
+
+    /// The read has begun in a bundle: this node was a whole owner, had this object, and has asked `peer`.
+    pub(crate) fn resume(&mut self, turn: &Turn<'_>, (peer, begun): (NodeId, Begun), object: &[u8]) {
+        assert!(self.phase == Phase::Done, "a free place holds no read that is under way");
+        (self.phase, self.asked) = (Phase::Reading, if begun.owners > 2 { Asked::Enough } else { Asked::All });
+        (self.is_owner, self.counts, self.has_object) = (true, true, true);
+        self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
+        self.start_counting(turn, begun);
+        self.evidence.start_with(turn.common.node, object);
+        self.tally.answer(turn.common.node, if object.is_empty() { Knowing::Absent } else { Knowing::Found }, true);
+        self.tally.ask(peer, true);
+        self.wake_us = self.deadline_us.min(begun.hesitates_us(&turn.common.limits));
+    }
+
+    /// A node has answered the question that a bundle had about the `own` object. True when the read is due at once.
+    pub(crate) fn on_telling(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: Handle,
+        (from, telling): (NodeId, Telling<'_>),
+        own: &[u8],
+    ) -> bool {
+        match telling {
+            Telling::Unknown => return self.on_unreachable(from),
+            Telling::Versions { is_owner, mark, versions } => {
+                self.on_versions(turn, id, (from, mark), (is_owner, versions));
+            }
+            Telling::Same => {
+                let mut versions = Vec::new();
+                encode_versions(own, &mut versions);
+                self.on_versions(turn, id, (from, self.ring), (true, VersionsView::checked_before(&versions)));
+            }
+        }
+        false
     }
 
     /// Asks so many other owners for their versions: those that were not late lately, if there is a choice. All of them while one
@@ -202,13 +272,11 @@ impl Get {
         let list = turn.preference_list(self.partition, self.quorum.n);
         let node = turn.common.node;
         let mut others: Nodes = list.owners.iter().copied().filter(|owner| *owner != node).collect();
-        let answers = |owner: &NodeId| turn.is_usable(*owner) && !turn.is_doubted(*owner);
-        if others.len() <= wanted || !others.iter().all(answers) {
+        if others.len() <= wanted || !others.iter().all(|owner| answers(turn, *owner)) {
             return self.ask_all(turn, id);
         }
         self.asked = Asked::Enough;
-        let period = turn.now.steady_us / PREFERENCE_US;
-        others.sort_unstable_by_key(|owner| (turn.was_late(*owner), preference(*owner, period)));
+        others.sort_unstable_by_key(|owner| rank(turn, *owner));
         let read = Message::VersionRead { hash: self.hash, key: &self.key };
         let message = turn.write_message(self.partition, id.request(), &read);
         for &owner in &others[..wanted] {
@@ -538,7 +606,18 @@ impl Get {
     }
 }
 
-/// The place of an owner among those that a read may ask, the lowest first: another one in each period.
-fn preference(owner: NodeId, period: u64) -> u64 {
-    (owner.raw() ^ period).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32).wrapping_mul(0xbf58_476d_1ce4_e5b9)
+/// The other owner that a read asks where one is enough; `None` while one of them is silent.
+pub(crate) fn first_to_ask(turn: &Turn<'_>, owners: &[NodeId]) -> Option<NodeId> {
+    let others = || owners.iter().copied().filter(|owner| *owner != turn.common.node);
+    others().all(|owner| answers(turn, owner)).then(|| others().min_by_key(|owner| rank(turn, *owner)))?
+}
+
+fn answers(turn: &Turn<'_>, owner: NodeId) -> bool {
+    turn.is_usable(owner) && !turn.is_doubted(owner)
+}
+
+/// The place of an owner among those that a read may ask, the lowest first: late ones last, and else another one in each period.
+fn rank(turn: &Turn<'_>, owner: NodeId) -> (bool, u64) {
+    let mixed = (owner.raw() ^ (turn.now.steady_us / PREFERENCE_US)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (turn.was_late(owner), mixed.rotate_left(32).wrapping_mul(0xbf58_476d_1ce4_e5b9))
 }

@@ -55,6 +55,8 @@ pub const CLAIMS_SINCE_VERSION: u32 = 5;
 pub const MESSAGES_SINCE_VERSION: u32 = 5;
 /// Nodes show a key of another database than 0 as such since this version of the protocol.
 pub const DATABASES_SINCE_VERSION: u32 = 5;
+/// Nodes answer bundles of questions since this version of the protocol.
+pub const BUNDLES_SINCE_VERSION: u32 = 6;
 /// "annulus: " and "holdings"; only for telling lists apart.
 const MARK_KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x686f_6c64_696e_6773);
 
@@ -147,6 +149,8 @@ struct Member {
     incarnation: u16,
     /// The version of the protocol that it has announced; 0 before it has.
     version: u32,
+    /// How many cores it has announced; 0 before it has.
+    cores: u16,
 }
 
 impl Member {
@@ -281,6 +285,7 @@ impl Holdings {
                 announced: entry.announced_at().map_or(Clock::ZERO, |stamp| stamp.clock),
                 incarnation: entry.incarnation_most(),
                 version: announced.map_or(0, |announced| announced.version),
+                cores: announced.map_or(0, |announced| announced.cores),
             }
         };
         let mut members: BTreeMap<NodeId, Member> =
@@ -452,6 +457,12 @@ impl Holdings {
     #[must_use]
     pub fn knows_claims(&self) -> bool {
         self.all_speak(CLAIMS_SINCE_VERSION)
+    }
+
+    /// The members that answer bundles of questions, ascending, and how many cores each has.
+    pub(crate) fn cores_for_bundles(&self) -> impl Iterator<Item = (NodeId, u16)> {
+        let answers = |(_, member): &(&NodeId, &Member)| member.version >= BUNDLES_SINCE_VERSION && member.cores > 0;
+        self.members.iter().filter(answers).map(|(node, member)| (*node, member.cores))
     }
 
     fn all_speak(&self, version: u32) -> bool {

@@ -25,12 +25,14 @@ use crate::effect::{Failure, Reach};
 use crate::event::Quorum;
 use crate::ids::{Fingerprint, NodeId, PartitionId, RequestId, Session};
 
+mod bundle;
 mod decode;
 mod encode;
 mod exchange;
 #[cfg(test)]
 mod tests;
 
+pub use bundle::{QUESTIONS_MAX, Question, QuestionList, Telling, TellingList};
 pub use decode::Unverified;
 pub(crate) use encode::WRITE_KEY_AT;
 pub use exchange::{ExchangeMessage, ExchangeRefusal, HashList, KeyList, NodeList, SumList, ToldVersions};
@@ -117,6 +119,10 @@ pub enum Message<'a> {
         /// Encoded [`crate::store::Versions`].
         versions: &'a [u8],
     },
+    /// Have you just these versions of these keys? The header names the partition of the first. Since version 6.
+    BundleRead(QuestionList<'a>),
+    /// The answer to each.
+    BundleReply(TellingList<'a>),
     /// All of a key, values included.
     ObjectRead {
         /// The key's keyed hash.
@@ -364,6 +370,8 @@ mod kind {
     pub(super) const CLAIM: u8 = 29;
     pub(super) const AHEAD: u8 = 30;
     pub(super) const RELEASE: u8 = 31;
+    pub(super) const BUNDLE_READ: u8 = 32;
+    pub(super) const BUNDLE_REPLY: u8 = 33;
 }
 
 /// Bits of the flags; each kind uses some.

@@ -236,6 +236,8 @@ mutations! {
     StaleReplyAccepted = "stale-reply-accepted",
     /// A write that timed out is never answered.
     TimeoutForgotten = "timeout-forgotten",
+    /// An owner answers "the same" to a question about a version that it has seen, whatever it has now.
+    SameIfSeen = "same-if-seen",
 
     ends:
     /// FLUSHALL deletes up to the leader's clock, and asks nobody what it stamps.
@@ -298,6 +300,8 @@ mutations! {
     OldHintTaken = "old-hint-taken",
     /// What comes after it was forgotten is kept (F4).
     StrayTaken = "stray-taken",
+    /// A write leaves before the question of an earlier read of its key.
+    WriteOvertakesQuestion = "write-overtakes-question",
     /// Owners compare their trees of the moment, not those at a cut.
     ExchangeIgnoresCut = "exchange-ignores-cut",
     /// Heirs of a new ring have seats before holders of old ones (C3).

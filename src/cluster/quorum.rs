@@ -182,6 +182,11 @@ impl WriteTally {
         self.closed |= 1 << slot;
     }
 
+    /// Whether no further node will be asked to keep this slot.
+    pub(crate) fn is_closed(&self, slot: usize) -> bool {
+        self.closed >> slot & 1 == 1
+    }
+
     /// Whether a node has the slot's copy.
     #[must_use]
     pub fn is_kept(&self, slot: usize) -> bool {

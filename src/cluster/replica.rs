@@ -12,13 +12,14 @@ use smallvec::SmallVec;
 use crate::event::{Key, StoreFailure};
 use crate::held::Held;
 use crate::ids::{Home, NodeId, StoreToken};
-use crate::message::{Header, Message, Refusal, WriteOutcome};
+use crate::message::{Header, Message, Question, QuestionList, Refusal, Telling, TellingList, WriteOutcome};
 use crate::mutation::{Mutation, mutated};
 use crate::promises::is_guard;
 use crate::put::merge_into;
 use crate::slab::{Handle, Kind, Slab};
 use crate::strays::{Left, without_strays};
 use crate::turn::Turn;
+use crate::versions::VersionsView;
 
 /// An operation of the store that a coordinator waits for.
 #[derive(Debug, Default)]
@@ -45,6 +46,7 @@ pub(crate) struct Replica {
     untold: Vec<Untold>,
     held: Held,
     encoded: Vec<u8>,
+    tellings: Vec<u8>,
 }
 
 impl Replica {
@@ -54,6 +56,7 @@ impl Replica {
             untold: Vec::new(),
             held: Held::default(),
             encoded: Vec::new(),
+            tellings: Vec::new(),
         }
     }
 
@@ -182,6 +185,35 @@ impl Replica {
         turn.reply(from, asked, &Message::VersionReply { is_owner, versions: &self.encoded });
     }
 
+    /// A coordinator asks of many keys whether this node has the same. Answered from memory, at once.
+    pub(crate) fn on_bundle(&mut self, turn: &mut Turn<'_>, from: NodeId, asked: &Header, questions: QuestionList<'_>) {
+        let mut tellings = std::mem::take(&mut self.tellings);
+        tellings.clear();
+        questions.iter().for_each(|question| self.tell(turn, question).write(&mut tellings));
+        turn.reply(from, asked, &Message::BundleReply(TellingList::written(&tellings)));
+        self.tellings = tellings;
+    }
+
+    fn tell(&mut self, turn: &mut Turn<'_>, Question { partition, hash, dot }: Question) -> Telling<'_> {
+        if turn.store.partition_from(partition) != Some(partition) {
+            return Telling::Unknown;
+        }
+        self.held.look_up(&*turn.store, &Key { bytes: &[], partition, hash });
+        let (versions, is_owner) = (&self.held.versions, counts_as_owner(turn, partition));
+        let is_same = match dot {
+            Some(dot) if mutated(Mutation::SameIfSeen) => versions.context.covers(dot),
+            Some(dot) => matches!(*versions.siblings, [only] if only.dot == dot),
+            None => versions.is_empty(),
+        };
+        if is_same && is_owner {
+            return Telling::Same;
+        }
+        self.encoded.clear();
+        versions.encode(&mut self.encoded);
+        let versions = VersionsView::checked_before(&self.encoded);
+        Telling::Versions { is_owner, mark: turn.routes.standing(partition).mark, versions }
+    }
+
     /// A coordinator wants a key promised to a ballot, and asks which versions are here.
     pub(crate) fn on_claim(&mut self, turn: &mut Turn<'_>, from: NodeId, asked: &Header, key: &Key<'_>, ballot: Dot) {
         let is_guard = is_guard(turn, key.partition, asked.fingerprint);
@@ -287,13 +319,12 @@ pub(crate) fn is_owner(turn: &Turn<'_>, partition: u16) -> bool {
 
 /// The same, and what this node tells of the partition counts as an owner's word.
 pub(crate) fn counts_as_owner(turn: &mut Turn<'_>, partition: u16) -> bool {
-    let Some(seat) = turn.routes.owners(partition).iter().position(|owner| *owner == turn.common.node) else {
-        return false;
-    };
-    let is_whole = turn.routes.standing(partition).whole >> seat & 1 == 1;
-    let is_whole = is_whole && !turn.common.custody.is_released(partition);
-    turn.common.counters.words_uncounted += u64::from(!is_whole);
-    is_whole || mutated(Mutation::RefillingOwnerCounts)
+    if turn.is_whole_owner(partition, turn.common.node) && !turn.common.custody.is_released(partition) {
+        return true;
+    }
+    let has_seat = is_owner(turn, partition);
+    turn.common.counters.words_uncounted += u64::from(has_seat);
+    has_seat && mutated(Mutation::RefillingOwnerCounts)
 }
 
 fn store(turn: &mut Turn<'_>, handle: Handle, home: Home, key: &Key<'_>, object: &[u8]) {

@@ -26,7 +26,10 @@ use crate::timers::Timers;
 use crate::turn::Turn;
 use crate::versions::VersionsView;
 
+mod bundles;
 mod claims;
+
+use bundles::{Bundles, LongWay};
 
 /// All commands of a core.
 pub(crate) struct Requests {
@@ -34,6 +37,7 @@ pub(crate) struct Requests {
     put_timers: Timers,
     gets: Slab<Get>,
     get_timers: Timers,
+    bundles: Bundles,
     claims: Slab<Claim>,
     claim_timers: Timers,
     forwards: Slab<Forward>,
@@ -51,6 +55,7 @@ impl Requests {
             put_timers: Timers::new(),
             gets: Slab::new(Kind::Get, max),
             get_timers: Timers::new(),
+            bundles: Bundles::new(limits),
             claims: Slab::new(Kind::Claim, max),
             claim_timers: Timers::new(),
             forwards: Slab::new(Kind::Forward, max),
@@ -62,7 +67,7 @@ impl Requests {
 
     /// Commands under way.
     pub(crate) fn len(&self) -> usize {
-        self.puts.len() + self.gets.len() + self.claims.len() + self.forwards.len()
+        self.puts.len() + self.gets.len() + self.bundles.reads + self.claims.len() + self.forwards.len()
     }
 
     /// Whether one more command with so many bytes may be taken on.
@@ -117,6 +122,7 @@ impl Requests {
 
     /// Passes a command to an owner.
     fn pass_on(&mut self, turn: &mut Turn<'_>, hash: u128, begin: impl FnOnce(&mut Forward)) {
+        self.bundles.send_before_write(turn, hash);
         self.make_way(turn, hash);
         let id = self.forwards.claim().expect("there is room");
         let forward = self.forwards.get(id).expect("claimed just now");
@@ -142,6 +148,7 @@ impl Requests {
             );
             return;
         };
+        self.bundles.send_before_write(turn, command.write.key.hash);
         self.make_way(turn, command.write.key.hash);
         let put = self.puts.get(id).expect("claimed just now");
         assert!(put.phase == PutPhase::Done, "a free place holds no write that is under way");
@@ -159,15 +166,20 @@ impl Requests {
 
     /// Coordinates a read here.
     pub(crate) fn coordinate_get(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>) {
+        self.make_way(turn, command.key.hash);
+        let is_behind = self.line.is_taken(command.key.hash);
+        let Err(why) = (if is_behind { Err(LongWay::IsUnusual) } else { self.bundles.begin(turn, command) }) else {
+            return;
+        };
         let Some(id) = self.gets.claim() else {
             turn.answer_failed((command.origin, command.key.partition), Failure::Busy);
             return;
         };
-        self.make_way(turn, command.key.hash);
         let get = self.gets.get(id).expect("claimed just now");
         assert!(get.phase == GetPhase::Done, "a free place holds no read that is under way");
         get.begin(turn, command);
-        if self.line.is_taken(get.hash) {
+        get.is_cold = why == LongWay::IsCold;
+        if is_behind {
             get.queue();
             self.line.wait(get.hash, id);
         } else {
@@ -373,6 +385,7 @@ impl Requests {
     /// A node will not answer: whatever waits for it is due at once.
     pub(crate) fn on_unreachable(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         let is_up = turn.routes.is_up(node);
+        self.lose_bundles_of(turn, node);
         for slot in 0..self.puts.slots() {
             if self.puts.at(slot).and_then(|id| self.puts.get(id)).is_some_and(|put| put.on_unreachable(node, is_up)) {
                 self.put_timers.set(slot, 0);
@@ -424,6 +437,7 @@ impl Requests {
                     self.get_timers.set(id.slot(), 0);
                 }
             }
+            Kind::Bundle => self.lose_bundle(turn, id),
             Kind::Claim => {
                 if self.claims.get(id).is_some_and(|claim| claim.on_unreachable(node)) {
                     self.claim_timers.set(id.slot(), 0);
@@ -453,6 +467,7 @@ impl Requests {
             );
             self.after_put(turn, id);
         }
+        self.bundles_on_time(turn);
         while has_room(turn)
             && let Some(slot) = self.get_timers.pop_due(steady_us)
         {

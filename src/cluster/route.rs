@@ -43,6 +43,11 @@ pub trait Routes {
     /// Every other node that may stand in for an owner, in order; guests come first.
     fn fallbacks(&self, partition: PartitionId) -> &[NodeId];
 
+    /// Whether there is such a partition. Of another one nothing may be asked.
+    fn has(&self, _partition: PartitionId) -> bool {
+        true
+    }
+
     /// Who shall own a partition by the ring.
     fn heirs(&self, partition: PartitionId) -> &[NodeId] {
         self.owners(partition)
@@ -68,6 +73,11 @@ pub trait Routes {
         Standing { mark: self.fingerprint(), whole: u32::MAX, ..Standing::default() }
     }
 
+    /// Whether a node is an owner that has all of a partition.
+    fn is_whole_owner(&self, partition: PartitionId, node: NodeId) -> bool {
+        has_whole_seat(self, partition, node)
+    }
+
     /// Whether some member speaks protocol version 1, and does not know what came after that.
     fn is_mixed(&self) -> bool {
         false
@@ -81,6 +91,11 @@ pub trait Routes {
     /// Whether every member can promise a key to a claim: since protocol version 5.
     fn knows_claims(&self) -> bool {
         !self.is_mixed()
+    }
+
+    /// The core of another node that has a partition, if that node answers bundles of questions: since protocol version 6.
+    fn core_for_bundles(&self, _node: NodeId, _partition: PartitionId) -> Option<u16> {
+        None
     }
 
     /// The members that may own anything, this node among them.
@@ -98,6 +113,18 @@ pub trait Routes {
 
     /// What the ring is recognised by.
     fn fingerprint(&self) -> Fingerprint;
+}
+
+/// See [`Routes::is_whole_owner`].
+pub(crate) fn has_whole_seat(routes: &(impl Routes + ?Sized), partition: PartitionId, node: NodeId) -> bool {
+    let seat = routes.owners(partition).iter().position(|owner| *owner == node);
+    seat.is_some_and(|seat| routes.standing(partition).whole >> seat & 1 == 1)
+}
+
+/// The core of a node with so many `cores` that has one of so many `partitions`.
+#[must_use]
+pub fn core_among(partition: PartitionId, partitions: u32, cores: u16) -> u16 {
+    u16::try_from(u32::from(partition) * u32::from(cores) / partitions).expect("less than cores")
 }
 
 /// The order in which nodes are asked for one key: its `n` owners, then whoever may stand in for one of them.

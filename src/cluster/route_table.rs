@@ -25,7 +25,7 @@ use crate::ids::{Fingerprint, NodeId, PartitionId};
 use crate::membership::{Membership, Zone};
 use crate::node::NodeEffect;
 use crate::ring::{Move, Ring};
-use crate::route::{Routes, Standing};
+use crate::route::{Routes, Standing, core_among, has_whole_seat};
 
 /// How many nodes stand in for the owners of a partition at most, beside this one.
 pub const FALLBACKS_MAX: usize = 16;
@@ -41,11 +41,15 @@ pub struct RouteTable {
     is_mixed: bool,
     knows_ends: bool,
     knows_claims: bool,
+    /// Nodes that answer bundles of questions, ascending, and how many cores each has.
+    cores: Vec<(NodeId, u16)>,
     members: Vec<NodeId>,
     keepers: Vec<NodeId>,
     /// The rows, one behind the other: owners, ghosts, guests, others that may stand in.
     nodes: Vec<NodeId>,
     rows: Vec<Row>,
+    /// Of which partitions this node is a whole owner. Each question of another node asks that, and would miss the cache twice in a row.
+    is_own_whole: Vec<bool>,
     /// Nodes that answer, ascending, whether they own anything or not.
     up: Vec<NodeId>,
 }
@@ -103,10 +107,12 @@ impl RouteTable {
             is_mixed: holdings.is_mixed(),
             knows_ends: holdings.knows_ends(),
             knows_claims: holdings.knows_claims(),
+            cores: holdings.cores_for_bundles().collect(),
             members: ring.loads().map(|(member, _)| member.node).collect(),
             keepers: holdings.keepers().collect(),
             nodes: Vec::with_capacity(partitions * (ring.copies() + FALLBACKS_MAX.min(up.len() + 1))),
             rows: Vec::with_capacity(partitions),
+            is_own_whole: Vec::new(),
             up: up.iter().copied().filter(|node| *node != own).collect(),
         };
         // By place in the ring.
@@ -120,7 +126,17 @@ impl RouteTable {
                 _ => table.add_row(ring, partition, holdings.row(partition), (&is_up, &mut ranked)),
             }
         }
+        table.is_own_whole = (0..ring.partitions()).map(|partition| has_whole_seat(&table, partition, own)).collect();
         table
+    }
+
+    /// The same table, by which just these nodes answer bundles of questions and have so many cores. For the simulator, whose nodes
+    /// announce older versions so that nothing ends.
+    #[must_use]
+    pub fn with_bundles_for(mut self, cores: &[(NodeId, u16)]) -> Self {
+        assert!(cores.is_sorted(), "nodes are searched for");
+        self.cores = cores.to_vec();
+        self
     }
 
     fn copy_row(&mut self, from: &Self, partition: PartitionId) {
@@ -216,6 +232,10 @@ impl Routes for RouteTable {
         &self.nodes[row.guests_from()..row.end as usize]
     }
 
+    fn has(&self, partition: PartitionId) -> bool {
+        usize::from(partition) < self.rows.len()
+    }
+
     fn heirs(&self, partition: PartitionId) -> &[NodeId] {
         let start = usize::from(partition) * self.copies;
         &self.heirs[start..start + self.copies]
@@ -239,6 +259,10 @@ impl Routes for RouteTable {
         self.place(partition).standing
     }
 
+    fn is_whole_owner(&self, partition: PartitionId, node: NodeId) -> bool {
+        if node == self.own { self.is_own_whole[usize::from(partition)] } else { has_whole_seat(self, partition, node) }
+    }
+
     fn is_mixed(&self) -> bool {
         self.is_mixed
     }
@@ -249,6 +273,11 @@ impl Routes for RouteTable {
 
     fn knows_claims(&self) -> bool {
         self.knows_claims
+    }
+
+    fn core_for_bundles(&self, node: NodeId, partition: PartitionId) -> Option<u16> {
+        let at = self.cores.binary_search_by_key(&node, |(node, _)| *node).ok()?;
+        Some(core_among(partition, u32::try_from(self.rows.len()).expect("at most 2^14 rows"), self.cores[at].1))
     }
 
     fn members(&self) -> &[NodeId] {

@@ -150,7 +150,9 @@ impl Shard {
             }
             Event::RecordsTaken { token, is_taken } => self.parts.exchanges.on_records_taken(turn, token, is_taken),
             Event::ClockKept => self.parts.resume_promises(turn),
+            Event::TurnEnds => self.parts.requests.send_bundles(turn),
             Event::Tick => {
+                self.parts.requests.send_bundles(turn);
                 // The log write that was to keep the clock may have failed.
                 self.parts.resume_promises(turn);
                 self.parts.clocks.on_tick(turn);
@@ -209,6 +211,12 @@ impl Shard {
         let most = |max: usize| max - max / 8;
         self.parts.requests.len() < most(limits.requests_max)
             && self.common.request_bytes < most(limits.request_bytes_max)
+    }
+
+    /// Whether reads wait for [`Event::TurnEnds`], so that their questions leave together.
+    #[must_use]
+    pub fn gathers_questions(&self) -> bool {
+        self.parts.requests.has_open_bundles()
     }
 
     /// Exchanges that this core has begun and not ended.
@@ -306,7 +314,7 @@ impl Parts {
         let Some((session, request)) = asked_by(message) else { return };
         let Some(id) = Handle::of_request(request).filter(|_| session == turn.common.session) else { return };
         match id.kind {
-            Kind::Put | Kind::Get | Kind::Forward | Kind::Claim => self.requests.on_unsent(turn, id, to),
+            Kind::Put | Kind::Get | Kind::Bundle | Kind::Forward | Kind::Claim => self.requests.on_unsent(turn, id, to),
             Kind::Handover => self.hints.on_outcome(turn, id, to, WriteOutcome::Refused(Refusal::Busy)),
             Kind::Replica
             | Kind::Exchange
@@ -336,7 +344,8 @@ impl Parts {
             | Kind::Batch
             | Kind::Taking
             | Kind::Floor
-            | Kind::Claim => {
+            | Kind::Claim
+            | Kind::Bundle => {
                 unreachable!("they store nothing that is waited for")
             }
         }
@@ -349,7 +358,13 @@ impl Parts {
             Kind::Replica => self.replica.on_loaded(turn, id, object),
             Kind::Handover => self.hints.on_loaded(turn, id, key, object),
             Kind::Supply => self.exchanges.on_loaded(turn, id, key, object),
-            Kind::Forward | Kind::Exchange | Kind::CatchUp | Kind::Batch | Kind::Taking | Kind::Floor => {
+            Kind::Forward
+            | Kind::Exchange
+            | Kind::CatchUp
+            | Kind::Batch
+            | Kind::Taking
+            | Kind::Floor
+            | Kind::Bundle => {
                 unreachable!("they read no objects")
             }
         }
@@ -358,7 +373,7 @@ impl Parts {
     /// True of a message that releases a claim.
     fn on_message(&mut self, turn: &mut Turn<'_>, from: NodeId, bytes: &[u8]) -> bool {
         let checked = Unverified::new(bytes).check(turn.common.limits.message_bytes_max);
-        let Ok((header, message)) = checked else {
+        let Some((header, message)) = checked.ok().filter(|(header, _)| turn.routes.has(header.partition)) else {
             turn.common.counters.bad_messages += 1;
             return false;
         };
@@ -369,6 +384,7 @@ impl Parts {
         turn.common.counters.ring_differs += u64::from(!is_same);
         let partition = header.partition;
         match message {
+            Message::BundleRead(questions) => self.replica.on_bundle(turn, from, &header, questions),
             Message::Write { target, hash, key, object, is_claimed, .. } => {
                 let key = Key { bytes: key, partition, hash };
                 self.replica.on_write(turn, (from, &header), (target, is_claimed), &key, object);
@@ -440,6 +456,7 @@ impl Parts {
             (Kind::Get | Kind::Claim, Message::ObjectReply { is_owner, object }) => {
                 self.requests.on_object(turn, id, from, (is_owner, object));
             }
+            (Kind::Bundle, Message::BundleReply(tellings)) => self.requests.on_bundle_reply(turn, id, from, tellings),
             (Kind::Claim, Message::Ahead { clock }) => self.requests.on_ahead(turn, id, from, clock),
             (Kind::Exchange, Message::Exchange(answer)) => self.exchanges.on_answer(turn, id, from, &answer),
             (Kind::CatchUp, Message::Exchange(answer)) => {

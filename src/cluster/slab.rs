@@ -22,10 +22,11 @@ pub(crate) enum Kind {
     Taking,
     Floor,
     Claim,
+    Bundle,
 }
 
 impl Kind {
-    const ALL: [Kind; 12] = [
+    const ALL: [Kind; 13] = [
         Kind::Put,
         Kind::Get,
         Kind::Forward,
@@ -38,6 +39,7 @@ impl Kind {
         Kind::Taking,
         Kind::Floor,
         Kind::Claim,
+        Kind::Bundle,
     ];
 }
 

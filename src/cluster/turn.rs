@@ -168,8 +168,7 @@ impl<'a> Turn<'a> {
 
     /// Whether a node is an owner that has all of a partition, as far as this one knows.
     pub(crate) fn is_whole_owner(&self, partition: PartitionId, node: NodeId) -> bool {
-        let seat = self.routes.owners(partition).iter().position(|owner| *owner == node);
-        seat.is_some_and(|seat| self.routes.standing(partition).whole >> seat & 1 == 1)
+        self.routes.is_whole_owner(partition, node)
     }
 
     /// Whether a node has some of a partition or shall, as far as this one knows.

@@ -62,6 +62,13 @@ pub(super) struct Gathered {
 impl Gathered {
     /// Takes a message. The protocol is told of it now, or by [`Gathered::tell`].
     pub(super) fn push<D: Disk>(&mut self, core: &Core, execution: &mut Execution<D>, from: NodeId, bytes: &[u8]) {
+        if let Some(asked) = Unverified::new(bytes).likely_bundle() {
+            self.tell(core, execution);
+            let own = asked.filter(|(partition, _)| is_own(core, *partition));
+            self.keys.extend(own.map(|(partition, hash)| Key { bytes: &[], partition, hash }));
+            self.tell(core, execution);
+            return execution.tell(core, Event::Message { from, bytes });
+        }
         let key = Unverified::new(bytes).likely_key().filter(|(partition, _)| is_own(core, *partition));
         if bytes.len() > SHORT_BYTES || key.is_none() && self.ends.is_empty() {
             self.tell(core, execution);

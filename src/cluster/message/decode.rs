@@ -4,7 +4,7 @@ use annulus_object::{Actor, Clock, ContextView, Dot, ObjectView, Write};
 
 use super::{
     ExchangeMessage, FAILURES, ForwardOutcome, ForwardPut, HEADER_BYTES, Header, Message, MessageError,
-    NOT_CARRIED_OUT, REFUSALS, VERSION, WriteOutcome, flag, kind, outcome,
+    NOT_CARRIED_OUT, QuestionList, REFUSALS, TellingList, VERSION, WriteOutcome, bundle, flag, kind, outcome,
 };
 use crate::effect::Reach;
 use crate::event::Quorum;
@@ -42,6 +42,13 @@ impl<'a> Unverified<'a> {
             matches!(header[1], kind::WRITE | kind::VERSION_READ | kind::CLAIM | kind::FORWARD_PUT | kind::FORWARD_GET);
         let hash = body.first_chunk().filter(|_| needs_store)?;
         Some((u16::from_le_bytes([header[2], header[3]]), u128::from_le_bytes(*hash)))
+    }
+
+    /// The same of all keys of a message that seems to be a bundle, whose versions are asked for.
+    #[must_use]
+    pub fn likely_bundle(self) -> Option<impl Iterator<Item = (u16, u128)> + Clone> {
+        let (header, body) = self.bytes.split_first_chunk::<HEADER_BYTES>()?;
+        (header[1] == kind::BUNDLE_READ).then(|| bundle::likely_keys(body))
     }
 
     /// Whether a message seems to need no more of its key than the versions. As [`Unverified::likely_key`], this is only for warming.
@@ -113,6 +120,8 @@ impl<'a> Parts<'a> {
                 check_clock(view.context().highest())?;
                 Ok(Message::VersionReply { is_owner, versions: view.bytes() })
             }
+            kind::BUNDLE_READ => QuestionList::check(self.reader.rest()).map(Message::BundleRead),
+            kind::BUNDLE_REPLY => TellingList::check(self.reader.rest()).map(Message::BundleReply),
             kind::OBJECT_REPLY => {
                 let is_owner = self.flag(flag::IS_OWNER);
                 let is_present = self.flag(flag::IS_PRESENT);
@@ -281,12 +290,12 @@ fn numbered<T: Copy>(all: &[T], number: u8) -> Result<T, MessageError> {
 }
 
 /// A checked walk.
-struct Reader<'a> {
-    rest: &'a [u8],
+pub(super) struct Reader<'a> {
+    pub(super) rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, bytes: usize) -> Result<&'a [u8], MessageError> {
+    pub(super) fn take(&mut self, bytes: usize) -> Result<&'a [u8], MessageError> {
         let (head, rest) = self.rest.split_at_checked(bytes).ok_or(MessageError::Truncated)?;
         self.rest = rest;
         Ok(head)
@@ -303,28 +312,28 @@ impl<'a> Reader<'a> {
         Ok(*head)
     }
 
-    fn u8(&mut self) -> Result<u8, MessageError> {
+    pub(super) fn u8(&mut self) -> Result<u8, MessageError> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    fn u16(&mut self) -> Result<u16, MessageError> {
+    pub(super) fn u16(&mut self) -> Result<u16, MessageError> {
         self.array().map(u16::from_le_bytes)
     }
 
-    fn u32(&mut self) -> Result<u32, MessageError> {
+    pub(super) fn u32(&mut self) -> Result<u32, MessageError> {
         self.array().map(u32::from_le_bytes)
     }
 
-    fn u64(&mut self) -> Result<u64, MessageError> {
+    pub(super) fn u64(&mut self) -> Result<u64, MessageError> {
         self.array().map(u64::from_le_bytes)
     }
 
-    fn u128(&mut self) -> Result<u128, MessageError> {
+    pub(super) fn u128(&mut self) -> Result<u128, MessageError> {
         self.array().map(u128::from_le_bytes)
     }
 
     /// A dot; two zeros are none.
-    fn dot(&mut self) -> Result<Option<Dot>, MessageError> {
+    pub(super) fn dot(&mut self) -> Result<Option<Dot>, MessageError> {
         let clock = Clock::from_raw(self.u64()?).ok_or(MessageError::Clock)?;
         let actor = Actor::from_raw(self.u64()?);
         check_clock(clock)?;

@@ -20,6 +20,7 @@
 //! claim           hash u128 │ ballot 16                                         no rest
 //! ahead           clock u64                                                     no rest
 //! release         hash u128                                                     no rest
+//! bundle read, bundle reply   nothing                                           rest: see `bundle.rs`
 //! ```
 //!
 //! Those of exchanges are in `exchange.rs`.
@@ -76,6 +77,8 @@ impl Message<'_> {
             }
             Message::VersionRead { .. } => (kind::VERSION_READ, 0, 0),
             Message::VersionReply { is_owner, .. } => (kind::VERSION_REPLY, if_set(*is_owner, flag::IS_OWNER), 0),
+            Message::BundleRead(_) => (kind::BUNDLE_READ, 0, 0),
+            Message::BundleReply(_) => (kind::BUNDLE_REPLY, 0, 0),
             Message::ObjectRead { .. } => (kind::OBJECT_READ, 0, 0),
             Message::ObjectReply { is_owner, object } => {
                 let present = if_set(object.is_some(), flag::IS_PRESENT);
@@ -125,6 +128,8 @@ impl Message<'_> {
             | Message::Ahead { .. }
             | Message::Release { .. } => (&[], &[]),
             Message::VersionReply { versions, .. } => (&[], versions),
+            Message::BundleRead(questions) => (&[], questions.0),
+            Message::BundleReply(tellings) => (&[], tellings.0),
             Message::ObjectReply { object, .. } => (&[], object.unwrap_or_default()),
             Message::ForwardPut(put) => (put.key, put.write.value.unwrap_or_default()),
             Message::ForwardReply(ForwardOutcome::Written { context, .. }) => (&[], context),
@@ -168,6 +173,8 @@ impl Message<'_> {
             | Message::ClockRead
             | Message::LowRead
             | Message::VersionReply { .. }
+            | Message::BundleRead(_)
+            | Message::BundleReply(_)
             | Message::ObjectReply { .. }
             | Message::ForwardReply(_) => {}
         }
@@ -214,7 +221,7 @@ fn number<T: PartialEq>(all: &[T], one: &T) -> u8 {
     all.iter().position(|other| other == one).expect("all are numbered") as u8
 }
 
-fn put_dot(dot: Option<Dot>, out: &mut Vec<u8>) {
+pub(super) fn put_dot(dot: Option<Dot>, out: &mut Vec<u8>) {
     let (clock, actor) = dot.map_or((0, 0), |dot| (dot.clock.raw(), dot.actor.raw()));
     out.extend_from_slice(&clock.to_le_bytes());
     out.extend_from_slice(&actor.to_le_bytes());

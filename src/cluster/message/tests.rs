@@ -61,6 +61,15 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     visit(Message::ClockReply { unix_ms: 1_800_000_000_000 });
     visit(Message::VersionRead { hash, key });
     visit(Message::ObjectRead { hash, key });
+    let (mut questions, mut tellings) = (Vec::new(), Vec::new());
+    for (is_owner, dot) in [(false, None), (true, Some(dot(8, 8)))] {
+        Question { partition: 3, hash, dot }.write(&mut questions);
+        let versions = crate::versions::VersionsView::check(versions).unwrap();
+        let told = Telling::Versions { is_owner, mark: Fingerprint(9), versions };
+        [Telling::Same, Telling::Unknown, told].iter().for_each(|telling| telling.write(&mut tellings));
+    }
+    visit(Message::BundleRead(QuestionList::written(&questions)));
+    visit(Message::BundleReply(TellingList::written(&tellings)));
     for is_owner in [false, true] {
         visit(Message::VersionReply { is_owner, versions });
         for object in [None, Some(&[][..]), Some(object)] {

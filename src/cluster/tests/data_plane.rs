@@ -4,6 +4,7 @@
 
 mod basics;
 mod batches;
+mod bundles;
 mod claims;
 mod exchanges;
 mod facts;

@@ -31,6 +31,7 @@ const FIGURES: [Figure; REPLICATION_METRICS] = [
     (Metric::CoordinatorBusy, |counters| counters.busy),
     (Metric::SiblingsWarned, |counters| counters.siblings_warned),
     (Metric::SiblingsRefused, |counters| counters.siblings_refused),
+    (Metric::QuestionBundles, |counters| counters.bundles),
     (Metric::MergedReads, |counters| counters.merged_reads),
     (Metric::ReadRepairs, |counters| counters.read_repairs),
     (Metric::ReadRepairsSkipped, |counters| counters.read_repairs_skipped),

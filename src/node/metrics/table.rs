@@ -123,6 +123,7 @@ metrics! {
     Counter CoordinatorBusy "coordinator_busy" "Clients that were refused because too much was under way";
     Counter SiblingsWarned "siblings_warned" "Writes after which a key had many siblings";
     Counter SiblingsRefused "siblings_refused" "Writes that were refused because of too many siblings";
+    Counter QuestionBundles "question_bundles" "Messages in which reads asked another owner together";
     Counter MergedReads "merged_reads" "Reads for which objects were fetched because versions differed";
     Counter ReadRepairs "read_repairs" "Objects sent to owners that a read found stale";
     Counter ReadRepairsSkipped "read_repairs_skipped" "Read repairs that were left to anti-entropy because there were too many";

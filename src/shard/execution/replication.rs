@@ -218,9 +218,12 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// Sends and answers.
+    /// Sends and answers. The questions that reads have gathered leave, too.
     pub fn carry_out(&mut self, core: &mut Core, answers: &mut impl Answers) {
-        while !self.replication.effects.list().is_empty() {
+        while !self.replication.effects.list().is_empty() || self.replication.shard.gathers_questions() {
+            if self.replication.shard.gathers_questions() {
+                self.tell(core, Event::TurnEnds);
+            }
             let Replication { effects, spare, carried, .. } = &mut self.replication;
             assert_eq!(*carried, effects.list().len(), "the store's part is carried out at once");
             *carried = 0;

@@ -226,6 +226,8 @@ pub struct Setup {
     pub cores: u16,
     /// Who owns what, and who has it.
     pub known: Rc<Known>,
+    /// The nodes that answer bundles of questions, and how many cores each has as far as this one knows.
+    pub bundles_for: Vec<(NodeId, u16)>,
     /// Its limits.
     pub limits: Limits,
     /// Differs from that of every other life of the node.
@@ -264,6 +266,8 @@ pub trait Protocol<S: Store> {
     fn follow(&mut self, now: Now, known: Rc<Known>, decided: u64, store: &mut S, effects: &mut Effects);
     /// Requests that are under way and repairs, hints and the like that wait: what has to be bounded.
     fn load(&self) -> Load;
+    /// Whether reads wait for the end of a turn.
+    fn gathers_questions(&self) -> bool;
     /// Whether the next life may go on stamping as this actor.
     fn may_keep_actor(&self, actor: Actor) -> bool;
     /// What its exchanges came to so far.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use annulus_cluster::effect::Effects;
 use annulus_cluster::event::{Event, Now};
 use annulus_cluster::ids::{NodeId, Session};
-use annulus_cluster::message::{ExchangeMessage, Message, Unverified};
+use annulus_cluster::message::{ExchangeMessage, Message, Telling, Unverified};
 use annulus_cluster::route_table::RouteTable;
 use annulus_cluster::shard::{Shard, Start};
 use annulus_cluster::store::{Store, Versions, VersionsView};
@@ -24,15 +24,17 @@ struct View {
     own: NodeId,
     known: Rc<Known>,
     up: BTreeSet<NodeId>,
+    bundles_for: Vec<(NodeId, u16)>,
     table: RouteTable,
 }
 
 impl View {
     /// All answer.
-    fn new(own: NodeId, known: Rc<Known>) -> Self {
+    fn new(own: NodeId, known: Rc<Known>, bundles_for: Vec<(NodeId, u16)>) -> Self {
         let up = known.ring.nodes().collect();
-        let table = RouteTable::with_holdings(own, known.ring.placed(), &known.holdings, &up);
-        Self { own, known, up, table }
+        let table =
+            RouteTable::with_holdings(own, known.ring.placed(), &known.holdings, &up).with_bundles_for(&bundles_for);
+        Self { own, known, up, bundles_for, table }
     }
 
     fn on_liveness(&mut self, node: NodeId, up: bool) {
@@ -46,7 +48,8 @@ impl View {
 
     fn make(&mut self) {
         let Known { ring, holdings } = &*self.known;
-        self.table = RouteTable::with_holdings(self.own, ring.placed(), holdings, &self.up);
+        self.table =
+            RouteTable::with_holdings(self.own, ring.placed(), holdings, &self.up).with_bundles_for(&self.bundles_for);
     }
 }
 
@@ -60,7 +63,7 @@ impl<S: Store> Protocol<S> for Production {
     fn new(setup: Setup) -> Self {
         let session = Session(setup.node.raw() << 40 | u64::from(setup.life) << 8 | u64::from(setup.core));
         let start = Start { node: setup.node, session, earlier_actor: setup.earlier_actor, limits: setup.limits };
-        Self { shard: Shard::new(start), view: View::new(setup.node, setup.known) }
+        Self { shard: Shard::new(start), view: View::new(setup.node, setup.known, setup.bundles_for) }
     }
 
     fn on_event(&mut self, now: Now, event: Event<'_>, store: &mut S, effects: &mut Effects) {
@@ -74,6 +77,10 @@ impl<S: Store> Protocol<S> for Production {
         self.view.known = known;
         self.view.make();
         self.shard.follow(now, decided, store, &self.view.table, effects);
+    }
+
+    fn gathers_questions(&self) -> bool {
+        self.shard.gathers_questions()
     }
 
     fn may_keep_actor(&self, actor: annulus_object::Actor) -> bool {
@@ -148,6 +155,19 @@ fn describe(message: &Message<'_>) -> Described {
         Message::VersionRead { .. } => plain("which versions have you?".to_owned()),
         Message::VersionReply { versions, is_owner } => {
             told("versions:", dots_of(versions), if *is_owner { String::new() } else { " (no owner)".to_owned() })
+        }
+        Message::BundleRead(questions) => {
+            told("have you just", questions.iter().filter_map(|question| question.dot).collect(), "?".to_owned())
+        }
+        Message::BundleReply(tellings) => {
+            let word = |telling| match telling {
+                Telling::Same => "the same".to_owned(),
+                Telling::Unknown => "cannot tell".to_owned(),
+                Telling::Versions { is_owner, versions, .. } => {
+                    format!("{:?}{}", dots_of(versions.bytes()), if is_owner { "" } else { " (no owner)" })
+                }
+            };
+            plain(tellings.iter().map(word).collect::<Vec<_>>().join("; "))
         }
         Message::ObjectRead { .. } => plain("give me all of it".to_owned()),
         Message::ObjectReply { object, .. } => match object {

@@ -61,6 +61,8 @@ const PROBE: Instant = 50 * MILLISECOND;
 enum Happening {
     /// Time has passed for a core.
     Tick { node: usize, core: usize, life: u32 },
+    /// A core has nothing more to do for now.
+    TurnEnds { node: usize, core: usize, life: u32 },
     /// Something of a core's disk ends.
     Disk { node: usize, core: usize, life: u32 },
     /// A packet that waited for its node.
@@ -114,6 +116,7 @@ impl Happening {
     fn process(&self) -> Option<usize> {
         match self {
             Happening::Tick { node, .. }
+            | Happening::TurnEnds { node, .. }
             | Happening::Disk { node, .. }
             | Happening::Probe { node }
             | Happening::Ring { node, .. }
@@ -277,6 +280,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
         match happening {
             Happening::Tick { node, core, life } => self.on_tick(node, core, life),
+            Happening::TurnEnds { node, core, life } => self.on_turn_end((node, core), life),
             Happening::Disk { node, core, life } => self.on_disk(node, core, life),
             Happening::Packet(packet) => self.on_packet(packet),
             Happening::Probe { node } => self.on_probe(node),

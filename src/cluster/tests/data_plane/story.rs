@@ -83,6 +83,8 @@ pub fn message(bytes: &[u8]) -> String {
         Message::WriteReply(WriteOutcome::Refused(why)) => format!("refused: {why:?}"),
         Message::VersionRead { key, .. } => format!("versions of {}?", text(key)),
         Message::VersionReply { versions: bytes, .. } => format!("versions: {}", versions(bytes)),
+        Message::BundleRead(questions) => format!("the same of {} keys?", questions.iter().count()),
+        Message::BundleReply(tellings) => format!("{:?}", tellings.iter().collect::<Vec<_>>()),
         Message::ObjectRead { key, .. } => format!("all of {}?", text(key)),
         Message::ObjectReply { object: None, .. } => "cannot tell".to_owned(),
         Message::ObjectReply { object: Some(bytes), .. } => object(bytes),

@@ -165,3 +165,16 @@ fn few_commands_wait() {
     world.settle();
     assert!(!world.told.contains_key(&again), "the others have ended");
 }
+
+#[test]
+fn a_fallback_is_asked_though_another_answer_comes_just_before_the_timer() {
+    let mut world = World::new(4);
+    world.quorum.w = 3;
+    world.cuts.insert((0, 2));
+    let client = world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+    // C is overdue, and its timer has not passed yet.
+    world.steady_us += world.limits.reroute_after_us + 1;
+    world.settle();
+    world.wait(40);
+    assert!(matches!(world.told.get(&client), Some(Told::Written { .. })), "{:?}", world.told);
+}

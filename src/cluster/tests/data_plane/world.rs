@@ -146,6 +146,7 @@ impl World {
             heirs: Vec::new(),
             guests: Vec::new(),
             successors: 0,
+            has_bundles: false,
         };
         let mut world = World {
             nodes: Vec::new(),

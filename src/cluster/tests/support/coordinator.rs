@@ -59,8 +59,8 @@ impl Store for OneValue {
     fn hint_count(&self, _: NodeId) -> usize {
         0
     }
-    fn partition_from(&self, _: PartitionId) -> Option<PartitionId> {
-        None
+    fn partition_from(&self, from: PartitionId) -> Option<PartitionId> {
+        Some(from)
     }
     fn open_epoch(&mut self, _: u64, _: u32) {}
     fn root_at(&self, _: PartitionId, _: u64) -> u128 {

@@ -25,6 +25,17 @@ impl Store for PlainStore {
         self.visible.get(&place).into_iter().for_each(|kept| tell_versions(&kept.object, versions));
     }
 
+    /// Most objects are in memory, so that reads go the short way and the long one.
+    fn object_at_once(&mut self, home: Home, key: &Key<'_>, out: &mut Vec<u8>) -> bool {
+        let is_in_memory = !self.disk.borrow_mut().random.one_in(4);
+        self.visible
+            .get(&(key.hash, home))
+            .filter(|_| is_in_memory)
+            .into_iter()
+            .for_each(|kept| kept.object.encode(out));
+        is_in_memory
+    }
+
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets) {
         targets.clear();
         let places = self.visible.range((key.hash, FIRST_HOME)..=(key.hash, LAST_HOME));

@@ -36,6 +36,10 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.drive((node, core), Event::Tick, None)
     }
 
+    pub(super) fn on_turn_end(&mut self, place: Place, life: u32) -> Result<(), Violation> {
+        if self.machines[place.0].is_up_as(life) { self.drive(place, Event::TurnEnds, None) } else { Ok(()) }
+    }
+
     pub(super) fn on_packet(&mut self, packet: Packet) -> Result<(), Violation> {
         let (node, machine) = (packet.to, &self.machines[packet.to]);
         self.trace.note(3, (packet.from as u64) << 32 | node as u64);
@@ -132,7 +136,13 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let machine = &mut self.machines[node];
         let (life, now) = (machine.life, machine.clock.read(self.now));
         let driven = &mut machine.cores[core];
+        let gathered = driven.protocol.gathers_questions();
         run(&mut driven.protocol, now, &mut driven.store, &mut effects);
+        if !gathered && driven.protocol.gathers_questions() {
+            // Turns are long, so that the few clients' reads meet each other and writes.
+            self.agenda
+                .add(self.now + self.turns.between(1, 3 * MILLISECOND), Happening::TurnEnds { node, core, life });
+        }
         let stamps = driven.store.take_stamps();
         let load = driven.protocol.load();
         driven.count(&mut self.tally);

@@ -222,6 +222,9 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             self.lose_holdings(node);
         }
         let (now, limits) = (self.now, &self.shape.limits);
+        // One node in four stands for an older one. What this life knows of the others' cores is outdated when they change.
+        let peers = self.machines.iter().enumerate().filter(|(peer, _)| !(self.shape.clients + peer).is_multiple_of(4));
+        let bundles_for: Vec<_> = peers.map(|(peer, machine)| (node_id(peer), machine.cores_wanted)).collect();
         let machine = &mut self.machines[node];
         let known = Rc::clone(&machine.known);
         assert_eq!(machine.state, State::Down, "a process starts once");
@@ -250,8 +253,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let (actor, clock) = (machine.actor(node), machine.meta.clock);
         let stores = machine.disk.open(Opening { cores, actor, interrupted, clock, now: machine.clock.read(now) });
         let protocol = |core| {
-            let (known, limits) = (Rc::clone(&known), limits.clone());
-            P::new(Setup { node: node_id(node), core, cores, known, limits, life, earlier_actor })
+            let (known, bundles_for, limits) = (Rc::clone(&known), bundles_for.clone(), limits.clone());
+            P::new(Setup { node: node_id(node), core, cores, known, bundles_for, limits, life, earlier_actor })
         };
         let cores = stores.into_iter().zip(0..).map(|(store, core)| Core {
             store: Watched::new(store),

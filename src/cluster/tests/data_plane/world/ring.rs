@@ -23,6 +23,8 @@ pub struct Ring {
     /// Nodes without a seat that have some of it, and how many of them, the first ones, have all.
     pub guests: Vec<NodeId>,
     pub successors: usize,
+    /// Whether the others answer bundles of questions.
+    pub has_bundles: bool,
 }
 
 impl Routes for Ring {
@@ -59,6 +61,10 @@ impl Routes for Ring {
             can_take_over: has_heirs,
             ..Standing::default()
         }
+    }
+
+    fn core_for_bundles(&self, _: NodeId, _: PartitionId) -> Option<u16> {
+        self.has_bundles.then_some(0)
     }
 
     fn is_up(&self, node: NodeId) -> bool {

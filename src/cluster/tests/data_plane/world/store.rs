@@ -51,12 +51,16 @@ pub struct ModelStore {
     pub keeps_clock: bool,
     pub takes_writes: bool,
     pub is_stable: bool,
+    /// Objects are given without a read of the disk.
+    pub is_in_memory: bool,
     /// Up to here everything that is not there was forgotten.
     pub floor: Clock,
     /// Others were told that there are no hints up to here.
     pub low: Clock,
     /// The core has the partitions from [`PARTITION`] up to this one. Only the first has keys.
     pub last_partition: PartitionId,
+    /// It has none of them.
+    pub is_of_other_core: bool,
 }
 
 /// The name of a hint: not the key's hash, but in the same order.
@@ -79,6 +83,8 @@ impl ModelStore {
             keeps_clock: true,
             takes_writes: true,
             is_stable: true,
+            is_in_memory: false,
+            is_of_other_core: false,
             floor: Clock::ZERO,
             low: Clock::ZERO,
             last_partition: PARTITION,
@@ -251,6 +257,11 @@ impl Store for ModelStore {
         }
     }
 
+    fn object_at_once(&mut self, home: Home, key: &Key<'_>, out: &mut Vec<u8>) -> bool {
+        self.object(home, key.hash).filter(|_| self.is_in_memory).into_iter().for_each(|object| object.encode(out));
+        self.is_in_memory
+    }
+
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets) {
         targets.clear();
         targets.extend(self.hinted().filter(|hint| hint.1 == key.hash).map(|hint| hint.0));
@@ -281,7 +292,7 @@ impl Store for ModelStore {
     }
 
     fn partition_from(&self, from: PartitionId) -> Option<PartitionId> {
-        (from <= self.last_partition).then_some(from.max(PARTITION))
+        (from <= self.last_partition).then_some(from.max(PARTITION)).filter(|_| !self.is_of_other_core)
     }
 
     fn has_any(&self, partition: PartitionId) -> bool {
