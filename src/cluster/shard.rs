@@ -383,8 +383,10 @@ impl Parts {
         let is_same = header.fingerprint == turn.routes.standing(header.partition).mark;
         turn.common.counters.ring_differs += u64::from(!is_same);
         let partition = header.partition;
+        let is_foreign = turn.store.partition_from(partition) != Some(partition);
         match message {
             Message::BundleRead(questions) => self.replica.on_bundle(turn, from, &header, questions),
+            _ if is_foreign => refuse_foreign(turn, from, &header, &message),
             Message::Write { target, hash, key, object, is_claimed, .. } => {
                 let key = Key { bytes: key, partition, hash };
                 self.replica.on_write(turn, (from, &header), (target, is_claimed), &key, object);
@@ -546,6 +548,21 @@ impl Parts {
             return None;
         }
         Some(turn.now.steady_us + (deadline_ms - now_ms).min(FORWARD_MS_MAX) * 1000)
+    }
+}
+
+/// A message is about another core's partition: this node has started with another number of cores, and its sender has not heard yet.
+/// A write, or a command that was passed on, goes elsewhere at once. Whoever has asked anything else asks others after a while.
+fn refuse_foreign(turn: &mut Turn<'_>, from: NodeId, header: &Header, message: &Message<'_>) {
+    match message {
+        Message::Write { .. } => {
+            turn.reply(from, header, &Message::WriteReply(WriteOutcome::Refused(Refusal::Busy)));
+        }
+        Message::ForwardPut(_) | Message::ForwardGet { .. } => {
+            let outcome = ForwardOutcome::NotCarriedOut(NotCarriedOut::NotCoordinating);
+            turn.answer_forward(origin(from, header), header.partition, outcome);
+        }
+        _ => turn.common.counters.late_replies += 1,
     }
 }
 

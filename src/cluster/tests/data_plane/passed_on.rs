@@ -195,3 +195,14 @@ fn who_hears_nobody_in_time_waits_for_those_that_were_asked() {
     }
     assert!(matches!(world.told[&put], Told::Written { .. }), "{:?}", world.told[&put]);
 }
+
+#[test]
+fn a_core_that_is_sent_another_ones_partition_takes_nothing_and_nobody_waits_for_it() {
+    let mut world = World::new(4);
+    // A has started with more cores, and this one is no longer that of the key.
+    world.nodes[0].store.is_of_other_core = true;
+    let put = world.put(ASKED, b"k", &blind());
+    world.settle();
+    assert_eq!(coordinator(&world, put), Some(2));
+    assert!(values(&world.owned(0, b"k")).is_empty() && counters(&world, 1).sloppy_copies == 1);
+}
