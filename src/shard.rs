@@ -211,7 +211,7 @@ impl<D: Disk> Shard<D> {
 
     /// Where a client is in the middle of a long request, lets `receive` append more of it: see [`Clients::receive_rest`].
     #[inline]
-    pub fn maybe_receive_rest(&mut self, connection: ConnectionId, receive: impl FnOnce(&mut Vec<u8>, usize)) {
+    pub fn maybe_receive_rest(&mut self, connection: ConnectionId, receive: impl FnOnce(&mut Vec<u8>, usize, bool)) {
         if !self.links.peers.owns(connection) && self.clients.receive_rest(&mut self.core, connection, receive) {
             self.on_received(connection, &[]);
         }

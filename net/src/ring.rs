@@ -39,6 +39,9 @@ pub use event::{Event, RingAddress, StableBytes, Wait};
 pub use limits::RingLimits;
 pub use sockets::ConnectionId;
 
+/// `IORING_RECVSEND_POLL_FIRST`.
+const RECEIVE_POLL_FIRST: u16 = 1;
+
 // What an operation is, in the top byte of its user data; the lower bytes say which one.
 const KIND_SHIFT: u32 = 56;
 const KIND_ACCEPT: u64 = 1;
@@ -364,10 +367,12 @@ impl<B: StableBytes> Ring<B> {
     }
 
     fn arm_receive(&mut self, connection: ConnectionId) {
-        let (fd, group, is_single) = self.sockets.start_receive(connection);
+        let (fd, group, is_single, gathers) = self.sockets.start_receive(connection);
         // The kernel picks a buffer of the registered group for each arrival.
         let entry = if is_single {
             let receive = opcode::Recv::new(types::Fd(fd), std::ptr::null_mut(), 0).buf_group(group as u16);
+            // A first attempt without a wait would take the few bytes that are there.
+            let receive = receive.ioprio(if gathers { RECEIVE_POLL_FIRST } else { 0 });
             receive.build().flags(squeue::Flags::BUFFER_SELECT)
         } else {
             opcode::RecvMulti::new(types::Fd(fd), group as u16).build()

@@ -245,7 +245,9 @@ impl Driver {
             match event {
                 Event::Received { connection, bytes } => {
                     shard.on_received(connection, bytes);
-                    shard.maybe_receive_rest(connection, |input, due| ring.receive_into(connection, input, due));
+                    shard.maybe_receive_rest(connection, |input, missing, gathers| {
+                        ring.receive_into(connection, input, missing, gathers)
+                    });
                 }
                 Event::Sent { connection, buffer, result } => shard.on_sent(connection, buffer, result.is_ok()),
                 Event::File { operation, buffer, result } => shard.on_disk(completion(operation, buffer, result)),

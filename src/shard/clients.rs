@@ -233,7 +233,9 @@ impl Clients {
             session.input = Vec::new();
         } else {
             session.consume_input(consumed);
-            session.input.reserve(rest.len() + needed);
+            // Room for a long request is made when its rest is received.
+            let is_long = session.input.len() + rest.len() + needed >= limits::LONG_REQUEST_BYTES;
+            session.input.reserve(rest.len() + if is_long { 0 } else { needed });
             session.input.extend_from_slice(rest);
         }
         self.count_input(index);
@@ -253,24 +255,26 @@ impl Clients {
     }
 
     /// Lets `receive` append to a long request that has not arrived whole, which saves a copy; whether it has. It is told how many bytes
-    /// may be waited for together.
+    /// are missing, and whether they may be waited for together.
     #[inline]
     pub fn receive_rest(
         &mut self,
         core: &mut Core,
         connection: ConnectionId,
-        receive: impl FnOnce(&mut Vec<u8>, usize),
+        receive: impl FnOnce(&mut Vec<u8>, usize, bool),
     ) -> bool {
-        let session = self.sessions.get_mut(self.sessions.of(connection));
+        let index = self.sessions.of(connection);
+        let session = self.sessions.get_mut(index);
         let (before, needed) = (session.input.len(), session.needed_bytes);
         if needed == 0 || before + needed < limits::LONG_REQUEST_BYTES || session.is_over() {
             return false;
         }
         // A slow client would seem idle while its bytes gather.
-        receive(&mut session.input, if core.runtime.timeout_s == 0 { needed } else { 0 });
+        receive(&mut session.input, needed, core.runtime.timeout_s == 0);
         let bytes = (session.input.len() - before) as u64;
         session.requester.client.bytes_in += bytes;
         core.counts.add(Metric::ReceivedBytes, bytes);
+        self.count_input(index);
         bytes > 0
     }
 

@@ -83,17 +83,17 @@ impl<B: StableBytes> Ring<B> {
         self.attempted_sends = attempted;
     }
 
-    /// Appends what has arrived behind the last `Event::Received` to the room that `buffer` has, at once. The caller can do nothing with
-    /// fewer than `due` bytes, so the next event may wait for the rest of these.
+    /// Appends what has arrived behind the last `Event::Received` to `buffer`, at once, and makes room there for the `missing` bytes.
+    /// The caller can do nothing with fewer. So with `gathers` they may be left in the socket, and the next event may wait for them.
     ///
     /// Bytes keep their order only while no receive is armed. So the first call takes nothing: from then on, and while calls
     /// follow, the connection has one arrival in a turn. An end of the connection is left to the next receive.
-    pub fn receive_into(&mut self, connection: ConnectionId, buffer: &mut Vec<u8>, due: usize) {
+    pub fn receive_into(&mut self, connection: ConnectionId, buffer: &mut Vec<u8>, missing: usize, gathers: bool) {
         if self.sockets.receive_singly(connection) {
             self.cancel_receive(connection);
         }
-        if self.sockets.wants_receive(connection) && buffer.len() < buffer.capacity() {
-            self.sockets.receive_now(connection, buffer, due);
+        if self.sockets.wants_receive(connection) {
+            self.sockets.receive_now(connection, buffer, missing, gathers);
         }
     }
 

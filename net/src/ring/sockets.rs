@@ -6,6 +6,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use rustix::buffer::spare_capacity;
+use rustix::io::ioctl_fionread;
 use rustix::net::{RecvFlags, Shutdown, recv};
 
 use super::provided::Group;
@@ -124,13 +125,28 @@ impl Sockets {
         self.slots[connection.index()].as_mut().expect("an id is used only until its Closed event")
     }
 
-    /// Takes what is there of the `due` bytes, or more; the next receive waits for the rest.
-    pub(super) fn receive_now(&mut self, connection: ConnectionId, buffer: &mut Vec<u8>, due: usize) {
+    /// Takes what is there of the `missing` bytes, or more. With `gathers` the next receive waits for the rest.
+    pub(super) fn receive_now(
+        &mut self,
+        connection: ConnectionId,
+        buffer: &mut Vec<u8>,
+        missing: usize,
+        gathers: bool,
+    ) {
         let socket = self.get_mut(connection);
         assert!(!socket.receiving && socket.singles > 0, "no earlier bytes are on their way");
+        let (least, most) = GATHERED_BYTES;
+        // Memory that is taken when all can come at once is that of the request before, and still in the cache. A wait may end
+        // early where the kernel is short of memory, so there is only one.
+        let may_wait = gathers && (least..=most).contains(&missing) && socket.low_water == 1;
+        if may_wait && ioctl_fionread(&socket.fd).is_ok_and(|there| there < missing as u64) {
+            socket.awaited = missing;
+            return;
+        }
+        buffer.reserve(missing);
         let taken = recv(&socket.fd, spare_capacity(buffer), RecvFlags::DONTWAIT).map_or(0, |(bytes, _)| bytes);
-        let (rest, (least, most)) = (due.saturating_sub(taken), GATHERED_BYTES);
-        socket.awaited = if rest < least { 1 } else { rest.min(most) };
+        let rest = missing.saturating_sub(taken);
+        socket.awaited = if gathers && rest >= least { rest.min(most) } else { 1 };
     }
 
     /// The next arrivals have a receive each. True when the armed receive must be cancelled for that.
@@ -140,8 +156,8 @@ impl Sockets {
         std::mem::replace(&mut socket.singles, MISFITS_MAX) == 0 && socket.receiving
     }
 
-    /// The descriptor, the buffers, and whether the receive ends with its first arrival.
-    pub(super) fn start_receive(&mut self, connection: ConnectionId) -> (RawFd, Group, bool) {
+    /// The descriptor, the buffers, whether the receive ends with its first arrival, and whether it waits for many bytes.
+    pub(super) fn start_receive(&mut self, connection: ConnectionId) -> (RawFd, Group, bool, bool) {
         let socket = self.get_mut(connection);
         assert!(!socket.receiving, "one receive is armed at a time");
         socket.receiving = true;
@@ -149,7 +165,7 @@ impl Sockets {
         if awaited != socket.low_water && set_low_water(&socket.fd, awaited) {
             socket.low_water = awaited;
         }
-        (socket.fd.as_raw_fd(), socket.group, socket.singles > 0)
+        (socket.fd.as_raw_fd(), socket.group, socket.singles > 0, socket.low_water > 1)
     }
 
     /// Bytes have arrived that this group would suit. True when the armed receive must be cancelled, so that the next one uses it.

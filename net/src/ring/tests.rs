@@ -215,7 +215,7 @@ fn a_large_send_to_a_slow_reader_arrives_whole_and_ends_once() {
 
 #[test]
 fn long_messages_that_are_taken_past_the_ring_keep_their_order_and_hold_up_no_short_one() {
-    const LENGTHS: [usize; 11] = [3 << 20, 1, 300_000, 40_000, 1, 1, 1, 1, 1, 5 << 20, 2];
+    const LENGTHS: [usize; 13] = [3 << 20, 1, 300_000, 900_000, 1 << 20, 40_000, 1, 1, 1, 1, 1, 5 << 20, 2];
     let mut bench = Bench::new(&RingLimits::PRODUCTION);
     let (mut client, id) = bench.connect();
     let writer = thread::spawn(move || {
@@ -228,7 +228,7 @@ fn long_messages_that_are_taken_past_the_ring_keep_their_order_and_hold_up_no_sh
     let (began, mut taken_past) = (Instant::now(), 0);
     // Until so many bytes are there, or the client has gone.
     let mut receive = |ring: &mut Ring<Block>, length: usize| {
-        let mut message = Vec::with_capacity(length);
+        let mut message = Vec::new();
         while message.len() < length {
             assert!(began.elapsed() < DEADLINE, "{} of {length} bytes have come", message.len());
             ring.turn(Wait::AtMost(Duration::from_millis(20))).unwrap();
@@ -240,7 +240,7 @@ fn long_messages_that_are_taken_past_the_ring_keep_their_order_and_hold_up_no_sh
                 }
                 let before = message.len();
                 if before < length {
-                    ring.receive_into(id, &mut message, length - before);
+                    ring.receive_into(id, &mut message, length - before, true);
                     taken_past += message.len() - before;
                 }
             }
