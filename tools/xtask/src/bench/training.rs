@@ -32,10 +32,12 @@ pub fn run(programs: &Programs, scratch: &Path) -> Result<(), String> {
     let memory = ["--durability", "memory"];
     // A short log and a small cache, so that drains, compactions and reads of the disk come soon.
     let disk = ["--durability", "sync", "--hot-log-bytes", "64mb", "--cache", "16mb"];
+    let one_copy = ["--durability", "sync", "--read-quorum", "1"];
     let setups = [
         node("in memory", &memory),
         node("two cores", &memory).with_cores("2"),
         node("on disk", &disk),
+        node("reads of one copy", &one_copy).replicated(),
         node("three nodes", &disk[..2]).replicated().with_spares(1),
     ];
     let has_cpus = |setup: &&Setup| setup.cores == "1" || programs.second_cpu != programs.server_cpu;
@@ -45,7 +47,7 @@ pub fn run(programs: &Programs, scratch: &Path) -> Result<(), String> {
         let mut server = Server::start(programs, setup, &data)?;
         load::preload(programs, &mut server, KEYS, VALUE_BYTES, scratch)?;
         requests(programs, &mut server, scratch)?;
-        if setup.copies > 1 {
+        if setup.spares > 0 {
             let torture = Torture { seconds: 3, rate: None, clients: CONNECTIONS, keys: 2_000, seed: 0 };
             torture.run(programs, &mut server, scratch, |_, _| Ok(()))?.failure.map_or(Ok(()), Err)?;
             moving::change(&server, "JOIN")?;
