@@ -227,6 +227,20 @@ fn the_last_copies_stay_while_there_are_too_few_members() {
 }
 
 #[test]
+fn a_member_that_announces_what_it_has_not_told_may_have_anything() {
+    let (mut nodes, partition) = Nodes::joined();
+    nodes.holdings.push(Holdings::new(node(4), PARTITIONS, 3));
+    nodes.give(4, Role::Active);
+    nodes.announce(4, SAYS_SINCE_VERSION);
+    [0, 4].into_iter().for_each(|index| nodes.hear(index));
+    // Only its digest is new in the next map.
+    nodes.announce(4, SAYS_SINCE_VERSION);
+    assert!(nodes.holdings[0].row(partition).ghosts.is_empty());
+    nodes.holdings[0].on_map(&nodes.map, &mut Clocks { clock: &mut nodes.clock, unix_ms: 1_000 });
+    assert_eq!(nodes.holdings[0].row(partition).ghosts.as_slice(), [node(4)]);
+}
+
+#[test]
 fn what_is_stored_is_what_is_known() {
     let (nodes, _) = Nodes::joined();
     for (index, holdings) in nodes.holdings.iter().enumerate() {

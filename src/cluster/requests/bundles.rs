@@ -32,6 +32,8 @@ use crate::turn::{Origin, Turn};
 
 /// A bundle leaves once its keys and objects have so many bytes.
 const BYTES_MAX: usize = 64 << 10;
+/// Memory that a bundle keeps for the next one: enough for a full one of short values.
+const KEEP_BYTES: usize = 32 << 10;
 
 /// The bundles of a core.
 pub(super) struct Bundles {
@@ -186,7 +188,7 @@ impl Bundles {
     fn send(&mut self, turn: &mut Turn<'_>, at: usize) {
         let (peer, _, id) = self.open.remove(at);
         let bundle = self.all.get(id).expect("it is open");
-        let Some(first) = bundle.reads.first() else { return self.release(turn, id) };
+        let Some(first) = bundle.reads.first() else { return self.release(id) };
         let questions = Message::BundleRead(QuestionList::written(&bundle.questions));
         let message = turn.write_message(first.partition, id.request(), &questions);
         turn.wait_for(peer, id.request());
@@ -196,12 +198,12 @@ impl Bundles {
         self.timers.set(id.slot(), bundle.reads.iter().map(|read| read.deadline_us).fold(late_us, u64::min));
     }
 
-    fn release(&mut self, turn: &Turn<'_>, id: Handle) {
+    fn release(&mut self, id: Handle) {
         let bundle = self.all.get(id).expect("it is under way");
         bundle.reads.clear();
         bundle.questions.clear();
         bundle.bytes.clear();
-        shrink(&mut bundle.bytes, turn.common.limits.buffer_keep_bytes);
+        shrink(&mut bundle.bytes, KEEP_BYTES);
         self.timers.clear(id.slot());
         self.all.release(id);
     }
@@ -290,7 +292,7 @@ impl Requests {
             }
         }
         *self.bundles.all.get(id).expect("it is under way") = bundle;
-        self.bundles.release(turn, id);
+        self.bundles.release(id);
     }
 
     /// The reads of bundles whose answers are late go on by themselves.
@@ -299,7 +301,7 @@ impl Requests {
             let id = self.bundles.all.at(slot).expect("a deadline is of a bundle under way");
             let bundle = self.bundles.all.get(id).expect("it is there");
             if bundle.is_late {
-                self.bundles.release(turn, id);
+                self.bundles.release(id);
                 continue;
             }
             let mut bundle = std::mem::take(bundle);

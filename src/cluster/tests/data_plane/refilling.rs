@@ -263,6 +263,18 @@ fn nothing_is_deleted_before_the_node_has_stored_that_it_has_none() {
 }
 
 #[test]
+fn few_partitions_are_closed_while_the_node_does_not_decide() {
+    let mut world = World::with_limits(2, limits());
+    let heir = world.nodes[0].ring.owners[1];
+    for node in &mut world.nodes {
+        (node.ring.heirs, node.store.last_partition) = (vec![heir], PARTITION + 99);
+    }
+    world.follow_all();
+    world.wait(5_000);
+    assert_eq!(world.nodes[0].decided, 8 + 32, "those that are offered at a time, and those that may wait");
+}
+
+#[test]
 fn a_holder_waits_for_the_one_that_goes_before_it_but_not_for_ever() {
     let mut world = World::with_limits(3, limits());
     let heir = world.nodes[0].ring.owners[2];

@@ -477,7 +477,7 @@ impl World {
                 self.nodes[index].dirty.push(*target);
                 self.heard.push(Heard::Dirty { node: index, target: *target });
             }
-            Effect::Report { number, .. } => self.nodes[index].decided = *number,
+            Effect::Report { number, .. } => self.nodes[index].decided = self.nodes[index].decided.max(*number),
             Effect::Drop { .. } => assert!(!self.nodes[index].ring.heirs.is_empty(), "owners do not change here"),
             Effect::ReadRecords { token, from, .. } => store.batch_reads.push_back((*token, *from)),
             Effect::TakeRecords { token, records, .. } => {
