@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use annulus_cluster::event::Event;
+use annulus_cluster::holdings::DATABASES_SINCE_VERSION;
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::membership::{Membership, Role};
 use annulus_cluster::message::{Header, Message};
@@ -89,7 +90,9 @@ impl Fleet {
         for (at, cluster) in self.nodes.iter().enumerate() {
             let (node, clock) = (node_id(at), Clock::from_raw(7).unwrap());
             let mut announced = announced(&cluster.node.config, 1, cluster.cores.len() as u16);
-            announced.version -= u32::from(self.old == Some(at));
+            if self.old == Some(at) {
+                announced.version = DATABASES_SINCE_VERSION - 1;
+            }
             announced.peers.port += at as u16;
             announced.clients.port += 100 * at as u16;
             map.announce(node, clock, announced).unwrap();

@@ -69,7 +69,7 @@ struct Arguments {
     known: bool,
     /// With --hunt: the seeds that catch them become the known ones
     #[cfg(feature = "mutations")]
-    #[arg(long, requires = "hunt", conflicts_with = "known")]
+    #[arg(long, requires = "hunt", conflicts_with_all = ["known", "mutation"])]
     remember: bool,
 }
 
