@@ -90,13 +90,22 @@ impl<D: Disk> Engine<D> {
         };
         // Two siblings may have one clock, of which only the larger actor's is shown.
         let dot = Dot::new(entry.clock, version_of(&self.actors, &self.side, key.partition, &entry).0);
+        let Self { cache, resident, segments, partition_files, side, .. } = self;
+        // An earlier record of the key has the same dot where only older siblings have come or gone since.
+        let has_same_siblings = |record: &RecordRef<'_>| {
+            if !entry.has_siblings() {
+                return !record.has_siblings();
+            }
+            let siblings = side.get(key.partition, hash).expect("an entry with siblings has a row").siblings;
+            record.has_siblings() && record.siblings().map(|one| one.dot).eq(siblings.iter().map(|one| one.dot))
+        };
         if let Some(fetched) = fetched {
             let record = fetched.view();
-            if record.dot() == dot {
+            // The entry's own record may have more siblings: some leave the index when they end.
+            if record.dot() == dot && (fetched.place == Some(entry.place) || has_same_siblings(&record)) {
                 return shown_of(record, key, now_ms);
             }
         }
-        let Self { cache, resident, segments, partition_files, .. } = self;
         let in_log = (!entry.place.is_cold()).then(|| segments.get(entry.place.file));
         let resident = in_log.and_then(|segment| resident.bytes(&segment.resident, entry.place.offset()));
         if let Some((bytes, goes_soon)) = resident {
@@ -108,10 +117,10 @@ impl<D: Disk> Engine<D> {
             }
             return shown_of(record, key, now_ms);
         }
-        // The cache may hold an older version; the dot tells.
+        // The cache may hold an earlier record.
         if let Some(bytes) = cache.get(key.hash) {
             let record = RecordRef::checked_before(bytes);
-            if record.dot() == dot {
+            if record.dot() == dot && has_same_siblings(&record) {
                 return shown_of(record, key, now_ms);
             }
         }
@@ -342,7 +351,7 @@ impl<D: Disk> Engine<D> {
         if self.index.get(plan.partition, plan.hash).is_some_and(|entry| entry.clock == plan.clock) {
             self.cache.insert(record.hash(), Rc::clone(&bytes));
         }
-        Ok(Rc::new(Record::new(bytes)))
+        Ok(Rc::new(Record::read_at(Place::at(plan.file, plan.offset), bytes)))
     }
 }
 

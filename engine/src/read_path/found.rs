@@ -7,18 +7,24 @@ use std::rc::Rc;
 use annulus_object::{Clock, Dot};
 
 use crate::hot_log::Commit;
-use crate::index::IndexHash;
+use crate::index::{IndexHash, Place};
 use crate::record::RecordRef;
 
 /// A whole record, checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     bytes: Rc<[u8]>,
+    /// Where it was read from the disk, if it was.
+    pub(super) place: Option<Place>,
 }
 
 impl Record {
     pub(super) fn new(bytes: Rc<[u8]>) -> Self {
-        Self { bytes }
+        Self { bytes, place: None }
+    }
+
+    pub(super) fn read_at(place: Place, bytes: Rc<[u8]>) -> Self {
+        Self { bytes, place: Some(place) }
     }
 
     /// What it says.

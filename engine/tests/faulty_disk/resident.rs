@@ -4,6 +4,7 @@
 use crate::support::{Node, Random};
 use annulus_engine::Durability;
 use annulus_engine::disk::memory::MemoryDisk;
+use annulus_object::{Actor, Clock, Context, Dot, Object, Sibling};
 
 /// A store that keeps the newest 16 KiB of its log in memory, and 16 KiB of what is read.
 fn node(seed: u64) -> Node {
@@ -81,4 +82,26 @@ fn a_segment_that_is_used_again_shows_nothing_old() {
     node.known_keys().iter().for_each(|key| node.check(key));
     node.note_counts();
     assert!(node.told.recycled > 20 && node.told.disk_reads > 20, "{:?}", node.told);
+}
+
+#[test]
+fn a_cached_record_does_not_stand_for_a_later_one_with_an_older_sibling() {
+    let mut node = Node::closed(MemoryDisk::new(4), Durability::Sync);
+    (node.cache_bytes, node.is_alone) = (32 << 10, false);
+    node.open(1, None).unwrap();
+    let (start_ms, hour_ms) = (node.now_ms, 3_600_000);
+    let version = |writer: u64, value: &[u8], expires_at_ms| {
+        let dot = Dot::new(Clock::from_unix_ms(start_ms + writer, 0), Actor::new(writer, 1));
+        let sibling = Sibling { dot, expires_at_ms, value: Some(value.to_vec()), value_dot: None, ends_at_ms: 0 };
+        Object::single(sibling, Context::default())
+    };
+    let mut object = version(2, b"newer", start_ms + hour_ms);
+    for _ in 0..2 {
+        assert!(node.take(b"k", &object));
+        (0..60).for_each(|n| put(&mut node, &format!("key-{n}"), n));
+        assert_eq!(node.read(b"k").unwrap().as_deref(), Some(&b"newer"[..]));
+        object.merge(version(1, b"older", 0));
+    }
+    node.now_ms += hour_ms;
+    assert_eq!(node.read(b"k").unwrap().as_deref(), Some(&b"older"[..]));
 }
