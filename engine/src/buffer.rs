@@ -2,6 +2,8 @@
 
 use bytemuck::{Pod, Zeroable};
 
+use crate::prefetch::prefetch_bytes;
+
 /// Alignment, and unit of the capacity.
 pub const ALIGNMENT: usize = 4096;
 
@@ -76,6 +78,12 @@ impl AlignedBuffer {
         let before = self.len;
         self.resize(before + bytes.len());
         self.as_mut_slice()[before..].copy_from_slice(bytes);
+    }
+
+    /// Asks for the memory that the next `bytes` bytes will be written to, as far as the buffer has had it in use.
+    #[inline]
+    pub(crate) fn prefetch_behind(&self, bytes: usize) {
+        prefetch_bytes(&bytemuck::cast_slice(&self.blocks)[self.len..], bytes);
     }
 
     /// Forgets the bytes, keeps the memory.

@@ -20,6 +20,13 @@ use crate::write_path::{PendingWrite, commit_of};
 /// Records whose place in the index is asked for together.
 pub(crate) const WARM_RECORDS: u32 = 16;
 
+/// The records for which memory has yet to be asked: that which says where a key's slots are (`far`), and the slots (`near`). Both stay
+/// some records ahead of the one that is entered, so that its memory has come.
+pub(crate) struct Warming<'a> {
+    far: &'a [u8],
+    near: &'a [u8],
+}
+
 impl<D: Disk> Engine<D> {
     /// A frame's write has ended.
     pub(crate) fn on_log_write(&mut self, instance: usize, completion: Completion) {
@@ -53,11 +60,9 @@ impl<D: Disk> Engine<D> {
         let segment = self.segments.get_mut(written.file);
         let is_resident = self.resident.keep(payload, written.frame_offset, segment.bytes, &mut segment.resident);
         let mut offset = 0;
-        let mut warmed = 0;
-        for number in 0..written.records {
-            if number.is_multiple_of(WARM_RECORDS) {
-                warmed = self.warm_records(&payload[warmed..], written.records - number) + warmed;
-            }
+        let mut warming = self.begin_warming(payload);
+        for _ in 0..written.records {
+            self.warm_next(&mut warming);
             let record = RecordRef::checked_before(&payload[offset..]);
             let bytes = record.total_bytes();
             let place = Place::at(written.file, written.payload_offset() + offset as u64);
@@ -78,22 +83,34 @@ impl<D: Disk> Engine<D> {
         self.counts.bytes_written += frame_bytes(written.payload_bytes) as u64;
     }
 
-    /// Asks for the index' memory of the next records, all at once; gives their bytes.
-    pub(crate) fn warm_records(&self, payload: &[u8], records: u32) -> usize {
-        let mut offset = 0;
-        for is_near in [false, true] {
-            offset = 0;
-            for _ in 0..records.min(WARM_RECORDS) {
-                let record = RecordRef::checked_before(&payload[offset..]);
-                if record.kind() != Kind::Mark {
-                    self.index.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
-                    self.trees.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
-                    self.side.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
-                }
-                offset += record.total_bytes();
-            }
+    /// Asks for the index' memory of the first of some records; [`Engine::warm_next`] is to be called before each is entered.
+    pub(crate) fn begin_warming<'a>(&self, records: &'a [u8]) -> Warming<'a> {
+        let mut warming = Warming { far: records, near: records };
+        (0..WARM_RECORDS).for_each(|_| self.warm_first(&mut warming.far, false));
+        (0..WARM_RECORDS / 2).for_each(|_| self.warm_first(&mut warming.near, true));
+        warming
+    }
+
+    /// Goes on by one record.
+    #[inline]
+    pub(crate) fn warm_next(&self, warming: &mut Warming<'_>) {
+        self.warm_first(&mut warming.far, false);
+        self.warm_first(&mut warming.near, true);
+    }
+
+    #[inline(always)]
+    fn warm_first(&self, records: &mut &[u8], is_near: bool) {
+        if records.is_empty() {
+            return;
         }
-        offset
+        let record = RecordRef::checked_before(records);
+        if record.kind() != Kind::Mark {
+            let (partition, hash) = (record.partition(), IndexHash::of(record.hash()));
+            self.index.prefetch(partition, hash, is_near);
+            self.trees.prefetch(partition, hash, is_near);
+            self.side.prefetch(partition, hash, is_near);
+        }
+        *records = &records[record.total_bytes()..];
     }
 
     fn apply_record(&mut self, record: &RecordRef<'_>, place: Place, commit: Commit, is_resident: bool) {

@@ -140,6 +140,8 @@ impl HotLog {
         last.min_clock = last.min_clock.min(clock);
         let start = last.buffer.len();
         last.buffer.resize(start + bytes);
+        // The device has read this memory last. A record's checksum would wait until all of it is back in the cache.
+        last.buffer.prefetch_behind(WARM_BYTES);
         let commit = Commit { instance: self.instance, ordinal: last.ordinal };
         (commit, &mut last.buffer.as_mut_slice()[start..])
     }
@@ -349,6 +351,9 @@ fn segment_header(sequence: u64, segment_bytes: u64, instance: u8, identity: &Id
 /// Room at the start of every frame's buffer for a segment's header, so that activating a segment is part of the first
 /// frame's write.
 const HEADROOM: usize = SEGMENT_HEADER_BYTES;
+
+/// Bytes behind a record that are asked for: room for the next one or two of the usual size.
+const WARM_BYTES: usize = 384;
 
 /// Where the records begin in a frame's buffer.
 const PAYLOAD_START: usize = HEADROOM + FRAME_HEADER_BYTES;

@@ -23,19 +23,25 @@ const SHORT_BYTES: usize = 512;
 impl<D: Disk> Shard<D> {
     /// Looks at what a turn has received, before any of it is run.
     pub fn warm_arrivals<'a>(&self, arrivals: impl Iterator<Item = &'a [u8]>) {
-        let mut names = arrivals.filter(|bytes| bytes.len() <= SHORT_BYTES).filter_map(likely_key);
-        let own_key = |name: &'a [u8]| {
+        let mut commands = arrivals.filter(|bytes| bytes.len() <= SHORT_BYTES).filter_map(likely_command);
+        let own_key = |&(_, name): &(&[u8], &'a [u8])| {
             let partition = slot::partition(slot::of_key(name), self.core.map.partitions());
             is_own(&self.core, partition).then(|| self.execution.key(name, partition))
         };
         loop {
-            let names: SmallVec<[&[u8]; KEYS_MAX]> = names.by_ref().take(KEYS_MAX).collect();
+            let some: SmallVec<[(&[u8], &[u8]); KEYS_MAX]> = commands.by_ref().take(KEYS_MAX).collect();
             // Alone, a command would only wait in another place.
-            if names.len() < 2 {
+            if some.len() < 2 {
                 return;
             }
-            let keys: SmallVec<[Key<'_>; KEYS_MAX]> = names.into_iter().filter_map(own_key).collect();
-            self.execution.warm(|| keys.iter());
+            let keys: SmallVec<[Key<'_>; KEYS_MAX]> = some.iter().filter_map(own_key).collect();
+            let are_all = |name: &[u8]| some.iter().all(|(command, _)| command.eq_ignore_ascii_case(name));
+            let need = match (are_all(b"GET"), are_all(b"SET")) {
+                (true, _) => Need::Read,
+                (_, true) => Need::Overwrite,
+                _ => Need::Write,
+            };
+            self.execution.engine().warm_keys(need, || keys.iter());
         }
     }
 }
@@ -44,9 +50,10 @@ fn is_own(core: &Core, partition: u16) -> bool {
     u32::from(partition) < core.map.partitions() && core.map.core_of(partition) == core.number
 }
 
-/// The first argument behind a command's name: the fifth line of the request.
-fn likely_key(bytes: &[u8]) -> Option<&[u8]> {
-    bytes.strip_prefix(b"*")?.split(|byte| *byte == b'\n').nth(4)?.strip_suffix(b"\r")
+/// A command's name and the first argument behind it: the third and the fifth line of the request.
+fn likely_command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut lines = bytes.strip_prefix(b"*")?.split(|byte| *byte == b'\n');
+    Some((lines.nth(2)?.strip_suffix(b"\r")?, lines.nth(1)?.strip_suffix(b"\r")?))
 }
 
 /// Short messages of peers that the protocol has not been told yet.
@@ -107,8 +114,8 @@ mod tests {
     #[test]
     fn a_key_is_guessed_only_where_all_of_it_has_come() {
         let request = b"*2\r\n$3\r\nGET\r\n$4\r\ncart\r\n";
-        assert_eq!(likely_key(request), Some(&b"cart"[..]));
-        assert!((0..request.len() - 1).all(|cut| likely_key(&request[..cut]).is_none()));
-        assert_eq!(likely_key(&request[1..]), None);
+        assert_eq!(likely_command(request), Some((&b"GET"[..], &b"cart"[..])));
+        assert!((0..request.len() - 1).all(|cut| likely_command(&request[..cut]).is_none()));
+        assert_eq!(likely_command(&request[1..]), None);
     }
 }

@@ -19,7 +19,6 @@ use super::output::Sealed;
 use crate::Refusal;
 use crate::disk::{Disk, DiskError};
 use crate::disk_level::DiskLevel;
-use crate::durable::WARM_RECORDS;
 use crate::engine::{Engine, Event, keyed_hash};
 use crate::entries::{FieldsView, Pieces};
 use crate::index::{Entry, IndexHash, Place, class_bytes};
@@ -141,7 +140,7 @@ impl<D: Disk> Engine<D> {
     pub fn take_records(&mut self, token: u64, partition: u16, bytes: &[u8]) -> Result<(), Refusal> {
         self.check_may_take(bytes.len())?;
         if self.is_memory() {
-            let result = self.check_records(partition, bytes).map(|_| ());
+            let result = self.check_records(partition, bytes);
             if result.is_ok() {
                 records_of(bytes).for_each(|record| self.take_into_memory(&record));
             }
@@ -175,17 +174,15 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Checks everything that can be wrong with records of another node, and counts them.
-    fn check_records(&self, partition: u16, bytes: &[u8]) -> Result<u32, TakeError> {
-        let result = self.count_records(partition, bytes);
-        if let Err(error) = &result {
+    /// Checks everything that can be wrong with records of another node.
+    fn check_records(&self, partition: u16, bytes: &[u8]) -> Result<(), TakeError> {
+        self.check_each(partition, bytes).inspect_err(|error| {
             tracing::error!(core = self.config.core, partition, %error, "a batch of another node is refused");
-        }
-        result
+        })
     }
 
-    fn count_records(&self, partition: u16, bytes: &[u8]) -> Result<u32, TakeError> {
-        let (mut offset, mut count) = (0, 0);
+    fn check_each(&self, partition: u16, bytes: &[u8]) -> Result<(), TakeError> {
+        let mut offset = 0;
         while offset < bytes.len() {
             let record = RecordRef::check(&bytes[offset..]).map_err(|error| TakeError::Record { offset, error })?;
             let is_ours = self.partitions.owned().contains(&partition) && record.partition() == partition;
@@ -195,9 +192,9 @@ impl<D: Disk> Engine<D> {
             if !is_ours || !is_of_a_key {
                 return Err(TakeError::Foreign(offset));
             }
-            (offset, count) = (offset + record.total_bytes(), count + 1);
+            offset += record.total_bytes();
         }
-        Ok(count)
+        Ok(())
     }
 
     /// Whether a record says all that the store knows of its key, and more.
@@ -227,18 +224,13 @@ impl<D: Disk> Engine<D> {
         let Some(batch) = self.received.batches.get_mut(next) else { return Ok(()) };
         let (partition, records) = (batch.partition, std::mem::take(&mut batch.records));
         self.received.copied += 1;
-        let count = match self.check_records(partition, &records) {
-            Ok(count) => count,
-            Err(error) => {
-                self.received.batches[next].error = Some(error);
-                return Ok(());
-            }
-        };
-        let (mut warmed, mut has_room) = (0, false);
-        for (number, record) in (0..).zip(records_of(&records)) {
-            if u32::is_multiple_of(number, WARM_RECORDS) {
-                warmed += self.warm_records(&records[warmed..], count - number);
-            }
+        if let Err(error) = self.check_records(partition, &records) {
+            self.received.batches[next].error = Some(error);
+            return Ok(());
+        }
+        let (mut warming, mut has_room) = (self.begin_warming(&records), false);
+        for record in records_of(&records) {
+            self.warm_next(&mut warming);
             if self.is_news(&record) && self.received.note(&record) {
                 self.copy(job, &record).map_err(TakeError::NotStored)?;
                 // The run exists now. Its buffer grows once for the batch, with room for a footer.
