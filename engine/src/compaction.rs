@@ -5,8 +5,8 @@
 //! (`received`), which become one more run of their partition as those of a drain do.
 //!
 //! ```text
-//! Reading → Sealing → Syncing → (but a drain: Trailers) → Moving → Releasing → Removing
-//!           footers                                       index    segments    files
+//! (a drain: Searching) → Reading → Sealing → Syncing → (but a drain: Trailers) → Moving → Releasing → Removing
+//!           index                  footers                                       index    segments    files
 //! ```
 //!
 //! Each stage is a row of steps. A step is I/O in the background (`step`); a turn ([`Engine::on_work_done`]) then works on its
@@ -23,6 +23,7 @@ mod leftovers;
 mod moving;
 mod output;
 mod received;
+mod search;
 mod start;
 mod step;
 mod take;
@@ -60,6 +61,8 @@ pub(crate) enum Input {
 /// How far it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
+    /// The index tells which records of a drain count, where these are few.
+    Searching,
     /// Records are read, judged and copied.
     Reading,
     /// Records that are left, footers, and a drain's trailers are written.
@@ -81,6 +84,7 @@ pub(crate) enum Stage {
 pub(crate) struct Compaction<F> {
     pub(crate) input: Input,
     stage: Stage,
+    search: search::Search,
     readers: VecDeque<Reader<F>>,
     writers: BTreeMap<Part, Writer<F>>,
     /// Writers that are sealed and wait for the index to move over.
@@ -106,6 +110,8 @@ pub(crate) struct Compaction<F> {
     /// Records of other nodes cannot be taken: known while a step was under way.
     refused: Option<TakeError>,
     pub(crate) read_bytes: u64,
+    /// Bytes of the segments of which single records were read.
+    spared_bytes: u64,
     pub(crate) written_bytes: u64,
     began_us: u64,
 }
@@ -219,6 +225,7 @@ impl<D: Disk> Engine<D> {
             return;
         }
         let step = match job.stage {
+            Stage::Searching => Some(self.search_step(&mut job)),
             Stage::Reading => Some(self.read_step(&mut job)),
             Stage::Sealing => Some(self.seal_step(&mut job)),
             Stage::Syncing => Some(self.sync_step(&mut job)),
@@ -276,7 +283,8 @@ impl<D: Disk> Engine<D> {
     /// Goes to the next stage when the present one is through; whether that was the last.
     fn advance_stage(&mut self, job: &mut Compaction<D::File>) -> bool {
         let before = job.stage;
-        job.stage = match job.stage {
+        job.stage = match before {
+            Stage::Searching if self.maybe_end_search(job) => Stage::Reading,
             Stage::Reading if job.readers.is_empty() && !self.received.has_more_to_copy() => Stage::Sealing,
             Stage::Sealing if job.writers.range(job.sealed_before..).next().is_none() => Stage::Syncing,
             Stage::Syncing | Stage::Trailers if job.writers.values().any(|writer| !writer.has_trailer) => {

@@ -21,6 +21,8 @@ pub(crate) enum Layout {
     Frames { sequence: u64 },
     /// Records, back to back, in these ranges. Bytes between the ranges are read and passed over.
     Records { ranges: VecDeque<(u64, u64)> },
+    /// One record. What lies behind it is not looked at.
+    One,
 }
 
 /// One input.
@@ -93,6 +95,13 @@ impl<F> Reader<F> {
             frame: None,
             checks_frames: false,
         }
+    }
+
+    /// A reader of the one record of a segment that begins at `offset` and is over by `end`.
+    pub(crate) fn of_record(file: F, place_file: u16, (offset, end): (u64, u64)) -> Self {
+        assert!(offset < end, "a record lies in what was written of its segment");
+        let from = offset - offset % BLOCK_BYTES as u64;
+        Self { at: offset, within: Some((end, end)), ..Self::new(file, (place_file, 0), Layout::One, (from, end)) }
     }
 
     /// Compares the checksums of whole frames too. Compaction has no need of it: it asks for nothing but records, and they have
@@ -180,7 +189,11 @@ impl<F> Reader<F> {
                 self.end_frame();
                 continue;
             }
-            match self.measure(end) {
+            let measure = self.measure(end);
+            if matches!(self.layout, Layout::One) && !matches!(measure, Measure::NeedsBytes) {
+                self.within = None;
+            }
+            match measure {
                 Measure::Whole(bytes) => {
                     let offset = self.at;
                     if let Some(mut frame) = self.frame.take() {
@@ -221,6 +234,7 @@ impl<F> Reader<F> {
     /// Enters the next frame or range; what to answer if there is none yet.
     fn enter(&mut self) -> Option<Next> {
         match &mut self.layout {
+            Layout::One => Some(Next::End),
             Layout::Records { ranges } => {
                 let Some((from, end)) = ranges.pop_front() else { return Some(Next::End) };
                 // Records before it would be passed over, and their file removed all the same.

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use annulus_object::Clock;
 
 use super::input::{Layout, Reader};
+use super::search::Search;
 use super::{Compaction, Input, Stage};
 use crate::compaction_policy::{self as policy, LogState, SetState, Space};
 use crate::config::Config;
@@ -22,7 +23,6 @@ use crate::frame::BLOCK_BYTES;
 use crate::hot_log::{LARGE, SMALL};
 use crate::partition_files::Set;
 use crate::sealed_run::RUN_BLOCK_BYTES;
-use crate::segment::SEGMENT_HEADER_BYTES;
 
 /// The log's budget grows by one byte for so many that are live.
 const LIVE_BYTES_PER_LOG_BYTE: u64 = 20;
@@ -179,7 +179,10 @@ impl<D: Disk> Engine<D> {
 
     /// A drain that is due, and that could let go of what it drains.
     fn drain_due(&mut self, instance: u8) -> Option<(u8, usize)> {
-        let most = policy::segments_to_drain(self.log_state(instance))?;
+        let log = self.log_state(instance);
+        let most = policy::segments_to_drain(log)?;
+        let is_pressed = log.hurry || log.sealed_bytes >= log.budget_bytes;
+        let most = if is_pressed { most } else { self.segments_settled(instance, most) };
         self.segments_that_fit(instance, most).map(|count| (instance, count))
     }
 
@@ -270,19 +273,11 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn begin_drain(&mut self, instance: u8, count: usize) {
         let segments: Vec<u16> = self.drainable(instance).take(count).collect();
         segments.iter().for_each(|file| self.segments.get_mut(*file).held = true);
-        // A segment without live records is not read.
-        let live =
-            segments.iter().map(|file| (*file, self.segments.get(*file))).filter(|(_, segment)| segment.live > 0);
-        let readers = live.map(|(file, segment)| {
-            let layout = Layout::Frames { sequence: segment.sequence };
-            Reader::new(segment.file.clone(), (file, 0), layout, (SEGMENT_HEADER_BYTES as u64, segment.written))
-        });
-        let readers = readers.collect();
         let newest = segments.last().map(|file| self.segments.get(*file).sequence);
         let through = newest.expect("a drain is due when a segment is sealed");
         let sequences = segments.iter().map(|file| self.segments.get(*file).sequence);
         assert!(sequences.is_sorted_by(|a, b| a < b), "a drain takes segments in the order of their sequences");
-        self.begin(Input::Drain { instance, segments, through }, readers);
+        self.begin(Input::Drain { instance, segments, through }, VecDeque::new());
     }
 
     /// Begins to compact all files of each of some partitions.
@@ -319,9 +314,14 @@ impl<D: Disk> Engine<D> {
             let bytes = self.received.begin(self.transfer_pace.portion());
             self.transfer_pace.spend(self.now_us, bytes);
         }
+        let (stage, search) = match &input {
+            Input::Drain { segments, .. } => (Stage::Searching, self.begin_search(segments)),
+            Input::Sets { .. } | Input::Received => (Stage::Reading, Search::default()),
+        };
         self.compaction = Some(Box::new(Compaction {
             input,
-            stage: Stage::Reading,
+            stage,
+            search,
             readers,
             writers: BTreeMap::new(),
             sealed: VecDeque::new(),
@@ -336,6 +336,7 @@ impl<D: Disk> Engine<D> {
             busy: false,
             refused: None,
             read_bytes: 0,
+            spared_bytes: 0,
             written_bytes: 0,
             began_us: self.now_us,
         }));
@@ -356,7 +357,8 @@ impl<D: Disk> Engine<D> {
             Input::Sets { .. } => self.pacing.owed_bytes.saturating_sub(read.max(1)),
             Input::Received => self.pacing.owed_bytes,
         };
-        if self.is_space_out() && job.written_bytes > read / 8 * 7 && job.input != Input::Received {
+        if self.is_space_out() && job.written_bytes > (read + job.spared_bytes) / 8 * 7 && job.input != Input::Received
+        {
             // It was hardly worth it, and the next one will not be.
             self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
         }

@@ -43,12 +43,16 @@ impl<F> Compaction<F> {
 }
 
 impl<D: Disk> Engine<D> {
+    /// Bytes that one step reads at most.
+    pub(super) fn read_portion(&self) -> usize {
+        self.pacing.portion(self.config.limits.compaction_read_bytes, GENTLE_BYTES)
+    }
+
     /// The next read, with writes of the fullest writers where these hold too much.
     pub(super) fn read_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
         let mut step = Step { writes: self.flush_writers(job), ..Step::default() };
         if let Some(reader) = job.readers.front().filter(|_| !job.has_unjudged) {
-            let (offset, bytes) =
-                reader.wanted(self.pacing.portion(self.config.limits.compaction_read_bytes, GENTLE_BYTES));
+            let (offset, bytes) = reader.wanted(self.read_portion());
             if bytes > 0 {
                 step.read = Some((reader.file.clone(), offset, bytes));
             }

@@ -28,6 +28,19 @@ fn value(random: &mut Random, step: u64) -> Vec<u8> {
     value
 }
 
+/// Lets a compaction that is under way come to where its runs are durable, and do not count yet.
+fn go_on_until_the_index_moves(node: &mut Node) {
+    let moved = |node: &Node| node.cores.iter().map(|core| core.statistics().counts.records_moved).sum::<u64>();
+    let before = moved(node);
+    for _ in 0..50 {
+        if moved(node) > before || !node.cores.iter().any(|core| core.is_compacting()) {
+            return;
+        }
+        node.turn(1);
+        node.tick();
+    }
+}
+
 fn run(seed: u64, mix: &Mix, durability: Durability) -> Told {
     let mut random = Random(seed);
     let disk = MemoryDisk::new(seed ^ 0x5eed);
@@ -58,6 +71,9 @@ fn run(seed: u64, mix: &Mix, durability: Durability) -> Told {
             98 if mix.crashes && random.one_in(6) => {
                 let cores = if random.one_in(3) { 1 + random.below(4) as u16 } else { node.cores.len() as u16 };
                 node.disk.fail_call(None, false);
+                if random.one_in(2) {
+                    go_on_until_the_index_moves(&mut node);
+                }
                 node.restart(random.one_in(3), cores);
                 // The disk was found healthy again.
                 node.now_ms += 1000;

@@ -27,5 +27,6 @@ mod rules;
 mod scripts;
 mod scrub;
 mod snapshots;
+mod sparse_drains;
 mod support;
 mod touched;

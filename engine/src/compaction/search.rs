@@ -1,0 +1,120 @@
+//! Finds in the index the few records that still count in segments of a drain, so that only those are read.
+//!
+//! Where the same keys are written again and again, the oldest segments are nearly all garbage. Reading them whole would cost a checksum
+//! and a look into the index for every dead record. One pass through the index, in its order, costs far less.
+//!
+//! Invariant: no entry of the index comes to point into a sealed segment, so one pass finds all that point there when it ends.
+
+use std::collections::VecDeque;
+
+use super::input::{Layout, Reader};
+use super::step::Step;
+use super::{Compaction, Input};
+use crate::disk::Disk;
+use crate::engine::Engine;
+use crate::index::{Place, class_bytes};
+use crate::segment::SEGMENT_HEADER_BYTES;
+use crate::segments::Segment;
+
+/// A segment has stopped losing records when it has no more than so many times those of the oldest, or no more than so many.
+const SETTLED_TIMES: u32 = 2;
+const SETTLED_LIVE: u32 = 16;
+/// An entry of the index is looked at in the time that so many bytes of a segment take.
+const BYTES_PER_ENTRY: u64 = 8;
+/// Entries that are looked at in the time of one [`super::weight`].
+const SEARCHED_PER_WEIGHT: usize = 64;
+/// Going to a partition's table takes as long as looking at so many entries.
+const ENTRIES_PER_TABLE: usize = 32;
+
+/// A pass through the index.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    /// The segments whose records are looked for.
+    segments: Vec<u16>,
+    /// Those that are left, and where the pass goes on in the first.
+    partitions: VecDeque<u16>,
+    from: u64,
+    /// Where each record lies, and its size class.
+    found: Vec<(Place, u8)>,
+}
+
+impl<D: Disk> Engine<D> {
+    /// Of the `most` oldest segments of an instance, how many a drain takes that is in no hurry. Where little counts in the oldest, those
+    /// with much more are still losing their records: left for later, they cost fewer reads, runs and syncs.
+    pub(super) fn segments_settled(&self, instance: u8, most: usize) -> usize {
+        let live = |file: &u16| self.segments.get(*file).live;
+        let oldest: Vec<u16> = self.drainable(instance).take(most).collect();
+        let live_max = oldest.first().map_or(0, |first| live(first).saturating_mul(SETTLED_TIMES)).max(SETTLED_LIVE);
+        let settled = &oldest[..oldest.iter().take_while(|file| live(file) <= live_max).count()];
+        if self.worth_searching(settled).is_empty() { most } else { settled.len() }
+    }
+
+    /// Those of some segments whose records are cheaper to find in the index.
+    fn worth_searching(&self, files: &[u16]) -> Vec<u16> {
+        let is_sparse = |segment: &Segment<D::File>| {
+            // Its records take no more reads, one by one, than all of it would.
+            let reads = segment.written / self.read_portion() as u64;
+            (1..=reads).contains(&u64::from(segment.live)) && segment.live_bytes() < segment.written / 2
+        };
+        let sparse: Vec<u16> = files.iter().copied().filter(|file| is_sparse(self.segments.get(*file))).collect();
+        let spared_bytes: u64 = sparse.iter().map(|file| self.segments.get(*file).written).sum();
+        if spared_bytes > self.index.len() as u64 * BYTES_PER_ENTRY { sparse } else { Vec::new() }
+    }
+
+    /// The search for a drain of these segments. It is over at once where reading all of them is cheaper.
+    pub(super) fn begin_search(&self, drained: &[u16]) -> Search {
+        let segments = self.worth_searching(drained);
+        let partitions = self.partitions.all().filter(|_| !segments.is_empty()).collect();
+        Search { segments, partitions, ..Search::default() }
+    }
+
+    /// Looks at some entries.
+    pub(super) fn search_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
+        let Search { segments, partitions, from, found } = &mut job.search;
+        let mut left = SEARCHED_PER_WEIGHT * self.step_weight();
+        while left > 0
+            && let Some(&partition) = partitions.front()
+        {
+            let mut seen = ENTRIES_PER_TABLE;
+            let next = self.index.scan(partition, *from, left, |entry| {
+                seen += 1;
+                if segments.contains(&entry.place.file) {
+                    found.push((entry.place, entry.size_class));
+                }
+            });
+            left = left.saturating_sub(seen);
+            *from = next.unwrap_or_else(|| {
+                partitions.pop_front();
+                0
+            });
+        }
+        Step::default()
+    }
+
+    /// Gives a drain its readers, in the order of the log, if the search is over; whether it is.
+    pub(super) fn maybe_end_search(&self, job: &mut Compaction<D::File>) -> bool {
+        let Input::Drain { segments: drained, .. } = &job.input else { unreachable!("only a drain searches") };
+        if !job.search.partitions.is_empty() {
+            return false;
+        }
+        let Search { segments: searched, mut found, .. } = std::mem::take(&mut job.search);
+        found.sort_unstable();
+        // A segment without live records is not read.
+        for (file, segment) in drained.iter().map(|file| (*file, self.segments.get(*file))).filter(|it| it.1.live > 0) {
+            if !searched.contains(&file) {
+                let (layout, all) = (Layout::Frames { sequence: segment.sequence }, SEGMENT_HEADER_BYTES as u64);
+                job.readers.push_back(Reader::new(segment.file.clone(), (file, 0), layout, (all, segment.written)));
+                continue;
+            }
+            let [from, to] = [file, file + 1].map(|file| found.partition_point(|(place, _)| place.file < file));
+            let counting = segment.live - u32::from(segment.has_mark);
+            assert!(to - from >= counting as usize, "the search has found every record that counts");
+            job.readers.extend(found[from..to].iter().map(|(place, class)| {
+                let end = segment.written.min(place.offset() + class_bytes(*class) as u64);
+                Reader::of_record(segment.file.clone(), file, (place.offset(), end))
+            }));
+            job.spared_bytes += segment.written;
+        }
+        true
+    }
+}
