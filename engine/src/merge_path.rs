@@ -21,9 +21,10 @@ use smallvec::SmallVec;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
 use crate::hot_log::Commit;
-use crate::index::IndexHash;
+use crate::index::{Entry, IndexHash};
 use crate::read_path::Stored;
 use crate::record::{self, Kind, RecordFields};
+use crate::trees::version_of;
 use crate::versions::Versions;
 use crate::waiting_merges::WaitingMerge;
 use crate::write_path::Counted;
@@ -81,6 +82,21 @@ impl<D: Disk> Engine<D> {
             return Versions::default();
         }
         versions
+    }
+
+    /// True only if [`Engine::versions`] has this one sibling; it is found out faster. False also where the index alone does not tell.
+    #[inline]
+    pub fn has_only(&self, key: &Key<'_>, dot: Dot) -> bool {
+        let is_it = |entry: Entry| {
+            let actor = || version_of(&self.actors, &self.side, key.partition, &entry).0;
+            !entry.has_siblings() && !entry.is_gone() && entry.clock == dot.clock && actor() == dot.actor
+        };
+        let is_settled = self.pending.get(key.hash).is_none() && !self.waiting_merges.is_waiting(key.hash);
+        let has_only = is_settled
+            && !self.is_flushed(dot.clock)
+            && self.index.get(key.partition, IndexHash::of(key.hash)).is_some_and(is_it);
+        debug_assert!(!has_only || matches!(*self.versions(key).siblings, [only] if only.dot == dot));
+        has_only
     }
 
     /// As [`Engine::versions`], without waiting objects, and with what a key hides of which nothing is left: a record of it has to

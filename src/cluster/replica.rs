@@ -198,8 +198,12 @@ impl Replica {
         if turn.store.partition_from(partition) != Some(partition) {
             return Telling::Unknown;
         }
-        self.held.look_up(&*turn.store, &Key { bytes: &[], partition, hash });
-        let (versions, is_owner) = (&self.held.versions, counts_as_owner(turn, partition));
+        let (key, is_owner) = (Key { bytes: &[], partition, hash }, counts_as_owner(turn, partition));
+        if is_owner && dot.is_some_and(|dot| turn.store.has_only(&key, dot)) {
+            return Telling::Same;
+        }
+        self.held.look_up(&*turn.store, &key);
+        let versions = &self.held.versions;
         let is_same = match dot {
             Some(dot) if mutated(Mutation::SameIfSeen) => versions.context.covers(dot),
             Some(dot) => matches!(*versions.siblings, [only] if only.dot == dot),

@@ -38,6 +38,12 @@ pub trait Store {
         false
     }
 
+    /// True only if this node has just this sibling of a key as an owner, and no hint of the key. A store may always say false: the
+    /// protocol then looks at [`Store::versions`].
+    fn has_only(&self, _key: &Key<'_>, _dot: Dot) -> bool {
+        false
+    }
+
     /// The nodes for which this one keeps something of a key, ascending; overwrites `targets`. Includes nodes that have left.
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets);
 

@@ -30,6 +30,12 @@ impl<D: Disk> Store for ReplicaStore<D> {
         is_merged && !matches!(self.engine.object_with(&place, None, out), ObjectFound::OnDisk(_))
     }
 
+    fn has_only(&self, key: &Key<'_>, dot: Dot) -> bool {
+        let mut is_alone = !self.waiting.has_stalled(key.hash);
+        self.engine.hinted_for(key, |_| is_alone = false);
+        is_alone && self.engine.has_only(key, dot)
+    }
+
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets) {
         targets.clear();
         let node = |target| NodeId::checked(target).expect("hints are kept for nodes");

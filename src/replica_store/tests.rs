@@ -239,6 +239,30 @@ fn what_waits_for_a_record_is_shown_and_loaded() {
 }
 
 #[test]
+fn one_sibling_is_the_only_one_while_nothing_else_of_its_key_is_here() {
+    let other = object(dot(8, 2), b"two");
+    let with_one = || {
+        let mut bench = Bench::new();
+        bench.store(1, OWNED, b"k", &object(dot(9, 1), b"one"));
+        bench.settle();
+        bench
+    };
+    let has_only = |bench: &Bench, dot| bench.store.has_only(&key(b"k"), dot);
+    assert_eq!([dot(9, 1), dot(9, 2), dot(8, 1)].map(|dot| has_only(&with_one(), dot)), [true, false, false]);
+    // A sibling that waits for a record, a newer write, and a hint; each also behind stores that have found no room.
+    for (home, other) in [(OWNED, &other), (OWNED, &object(dot(10, 1), b"new")), (HINT, &other)] {
+        for before in [0, 40] {
+            let mut bench = with_one();
+            (0..before).for_each(|number| bench.store(9, OWNED, &[number], &object(dot(1, 1), &[0; 900])));
+            bench.store(2, home, b"k", other);
+            assert!(!has_only(&bench, dot(9, 1)), "{home:?} is on its way");
+            bench.settle();
+            assert!(!has_only(&bench, dot(9, 1)), "{home:?} is durable");
+        }
+    }
+}
+
+#[test]
 fn a_load_sees_what_waits_though_it_reads_before_that_is_merged() {
     let mut bench = Bench::new();
     let (one, two) = (object(dot(9, 1), b"one"), object(dot(8, 2), b"two"));

@@ -158,6 +158,11 @@ impl Waiting {
         self.stalled.iter().filter(move |stalled| (stalled.home, stalled.hash) == (home, hash))
     }
 
+    /// Whether a store of a key has stalled, wherever it is to be kept.
+    pub(super) fn has_stalled(&self, hash: u128) -> bool {
+        self.stalled.iter().any(|stalled| stalled.hash == hash)
+    }
+
     /// Shows `visit` the nodes for which stalled stores of a key are to be kept.
     pub(super) fn stalled_targets(&self, key: &Key<'_>, mut visit: impl FnMut(NodeId)) {
         for stalled in self.stalled.iter().filter(|stalled| stalled.hash == key.hash) {

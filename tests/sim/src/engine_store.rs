@@ -330,6 +330,10 @@ impl Store for EngineStore {
         self.store.object_at_once(home, key, out)
     }
 
+    fn has_only(&self, key: &Key<'_>, dot: Dot) -> bool {
+        self.store.has_only(key, dot)
+    }
+
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets) {
         self.store.hinted_for(key, targets);
     }

@@ -36,6 +36,10 @@ impl<S: Store> Store for Watched<S> {
         self.inner.object_at_once(home, key, out)
     }
 
+    fn has_only(&self, key: &Key<'_>, dot: Dot) -> bool {
+        self.inner.has_only(key, dot)
+    }
+
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets) {
         self.inner.hinted_for(key, targets);
     }
