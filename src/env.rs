@@ -5,3 +5,4 @@ pub mod disk;
 pub mod driver;
 pub mod helper;
 pub mod pulse;
+pub mod stopwatch;

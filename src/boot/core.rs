@@ -17,9 +17,10 @@ use super::{Report, Start};
 use crate::config::Durability;
 use crate::env::background::Background;
 use crate::env::disk::RingDisk;
-use crate::env::driver::{BASE_LISTENER, CORE_LISTENER, Doorbells, Driver, Ended, now, steady_ns};
+use crate::env::driver::{BASE_LISTENER, CORE_LISTENER, Doorbells, Driver, Ended, now};
 use crate::env::helper::Helper;
 use crate::env::pulse::Gate;
+use crate::env::stopwatch::stopwatch_ns;
 use crate::node::Phase;
 use crate::node::core_map::CoreMap;
 use crate::node::logging::panics;
@@ -103,7 +104,7 @@ impl CoreStart {
             engine.adopt_incarnation(actor);
         }
         let life = Life { session: session()?, earlier_actor: Some(engine.actor()) };
-        let shard = Shard::new(Arc::clone(&start.node), engine, mesh, life, steady_ns);
+        let shard = Shard::new(Arc::clone(&start.node), engine, mesh, life, stopwatch_ns);
         let background = Background::new(gate, take_incarnation(&start.meta_file), Arc::clone(&start.snapshots));
         if start.node.config.background_load {
             tracing::warn!(core, "a synthetic background task runs, as background-load wants");

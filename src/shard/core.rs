@@ -37,7 +37,7 @@ pub struct Now {
     pub steady_ns: u64,
 }
 
-/// Where a core gets the steady clock from while it runs commands, to time each.
+/// Nanoseconds by which a core times each command while it runs them. They need not agree with the time of its turns.
 pub type SteadyClock = fn() -> u64;
 
 /// What a turn wants done.
@@ -152,7 +152,7 @@ pub struct Core {
     pub latency: Latency,
     /// Its slowest commands.
     pub slowlog: SlowLog,
-    steady_clock: SteadyClock,
+    stopwatch: SteadyClock,
     /// When the command that runs began.
     command_started_ns: u64,
     random: u64,
@@ -198,7 +198,7 @@ impl Core {
     }
 
     /// A core of a node, before its first turn.
-    pub fn new(node: Arc<Node>, number: u16, steady_clock: SteadyClock) -> Self {
+    pub fn new(node: Arc<Node>, number: u16, stopwatch: SteadyClock) -> Self {
         assert!(number < node.map.cores(), "a core has a number below the node's number of cores");
         let runtime = node.config.runtime.clone();
         let mut slowlog = SlowLog::new(number, node.map.cores());
@@ -222,8 +222,8 @@ impl Core {
             unpublished: true,
             latency: node.latency[usize::from(number)].clone(),
             slowlog,
-            steady_clock,
-            command_started_ns: 0,
+            stopwatch,
+            command_started_ns: stopwatch(),
             random: u64::from(number) + 1,
             node,
         }
@@ -320,12 +320,12 @@ impl Core {
     /// Begins to time commands: what came before is no command's.
     #[inline]
     pub fn start_timing(&mut self) {
-        self.command_started_ns = (self.steady_clock)();
+        self.command_started_ns = (self.stopwatch)();
     }
 
-    /// The steady clock now, in nanoseconds.
-    pub fn steady_ns(&self) -> u64 {
-        (self.steady_clock)()
+    /// What the stopwatch says now, in nanoseconds.
+    pub fn stopwatch_ns(&self) -> u64 {
+        (self.stopwatch)()
     }
 
     /// A command has run; counts it, and how long it took.
@@ -335,9 +335,8 @@ impl Core {
             self.counts.command(FAMILIES[command.index()], 0);
             return self.latency.record(command.index(), 0);
         }
-        let end = (self.steady_clock)();
-        assert!(end >= self.command_started_ns, "the steady clock never goes back");
-        let nanos = end - std::mem::replace(&mut self.command_started_ns, end);
+        let end = (self.stopwatch)();
+        let nanos = end.saturating_sub(std::mem::replace(&mut self.command_started_ns, end));
         self.latency.record(command.index(), if self.runtime.latency_tracking { nanos } else { 0 });
         self.counts.command(FAMILIES[command.index()], nanos / 1000);
         if threshold >= 0 && nanos / 1000 >= threshold.unsigned_abs() {

@@ -149,11 +149,11 @@ impl<D: Disk> Execution<D> {
         (first, object): (&Request<'_>, &[u8]),
         draft: &mut Draft,
     ) -> Vec<(Parked, ReplyBytes)> {
-        let (hash, began_ns) = (first.the_key().hash, core.steady_ns());
+        let (hash, began_ns) = (first.the_key().hash, core.stopwatch_ns());
         let has_seen = |dot: Dot| !object.is_empty() && ObjectView::checked_before(object).context().covers(dot);
         let (mut ran, mut out) = (Vec::new(), Vec::new());
         while ran.len() < limits::SHARED_CLAIM_COMMANDS_MAX
-            && u128::from(core.steady_ns() - began_ns) < limits::SHARED_CLAIM_RUNS.as_nanos()
+            && u128::from(core.stopwatch_ns().saturating_sub(began_ns)) < limits::SHARED_CLAIM_RUNS.as_nanos()
             && let Some(parked) = self.busy_keys.first_waiting(hash)
         {
             let args = parked.arguments();
