@@ -22,6 +22,11 @@ pub const LONG_REQUEST_BYTES: usize = 256 << 10;
 pub const SESSION_BUFFER_KEEP_BYTES: usize = 16 << 10;
 /// How long replies may wait for those behind them, to leave together.
 pub const PARTIAL_REPLIES_HOLD: Duration = Duration::from_micros(200);
+/// How long frames for peers may wait for those of requests that have arrived already, to leave together. They leave at the end of the
+/// turn in which this time is over.
+pub const FRAMES_HOLD: Duration = Duration::from_micros(200);
+/// From so many bytes on they do not wait: a larger send would save little.
+pub const FRAMES_HOLD_BYTES: usize = 32 << 10;
 /// Empty output buffers that a core keeps for its clients.
 pub const OUTPUT_BUFFERS_KEPT: usize = 1024;
 /// Keys of which one SCAN, KEYS or RANDOMKEY reads records at a time.

@@ -273,6 +273,11 @@ impl Peers {
         None
     }
 
+    /// Bytes that wait in the links which [`Peers::next_send`] would look at.
+    pub fn ready_bytes(&self) -> usize {
+        self.ready.iter().filter_map(|connection| link_of(&self.slots, *connection)).map(Link::queued_bytes).sum()
+    }
+
     /// Whether something waits behind what a connection was given to send.
     pub fn has_queued(&mut self, connection: ConnectionId) -> bool {
         self.link_mut(connection).is_some_and(|link| link.queued_bytes() > 0)

@@ -101,23 +101,26 @@ pub struct Shard<D: Disk> {
     /// How far the store has come with FLUSHALLs of the cluster.
     flush: CoreFlush,
     drain: Drain,
+    /// The last turn has left work to the next one. What it saw coming may turn out to be nothing, and would then wake nobody.
+    awaits_more: bool,
 }
 
 impl<D: Disk> Shard<D> {
     /// A core that serves what its engine has recovered.
-    pub fn new(node: Arc<Node>, engine: Engine<D>, mesh: Mesh, life: Life, steady_clock: SteadyClock) -> Self {
-        let core = Core::new(node, mesh.core(), steady_clock);
+    pub fn new(node: Arc<Node>, engine: Engine<D>, mesh: Mesh, life: Life, stopwatch: SteadyClock) -> Self {
+        let core = Core::new(node, mesh.core(), stopwatch);
         let mut shard = Self {
             clients: Clients::default(),
             routing: Routing::new(mesh),
             execution: Execution::new(&core, engine, life),
-            links: Links::new(life.session, steady_clock() / 1000),
+            links: Links::new(life.session, core.now_us()),
             mesh_parser: forwarded::parser(),
             gathered: warming::Gathered::default(),
             last_tick_ns: 0,
             last_slow_tick_ns: 0,
             flush: CoreFlush::default(),
             drain: Drain::No,
+            awaits_more: false,
             core,
         };
         shard.follow_flushes();
@@ -614,9 +617,10 @@ impl<D: Disk> Shard<D> {
         execution.take_ended(core, &mut way);
     }
 
-    /// Ends a turn: what was gathered leaves. What waits for the log is written in this turn unless `more_comes`: requests
-    /// that have arrived already then join the same group commit.
+    /// Ends a turn: what was gathered leaves. With `more_comes`, requests that have arrived already may join the same group commit and
+    /// the same sends to peers. Those then wait for the next turn, and [`Shard::sleep_at_most`] lets it begin at once.
     pub fn end_turn(&mut self, more_comes: bool) {
+        self.awaits_more = more_comes;
         self.maybe_tick();
         if self.execution.maybe_tick_protocol(&self.core) {
             self.expire_asked();
@@ -637,7 +641,8 @@ impl<D: Disk> Shard<D> {
         self.take_ended();
         self.settle_protocol();
         assert!(self.execution.is_carried_out(), "what the protocol wants leaves before the core sleeps");
-        self.links.flush(&mut self.core.outbox);
+        // A core that stops may have no next turn.
+        self.links.flush(&mut self.core, more_comes && self.drain == Drain::No);
         self.clients.flush(&mut self.core);
         let wakes = &mut self.core.outbox.wakes;
         if !self.routing.mesh.flush(|core| wakes.push(core)) {
@@ -647,7 +652,7 @@ impl<D: Disk> Shard<D> {
 
     /// How long the core may sleep when nothing happens: until its next housekeeping.
     pub fn sleep_at_most(&self) -> Duration {
-        let is_flushed = self.routing.mesh.is_flushed() && !self.links.has_more();
+        let is_flushed = !self.awaits_more && self.routing.mesh.is_flushed() && !self.links.has_more();
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;

@@ -1,13 +1,13 @@
 //! This core's links to cores of other nodes: frames in, frames out, and who cannot be reached.
 //!
 //! Invariant: what is sent to a peer leaves as soon as the network takes it, or the protocol is told that it does not. Only repairs
-//! that nothing waits for may stay for a tick or two, to leave with others.
+//! that nothing waits for may stay for a tick or two, to leave with others. A few frames may also stay for the next turns of a busy core.
 
 use std::net::SocketAddr;
 
 use annulus_cluster::message::{may_wait, partition_of};
 
-use super::core::{Core, Outbox};
+use super::core::Core;
 use crate::limits;
 use crate::node::core_facts::{Direction, LinkFact, LinkTotals};
 use crate::peers::core_inbox::PeerCore;
@@ -23,12 +23,14 @@ pub struct Links {
     pub peers: Peers,
     /// More follows what was sent last.
     has_more: bool,
+    /// Since when frames have stayed for more to join them, by the core's stopwatch.
+    held_since_ns: Option<u64>,
 }
 
 impl Links {
     /// No link yet; `seed` differs between cores and starts.
     pub fn new(seed: u64, now_us: u64) -> Self {
-        Self { peers: Peers::new(PeersLimits::PRODUCTION, seed, now_us), has_more: false }
+        Self { peers: Peers::new(PeersLimits::PRODUCTION, seed, now_us), has_more: false, held_since_ns: None }
     }
 
     /// Sends a peer's core a frame. A node that is not reached counts as lost at the end of the turn; false when it is there, and
@@ -67,10 +69,19 @@ impl Links {
             && self.peers.send_in_lane(peer, address, (Channel::Command, MESSAGES_LANE), bytes, now_us).is_ok()
     }
 
-    /// What the links want of the ring.
-    pub fn flush(&mut self, outbox: &mut Outbox) {
+    /// What the links want of the ring. With `more_comes` the next turn follows at once, and may add to the same sends.
+    pub fn flush(&mut self, core: &mut Core, more_comes: bool) {
+        let is_little = || (1..limits::FRAMES_HOLD_BYTES).contains(&self.peers.ready_bytes());
+        let now_ns = (more_comes && is_little()).then(|| core.stopwatch_ns());
+        self.held_since_ns = now_ns.and_then(|now_ns| {
+            let since_ns = self.held_since_ns.unwrap_or(now_ns);
+            (u128::from(now_ns.saturating_sub(since_ns)) < limits::FRAMES_HOLD.as_nanos()).then_some(since_ns)
+        });
         self.has_more = false;
-        while let Some((connection, buffer)) = self.peers.next_send() {
+        let outbox = &mut core.outbox;
+        while self.held_since_ns.is_none()
+            && let Some((connection, buffer)) = self.peers.next_send()
+        {
             self.has_more |= self.peers.has_queued(connection);
             outbox.sends.push((connection, buffer));
         }

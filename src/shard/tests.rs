@@ -23,6 +23,7 @@ mod transactions;
 mod two_cores;
 mod wide;
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use annulus_engine::disk::memory::{MemoryDisk, block_on};
@@ -46,6 +47,11 @@ const START_MS: u64 = 1_800_000_000_000;
 const NODE_ID: u64 = 77;
 /// What one receive brings at most.
 const RECEIVE_BYTES: usize = 16 << 10;
+
+thread_local! {
+    /// It stands still unless a test moves it.
+    static STOPWATCH_NS: Cell<u64> = const { Cell::new(0) };
+}
 
 /// Small segments, so that a test's disk is small.
 fn limits() -> Limits {
@@ -196,7 +202,7 @@ impl Cluster {
             let engine = block_on(Engine::open(disk.clone(), config)).unwrap();
             let life =
                 Life { session: node_id << 32 | u64::from(incarnation) << 16 | u64::from(core), earlier_actor: None };
-            let shard = Shard::new(Arc::clone(&node), engine, mesh, life, || 0);
+            let shard = Shard::new(Arc::clone(&node), engine, mesh, life, || STOPWATCH_NS.get());
             Core { shard, disk, free: Vec::new(), next_connection: 0 }
         });
         let cores = cores.collect();

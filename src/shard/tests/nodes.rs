@@ -223,6 +223,31 @@ impl Fleet {
     }
 }
 
+/// Bytes that a node sends its peers in each of some turns of 150 µs, each with a SET of so many bytes, and more to come.
+fn sent_while_more_comes(value_bytes: usize) -> [usize; 3] {
+    let mut fleet = Fleet::new(3, 1);
+    let client = fleet.nodes[0].connect(0);
+    assert_eq!(fleet.ask((0, client), "SET warm up"), ["+OK|"]);
+    while fleet.turn() {}
+    let node = &mut fleet.nodes[0];
+    [0, 1, 2].map(|number| {
+        node.say(client, &format!("SET k{number} {}", "v".repeat(value_bytes)));
+        node.cores[0].shard.begin_turn(node.now);
+        node.arrive(client);
+        super::STOPWATCH_NS.set(super::STOPWATCH_NS.get() + 150_000);
+        let shard = &mut node.cores[0].shard;
+        shard.end_turn(true);
+        shard.outbox().sends.drain(..).map(|(_, buffer)| buffer.len()).sum()
+    })
+}
+
+#[test]
+fn few_frames_wait_for_those_of_the_next_turns_but_not_for_long() {
+    let sent = sent_while_more_comes(1000);
+    assert!(sent[..2] == [0, 0] && sent[2] > 3 * 2 * 1000, "{sent:?}");
+    assert!(sent_while_more_comes(crate::limits::FRAMES_HOLD_BYTES)[0] > 0);
+}
+
 #[test]
 fn nobody_serves_keys_before_somebody_owns_them() {
     let mut fleet = Fleet::new(3, 1);

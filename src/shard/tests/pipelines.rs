@@ -90,6 +90,22 @@ fn one_commit_serves_what_arrived_in_a_turn() {
 }
 
 #[test]
+fn a_core_does_not_sleep_on_a_commit_that_it_has_left_to_the_next_turn() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    let client = cluster.connect(0);
+    cluster.expect(client, "SET warm up", &["+OK|"]);
+    cluster.say(client, "SET k v");
+    cluster.begin(0);
+    cluster.arrive(client);
+    cluster.cores[0].shard.end_turn(true);
+    assert!(cluster.in_flight() == 0 && cluster.cores[0].shard.sleep_at_most().is_zero());
+    // What seemed to come has brought nothing.
+    cluster.begin(0);
+    cluster.end(0);
+    assert!(cluster.in_flight() == 1 && !cluster.cores[0].shard.sleep_at_most().is_zero());
+}
+
+#[test]
 fn replies_are_counted_and_bounded() {
     let mut cluster = Cluster::new(1, 1 << 20);
     let client = cluster.connect(0);
