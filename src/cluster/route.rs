@@ -121,12 +121,6 @@ pub(crate) fn has_whole_seat(routes: &(impl Routes + ?Sized), partition: Partiti
     seat.is_some_and(|seat| routes.standing(partition).whole >> seat & 1 == 1)
 }
 
-/// The core of a node with so many `cores` that has one of so many `partitions`.
-#[must_use]
-pub fn core_among(partition: PartitionId, partitions: u32, cores: u16) -> u16 {
-    u16::try_from(u32::from(partition) * u32::from(cores) / partitions).expect("less than cores")
-}
-
 /// The order in which nodes are asked for one key: its `n` owners, then whoever may stand in for one of them.
 #[derive(Clone, Copy)]
 pub(crate) struct PreferenceList<'a> {

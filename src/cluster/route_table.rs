@@ -25,7 +25,7 @@ use crate::ids::{Fingerprint, NodeId, PartitionId};
 use crate::membership::{Membership, Zone};
 use crate::node::NodeEffect;
 use crate::ring::{Move, Ring};
-use crate::route::{Routes, Standing, core_among, has_whole_seat};
+use crate::route::{Routes, Standing, has_whole_seat};
 
 /// How many nodes stand in for the owners of a partition at most, beside this one.
 pub const FALLBACKS_MAX: usize = 16;
@@ -277,7 +277,8 @@ impl Routes for RouteTable {
 
     fn core_for_bundles(&self, node: NodeId, partition: PartitionId) -> Option<u16> {
         let at = self.cores.binary_search_by_key(&node, |(node, _)| *node).ok()?;
-        Some(core_among(partition, u32::try_from(self.rows.len()).expect("at most 2^14 rows"), self.cores[at].1))
+        let partitions = u32::try_from(self.rows.len()).expect("at most 2^14 rows");
+        Some(annulus_object::core_among(partition, partitions, self.cores[at].1))
     }
 
     fn members(&self) -> &[NodeId] {

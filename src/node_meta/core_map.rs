@@ -20,7 +20,7 @@ impl CoreMap {
 
     /// The core of a node with `cores` cores that owns one of `partitions` partitions: the same for every node.
     pub fn core_among(partition: u16, partitions: u32, cores: u16) -> u16 {
-        u16::try_from(u32::from(partition) * u32::from(cores) / partitions).expect("less than cores")
+        annulus_object::core_among(partition, partitions, cores)
     }
 
     /// The core that owns a partition.

@@ -15,6 +15,12 @@ pub struct Key<'a> {
     pub hash: u128,
 }
 
+/// The core of a node with so many `cores` that has one of so many `partitions`. Every node reckons the same for every other.
+#[must_use]
+pub fn core_among(partition: u16, partitions: u32, cores: u16) -> u16 {
+    u16::try_from(u32::from(partition) * u32::from(cores) / partitions).expect("less than cores")
+}
+
 /// What a client wants a key's value to be.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Write<'a> {

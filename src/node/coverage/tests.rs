@@ -31,7 +31,6 @@ fn cores_of_other_nodes_have_the_partitions_that_those_nodes_give_them() {
         let map = CoreMap::new(partitions, cores);
         for partition in 0..u16::try_from(partitions).unwrap() {
             assert_eq!(CoreMap::core_among(partition, partitions, cores), map.core_of(partition));
-            assert_eq!(annulus_cluster::route::core_among(partition, partitions, cores), map.core_of(partition));
         }
     }
 }

@@ -222,8 +222,7 @@ impl Disk for PlainDisk {
 /// Which core has one of so many partitions: each has a range of them.
 #[must_use]
 pub fn core_of(partition: PartitionId, partitions: u16, cores: u16) -> u16 {
-    let core = u32::from(partition) * u32::from(cores) / u32::from(partitions);
-    u16::try_from(core).expect("less than there are cores")
+    annulus_object::core_among(partition, partitions.into(), cores)
 }
 
 fn tell_versions(object: &Object, versions: &mut Versions) {
