@@ -69,6 +69,8 @@ pub struct Counters {
     pub ring_differs: u64,
     /// Replies that nobody waited for any more.
     pub late_replies: u64,
+    /// Messages about a partition of another core: their senders had not heard of this node's number of cores.
+    pub misdirected: u64,
     /// Forwarded commands that came twice, late, or after their deadline, and were not carried out.
     pub forwards_dropped: u64,
     /// Exchanges that this node has begun.

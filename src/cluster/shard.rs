@@ -554,6 +554,7 @@ impl Parts {
 /// A message is about another core's partition: this node has started with another number of cores, and its sender has not heard yet.
 /// A write, or a command that was passed on, goes elsewhere at once. Whoever has asked anything else asks others after a while.
 fn refuse_foreign(turn: &mut Turn<'_>, from: NodeId, header: &Header, message: &Message<'_>) {
+    turn.common.counters.misdirected += 1;
     match message {
         Message::Write { .. } => {
             turn.reply(from, header, &Message::WriteReply(WriteOutcome::Refused(Refusal::Busy)));
@@ -562,7 +563,7 @@ fn refuse_foreign(turn: &mut Turn<'_>, from: NodeId, header: &Header, message: &
             let outcome = ForwardOutcome::NotCarriedOut(NotCarriedOut::NotCoordinating);
             turn.answer_forward(origin(from, header), header.partition, outcome);
         }
-        _ => turn.common.counters.late_replies += 1,
+        _ => {}
     }
 }
 

@@ -2,7 +2,7 @@
 //! one version of the protocol and one capability more, and one of them back again. No client is disturbed: it notices that its
 //! connection ended, and nothing else.
 //!
-//! The cluster's secret is replaced the same way.
+//! The cluster's secret is replaced the same way, and a node gets another number of cores.
 //!
 //! The next version is this one with a switch that only builds with debug assertions have: `src/peers/offered.rs`.
 
@@ -126,6 +126,22 @@ fn to_another_secret() {
         (0..NODES).for_each(|number| restart(&mut cluster, number, Version::This));
         println!("{} links", wait_agreed(&cluster, &[Version::This; NODES]));
     }
+    (0..NODES).for_each(|number| cluster.node(number).expect_alive());
+}
+
+/// Until its peers have heard of the change, they send to the cores that had the partitions before.
+#[test]
+fn to_more_cores_and_back() {
+    let mut cluster = Cluster::start("rolling-cores", NODES);
+    let load = cluster.torture(LOAD);
+    for cores in [2.min(support::processors()), 1] {
+        cluster.stop(1);
+        cluster.restart_with(1, |options| options.without("--cores").cores(cores));
+        cluster.wait_members(&[0, 1, 2], NODES, NODES);
+    }
+    let outcome = load.end();
+    assert!(outcome.acknowledged() > 0 && outcome.kinds().into_iter().all(is_expected), "{:?}", outcome.kinds());
+    cluster.wait_converged();
     (0..NODES).for_each(|number| cluster.node(number).expect_alive());
 }
 

@@ -92,6 +92,13 @@ impl Options {
         self
     }
 
+    /// Without a flag among its further arguments, and without the value behind it.
+    pub fn without(mut self, flag: &str) -> Self {
+        let at = self.arguments.iter().position(|argument| argument == flag).expect("the flag was given");
+        self.arguments.drain(at..at + 2);
+        self
+    }
+
     /// With one more variable of its environment.
     pub fn environment(mut self, name: &str, value: &str) -> Self {
         self.environment.push((name.into(), value.into()));

@@ -46,6 +46,7 @@ const FIGURES: [Figure; REPLICATION_METRICS] = [
     (Metric::BadMessages, |counters| counters.bad_messages),
     (Metric::RingDiffers, |counters| counters.ring_differs),
     (Metric::LateReplies, |counters| counters.late_replies),
+    (Metric::MisdirectedMessages, |counters| counters.misdirected),
     (Metric::ForwardsDropped, |counters| counters.forwards_dropped),
     (Metric::Exchanges, |counters| counters.exchanges),
     (Metric::ExchangesEqual, |counters| counters.exchanges_equal),

@@ -138,6 +138,7 @@ metrics! {
     Counter BadMessages "bad_messages" "Messages of other nodes that did not decode";
     Counter RingDiffers "ring_differs" "Messages of senders with another ring";
     Counter LateReplies "late_replies" "Replies that nobody waited for any more";
+    Counter MisdirectedMessages "misdirected_messages" "Messages that came to the wrong core, after a start with another number of cores";
     Counter ForwardsDropped "forwards_dropped" "Forwarded commands that came twice, late, or after their deadline";
     Counter Exchanges "exchanges" "Exchanges with other owners that this core began";
     Counter ExchangesEqual "exchanges_equal" "Exchanges that found the same tree";

@@ -205,4 +205,5 @@ fn a_core_that_is_sent_another_ones_partition_takes_nothing_and_nobody_waits_for
     world.settle();
     assert_eq!(coordinator(&world, put), Some(2));
     assert!(values(&world.owned(0, b"k")).is_empty() && counters(&world, 1).sloppy_copies == 1);
+    assert!(counters(&world, 0).misdirected > 0 && counters(&world, 0).late_replies == 0);
 }
