@@ -32,7 +32,7 @@ use rustix::net::{SendFlags, SocketFlags};
 
 use file_operations::FileOperations;
 use provided::ProvidedBuffers;
-use sockets::Sockets;
+use sockets::{Receive, Sockets};
 
 pub use bell::Bell;
 pub use event::{Event, RingAddress, StableBytes, Wait};
@@ -367,15 +367,14 @@ impl<B: StableBytes> Ring<B> {
     }
 
     fn arm_receive(&mut self, connection: ConnectionId) {
-        let (fd, group, is_single, gathers) = self.sockets.start_receive(connection);
+        let (fd, group, receive) = self.sockets.start_receive(connection);
         // The kernel picks a buffer of the registered group for each arrival.
-        let entry = if is_single {
-            let receive = opcode::Recv::new(types::Fd(fd), std::ptr::null_mut(), 0).buf_group(group as u16);
+        let single = || opcode::Recv::new(types::Fd(fd), std::ptr::null_mut(), 0).buf_group(group as u16);
+        let entry = match receive {
+            Receive::Many => opcode::RecvMulti::new(types::Fd(fd), group as u16).build(),
+            Receive::One => single().build().flags(squeue::Flags::BUFFER_SELECT),
             // A first attempt without a wait would take the few bytes that are there.
-            let receive = receive.ioprio(if gathers { RECEIVE_POLL_FIRST } else { 0 });
-            receive.build().flags(squeue::Flags::BUFFER_SELECT)
-        } else {
-            opcode::RecvMulti::new(types::Fd(fd), group as u16).build()
+            Receive::Gathered => single().ioprio(RECEIVE_POLL_FIRST).build().flags(squeue::Flags::BUFFER_SELECT),
         };
         self.push(entry, user_data(KIND_RECEIVE, connection.raw()));
     }

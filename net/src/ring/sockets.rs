@@ -40,6 +40,16 @@ impl ConnectionId {
     }
 }
 
+/// What one armed receive brings.
+pub(super) enum Receive {
+    /// Every arrival, until it is cancelled.
+    Many,
+    /// The next arrival.
+    One,
+    /// The first bytes of many, once all have gathered in the socket.
+    Gathered,
+}
+
 struct Socket {
     fd: OwnedFd,
     /// The buffers of its next receive, and how many arrivals in a row did not suit them.
@@ -156,8 +166,8 @@ impl Sockets {
         std::mem::replace(&mut socket.singles, MISFITS_MAX) == 0 && socket.receiving
     }
 
-    /// The descriptor, the buffers, whether the receive ends with its first arrival, and whether it waits for many bytes.
-    pub(super) fn start_receive(&mut self, connection: ConnectionId) -> (RawFd, Group, bool, bool) {
+    /// The descriptor, the buffers, and the kind of the receive that is armed now.
+    pub(super) fn start_receive(&mut self, connection: ConnectionId) -> (RawFd, Group, Receive) {
         let socket = self.get_mut(connection);
         assert!(!socket.receiving, "one receive is armed at a time");
         socket.receiving = true;
@@ -165,7 +175,12 @@ impl Sockets {
         if awaited != socket.low_water && set_low_water(&socket.fd, awaited) {
             socket.low_water = awaited;
         }
-        (socket.fd.as_raw_fd(), socket.group, socket.singles > 0, socket.low_water > 1)
+        let receive = match (socket.singles, socket.low_water) {
+            (0, _) => Receive::Many,
+            (_, 1) => Receive::One,
+            _ => Receive::Gathered,
+        };
+        (socket.fd.as_raw_fd(), socket.group, receive)
     }
 
     /// Bytes have arrived that this group would suit. True when the armed receive must be cancelled, so that the next one uses it.

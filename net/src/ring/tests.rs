@@ -257,6 +257,27 @@ fn long_messages_that_are_taken_past_the_ring_keep_their_order_and_hold_up_no_sh
 }
 
 #[test]
+fn a_long_message_takes_its_memory_only_when_its_rest_has_arrived() {
+    const MISSING: usize = 40_000;
+    let mut bench = Bench::new(&RingLimits::PRODUCTION);
+    let (mut client, id) = bench.connect();
+    let mut message = Vec::new();
+    // The first call only changes how the connection receives.
+    for arrived in [1, 2] {
+        client.write_all(&[0]).unwrap();
+        bench.until("a byte has come", |bench| bench.bytes() == arrived);
+        bench.ring.receive_into(id, &mut message, MISSING, true);
+        bench.turn(Wait::No);
+    }
+    assert_eq!(message.capacity(), 0);
+    client.write_all(&pattern(MISSING, 1)).unwrap();
+    bench.until("the rest is told of", |bench| bench.bytes() > 2);
+    let missing = MISSING + 2 - bench.bytes();
+    bench.ring.receive_into(id, &mut message, missing, true);
+    assert_eq!(message, pattern(MISSING, 1)[MISSING - missing..]);
+}
+
+#[test]
 fn a_paused_connection_receives_nothing_until_it_is_resumed() {
     let limits = RingLimits { provided_buffers: 8, provided_buffer_bytes: 4096, ..RingLimits::PRODUCTION };
     let mut bench = Bench::new(&limits);
