@@ -1,5 +1,6 @@
 //! What a coordinator costs: one put and one get of three copies, from the client's event to the last replica's answer,
-//! messages written and read, everything outside of the protocol left out.
+//! messages written and read, everything outside of the protocol left out. Also twenty gets that share a bundle, with the work of
+//! the owner that is asked.
 //!
 //! `cargo bench -p benches --bench coordinate` measures; `cargo test -p benches --benches` runs each once.
 
@@ -15,6 +16,8 @@ fn main() {
     let mut coordinator = Coordinator::new();
     group.bench_function("put/n3", |bencher| bencher.iter(|| coordinator.put()));
     group.bench_function("get/n3", |bencher| bencher.iter(|| coordinator.get()));
+    let mut owner = Coordinator::of_owner(1);
+    group.bench_function("get/bundle-of-20", |bencher| bencher.iter(|| coordinator.get_bundled(&mut owner, 20)));
     group.finish();
     assert!(coordinator.answered > 0 && coordinator.in_flight() == 0, "every command is answered and over");
     criterion.final_summary();

@@ -29,7 +29,7 @@ use crate::ids::{Fingerprint, Home, NodeId, RequestId};
 use crate::limits::carrying_us;
 use crate::message::{Message, WRITE_KEY_AT};
 use crate::mutation::{Mutation, mutated};
-use crate::quorum::{Keeping, Verdict, WriteTally};
+use crate::quorum::{Keeping, SlotState, Verdict, WriteTally};
 use crate::replica::is_young;
 use crate::slab::Handle;
 use crate::turn::Turn;
@@ -403,11 +403,10 @@ impl Copies {
     /// When a slot has to be looked at again: as long as one is waited for, or, with `sends_again`, to be asked for again.
     pub(crate) fn next_reroute_us(&self, turn: &Turn<'_>, sends_again: bool) -> Option<u64> {
         let soon_us = turn.now.steady_us + 1;
-        let next_us = |slot: usize| {
-            let (due_us, is_kept) = (self.due_us(turn, slot), self.tally.is_kept(slot));
-            let is_lost = !is_kept && self.tally.is_lost(slot);
-            let can_ask = self.tally.is_unconfirmed(slot) || (is_lost && turn.routes.is_up(self.owners[slot]));
-            let is_waiting = !is_kept && self.tally.is_waiting(slot);
+        let next_us = |(slot, state): (usize, SlotState)| {
+            let due_us = self.due_us(turn, slot);
+            let (is_lost, is_waiting) = (!state.is_kept && state.is_lost, !state.is_kept && state.is_waiting);
+            let can_ask = state.is_unconfirmed || (is_lost && turn.routes.is_up(self.owners[slot]));
             let can_reroute = is_waiting && !self.tally.is_closed(slot) && self.own_hints >> slot & 1 == 0;
             if can_reroute || (sends_again && can_ask) {
                 // Timers pass late, so another answer may come between the time that is due and its timer.
@@ -417,7 +416,7 @@ impl Copies {
             let is_open = is_waiting || (sends_again && is_lost);
             (is_open && due_us >= soon_us).then_some(due_us)
         };
-        (0..self.owners.len()).filter_map(next_us).min()
+        (0..self.owners.len()).zip(self.tally.states()).filter_map(next_us).min()
     }
 
     /// The deadline has passed: this node keeps a hint for every owner of which no copy is known.

@@ -80,6 +80,15 @@ struct Slots {
     unconfirmed: u32,
 }
 
+/// What has become of one slot: see the methods of [`WriteTally`] with the same names.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SlotState {
+    pub(crate) is_kept: bool,
+    pub(crate) is_lost: bool,
+    pub(crate) is_waiting: bool,
+    pub(crate) is_unconfirmed: bool,
+}
+
 impl WriteTally {
     /// Begins to count for a write with `slots` owners; keeps the memory.
     pub fn start(&mut self, slots: usize, quorum: Quorum) {
@@ -197,6 +206,16 @@ impl WriteTally {
     #[must_use]
     pub fn is_waiting(&self, slot: usize) -> bool {
         self.look().waiting >> slot & 1 == 1
+    }
+
+    /// All slots in their order, from one look at the answers.
+    pub(crate) fn states(&self) -> impl Iterator<Item = SlotState> {
+        let Slots { kept, lost, waiting, unconfirmed, .. } = self.look();
+        (0..self.slots).map(move |slot| {
+            let [is_kept, is_lost, is_waiting, is_unconfirmed] =
+                [kept, lost, waiting, unconfirmed].map(|bits| bits >> slot & 1 == 1);
+            SlotState { is_kept, is_lost, is_waiting, is_unconfirmed }
+        })
     }
 
     /// The nodes that have not answered, with their slots.

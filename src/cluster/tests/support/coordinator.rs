@@ -33,6 +33,9 @@ impl Routes for Ring {
     fn is_up(&self, _: NodeId) -> bool {
         true
     }
+    fn core_for_bundles(&self, _: NodeId, _: PartitionId) -> Option<u16> {
+        Some(0)
+    }
     fn fingerprint(&self) -> Fingerprint {
         Fingerprint(1)
     }
@@ -41,12 +44,17 @@ impl Routes for Ring {
 struct OneValue {
     versions: Versions,
     clock: HybridClock,
+    /// The encoded object, while it is in memory.
+    at_once: Option<Vec<u8>>,
 }
 
 impl Store for OneValue {
     fn versions(&self, _: Home, _: &Key<'_>, versions: &mut Versions) {
         versions.siblings.clone_from(&self.versions.siblings);
         versions.context.clone_from(&self.versions.context);
+    }
+    fn object_at_once(&mut self, _: Home, _: &Key<'_>, out: &mut Vec<u8>) -> bool {
+        self.at_once.as_ref().map(|object| out.extend_from_slice(object)).is_some()
     }
     fn hinted_for(&self, _: &Key<'_>, targets: &mut Targets) {
         targets.clear();
@@ -104,6 +112,11 @@ pub struct Coordinator {
 impl Coordinator {
     /// The key has one value, which all three owners have written before.
     pub fn new() -> Coordinator {
+        Self::of_owner(0)
+    }
+
+    /// The same core of any of the three.
+    pub fn of_owner(owner: usize) -> Coordinator {
         let dot = |node: u64| Dot::new(Clock::from_unix_ms(UNIX_MS - 10 + node, 0), Actor::new(node, 1));
         let context = Context::from_parts(Clock::ZERO, (1..=3).map(|node| (dot(node).actor, dot(node).clock)));
         let value = vec![b'v'; 100];
@@ -118,10 +131,10 @@ impl Coordinator {
         versions.context.clone_from(stored.context());
         let mut encoded = Vec::new();
         versions.encode(&mut encoded);
-        let start = Start { node: OWNERS[0], session: SESSION, earlier_actor: None, limits: Limits::default() };
+        let start = Start { node: OWNERS[owner], session: SESSION, earlier_actor: None, limits: Limits::default() };
         Coordinator {
             shard: Shard::new(start),
-            store: OneValue { versions, clock: HybridClock::new(Clock::ZERO) },
+            store: OneValue { versions, clock: HybridClock::new(Clock::ZERO), at_once: None },
             effects: Effects::default(),
             value,
             object,
@@ -188,6 +201,27 @@ impl Coordinator {
             self.tell(Event::Message { from: *owner, bytes: &bytes });
             self.version_reply = bytes;
         }
+    }
+
+    /// Reads of an object in memory: their events, the end of the turn, and the answer of the owner that is asked. `owner` is that one.
+    pub fn get_bundled(&mut self, owner: &mut Coordinator, reads: u64) {
+        self.steady_us += 3;
+        self.store.at_once = Some(std::mem::take(&mut self.object));
+        for client in (1..=reads).map(ClientToken) {
+            let deadline_us = self.steady_us + 1_000_000;
+            self.tell(Event::Get(Get { client, key: key(), own_last: None, quorum: quorum(), deadline_us }));
+        }
+        self.object = self.store.at_once.take().expect("it was lent above");
+        self.tell(Event::TurnEnds);
+        let (asked, questions) = self.sent();
+        owner.tell(Event::Message { from: OWNERS[0], bytes: questions });
+        self.tell(Event::Message { from: asked, bytes: owner.sent().1 });
+    }
+
+    /// The one message of the last event, and for whom it is.
+    fn sent(&self) -> (NodeId, &[u8]) {
+        let [Effect::Send { to, message, .. }] = self.effects.list() else { panic!("{:?}", self.effects.list()) };
+        (*to, self.effects.bytes(message))
     }
 
     /// Commands under way.
