@@ -68,6 +68,12 @@ pub(crate) struct Run {
     pub(crate) classes: u64,
 }
 
+impl Run {
+    fn min_clock(&self) -> Option<Clock> {
+        (self.trailer.entries > 0).then_some(self.trailer.clocks.0)
+    }
+}
+
 /// Where a compaction has put the records of files that it has replaced: places in these, ascending, and in the new ones, each a
 /// file's number and an offset. All records behind an old place are behind the new one.
 #[derive(Debug, Default)]
@@ -97,6 +103,8 @@ impl Trail {
 pub(crate) struct Set<F> {
     files: Vec<Option<PartitionFile<F>>>,
     runs: Vec<Run>,
+    /// The smallest clock in these. A drain asks for it with every record that it copies.
+    min_clock: Option<Clock>,
     /// The number of the newest file that there ever was.
     newest_number: u64,
     /// The sequence of the newest run that there ever was.
@@ -168,6 +176,7 @@ impl<F> Default for Set<F> {
         Self {
             files: Vec::new(),
             runs: Vec::new(),
+            min_clock: None,
             newest_number: 0,
             newest_sequence: 0,
             class_bytes: (0, 0),
@@ -249,12 +258,14 @@ impl<F> Set<F> {
         let slot = self.files[usize::from(file - Place::LOG_FILES)].as_mut().expect("a run is in a file");
         assert!(trailer.footer_start() <= Place::FILE_BYTES_MAX, "places name all records of a run");
         slot.bytes = slot.bytes.max(trailer.end());
+        self.min_clock = self.min_clock.into_iter().chain(run.min_clock()).min();
         self.runs.push(run);
     }
 
     /// Takes out every run below `sequence`, and the files that hold no other; nothing may point at them.
     pub(crate) fn remove_below(&mut self, sequence: u64) -> Vec<PartitionFile<F>> {
         self.runs.retain(|run| run.trailer.sequence >= sequence);
+        self.min_clock = self.runs.iter().filter_map(Run::min_clock).min();
         self.class_bytes.0 = self.runs.iter().map(|run| run.classes).sum();
         self.record_bytes = self.runs.iter().map(|run| run.trailer.records_bytes).sum();
         assert!(self.class_bytes.1 <= self.class_bytes.0, "nothing points at what was removed");
@@ -333,7 +344,7 @@ impl<F> Set<F> {
 
     /// The smallest clock of its records.
     pub(crate) fn min_clock(&self) -> Option<Clock> {
-        self.runs.iter().filter(|run| run.trailer.entries > 0).map(|run| run.trailer.clocks.0).min()
+        self.min_clock
     }
 
     /// Whether some file is there.
