@@ -370,7 +370,7 @@ fn cores(_: &Options) -> Vec<Part> {
     ];
     vec![Part::Loads(Block {
         contestants: vec![node("2 cores").with_cores("2"), node("1 core"), direct, valkey.with_cores("2")],
-        pairs: vec![("2 cores", "1 core"), ("2 cores, cluster client", "1 core"), ("2 cores", "valkey, 2 threads")],
+        pairs: vec![("2 cores", "1 core"), ("2 cores, cluster client", "1 core"), ("2 cores", "2 cores, cluster client"), ("2 cores", "valkey, 2 threads")],
         notes: vec![
             "On a machine with two CPUs the second core shares its CPU with the load generator. A cluster client asks the right \
              core, so it shows what two cores cost where nothing is passed on."
