@@ -1,6 +1,9 @@
 //! The end of a frame's write: its records enter the index, or they vanish.
 //!
-//! Invariants: only durable records change the index. A failed write leaves nothing behind, and an older write that only the
+//! Entering takes a fifth of a write's time, and no reply depends on it: a pending record is shown just the same. So on a node alone a frame of
+//! many records stays pending until the core has nothing else to do, which is mostly while the disk writes the next one.
+//!
+//! Invariants: frames enter in the order in which their writes ended, and before their segment is sealed. Only durable records change the index. A failed write leaves nothing behind, and an older write that only the
 //! failed one hid is visible again.
 
 use annulus_object::Clock;
@@ -31,6 +34,7 @@ impl<D: Disk> Engine<D> {
     /// A frame's write has ended.
     pub(crate) fn on_log_write(&mut self, instance: usize, completion: Completion) {
         let Completion { result, buffer, .. } = completion;
+        self.enter_durable();
         match result {
             Ok(()) => {
                 let took_us = self.now_us.saturating_sub(self.pacing.write_began_us[instance]);
@@ -39,9 +43,13 @@ impl<D: Disk> Engine<D> {
                 let written = self.logs[instance].on_written(&mut self.segments);
                 self.pacing.commit_weight = weight(written.records as usize, written.payload_bytes);
                 self.kept_clock = self.kept_clock.max(written.clock_ceiling);
-                self.apply(instance, &written, written.payload(&buffer));
                 self.events.push_back(Event::Durable(commit_of(instance, written.ordinal)));
-                self.after_durable(instance, written.log_tail);
+                let (records, log_tail) = (written.records, written.log_tail);
+                self.logs[instance].unentered = Some((written, buffer));
+                if !self.may_enter_later(records) {
+                    self.enter_durable();
+                }
+                self.after_durable(instance, log_tail);
             }
             Err(error) => {
                 let failed = self.logs[instance].on_failed(&mut self.segments);
@@ -49,10 +57,35 @@ impl<D: Disk> Engine<D> {
                 self.counts.write_failures += 1;
                 self.vanish(commit_of(instance, failed.ordinal), failed.payload(&buffer), failed.records);
                 self.note_failure();
+                self.logs[instance].recycle_buffer(buffer, &self.config.limits);
             }
         }
-        self.logs[instance].recycle_buffer(buffer, &self.config.limits);
         self.maybe_commit(instance);
+    }
+
+    /// Whether a frame of so many records may stay pending although it is durable.
+    fn may_enter_later(&self, records: u32) -> bool {
+        // A core that has become read-only may have given up the FLUSHALL that stood for an earlier one in this frame.
+        let may_have_mark = self.pending_mark.is_some() || self.failures.read_only;
+        // Other owners compare by the index, and count on its having all that was acknowledged.
+        self.config.is_alone && records >= self.config.limits.entered_later_records && !may_have_mark
+    }
+
+    /// Whether [`Engine::enter_durable`] has anything to do.
+    #[inline]
+    pub fn has_unentered(&self) -> bool {
+        self.logs.iter().any(|log| log.unentered.is_some())
+    }
+
+    /// Enters the records of the last durable frame into the index, if they are still pending. To be called when there is time for it;
+    /// the next [`Engine::tick`], or the end of the next write, does it otherwise. It leads to no event.
+    pub fn enter_durable(&mut self) {
+        for instance in 0..self.logs.len() {
+            if let Some((written, buffer)) = self.logs[instance].unentered.take() {
+                self.apply(instance, &written, written.payload(&buffer));
+                self.logs[instance].recycle_buffer(buffer, &self.config.limits);
+            }
+        }
     }
 
     /// Keeps a durable frame's bytes, and enters its records into the index.
@@ -252,6 +285,8 @@ impl<D: Disk> Engine<D> {
 
     /// Makes the writes of a failed frame invisible, and reports the failure.
     pub(crate) fn vanish(&mut self, commit: Commit, payload: &[u8], records: u32) {
+        // A write that fails may have taken the place of an acknowledged one in `pending`.
+        self.enter_durable();
         let mut offset = 0;
         for _ in 0..records {
             let record = RecordRef::checked_before(&payload[offset..]);

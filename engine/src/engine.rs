@@ -264,7 +264,13 @@ impl<D: Disk> Engine<D> {
     /// The commit, if a reply that depends on it has to wait.
     #[inline]
     pub(crate) fn wait_for(&self, commit: Commit) -> Option<Commit> {
-        (self.config.durability == Durability::Sync).then_some(commit)
+        (self.config.durability == Durability::Sync && self.is_open(commit)).then_some(commit)
+    }
+
+    /// Whether the commit of a pending write has yet to become durable.
+    #[inline]
+    pub(crate) fn is_open(&self, commit: Commit) -> bool {
+        self.logs[usize::from(commit.instance)].is_open(commit.ordinal)
     }
 
     /// The actor that the store was opened with.
@@ -373,6 +379,7 @@ impl<D: Disk> Engine<D> {
     /// do. There is no way back while the store is open. Earlier stamps cover all versions that existed, and no other node had
     /// any: a node that joins stamps above this store's clock.
     pub fn join_others(&mut self) {
+        self.enter_durable();
         self.config.is_alone = false;
         // A later stamp must not cover the stamps of another node whose clock is behind.
         self.floor = Clock::ZERO;

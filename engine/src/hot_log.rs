@@ -41,6 +41,8 @@ pub(crate) struct HotLog {
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     pub(crate) in_flight: Option<InFlight>,
+    /// The newest durable frame and its bytes, while its records are still pending. It lies in the active segment.
+    pub(crate) unentered: Option<(InFlight, AlignedBuffer)>,
     /// Prepared segments.
     pub(crate) spares: VecDeque<u16>,
     /// Full ones that are still needed, oldest first.
@@ -78,6 +80,7 @@ impl HotLog {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             in_flight: None,
+            unentered: None,
             spares: VecDeque::new(),
             sealed: VecDeque::new(),
             passed: VecDeque::new(),
@@ -148,7 +151,7 @@ impl HotLog {
 
     /// Writes a frame without records, unless one is on its way: for what its header says.
     pub(crate) fn append_nothing(&mut self, now_us: u64) {
-        if self.is_quiet() {
+        if self.waiting.is_empty() && self.in_flight.is_none() {
             self.begin_frame(now_us);
         }
     }
@@ -181,7 +184,7 @@ impl HotLog {
         }
         let payload_bytes = self.waiting[0].payload_bytes();
         let frame_bytes = frame::frame_bytes(payload_bytes);
-        if self.active.is_some_and(|active| active.offset + frame_bytes as u64 > segments.get(active.file).bytes) {
+        if !self.fits_active(segments) {
             self.seal(segments);
         }
         let active = match self.active {
@@ -254,6 +257,8 @@ impl HotLog {
     pub(crate) fn seal<F>(&mut self, segments: &mut Segments<F>) {
         let Some(active) = self.active.take() else { return };
         assert!(self.in_flight.is_none(), "a segment is not sealed while it is written");
+        // The tail would pass a segment whose records the index does not name yet.
+        assert!(self.unentered.is_none(), "all records of a sealed segment have entered the index");
         let newest = self.sealed.back().map(|file| segments.get(*file).sequence);
         let segment = segments.get_mut(active.file);
         assert_eq!(segment.state, Use::Active);
@@ -325,21 +330,28 @@ impl HotLog {
         self.active.is_some_and(|active| segments.get(active.file).min_clock < Clock::MAX)
     }
 
-    /// True when nothing waits and nothing is in flight.
+    /// True when no record is pending: none waits, is in flight, or has yet to enter the index.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.waiting.is_empty() && self.in_flight.is_none()
+        self.depth() == 0
     }
 
-    /// Commits that wait, and the one in flight.
+    /// Commits whose records are pending.
     pub(crate) fn depth(&self) -> usize {
-        self.waiting.len() + usize::from(self.in_flight.is_some())
+        self.waiting.len() + usize::from(self.in_flight.is_some()) + usize::from(self.unentered.is_some())
+    }
+
+    /// Whether a commit whose records are pending has yet to become durable.
+    #[inline]
+    pub(crate) fn is_open(&self, ordinal: u64) -> bool {
+        ordinal > self.durable_ordinal
     }
 
     /// Memory of frames and buffers.
     pub(crate) fn memory_bytes(&self) -> usize {
         let waiting: usize = self.waiting.iter().map(|waiting| waiting.buffer.capacity()).sum();
         let free: usize = self.free_buffers.iter().map(AlignedBuffer::capacity).sum();
-        waiting + free + self.in_flight.as_ref().map_or(0, |in_flight| in_flight.payload_bytes)
+        let unentered = self.unentered.as_ref().map_or(0, |(_, buffer)| buffer.capacity());
+        waiting + free + unentered + self.in_flight.as_ref().map_or(0, |in_flight| in_flight.payload_bytes)
     }
 }
 
@@ -489,10 +501,10 @@ impl HotLog {
         self.next_ordinal
     }
 
-    /// Whether all commits before this one have ended.
+    /// Whether all commits before this one have ended, and the index has their records.
     pub(crate) fn is_durable_before(&self, ordinal: u64) -> bool {
-        let in_flight = self.in_flight.as_ref().map(|frame| frame.ordinal);
-        in_flight.into_iter().chain(self.waiting.front().map(|frame| frame.ordinal)).all(|other| other >= ordinal)
+        let written = self.unentered.iter().map(|(frame, _)| frame).chain(&self.in_flight).map(|frame| frame.ordinal);
+        written.chain(self.waiting.front().map(|frame| frame.ordinal)).all(|other| other >= ordinal)
     }
 
     /// Whether a start after a crash would leave out every segment that memory has let go of.
@@ -525,10 +537,14 @@ impl HotLog {
 
     /// Whether the first waiting frame has a segment to go to.
     pub(crate) fn can_write<F>(&self, segments: &Segments<F>) -> bool {
+        !self.spares.is_empty() || self.fits_active(segments)
+    }
+
+    /// Whether the active segment has room for the first waiting frame, if there is one.
+    pub(crate) fn fits_active<F>(&self, segments: &Segments<F>) -> bool {
         let Some(first) = self.waiting.front() else { return true };
         let bytes = frame::frame_bytes(first.payload_bytes()) as u64;
-        let fits = |active: Active| active.offset + bytes <= segments.get(active.file).bytes;
-        !self.spares.is_empty() || self.active.is_some_and(fits)
+        self.active.is_some_and(|active| active.offset + bytes <= segments.get(active.file).bytes)
     }
 
     /// Bytes that can be written without another segment.
@@ -536,7 +552,8 @@ impl HotLog {
         let active = self.active.map_or(0, |active| segments.get(active.file).bytes - active.offset);
         let spares = self.spare_bytes(segments);
         // Every frame that waits, and the one in flight, has a header and is padded.
-        let waiting = self.waiting_bytes + self.depth() * (frame::BLOCK_BYTES + FRAME_HEADER_BYTES);
+        let frames = self.waiting.len() + usize::from(self.in_flight.is_some());
+        let waiting = self.waiting_bytes + frames * (frame::BLOCK_BYTES + FRAME_HEADER_BYTES);
         let in_flight = self.in_flight.as_ref().map_or(0, |in_flight| in_flight.payload_bytes);
         (active + spares).saturating_sub((waiting + in_flight) as u64)
     }

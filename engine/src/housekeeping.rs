@@ -65,6 +65,7 @@ impl<D: Disk> Engine<D> {
     /// About every 20 ms.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
+        self.enter_durable();
         // Where turns were too few for the last tick's portions, the rest is made up for now.
         let missed = std::mem::replace(&mut self.expiries_left, self.config.limits.expire_per_tick);
         self.expire_some(missed.max(EXPIRIES_PER_TURN));

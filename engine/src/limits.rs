@@ -25,6 +25,8 @@ pub struct Limits {
     pub waiting_frames_max: usize,
     /// The newest bytes of the log that stay in memory: at most so many, and half of the cache.
     pub resident_bytes_max: usize,
+    /// On a node alone, a durable frame of so many records enters the index only behind its replies.
+    pub entered_later_records: u32,
     /// Record reads in flight.
     pub reads_max: usize,
     /// One read moves at most so many bytes.
@@ -102,6 +104,7 @@ impl Limits {
         waiting_bytes_max: 64 << 20,
         waiting_frames_max: 64,
         resident_bytes_max: 64 << 20,
+        entered_later_records: 16,
         reads_max: 256,
         read_bytes_max: 1 << 20,
         recovery_read_bytes: 1 << 20,

@@ -221,7 +221,10 @@ impl<D: Disk> Engine<D> {
     /// The commit that decides what a key holds, while it is not durable. A reply waits for it only with sync durability.
     pub fn open_commit(&self, key: &Key<'_>) -> Option<Commit> {
         let pending = self.pending.get(key.hash).filter(|pending| !self.is_flushed(pending.view().dot().clock));
-        pending.map(|pending| pending.commit).or(self.pending_mark.map(|mark| mark.commit))
+        pending
+            .map(|pending| pending.commit)
+            .filter(|commit| self.is_open(*commit))
+            .or(self.pending_mark.map(|mark| mark.commit))
     }
 
     /// Describes a key without its record. Two keys with the same 72 bits of hash are not told apart.

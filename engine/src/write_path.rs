@@ -4,7 +4,7 @@
 //! 2. stamp: above the clock, the stored dot and the floor;
 //! 3. encode the record straight into the waiting frame, and enter it into `pending`: visible from here on;
 //! 4. [`Engine::end_turn`]: when no write is in flight, seal the frame and write it — one group commit;
-//! 5. when it is durable: `pending` → index, side table, resident part of the log; then the event that lets the replies go.
+//! 5. when it is durable: the event that lets the replies go, and `pending` → index, side table, resident part of the log.
 //!
 //! With memory durability, step 3 puts the record into the memory store and the index at once. Versions that other nodes or
 //! this node's coordinator have stamped come in by `merge_path` and continue with step 3.
@@ -372,6 +372,9 @@ impl<D: Disk> Engine<D> {
         let ceiling = Clock::from_unix_ms(ceiling_ms, 0);
         // After a crash the clock goes on above it: a smaller one would let a dot be issued twice.
         assert!(ceiling >= self.clock.last(), "the ceiling is above all stamps");
+        if !self.logs[instance].fits_active(&self.segments) {
+            self.enter_durable();
+        }
         let write = self.logs[instance].next_write(&mut self.segments, &mut self.sequence, &self.identity, ceiling);
         if self.logs[instance].wants_segment(&self.segments) {
             self.want_segment(instance);

@@ -117,6 +117,9 @@ impl Driver {
     pub async fn run(mut self) -> io::Result<Ended> {
         loop {
             let wait = self.wait();
+            if wait != Wait::No && self.shard.engine().has_unentered() {
+                self.use_idle_time()?;
+            }
             if wait != Wait::No && self.may_spin() {
                 self.ring.submit()?;
                 self.spin();
@@ -179,6 +182,15 @@ impl Driver {
             return Wait::No;
         }
         Wait::AtMost(most)
+    }
+
+    /// Lets the engine do what it has put off, behind the sends and the log write of the last turn, unless requests have come meanwhile.
+    fn use_idle_time(&mut self) -> io::Result<()> {
+        self.ring.submit()?;
+        if !self.ring.has_work() && !self.has_arrivals() {
+            self.shard.engine().enter_durable();
+        }
+        Ok(())
     }
 
     /// Tells other cores that they have to wake this one. False where something of theirs has come already.

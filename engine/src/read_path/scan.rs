@@ -53,6 +53,8 @@ impl<D: Disk> Engine<D> {
         is_wanted: impl Fn(u16) -> bool,
     ) -> Option<ScanEntry> {
         const TRIES: u64 = 16;
+        // Keys whose deletes were acknowledged would use up the tries.
+        self.enter_durable();
         for attempt in 0..TRIES {
             let random = random.wrapping_add(attempt.wrapping_mul(0x9e37_79b9_7f4a_7c15));
             let live_in = |partition| if is_wanted(partition) { self.durable_keys_of(partition, database) } else { 0 };

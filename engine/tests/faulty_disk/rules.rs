@@ -1,12 +1,47 @@
 //! Rules that random histories meet too rarely.
 
 use crate::support::{Node, partition_of};
-use annulus_engine::Durability;
 use annulus_engine::disk::memory::{MemoryDisk, block_on};
 use annulus_engine::frame::{self, FrameFields};
+use annulus_engine::{Durability, Found};
 
 fn put(node: &mut Node, key: &str, bytes: usize) {
     node.write(key.as_bytes(), Some((vec![7; bytes], 0)));
+}
+
+/// A node alone that has acknowledged two writes, and has not entered them into its index.
+fn with_unentered_writes() -> Node {
+    let mut node = Node::new(MemoryDisk::new(1), 1, Durability::Sync);
+    node.settle_all();
+    ["a", "b"].into_iter().for_each(|key| put(&mut node, key, 10));
+    node.turn(1);
+    assert!(node.cores[0].has_unentered() && node.told.acknowledged == 2);
+    node
+}
+
+#[test]
+fn a_read_of_a_durable_write_waits_for_nothing_before_the_index_has_it() {
+    let mut node = with_unentered_writes();
+    let (now_ms, key) = (node.now_ms, node.cores[0].key(b"a", partition_of(b"a")));
+    assert!(matches!(node.cores[0].find(&key, now_ms), Found::Here { after: None, .. }));
+}
+
+#[test]
+fn an_acknowledged_write_is_shown_again_when_the_next_one_of_its_key_is_given_up() {
+    let mut node = with_unentered_writes();
+    put(&mut node, "a", 20);
+    node.cores[0].refuse_writes();
+    assert_eq!(node.read(b"a").unwrap(), Some(vec![7; 10]));
+}
+
+#[test]
+fn among_others_the_index_has_every_write_that_was_acknowledged() {
+    let mut node = with_unentered_writes();
+    node.cores[0].join_others();
+    assert!(!node.cores[0].has_unentered());
+    ["c", "d"].into_iter().for_each(|key| put(&mut node, key, 10));
+    node.turn(1);
+    assert!(!node.cores[0].has_unentered() && node.told.acknowledged == 4);
 }
 
 #[test]

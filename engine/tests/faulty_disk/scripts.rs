@@ -228,6 +228,7 @@ impl Story {
         let now_ms = self.now_ms;
         if let Some(completion) = self.disk.poll() {
             self.engine().on_completion(completion, now_ms);
+            self.engine().enter_durable();
         }
         while let Some(event) = self.engine().next_event() {
             self.say_event(&event);
