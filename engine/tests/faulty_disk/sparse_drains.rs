@@ -75,8 +75,8 @@ fn first_drain(oldest: u64, later: u64) -> u64 {
     for segment in 0..8 {
         fill_segment(&mut node, oldest + segment * later..oldest + (segment + 1) * later);
         let counts = node.cores[0].statistics().counts;
-        if counts.drains > 0 {
-            return counts.segments_drained / counts.drains;
+        if let Some(segments) = counts.segments_drained.checked_div(counts.drains) {
+            return segments;
         }
     }
     panic!("the log was never drained");
