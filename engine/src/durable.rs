@@ -1,10 +1,10 @@
 //! The end of a frame's write: its records enter the index, or they vanish.
 //!
-//! Entering takes a fifth of a write's time, and no reply depends on it: a pending record is shown just the same. So on a node alone a frame of
-//! many records stays pending until the core has nothing else to do, which is mostly while the disk writes the next one.
+//! Entering takes a fifth of a write's time, and no reply depends on it: a pending record is shown just the same. So on a node alone a
+//! frame of many records stays pending until the core has nothing else to do, which is mostly while the disk writes the next one.
 //!
-//! Invariants: frames enter in the order in which their writes ended, and before their segment is sealed. Only durable records change the index. A failed write leaves nothing behind, and an older write that only the
-//! failed one hid is visible again.
+//! Invariants: only durable records change the index. Frames enter in the order in which their writes ended, and before their segment
+//! is sealed. A failed write leaves nothing behind, and an older write that only the failed one hid is visible again.
 
 use annulus_object::Clock;
 
