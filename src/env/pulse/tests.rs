@@ -10,6 +10,8 @@ use super::*;
 /// Short enough that the executor is again and again pre-empted before it ran anything.
 const HASTY: Duration = Duration::from_micros(10);
 const YIELDS: u32 = 200_000;
+/// The test ends after so many sleeps. Each takes a period, and on a slow machine many yields end in one.
+const SLEEPS: u32 = 1_000;
 /// Of the test; without the pulse it is what the executor sleeps.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -27,6 +29,9 @@ fn an_executor_that_is_pre_empted_before_it_ran_anything_goes_on() {
                 let began = Instant::now();
                 glommio::executor().yield_task_queue_now().await;
                 slow += u32::from(began.elapsed() > PERIOD / 4);
+                if slow == SLEEPS {
+                    break;
+                }
             }
             slow
         });
