@@ -102,7 +102,10 @@ impl<D: Disk> Engine<D> {
         if let Some(fetched) = fetched {
             let record = fetched.view();
             // The entry's own record may have more siblings: some leave the index when they end.
-            if record.dot() == dot && (fetched.place == Some(entry.place) || has_same_siblings(&record)) {
+            let is_own = |(place, in_use): (Place, u64)| {
+                place == entry.place && file_use(segments, partition_files, key.partition, place.file) == Some(in_use)
+            };
+            if record.dot() == dot && (fetched.place.is_some_and(is_own) || has_same_siblings(&record)) {
                 return shown_of(record, key, now_ms);
             }
         }
@@ -354,7 +357,7 @@ impl<D: Disk> Engine<D> {
         if self.index.get(plan.partition, plan.hash).is_some_and(|entry| entry.clock == plan.clock) {
             self.cache.insert(record.hash(), Rc::clone(&bytes));
         }
-        Ok(Rc::new(Record::read_at(Place::at(plan.file, plan.offset), bytes)))
+        Ok(Rc::new(Record::read_at((Place::at(plan.file, plan.offset), plan.file_use), bytes)))
     }
 }
 

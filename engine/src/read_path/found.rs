@@ -14,8 +14,8 @@ use crate::record::RecordRef;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     bytes: Rc<[u8]>,
-    /// Where it was read from the disk, if it was.
-    pub(super) place: Option<Place>,
+    /// Where it was read from the disk, if it was, and in which use of that file: numbers of files are given out again.
+    pub(super) place: Option<(Place, u64)>,
 }
 
 impl Record {
@@ -23,7 +23,7 @@ impl Record {
         Self { bytes, place: None }
     }
 
-    pub(super) fn read_at(place: Place, bytes: Rc<[u8]>) -> Self {
+    pub(super) fn read_at(place: (Place, u64), bytes: Rc<[u8]>) -> Self {
         Self { bytes, place: Some(place) }
     }
 

@@ -1,9 +1,9 @@
 //! Values that were just written are read from memory; what is read often stays there when the newest part of the log, which
 //! is kept in memory, has moved on; and nothing old is ever shown.
 
-use crate::support::{Node, Random};
-use annulus_engine::Durability;
+use crate::support::{Node, Random, partition_of};
 use annulus_engine::disk::memory::MemoryDisk;
+use annulus_engine::{Durability, Found};
 use annulus_object::{Actor, Clock, Context, Dot, Object, Sibling};
 
 /// A store that keeps the newest 16 KiB of its log in memory, and 16 KiB of what is read.
@@ -85,7 +85,7 @@ fn a_segment_that_is_used_again_shows_nothing_old() {
 }
 
 #[test]
-fn a_cached_record_does_not_stand_for_a_later_one_with_an_older_sibling() {
+fn a_record_that_was_cached_or_read_does_not_stand_for_a_later_one_with_an_older_sibling() {
     let mut node = Node::closed(MemoryDisk::new(4), Durability::Sync);
     (node.cache_bytes, node.is_alone) = (32 << 10, false);
     node.open(1, None).unwrap();
@@ -96,12 +96,21 @@ fn a_cached_record_does_not_stand_for_a_later_one_with_an_older_sibling() {
         Object::single(sibling, Context::default())
     };
     let mut object = version(2, b"newer", start_ms + hour_ms);
+    let (key, mut first_read) = (node.cores[0].key(b"k", partition_of(b"k")), None);
     for _ in 0..2 {
         assert!(node.take(b"k", &object));
         (0..60).for_each(|n| put(&mut node, &format!("key-{n}"), n));
+        if first_read.is_none() {
+            let Found::OnDisk(plan) = node.cores[0].find(&key, start_ms) else { panic!("it has left memory") };
+            assert!(node.cores[0].start_read(&plan, 0));
+            first_read = Some(node.turn(8).remove(0).1.unwrap());
+        }
         assert_eq!(node.read(b"k").unwrap().as_deref(), Some(&b"newer"[..]));
         object.merge(version(1, b"older", 0));
     }
     node.now_ms += hour_ms;
+    let found = node.cores[0].find_with(&key, start_ms + hour_ms, first_read.as_ref());
+    let Found::Here { record, .. } = found else { panic!("the later record is cached") };
+    assert_eq!(record.value(start_ms + hour_ms), b"older");
     assert_eq!(node.read(b"k").unwrap().as_deref(), Some(&b"older"[..]));
 }

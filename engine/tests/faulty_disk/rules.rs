@@ -35,6 +35,21 @@ fn an_acknowledged_write_is_shown_again_when_the_next_one_of_its_key_is_given_up
 }
 
 #[test]
+fn a_random_key_is_found_among_many_whose_deletes_were_just_acknowledged() {
+    let mut node = Node::new(MemoryDisk::new(1), 1, Durability::Sync);
+    (0..80).for_each(|number| put(&mut node, &format!("k{number}"), 1));
+    node.settle_all();
+    (1..80).for_each(|number| node.write(format!("k{number}").as_bytes(), None));
+    node.turn(1);
+    let (now_ms, core) = (node.now_ms, &mut node.cores[0]);
+    assert!(core.has_unentered());
+    assert!(
+        (0..20)
+            .all(|random| core.random_entry(annulus_object::Database::ZERO, random << 58, now_ms, |_| true).is_some())
+    );
+}
+
+#[test]
 fn among_others_the_index_has_every_write_that_was_acknowledged() {
     let mut node = with_unentered_writes();
     node.cores[0].join_others();
