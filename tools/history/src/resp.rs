@@ -1,0 +1,125 @@
+//! Requests and replies in RESP2.
+
+use std::fmt;
+
+/// Arrays nest at most this deep in a reply.
+const DEPTH_MAX: usize = 8;
+/// A longer argument is abbreviated in an excerpt.
+const SHOWN_BYTES_MAX: usize = 48;
+
+/// A command's name and arguments.
+pub type Command = Vec<Vec<u8>>;
+
+/// One command, or the commands from MULTI to EXEC. The server sends one reply for each command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    /// The commands in send order.
+    pub commands: Vec<Command>,
+}
+
+impl Request {
+    /// Splits `text` into commands at semicolons, and each command into arguments at spaces.
+    pub fn parse(text: &str) -> Self {
+        let command = |text: &str| text.split_whitespace().map(|word| word.as_bytes().to_vec()).collect();
+        Self { commands: text.split(';').map(command).collect() }
+    }
+
+    /// The bytes that a client sends.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for command in &self.commands {
+            bytes.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
+            for argument in command {
+                bytes.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
+                bytes.extend_from_slice(argument);
+                bytes.extend_from_slice(b"\r\n");
+            }
+        }
+        bytes
+    }
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let word = |bytes: &Vec<u8>| match bytes.len() > SHOWN_BYTES_MAX {
+            true => format!("\"…{}\"", String::from_utf8_lossy(&bytes[bytes.len() - SHOWN_BYTES_MAX..])),
+            false => String::from_utf8_lossy(bytes).into_owned(),
+        };
+        let command = |command: &Command| command.iter().map(word).collect::<Vec<_>>().join(" ");
+        f.write_str(&self.commands.iter().map(command).collect::<Vec<_>>().join("; "))
+    }
+}
+
+/// A parsed reply. The null array and the null string are both `Null`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Reply {
+    Status(String),
+    Error(String),
+    Integer(i64),
+    Bulk(String),
+    Null,
+    Array(Vec<Reply>),
+}
+
+/// Why bytes do not begin with a reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ParseError {
+    Incomplete,
+    Malformed,
+}
+
+impl Reply {
+    /// The first reply in `bytes`, and the bytes after it.
+    pub(crate) fn parse(bytes: &[u8]) -> Result<(Self, &[u8]), ParseError> {
+        Self::parse_nested(bytes, 0)
+    }
+
+    fn parse_nested(bytes: &[u8], depth: usize) -> Result<(Self, &[u8]), ParseError> {
+        let end = bytes.windows(2).position(|pair| pair == b"\r\n").ok_or(ParseError::Incomplete)?;
+        let (kind, line) = bytes[..end].split_first().ok_or(ParseError::Malformed)?;
+        let (line, mut rest) = (String::from_utf8_lossy(line), &bytes[end + 2..]);
+        let number = || line.parse::<i64>().map_err(|_| ParseError::Malformed);
+        let length = || usize::try_from(number()?).map_err(|_| ParseError::Malformed);
+        let reply = match kind {
+            b'+' => Self::Status(line.into_owned()),
+            b'-' => Self::Error(line.into_owned()),
+            b':' => Self::Integer(number()?),
+            b'$' | b'*' if line == "-1" => Self::Null,
+            b'$' => {
+                let (value, after) = rest.split_at_checked(length()?).ok_or(ParseError::Incomplete)?;
+                let (terminator, after) = after.split_at_checked(2).ok_or(ParseError::Incomplete)?;
+                if terminator != b"\r\n" {
+                    return Err(ParseError::Malformed);
+                }
+                rest = after;
+                Self::Bulk(String::from_utf8_lossy(value).into_owned())
+            }
+            b'*' if depth < DEPTH_MAX => {
+                let mut elements = Vec::new();
+                for _ in 0..length()? {
+                    let (element, after) = Self::parse_nested(rest, depth + 1)?;
+                    elements.push(element);
+                    rest = after;
+                }
+                Self::Array(elements)
+            }
+            _ => return Err(ParseError::Malformed),
+        };
+        Ok((reply, rest))
+    }
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Status(text) => f.write_str(text),
+            Self::Error(text) => write!(f, "-{text}"),
+            Self::Integer(number) => write!(f, "{number}"),
+            Self::Bulk(text) => write!(f, "\"{text}\""),
+            Self::Null => f.write_str("nil"),
+            Self::Array(elements) => {
+                write!(f, "[{}]", elements.iter().map(Self::to_string).collect::<Vec<_>>().join(", "))
+            }
+        }
+    }
+}
