@@ -3,7 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::data_flow::DataFlow;
+use crate::decode::{self, Flush, Operation};
 use crate::history::History;
+use crate::key_history::{KeyHistory, Rules, Staleness};
+use crate::search::{self, Verdict};
+use crate::{cross_key, excerpt};
 
 /// The contract that a history is checked against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,9 +49,23 @@ pub struct Violation {
     pub excerpt: String,
 }
 
+impl fmt::Display for Guarantee {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ValidReplies => "a reply is malformed or unexpected",
+            Self::NoInventedValues => "no write explains a reply",
+            Self::ConnectionOrder => "a connection's commands did not take effect in send order",
+            Self::Linearizability => "the commands have no legal order",
+            Self::Flush => "a value survived a flush",
+            Self::CrossKeyOrder => "a PUBLISH or a plain write overtook an earlier command of its connection",
+            Self::MessageOrder => "a message arrived twice, out of order or without a PUBLISH",
+        })
+    }
+}
+
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {:?}\n{}", self.key, self.guarantee, self.excerpt)
+        write!(f, "{}: {}\n{}", self.key, self.guarantee, self.excerpt)
     }
 }
 
@@ -73,8 +92,80 @@ pub struct Statistics {
     pub steps: u64,
 }
 
-/// Checks a history. `clock_slack` is the most by which two nodes' clocks differ.
-pub fn check(history: &History, _level: Level, _clock_slack: Duration) -> Result<Statistics, Violation> {
-    let _ = history.records.iter().map(|record| (record.connection, record.sent));
-    Ok(Statistics { requests: history.requests() as u64, ..Statistics::default() })
+impl std::ops::AddAssign for Statistics {
+    fn add_assign(&mut self, other: Self) {
+        self.requests += other.requests;
+        self.acknowledged += other.acknowledged;
+        self.refused += other.refused;
+        self.in_doubt += other.in_doubt;
+        self.messages += other.messages;
+        self.keys += other.keys;
+        self.undecided += other.undecided;
+        self.steps += other.steps;
+    }
+}
+
+/// Checks a history whose keys were absent at its start. `clock_slack` is the most by which two nodes' clocks differ.
+///
+/// # Panics
+///
+/// If a request has a form that [`Workload`](crate::Workload) does not generate.
+pub fn check(history: &History, level: Level, clock_slack: Duration) -> Result<Statistics, Violation> {
+    let mut decoded = decode::decode(history)?;
+    cross_key::check_messages(history, &decoded)?;
+    cross_key::bound_completions(history, &mut decoded);
+    let mut statistics = decoded.statistics;
+    let rules = Rules::new(level, clock_slack);
+    for (key, operations) in &decoded.keys {
+        let flushes: Vec<Flush> = decoded.flushes.iter().filter(|flush| flush.covers(key)).copied().collect();
+        statistics.keys += 1;
+        match check_key(operations, &flushes, rules, &mut statistics.steps) {
+            Verdict::Legal => {}
+            Verdict::Undecided => statistics.undecided += 1,
+            Verdict::Illegal { culprit } => {
+                return Err(Violation {
+                    key: key.to_string(),
+                    guarantee: diagnose(operations, &flushes, rules),
+                    excerpt: excerpt::around(history, operations, &flushes, culprit),
+                });
+            }
+        }
+    }
+    Ok(statistics)
+}
+
+fn check_key(operations: &[Operation], flushes: &[Flush], rules: Rules, steps: &mut u64) -> Verdict {
+    let key = KeyHistory::new(operations, flushes, rules);
+    let flow = DataFlow::new(&key);
+    if let Some(culprit) = flow.first_unexplained() {
+        return Verdict::Illegal { culprit };
+    }
+    match rules.staleness {
+        Staleness::None => search::search(&key, &flow, steps),
+        Staleness::OtherConnections if key.is_always_exact() => search::search(&key, &flow, steps),
+        Staleness::OtherConnections | Staleness::Any => Verdict::Legal,
+    }
+}
+
+/// Names the guarantee that an illegal history breaks: the first one without which the history is legal.
+fn diagnose(operations: &[Operation], flushes: &[Flush], rules: Rules) -> Guarantee {
+    let is_legal = |rules| check_key(operations, flushes, rules, &mut 0) == Verdict::Legal;
+    let weakest = Rules {
+        staleness: Staleness::Any,
+        keeps_connection_order: false,
+        keeps_cross_key_order: false,
+        flush_removes_values: false,
+        ..rules
+    };
+    if !is_legal(weakest) {
+        Guarantee::NoInventedValues
+    } else if is_legal(Rules { keeps_cross_key_order: false, ..rules }) {
+        Guarantee::CrossKeyOrder
+    } else if !flushes.is_empty() && is_legal(Rules { flush_removes_values: false, ..rules }) {
+        Guarantee::Flush
+    } else if is_legal(Rules { keeps_connection_order: false, ..rules }) {
+        Guarantee::ConnectionOrder
+    } else {
+        Guarantee::Linearizability
+    }
 }

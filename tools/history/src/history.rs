@@ -9,12 +9,24 @@ use crate::resp::{ParseError, Reply, Request};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub(crate) usize);
 
+/// The time of an event. Events with equal times are ordered as they were recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Timestamp {
+    pub(crate) nanos: u64,
+    sequence: u64,
+}
+
+impl Timestamp {
+    /// The end of an operation that is in doubt.
+    pub(crate) const NEVER: Self = Self { nanos: u64::MAX, sequence: u64::MAX };
+}
+
 /// A published message as a subscriber received it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     pub(crate) subscriber: ConnectionId,
     pub(crate) payload: String,
-    pub(crate) arrived: Duration,
+    pub(crate) arrived: Timestamp,
 }
 
 /// A request and the replies that it has got.
@@ -22,10 +34,10 @@ pub struct Message {
 pub(crate) struct Record {
     pub(crate) connection: ConnectionId,
     pub(crate) request: Request,
-    pub(crate) sent: Duration,
+    pub(crate) sent: Timestamp,
     pub(crate) replies: Vec<Reply>,
     /// The arrival of the last reply. `None` while replies are missing.
-    pub(crate) replied: Option<Duration>,
+    pub(crate) replied: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -35,14 +47,17 @@ struct Connection {
     pending: VecDeque<usize>,
     unparsed: Vec<u8>,
     is_lost: bool,
+    has_refused_select: bool,
 }
 
-/// Everything that clients sent and received. All times count from one instant on one true clock.
+/// Everything that clients sent and received. All times count from one instant on one true clock, and events
+/// with equal times are recorded in the order in which they happened.
 ///
 /// A request without a reply is in doubt, whether or not its connection was reported as lost.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     connections: Vec<Connection>,
+    events: u64,
     /// In send order for each connection.
     pub(crate) records: Vec<Record>,
     pub(crate) messages: Vec<Message>,
@@ -59,6 +74,7 @@ impl History {
 
     /// Records a request, and returns the bytes to write. `now` is not later than the write.
     pub fn send(&mut self, connection: ConnectionId, request: Request, now: Duration) -> Vec<u8> {
+        let now = self.timestamp(now);
         let bytes = request.encode();
         let state = &mut self.connections[connection.0];
         assert!(!state.is_lost, "a lost connection sends nothing");
@@ -73,6 +89,7 @@ impl History {
         if self.connections[connection.0].is_lost {
             return Vec::new();
         }
+        let now = self.timestamp(now);
         let known_messages = self.messages.len();
         let mut buffer = std::mem::take(&mut self.connections[connection.0].unparsed);
         buffer.extend_from_slice(bytes);
@@ -117,7 +134,26 @@ impl History {
         self.connections[connection.0].client
     }
 
-    fn record_reply(&mut self, connection: ConnectionId, reply: Reply, now: Duration) {
+    /// Whether a FLUSHALL or FLUSHDB may still take effect, and so disturb a later history on the same cluster.
+    pub fn has_flush_in_doubt(&self) -> bool {
+        let is_in_doubt = |record: &Record| match record.replies.first() {
+            Some(Reply::Error(text)) => text.starts_with("INDOUBT"),
+            reply => reply.is_none(),
+        };
+        self.records.iter().any(|record| record.request.commands[0][0].starts_with(b"FLUSH") && is_in_doubt(record))
+    }
+
+    pub(crate) fn has_refused_select(&self, connection: ConnectionId) -> bool {
+        self.connections[connection.0].has_refused_select
+    }
+
+    fn timestamp(&mut self, now: Duration) -> Timestamp {
+        self.events += 1;
+        let nanos = u64::try_from(now.as_nanos()).expect("a run is shorter than 500 years");
+        Timestamp { nanos, sequence: self.events }
+    }
+
+    fn record_reply(&mut self, connection: ConnectionId, reply: Reply, now: Timestamp) {
         if let Reply::Array(elements) = &reply
             && let [Reply::Bulk(kind), _, Reply::Bulk(payload)] = elements.as_slice()
             && kind == "message"
@@ -125,16 +161,18 @@ impl History {
             self.messages.push(Message { subscriber: connection, payload: payload.clone(), arrived: now });
             return;
         }
-        let pending = &mut self.connections[connection.0].pending;
-        let Some(&index) = pending.front() else {
+        let state = &mut self.connections[connection.0];
+        let Some(&index) = state.pending.front() else {
             self.protocol_error.get_or_insert(format!("c{} received {reply} without a request", connection.0));
             return;
         };
         let record = &mut self.records[index];
+        let is_select = record.request.commands[0][0].eq_ignore_ascii_case(b"SELECT");
+        state.has_refused_select |= is_select && matches!(reply, Reply::Error(_));
         record.replies.push(reply);
         if record.replies.len() == record.request.commands.len() {
             record.replied = Some(now);
-            pending.pop_front();
+            state.pending.pop_front();
         }
     }
 }

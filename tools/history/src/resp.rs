@@ -4,8 +4,15 @@ use std::fmt;
 
 /// Arrays nest at most this deep in a reply.
 const DEPTH_MAX: usize = 8;
-/// A longer argument is abbreviated in an excerpt.
-const SHOWN_BYTES_MAX: usize = 48;
+/// Sets the key to `ARGV[2]` if its value is `ARGV[1]`.
+pub(crate) const COMPARE_AND_SET: &str =
+    "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end redis.call('set', KEYS[1], ARGV[2]) return 1";
+/// Deletes the key if its value is `ARGV[1]`.
+pub(crate) const COMPARE_AND_DELETE: &str =
+    "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('del', KEYS[1])";
+/// The words that stand for the scripts in a request's text.
+const SCRIPTS: [(&str, &str); 2] =
+    [("<compare-and-set>", COMPARE_AND_SET), ("<compare-and-delete>", COMPARE_AND_DELETE)];
 
 /// A command's name and arguments.
 pub type Command = Vec<Vec<u8>>;
@@ -18,9 +25,13 @@ pub struct Request {
 }
 
 impl Request {
-    /// Splits `text` into commands at semicolons, and each command into arguments at spaces.
+    /// Splits `text` into commands at semicolons, and each command into arguments at spaces. The words
+    /// `<compare-and-set>` and `<compare-and-delete>` stand for the two Lua scripts that the checker knows.
     pub fn parse(text: &str) -> Self {
-        let command = |text: &str| text.split_whitespace().map(|word| word.as_bytes().to_vec()).collect();
+        let argument = |word: &str| {
+            SCRIPTS.iter().find(|(name, _)| *name == word).map_or(word, |(_, script)| script).as_bytes().to_vec()
+        };
+        let command = |text: &str| text.split_whitespace().map(argument).collect();
         Self { commands: text.split(';').map(command).collect() }
     }
 
@@ -41,9 +52,9 @@ impl Request {
 
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = |bytes: &Vec<u8>| match bytes.len() > SHOWN_BYTES_MAX {
-            true => format!("\"…{}\"", String::from_utf8_lossy(&bytes[bytes.len() - SHOWN_BYTES_MAX..])),
-            false => String::from_utf8_lossy(bytes).into_owned(),
+        let word = |bytes: &Vec<u8>| match SCRIPTS.iter().find(|(_, script)| script.as_bytes() == bytes) {
+            Some((name, _)) => (*name).to_owned(),
+            None => String::from_utf8_lossy(bytes).into_owned(),
         };
         let command = |command: &Command| command.iter().map(word).collect::<Vec<_>>().join(" ");
         f.write_str(&self.commands.iter().map(command).collect::<Vec<_>>().join("; "))
