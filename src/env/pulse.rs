@@ -5,8 +5,10 @@
 //! register it may be. So a thread outside of every executor interrupts those that may sleep, every few milliseconds, with a
 //! signal that does nothing; what is left of the fault is that delay.
 //!
-//! Invariant: while an executor's gate is open and attached, it runs whatever is runnable within `PERIOD` and the thread's own
-//! delay. While no gate is open the thread sleeps, so that an idle node costs nothing.
+//! Invariant: while an executor's gate is open and attached, none of its sleeps lasts longer than `PERIOD` and the thread's own
+//! delay. That bounds one sleep, not the time until a task runs: the executor may be pre-empted again, and with a pre-emption timer
+//! shorter than its own scheduling loop it is every time. The least `preempt-timer` is far above that. While no gate is open the
+//! thread sleeps, so that an idle node costs nothing.
 
 #![allow(unsafe_code)] // SAFETY: the one call below says why it is sound.
 
