@@ -21,6 +21,7 @@
 pub mod boot;
 pub mod command_line;
 pub mod commands;
+mod compat;
 pub mod config;
 pub mod control;
 pub mod env;
@@ -32,16 +33,5 @@ pub mod shard;
 
 pub use annulus_node_meta as node_meta;
 
-// The paths under which release 0.1.0 had these modules: programs that use this crate go on as they are.
 #[doc(hidden)]
-pub use self::{
-    boot::check,
-    command_line as cli,
-    command_line::{admin, dev, restore},
-    commands::{consistency, glob},
-    node::{
-        clock_skews, cluster_view, core_facts, coverage, http, logging, members_file, metrics, operation, quorums,
-        refilling, secrets, slot, snapshot, topology,
-    },
-    peers::core_inbox,
-};
+pub use compat::*;
