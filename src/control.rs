@@ -21,6 +21,7 @@ mod former;
 mod founding;
 mod gathering;
 mod holding;
+mod host;
 mod names;
 mod operations;
 mod plan;
@@ -45,7 +46,6 @@ use annulus_cluster::route_table::Routing;
 use annulus_cluster::safety::Safety;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::env::driver;
 use crate::node::announced::announced;
 use crate::node::cluster_view::{ClusterView, Progress};
 use crate::node::control_counts::ControlCounts;
@@ -58,11 +58,17 @@ use deliver::Outgoing;
 use flushing::Flushing;
 use former::Former;
 use gathering::Gathering;
-use names::Names;
+use host::SystemHost;
 use operations::Operations;
 use wishes::Wishes;
 
 pub use names::resolve;
+// For the simulator.
+#[doc(hidden)]
+pub use {
+    host::Host,
+    names::{Answer, Wanted},
+};
 
 /// The longest sleep: what nobody wakes the thread for is looked at then.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
@@ -135,26 +141,35 @@ impl ControlThread {
 
 /// Starts the thread. The view of the stored map is published when this returns. Errors: the kernel's.
 pub fn start(setup: ControlSetup) -> io::Result<ControlThread> {
-    let sender = setup.node.control.clone().expect("a node with a control plane has its sender");
-    let names = Names::start(sender.clone(), setup.socket.local_addr()?.is_ipv4())?;
-    setup.socket.set_nonblocking(true)?;
-    let mut control = Control::new(setup, names)?;
-    control.publish();
-    control.wishes.ask_names(&control.names);
-    // A cluster of one owns everything when this returns.
-    control.turn();
+    let ControlSetup { node, secrets, meta, socket, address, inbox, map, limits, on_fatal } = setup;
+    let sender = node.control.clone().expect("a node with a control plane has its sender");
+    let host = SystemHost::new(Arc::clone(&node), socket)?;
+    let control = Control::start(ControlStart { node, secrets, meta, address, inbox, map, limits, on_fatal }, host)?;
     let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || control.run())?;
     Ok(ControlThread { thread, sender })
 }
 
-/// See the module.
-struct Control {
+/// A [`ControlSetup`] without the socket, which belongs to the [`Host`].
+#[doc(hidden)]
+pub struct ControlStart {
+    pub node: Arc<Node>,
+    pub secrets: ClusterSecrets,
+    pub meta: SharedMeta,
+    pub address: SocketAddr,
+    pub inbox: ControlInbox,
+    pub map: Membership,
+    pub limits: ControlLimits,
+    pub on_fatal: Box<dyn Fn(Fatal) + Send>,
+}
+
+/// A node's control plane without a thread. It is public for the simulator, which calls its turns itself.
+#[doc(hidden)]
+pub struct Control<H> {
     node: Arc<Node>,
     own: NodeId,
     meta: SharedMeta,
-    socket: UdpSocket,
+    host: H,
     inbox: ControlInbox,
-    names: Names,
     control: ControlNode,
     routing: Routing,
     wishes: Wishes,
@@ -174,16 +189,25 @@ struct Control {
     is_over: bool,
 }
 
-impl Control {
-    fn new(setup: ControlSetup, names: Names) -> io::Result<Self> {
-        let ControlSetup { node, secrets, meta, socket, address, inbox, map, limits, on_fatal } = setup;
+impl<H: Host> Control<H> {
+    /// Publishes the view of the stored map and runs the first turn. Errors: the host has no random bytes.
+    pub fn start(start: ControlStart, host: H) -> io::Result<Self> {
+        let mut control = Self::new(start, host)?;
+        control.publish();
+        control.wishes.ask_names(&mut control.host);
+        // A cluster of one owns everything when this returns.
+        control.turn();
+        Ok(control)
+    }
+
+    fn new(start: ControlStart, mut host: H) -> io::Result<Self> {
+        let ControlStart { node, secrets, meta, address, inbox, map, limits, on_fatal } = start;
         let own = NodeId::new(node.node_id);
         let (generation, founding) = {
             let guard = meta.lock().expect("a panic ends the process");
             (guard.1.cluster.generation, guard.1.cluster.founding)
         };
-        let mut seed = [0; 8];
-        getrandom::fill(&mut seed).map_err(|error| io::Error::other(error.to_string()))?;
+        let seed = host.random_seed()?;
         let config = &node.config;
         let announced = Announced { founding, ..announced(config, node.incarnation(), node.map.cores()) };
         let has_others = map.stamps().any(|(other, _)| other != own);
@@ -193,26 +217,19 @@ impl Control {
         if founding == 0 {
             routing.on_ring(Ring::of(&map, partitions, config.quorums.copies));
         }
-        let holdings = holding::stored(&node, own, (&map, routing.ring()), &meta);
+        let holdings = holding::stored(&mut host, &node, &map, routing.ring(), &meta);
         let summary = holdings.summary();
         node.refilling.note(summary.pending > 0);
-        let node_setup = NodeSetup {
-            identity,
-            announced: announced.clone(),
-            holdings,
-            secrets: secrets.gossip(),
-            seed: u64::from_le_bytes(seed),
-            limits,
-        };
+        let node_setup =
+            NodeSetup { identity, announced: announced.clone(), holdings, secrets: secrets.gossip(), seed, limits };
         let cluster = config.cluster.as_ref().expect("a node with a control plane has a cluster");
-        let wishes = Wishes::new(cluster, announced, driver::now().steady_ns / 1000);
+        let wishes = Wishes::new(cluster, announced, host.now().steady_us);
         node.note_founding((founding > 0).then_some((1, founding)));
         Ok(Self {
             own,
             meta,
-            socket,
+            host,
             inbox,
-            names,
             control: ControlNode::new(node_setup, map),
             routing,
             wishes,
@@ -232,17 +249,8 @@ impl Control {
         })
     }
 
-    fn run(mut self) {
-        while !self.is_over {
-            self.turn();
-            if !self.is_over {
-                self.wait();
-            }
-        }
-    }
-
-    /// Sleeps until something happens.
-    fn wait(&self) {
+    /// The time until the next turn is due, if no datagram arrives and the inbox is not rung.
+    pub fn sleep_at_most(&self) -> Duration {
         let now_us = self.now().steady_us;
         let due_us = [
             self.control.next_due_us(),
@@ -251,17 +259,26 @@ impl Control {
             self.gathering.due_us(),
         ];
         let wait_us = due_us.into_iter().flatten().min().map_or(u64::MAX, |due_us| due_us.saturating_sub(now_us));
-        let wait = SLEEP_MAX.min(Duration::from_micros(wait_us));
-        let timeout = Timespec::try_from(wait).expect("half a second");
-        let mut sources =
-            [PollFd::new(&self.socket, PollFlags::IN), PollFd::from_borrowed_fd(self.inbox.bell(), PollFlags::IN)];
-        // Interrupted, or not: the turn looks.
-        let _ = poll(&mut sources, Some(&timeout));
+        SLEEP_MAX.min(Duration::from_micros(wait_us))
+    }
+
+    /// Whether the control plane has ended: it has announced the node's shutdown, or met a [`Fatal`] error.
+    pub fn is_over(&self) -> bool {
+        self.is_over
+    }
+
+    /// Whether the inbox was rung since the last turn. Only for an inbox of [`crate::node::control_inbox::polled_channel`].
+    pub fn is_rung(&self) -> bool {
+        self.inbox.is_rung()
+    }
+
+    /// The machine below it.
+    pub fn host(&mut self) -> &mut H {
+        &mut self.host
     }
 
     fn now(&self) -> annulus_cluster::event::Now {
-        let now = driver::now();
-        annulus_cluster::event::Now { unix_ms: now.unix_ms, steady_us: now.steady_ns / 1000 }
+        self.host.now()
     }
 
     fn is_draining(&self) -> bool {
@@ -291,7 +308,7 @@ impl Control {
         view.decided = self.control.decided().into();
         self.outgoing.view_is_new();
         self.node.view.publish(view);
-        self.node.inboxes.iter().filter_map(|sender| sender.get()).for_each(|sender| sender.ring());
+        self.host.wake_cores();
     }
 
     fn fail(&mut self, fatal: Fatal) {
@@ -303,5 +320,25 @@ impl Control {
             (self.on_fatal)(fatal);
             self.is_over = true;
         }
+    }
+}
+
+impl Control<SystemHost> {
+    fn run(mut self) {
+        while !self.is_over {
+            self.turn();
+            if !self.is_over {
+                self.wait();
+            }
+        }
+    }
+
+    /// Sleeps until something happens.
+    fn wait(&self) {
+        let timeout = Timespec::try_from(self.sleep_at_most()).expect("half a second");
+        let mut sources =
+            [PollFd::new(&self.host.socket, PollFlags::IN), PollFd::from_borrowed_fd(self.inbox.bell(), PollFlags::IN)];
+        // Interrupted, or not: the turn looks.
+        let _ = poll(&mut sources, Some(&timeout));
     }
 }

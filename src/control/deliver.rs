@@ -8,8 +8,7 @@ use std::net::SocketAddr;
 
 use annulus_cluster::ids::NodeId;
 
-use super::{Control, STORE_RETRY, TELL_RETRY};
-use crate::node::{holdings_file, members_file};
+use super::{Control, Host, STORE_RETRY, TELL_RETRY};
 use crate::node_meta;
 use crate::peers::core_inbox::CoreEvent;
 
@@ -106,7 +105,7 @@ impl Outgoing {
     }
 }
 
-impl Control {
+impl<H: Host> Control<H> {
     /// See the module.
     pub(super) fn deliver(&mut self) {
         if !self.store() {
@@ -151,7 +150,7 @@ impl Control {
         if self.outgoing.is_map_stored {
             return Ok(());
         }
-        members_file::write(&self.node.config.data, self.control.map()).map_err(|error| error.to_string())?;
+        self.host.write_members(self.control.map()).map_err(|error| error.to_string())?;
         self.store_others().map_err(|error| error.to_string())
     }
 
@@ -160,7 +159,7 @@ impl Control {
         let mut bytes = Vec::new();
         self.control.holdings().encode(&mut bytes);
         if bytes != self.outgoing.holdings {
-            holdings_file::write(&self.node.config.data, &bytes).map_err(|error| error.to_string())?;
+            self.host.write_holdings(&bytes).map_err(|error| error.to_string())?;
             self.outgoing.holdings = bytes;
         }
         self.relieve_meta().map_err(|error| error.to_string())?;
@@ -181,18 +180,16 @@ impl Control {
 
     fn send(&mut self) {
         for (to, bytes) in self.outgoing.datagrams.drain(..) {
-            match self.socket.send_to(&bytes, to) {
-                Ok(_) => self.counts.datagrams_out += 1,
+            match self.host.send_datagram(to, &bytes) {
+                Ok(()) => self.counts.datagrams_out += 1,
                 Err(error) => {
                     self.counts.datagrams_unsent += 1;
                     tracing::debug!(%to, %error, "a datagram was not sent");
                 }
             }
         }
-        let core = self.node.inboxes[0].get();
         for (to, at, bytes) in self.outgoing.messages.drain(..) {
-            let is_told = core.is_some_and(|core| core.send(CoreEvent::SendControl { to, at, bytes }).is_ok());
-            if !is_told {
+            if self.host.tell_core(0, CoreEvent::SendControl { to, at, bytes }).is_err() {
                 self.outgoing.unreachable.push(to);
             }
         }
@@ -203,10 +200,7 @@ impl Control {
         let mut full = Vec::new();
         for _ in 0..self.outgoing.told.len() {
             let (core, event) = self.outgoing.told.pop_front().expect("it was counted");
-            let result = match self.node.inboxes[usize::from(core)].get() {
-                Some(sender) if !full.contains(&core) => sender.send(event),
-                _ => Err(event),
-            };
+            let result = if full.contains(&core) { Err(event) } else { self.host.tell_core(core, event) };
             if let Err(event) = result {
                 full.push(core);
                 self.outgoing.told.push_back((core, event));

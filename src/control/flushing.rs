@@ -19,8 +19,8 @@ use annulus_cluster::membership::{Entry, Stamp};
 use annulus_cluster::node::{NodeEvent, Refusal};
 use annulus_object::Clock;
 
-use super::Control;
 use super::operations::Asker;
+use super::{Control, Host};
 use crate::node::operation::Fulfilled;
 use crate::node_meta;
 
@@ -63,7 +63,7 @@ impl Flushing {
     }
 }
 
-impl Control {
+impl<H: Host> Control<H> {
     /// Goes on by what the members say, and the cores of this node have done.
     pub(super) fn go_on_flushing(&mut self) {
         let before = self.control.map().get(self.own).map_or(Flush::default(), |entry| entry.flush());

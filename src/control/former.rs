@@ -11,7 +11,7 @@ use annulus_cluster::ids::NodeId;
 use annulus_cluster::membership::{Entry, Membership, Role};
 use annulus_cluster::node::{MapChange, NodeEvent};
 
-use super::{Control, Fatal};
+use super::{Control, Fatal, Host};
 use crate::node_meta::{self, NodeMeta};
 
 /// Who lives is heard sooner after the first other member was.
@@ -58,7 +58,7 @@ fn silent_here(own: NodeId, map: &Membership, is_up: impl Fn(NodeId) -> bool) ->
     can_return.then_some((node, incarnation))
 }
 
-impl Control {
+impl<H: Host> Control<H> {
     /// Gives this node's number up if it was a member under another one; false if it was not, or that is not sure yet.
     pub(super) fn maybe_return(&mut self, now_us: u64) -> bool {
         let (own, control) = (self.own, &self.control);

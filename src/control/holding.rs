@@ -13,29 +13,29 @@ use annulus_cluster::node::NodeEvent;
 use annulus_cluster::ring::Ring;
 use annulus_object::{Actor, HybridClock};
 
-use super::Control;
-use crate::env::driver;
-use crate::node::{Node, holdings_file};
+use super::{Control, Host};
+use crate::node::Node;
 use crate::node_meta::{self, Loss, SharedMeta};
 
 /// What the node holds by all that it has stored.
-pub(super) fn stored(node: &Node, own: NodeId, (map, ring): (&Membership, &Ring), meta: &SharedMeta) -> Holdings {
+pub(super) fn stored(host: &mut impl Host, node: &Node, map: &Membership, ring: &Ring, meta: &SharedMeta) -> Holdings {
+    let own = NodeId::new(node.node_id);
     let (partitions, wanted) = (ring.partitions(), u8::try_from(ring.wanted()).expect("it was a byte"));
     let cluster = meta.lock().expect("a panic ends the process").1.cluster;
     let was_member = cluster.ring == 0 && map.get(own).is_some();
-    let known = match holdings_file::read(&node.config.data, own, partitions, wanted) {
+    let known = match host.read_holdings(own, partitions, wanted) {
         Ok(None) if was_member => lose(node, meta, "there is no file that says what this node holds"),
         Ok(known) => known,
         Err(error) => {
             let lost = lose(node, meta, &error.to_string());
-            holdings_file::set_aside(&node.config.data);
+            host.set_holdings_aside();
             lost
         }
     };
     let (is_known, mut holdings) = (known.is_some(), known.unwrap_or_else(|| Holdings::new(own, partitions, wanted)));
     let is_refilling = meta.lock().expect("a panic ends the process").1.cluster.is_refilling;
     let mut clock = HybridClock::new(holdings.newest().max(map.epoch()));
-    let clocks = &mut Clocks { clock: &mut clock, unix_ms: driver::now().unix_ms };
+    let clocks = &mut Clocks { clock: &mut clock, unix_ms: host.now().unix_ms };
     if !is_known && cluster.ring != 0 {
         holdings.take_up(map, ring);
         let is_same = cluster.ring == ring.fingerprint().0;
@@ -65,7 +65,7 @@ fn lose(node: &Node, meta: &SharedMeta, why: &str) -> Option<Holdings> {
     None
 }
 
-impl Control {
+impl<H: Host> Control<H> {
     /// The holdings are stored: `node.meta` need not say any more what may be lacking.
     pub(super) fn relieve_meta(&mut self) -> Result<(), node_meta::MetaError> {
         let (node, cluster) = {

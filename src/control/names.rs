@@ -15,7 +15,7 @@ const ASKED_MAX: usize = 64;
 
 /// Whose address it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wanted {
+pub enum Wanted {
     /// A member's.
     Node(NodeId),
     /// Of the seed at that place in the configuration.
@@ -31,7 +31,7 @@ struct Question {
 }
 
 /// What came of a question: an address, or why there is none.
-pub(super) type Answer = (Wanted, Result<SocketAddr, String>);
+pub type Answer = (Wanted, Result<SocketAddr, String>);
 
 /// The thread that asks; it ends when this is dropped and the last question is answered.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::node::{Heard, MapChange, NodeEvent, Refusal, Removal};
 
-use super::{Control, plan};
+use super::{Control, Host, plan};
 use crate::node::operation::{Fulfilled, Manner, Wish};
 use crate::peers::core_inbox::CoreEvent;
 
@@ -62,7 +62,7 @@ impl Operations {
     }
 }
 
-impl Control {
+impl<H: Host> Control<H> {
     /// An operator wants something.
     pub(super) fn operate(&mut self, asker: Asker, wish: Wish) {
         let has_seeds = self.node.config.cluster.as_ref().is_some_and(|cluster| !cluster.seeds.is_empty());

@@ -13,11 +13,11 @@ use annulus_cluster::ring::Ring;
 use annulus_object::{Clock, HybridClock};
 use siphasher::sip::SipHasher13;
 
-use super::Control;
+use super::{Control, Host};
 use crate::node::metrics::Metric;
 use crate::node::operation::Plan;
 
-impl Control {
+impl<H: Host> Control<H> {
     /// What these changes would mean. They may be made: see [`annulus_cluster::node::ControlNode::may_change`].
     pub(super) fn plan(&self, changes: &[(NodeId, MapChange)]) -> Result<Plan, TooManyMembers> {
         let (map, ring) = (self.control.map(), self.routing.ring());

@@ -11,7 +11,7 @@ use annulus_object::Actor;
 
 use super::names::Wanted;
 use super::operations::Asker;
-use super::{Control, Fatal, ToControl};
+use super::{Control, Fatal, Host, ToControl};
 use crate::node::metrics::Metric;
 use crate::node::operation::Operation;
 use crate::node_meta::{self, Loss};
@@ -32,9 +32,9 @@ enum Next {
     Generation { above: u32 },
 }
 
-impl Control {
-    /// See the module.
-    pub(super) fn turn(&mut self) {
+impl<H: Host> Control<H> {
+    /// Takes in everything that has happened, stores what has changed, and sends what follows from it.
+    pub fn turn(&mut self) {
         self.take_datagrams();
         self.take_told();
         self.take_gathered();
@@ -90,7 +90,7 @@ impl Control {
     fn take_datagrams(&mut self) {
         let mut bytes = [0; DATAGRAM_BYTES_MAX];
         for _ in 0..DATAGRAMS_MAX {
-            match self.socket.recv(&mut bytes) {
+            match self.host.receive_datagram(&mut bytes) {
                 Ok(length) => {
                     self.counts.datagrams_in += 1;
                     self.event(NodeEvent::Datagram(&bytes[..length]));
@@ -151,7 +151,7 @@ impl Control {
     }
 
     fn take_names(&mut self) {
-        while let Some((wanted, answer)) = self.names.next() {
+        while let Some((wanted, answer)) = self.host.next_resolved() {
             match (wanted, answer) {
                 (Wanted::Node(node), Ok(address)) => {
                     self.wishes.note_address(node, address);
@@ -238,7 +238,7 @@ impl Control {
             NodeEffect::Resolve { node } => {
                 let entry = self.control.map().get(*node);
                 if let Some(announced) = entry.and_then(|entry| entry.announced()) {
-                    self.names.ask(Wanted::Node(*node), &announced.peers.host, announced.peers.port);
+                    self.host.resolve(Wanted::Node(*node), &announced.peers.host, announced.peers.port);
                 }
             }
             NodeEffect::Forgotten => {

@@ -10,9 +10,9 @@ use annulus_cluster::membership::{Announced, Role, Zone};
 use annulus_cluster::node::{MapChange, NodeEvent};
 use annulus_cluster::ring::Ring;
 
-use super::Control;
 use super::founding::{self, Step};
-use super::names::{Names, Wanted};
+use super::names::Wanted;
+use super::{Control, Host};
 use crate::config::{ClusterConfig, Seed};
 use crate::node_meta;
 
@@ -71,9 +71,9 @@ impl Wishes {
     }
 
     /// Asks where seeds are that were given by name.
-    pub(super) fn ask_names(&self, names: &Names) {
+    pub(super) fn ask_names(&self, host: &mut impl Host) {
         for (at, sought) in self.seeds.iter().enumerate().filter(|(_, sought)| sought.is_named) {
-            names.ask(Wanted::Seed(at), &sought.seed.host, sought.seed.peer_port());
+            host.resolve(Wanted::Seed(at), &sought.seed.host, sought.seed.peer_port());
         }
     }
 
@@ -110,7 +110,7 @@ impl Wishes {
     }
 }
 
-impl Control {
+impl<H: Host> Control<H> {
     /// See the module.
     pub(super) fn wish(&mut self) {
         let now_us = self.now().steady_us;
@@ -154,7 +154,7 @@ impl Control {
         }
         if self.control.detector().member_count() == 0 && now_us >= self.wishes.asked_us + SEEDS_AGAIN_US {
             self.wishes.asked_us = now_us;
-            self.wishes.ask_names(&self.names);
+            self.wishes.ask_names(&mut self.host);
         }
     }
 

@@ -5,6 +5,7 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
 use annulus_cluster::holdings::Finding;
@@ -66,11 +67,20 @@ pub enum ToControl {
     Leave,
 }
 
+/// How a sender wakes the control plane.
+#[derive(Debug)]
+enum Bell {
+    /// The control plane's thread sleeps on this eventfd.
+    Descriptor(OwnedFd),
+    /// The control plane's driver polls this flag.
+    Flag(AtomicBool),
+}
+
 /// The sending end; every thread has its own.
 #[derive(Debug, Clone)]
 pub struct ControlSender {
     sender: SyncSender<ToControl>,
-    bell: Arc<OwnedFd>,
+    bell: Arc<Bell>,
     status: Arc<ControlStatus>,
 }
 
@@ -78,17 +88,27 @@ pub struct ControlSender {
 #[derive(Debug)]
 pub struct ControlInbox {
     receiver: Receiver<ToControl>,
-    bell: Arc<OwnedFd>,
+    bell: Arc<Bell>,
     status: Arc<ControlStatus>,
 }
 
 /// Both ends. Errors: the process has no descriptor left.
 pub fn channel() -> io::Result<(ControlSender, ControlInbox)> {
-    let bell = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+    Ok(channel_with(Bell::Descriptor(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)))
+}
+
+/// Both ends of a channel that makes no system calls, for the simulator.
+#[doc(hidden)]
+pub fn polled_channel() -> (ControlSender, ControlInbox) {
+    channel_with(Bell::Flag(AtomicBool::new(false)))
+}
+
+fn channel_with(bell: Bell) -> (ControlSender, ControlInbox) {
+    let bell = Arc::new(bell);
     let (sender, receiver) = sync_channel(INBOX_MAX);
     let status = Arc::new(ControlStatus::default());
     let control = ControlSender { sender, bell: Arc::clone(&bell), status: Arc::clone(&status) };
-    Ok((control, ControlInbox { receiver, bell, status }))
+    (control, ControlInbox { receiver, bell, status })
 }
 
 impl ControlSender {
@@ -110,8 +130,11 @@ impl ControlSender {
 
     /// Wakes it, which finds something elsewhere.
     pub(crate) fn ring(&self) {
-        // It fails only when it was rung 2^64 times and never heard: the thread has gone.
-        let _ = rustix::io::write(&self.bell, &1_u64.to_ne_bytes());
+        match &*self.bell {
+            // It fails only when it was rung 2^64 times and never heard: the thread has gone.
+            Bell::Descriptor(descriptor) => _ = rustix::io::write(descriptor, &1_u64.to_ne_bytes()),
+            Bell::Flag(flag) => flag.store(true, Ordering::Release),
+        }
     }
 }
 
@@ -128,12 +151,23 @@ impl ControlInbox {
 
     /// Readable when it was rung.
     pub(crate) fn bell(&self) -> BorrowedFd<'_> {
-        self.bell.as_fd()
+        match &*self.bell {
+            Bell::Descriptor(descriptor) => descriptor.as_fd(),
+            Bell::Flag(_) => panic!("a thread cannot sleep on a polled channel"),
+        }
+    }
+
+    /// Whether a [`polled_channel`] was rung.
+    pub(crate) fn is_rung(&self) -> bool {
+        matches!(&*self.bell, Bell::Flag(flag) if flag.load(Ordering::Acquire))
     }
 
     /// Lets it be rung anew. What was told before is found by [`ControlInbox::next`] after this.
     pub(crate) fn still(&self) {
-        let _ = rustix::io::read(&self.bell, &mut [0; 8]);
+        match &*self.bell {
+            Bell::Descriptor(descriptor) => _ = rustix::io::read(descriptor, &mut [0; 8]),
+            Bell::Flag(flag) => flag.store(false, Ordering::Release),
+        }
     }
 }
 

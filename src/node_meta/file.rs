@@ -17,7 +17,8 @@ const LOG_PREFIX: &str = "log-";
 /// The open file of a node that runs.
 #[derive(Debug)]
 pub struct MetaFile {
-    file: File,
+    /// `None` in the simulator.
+    file: Option<File>,
     path: PathBuf,
     /// Of the last save, or the largest seen.
     generation: u64,
@@ -51,12 +52,18 @@ impl MetaFile {
         let mut file =
             OpenOptions::new().read(true).write(true).open(&path).map_err(|error| io_error("open", &path, error))?;
         let chosen = read_all(&mut file, &path)?;
-        let file = Self { file, path, generation: chosen.generation_seen, is_poisoned: false };
+        let file = Self { file: Some(file), path, generation: chosen.generation_seen, is_poisoned: false };
         // Mended first: a save could otherwise overwrite the only two copies that agree. Synced in any case, since what was
         // read may be in the page cache only.
         file.write_copies(&chosen.block, &chosen.stale)?;
         sync_directory(directory).map_err(|error| io_error("sync", directory, error))?;
         Ok((file, chosen.meta, founded))
+    }
+
+    /// A stand-in whose saves succeed and write nothing. The simulator keeps the [`NodeMeta`] over restarts itself.
+    #[doc(hidden)]
+    pub fn detached() -> Self {
+        Self { file: None, path: PathBuf::new(), generation: 0, is_poisoned: false }
     }
 
     /// Makes `meta` what the next start finds; it is on stable storage when this returns. After an error the file still
@@ -78,11 +85,12 @@ impl MetaFile {
     /// Writes those copies and syncs.
     fn write_copies(&self, block: &[u8], copies: &[usize]) -> Result<(), MetaError> {
         assert!(block.len() == BLOCK_BYTES && copies.iter().all(|copy| *copy < COPIES));
+        let Some(file) = &self.file else { return Ok(()) };
         for copy in copies {
-            let written = self.file.write_all_at(block, (copy * BLOCK_BYTES) as u64);
+            let written = file.write_all_at(block, (copy * BLOCK_BYTES) as u64);
             written.map_err(|error| io_error("write", &self.path, error))?;
         }
-        self.file.sync_all().map_err(|error| io_error("sync", &self.path, error))
+        file.sync_all().map_err(|error| io_error("sync", &self.path, error))
     }
 }
 

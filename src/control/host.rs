@@ -1,0 +1,117 @@
+//! The control plane's interface to its machine: clock, randomness, datagrams, name resolution, files and the cores' inboxes.
+//!
+//! The server uses `SystemHost`. The simulator supplies its own [`Host`], and so runs the same control plane under virtual time.
+
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+
+use annulus_cluster::event::Now;
+use annulus_cluster::holdings::Holdings;
+use annulus_cluster::ids::NodeId;
+use annulus_cluster::membership::Membership;
+
+use super::names::{Answer, Names, Wanted};
+use crate::env::driver;
+use crate::node::holdings_file::{self, HoldingsError};
+use crate::node::{Node, members_file};
+use crate::peers::core_inbox::CoreEvent;
+
+/// The machine below a control plane. Only the file operations may block.
+pub trait Host {
+    /// The wall clock and the steady clock.
+    fn now(&self) -> Now;
+    /// A seed for the protocol's random numbers.
+    fn random_seed(&mut self) -> io::Result<u64>;
+    /// Reads one datagram and returns its length. Fails with `WouldBlock` when none has arrived.
+    fn receive_datagram(&mut self, buffer: &mut [u8]) -> io::Result<usize>;
+    /// Sends one datagram.
+    fn send_datagram(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()>;
+    /// Starts to resolve a name. The request may be dropped.
+    fn resolve(&mut self, wanted: Wanted, name: &str, port: u16);
+    /// The result of an earlier [`Host::resolve`].
+    fn next_resolved(&mut self) -> Option<Answer>;
+    /// Stores the membership map durably.
+    fn write_members(&mut self, map: &Membership) -> io::Result<()>;
+    /// The stored replica states, if there are any.
+    fn read_holdings(&mut self, own: NodeId, partitions: u16, copies: u8) -> Result<Option<Holdings>, HoldingsError>;
+    /// Moves stored replica states that cannot be read out of the way.
+    fn set_holdings_aside(&mut self);
+    /// Stores the encoded replica states durably.
+    fn write_holdings(&mut self, encoded: &[u8]) -> io::Result<()>;
+    /// Queues an event for a core and wakes it. Returns the event when the core's inbox is full.
+    fn tell_core(&mut self, core: u16, event: CoreEvent) -> Result<(), CoreEvent>;
+    /// Wakes every core, so that it sees a new view.
+    fn wake_cores(&mut self);
+}
+
+/// The real machine.
+pub(super) struct SystemHost {
+    node: Arc<Node>,
+    pub(super) socket: UdpSocket,
+    names: Names,
+}
+
+impl SystemHost {
+    /// Starts the thread that resolves names.
+    pub(super) fn new(node: Arc<Node>, socket: UdpSocket) -> io::Result<Self> {
+        let sender = node.control.clone().expect("a node with a control plane has its sender");
+        let names = Names::start(sender, socket.local_addr()?.is_ipv4())?;
+        socket.set_nonblocking(true)?;
+        Ok(Self { node, socket, names })
+    }
+}
+
+impl Host for SystemHost {
+    fn now(&self) -> Now {
+        let now = driver::now();
+        Now { unix_ms: now.unix_ms, steady_us: now.steady_ns / 1000 }
+    }
+
+    fn random_seed(&mut self) -> io::Result<u64> {
+        getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    fn receive_datagram(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.socket.recv(buffer)
+    }
+
+    fn send_datagram(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
+        self.socket.send_to(bytes, to).map(|_| ())
+    }
+
+    fn resolve(&mut self, wanted: Wanted, name: &str, port: u16) {
+        self.names.ask(wanted, name, port);
+    }
+
+    fn next_resolved(&mut self) -> Option<Answer> {
+        self.names.next()
+    }
+
+    fn write_members(&mut self, map: &Membership) -> io::Result<()> {
+        members_file::write(&self.node.config.data, map)
+    }
+
+    fn read_holdings(&mut self, own: NodeId, partitions: u16, copies: u8) -> Result<Option<Holdings>, HoldingsError> {
+        holdings_file::read(&self.node.config.data, own, partitions, copies)
+    }
+
+    fn set_holdings_aside(&mut self) {
+        holdings_file::set_aside(&self.node.config.data);
+    }
+
+    fn write_holdings(&mut self, encoded: &[u8]) -> io::Result<()> {
+        holdings_file::write(&self.node.config.data, encoded)
+    }
+
+    fn tell_core(&mut self, core: u16, event: CoreEvent) -> Result<(), CoreEvent> {
+        match self.node.inboxes[usize::from(core)].get() {
+            Some(sender) => sender.send(event),
+            None => Err(event),
+        }
+    }
+
+    fn wake_cores(&mut self) {
+        self.node.inboxes.iter().filter_map(|sender| sender.get()).for_each(|sender| sender.ring());
+    }
+}
