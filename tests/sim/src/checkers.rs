@@ -67,10 +67,12 @@ pub enum Promise {
     Claims,
     /// The product's own assertions hold.
     Assertions,
+    /// The replies of whole nodes keep the consistency guarantees.
+    History,
 }
 
 impl Promise {
-    /// All of them.
+    /// All that runs of the protocol alone check.
     pub const ALL: [Promise; 17] = [
         Promise::Kept,
         Promise::NothingInvented,
@@ -109,6 +111,7 @@ impl Promise {
             Promise::Hints => "I2: a hint goes only when its target has it",
             Promise::Dots => "I4: a dot is issued once, above all that it has seen",
             Promise::Assertions => "the product's own assertions hold",
+            Promise::History => "the clients' history is legal",
             Promise::Ends => "what has ended leaves by itself",
             Promise::Claims => "of any two claimed writes one has seen the other",
             Promise::Rot => "I8: damaged bytes are neither returned nor replicated",

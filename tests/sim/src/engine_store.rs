@@ -10,6 +10,8 @@ mod disk;
 mod sizes;
 
 pub use disk::EngineDisk;
+pub(crate) use disk::remove_layouts_but;
+pub(crate) use sizes::Sizes;
 
 use std::cell::RefCell;
 use std::future::Future;

@@ -98,6 +98,8 @@ kinds! {
     Remove = "dead members removed",
     /// A machine burns: its node is removed and forgotten, and nothing of it comes back.
     Forget = "burnt machines forgotten",
+    /// A connection breaks. Only whole nodes have connections.
+    Reset = "connections broken",
 }
 
 /// Kinds, one bit each.
@@ -105,8 +107,8 @@ kinds! {
 pub struct Kinds(pub u64);
 
 impl Kinds {
-    /// Every kind.
-    pub const ALL: Kinds = Kinds((1 << Kind::ALL.len()) - 1);
+    /// Every kind that the protocol alone can meet.
+    pub const ALL: Kinds = Kinds((1 << Kind::ALL.len()) - 1).without(Kind::Reset);
     /// Changes of who the members are.
     pub const MOVES: Kinds = Kinds(
         1 << Kind::Join as u32
@@ -117,6 +119,20 @@ impl Kinds {
     );
     /// Every kind while the members stay who they are.
     pub const STILL: Kinds = Kinds(Self::ALL.0 & !Self::MOVES.0);
+
+    /// Just these.
+    #[must_use]
+    pub const fn of(kinds: &[Kind]) -> Kinds {
+        match kinds {
+            [] => Kinds(0),
+            [first, rest @ ..] => Kinds(1 << *first as u32 | Self::of(rest).0),
+        }
+    }
+
+    /// Each of them, in the order of their numbers.
+    pub fn iter(self) -> impl Iterator<Item = Kind> {
+        Kind::ALL.iter().copied().filter(move |kind| self.has(*kind))
+    }
 
     /// Without one.
     #[must_use]
@@ -312,6 +328,7 @@ impl Faults {
             }
             Kind::Split => self.split(length),
             Kind::OneWay => Action::Cut(vec![(node, other)], self.cut(), length),
+            Kind::Reset => unreachable!("the protocol alone has no connections"),
             Kind::Clog => Action::Clog(node, other, length),
             Kind::Pause => Action::Pause(node, length),
             Kind::Slow => Action::Slow(node, self.random.between(100, 20_000), length),
@@ -448,9 +465,9 @@ mod tests {
     #[test]
     fn over_many_seeds_every_pair_of_kinds_is_there_and_absent() {
         let profiles: Vec<Kinds> = (0..400).map(|seed| Faults::new(seed, 5, Kinds::ALL).kinds()).collect();
-        for a in Kind::ALL {
-            for b in Kind::ALL.iter().filter(|b| *b != a) {
-                let found = |wants_b| profiles.iter().any(|kinds| kinds.has(*a) && kinds.has(*b) == wants_b);
+        for a in Kinds::ALL.iter() {
+            for b in Kinds::ALL.iter().filter(|b| *b != a) {
+                let found = |wants_b| profiles.iter().any(|kinds| kinds.has(a) && kinds.has(b) == wants_b);
                 assert!(found(true) && found(false), "{a:?} with and without {b:?}");
             }
         }

@@ -6,6 +6,7 @@
 //! * [`set`]: the test with one growing set; [`workload`]: what clients want; [`model`]: what is true; [`checkers`]: what
 //!   must hold; [`report`]: what came of it.
 //!
+//! [`nodes`] runs whole nodes instead of the protocol alone: production shards and control planes, spoken to in RESP.
 //! [`scale`] measures the control plane alone, with up to a thousand nodes.
 //!
 //! A run has two phases. In the first everything goes wrong that the seed has chosen, and promises of safety are checked at
@@ -26,6 +27,7 @@ pub mod hunt;
 pub mod model;
 pub mod network;
 pub mod node;
+pub mod nodes;
 pub mod options;
 pub mod production;
 pub mod report;
@@ -55,6 +57,9 @@ use world::World;
 pub fn run(seed: u64, options: &Options) -> Report {
     #[cfg(feature = "mutations")]
     let _switched = annulus_cluster::mutation::switch(options.mutation);
+    if options.whole_nodes {
+        return nodes::run(seed, options);
+    }
     match options.store_of(seed) {
         StoreKind::Plain => run_on::<PlainDisk>(seed, options),
         StoreKind::Engine => run_on::<EngineDisk>(seed, options),

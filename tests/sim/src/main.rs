@@ -3,7 +3,7 @@
 //! `--seed S` runs one and prints its trace hash; with `--seeds N` that many from S on; with `--story` what happened, as a
 //! conversation. A failed seed's story is that of the key whose promise was broken. `--set` holds the set test. `--hunt` switches
 //! deliberate bugs on, one at a time, and says which seed caught each (with the feature `mutations`); `--hunt --known` asks only
-//! the seeds that did once. `--scale` measures the control plane instead.
+//! the seeds that did once. `--nodes` runs whole nodes instead of the protocol alone. `--scale` measures the control plane.
 
 #![allow(clippy::print_stdout, reason = "a program that tells")]
 
@@ -32,6 +32,9 @@ struct Arguments {
     /// Only these faults: the numbers of their kinds, with commas
     #[arg(long, value_delimiter = ',')]
     faults: Vec<u32>,
+    /// Runs whole nodes, spoken to in RESP, and checks their clients' history; members join and leave, too
+    #[arg(long, conflicts_with_all = ["moving", "expiring", "claiming", "set", "store", "scale"])]
+    nodes: bool,
     /// Members join, leave, die and get other weights, too
     #[arg(long)]
     moving: bool,
@@ -118,9 +121,12 @@ impl ScaleArguments {
 impl Arguments {
     fn options(&self) -> Options {
         let kinds = self.faults.iter().fold(0, |kinds, kind| kinds | 1 << kind);
-        let kinds = if kinds == 0 { Options::default().kinds } else { Kinds(kinds) };
+        let (usual, possible) =
+            if self.nodes { (sim::nodes::KINDS, sim::nodes::KINDS) } else { (Kinds::STILL, Kinds::ALL) };
+        let kinds = if kinds == 0 { usual } else { Kinds(kinds & possible.0) };
         Options {
             kinds: if self.moving { kinds.with_moves() } else { kinds },
+            whole_nodes: self.nodes,
             work: Work::Mixed,
             expires: self.expiring,
             claims: self.claiming,

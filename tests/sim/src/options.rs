@@ -33,6 +33,8 @@ const ENGINE_ONE_IN: u64 = 2;
 pub struct Options {
     /// Kinds of faults that it may have.
     pub kinds: Kinds,
+    /// Whole nodes run, and not the protocol alone. Their seed chooses the workload, and the store is the engine.
+    pub whole_nodes: bool,
     /// What clients do.
     pub work: Work,
     /// Values expire, and every node knows that versions end.
@@ -48,6 +50,12 @@ pub struct Options {
 }
 
 impl Options {
+    /// Whole nodes under all of their faults, membership changes included.
+    #[must_use]
+    pub fn whole_nodes() -> Self {
+        Self { kinds: crate::nodes::KINDS, whole_nodes: true, ..Self::default() }
+    }
+
     /// The kinds of faults of a run on disks that rot, or do not.
     #[must_use]
     pub fn kinds_on(&self, rots: bool) -> Kinds {
@@ -79,6 +87,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             kinds: Kinds::STILL,
+            whole_nodes: false,
             work: Work::Mixed,
             expires: false,
             claims: false,

@@ -7,8 +7,9 @@ use std::fmt::Write as _;
 use annulus_cluster::effect::Failure;
 
 use crate::checkers::{Compared, Promise, Violation};
-use crate::faults::{Injected, Kind};
+use crate::faults::{Injected, Kind, Kinds};
 use crate::node::{DiskCounts, ExchangeCounts, RefillCounts};
+use crate::nodes::NodeTally;
 use crate::options::{Options, StoreKind};
 
 /// Names of failures, each at its place.
@@ -147,6 +148,8 @@ pub struct Report {
     pub injected: Injected,
     /// What was done.
     pub tally: Tally,
+    /// What was done, where whole nodes ran.
+    pub nodes: Option<NodeTally>,
     /// What was compared.
     pub compared: Compared,
     /// The first broken promise.
@@ -158,6 +161,9 @@ pub struct Report {
 impl Report {
     /// Why the run proves nothing, if so.
     pub fn gates(&self) -> Result<(), String> {
+        if let Some(nodes) = &self.nodes {
+            return nodes.run_gates();
+        }
         let must = [
             (self.injected.total(), "no fault was injected"),
             (self.tally.acknowledged, "no write was acknowledged"),
@@ -175,6 +181,9 @@ impl Report {
     /// The line that repeats the run.
     #[must_use]
     pub fn repeat(&self) -> String {
+        if self.nodes.is_some() {
+            return format!("cargo run -p sim -- --nodes --seed {} --story", self.seed);
+        }
         let (store, is_asked) = self.store;
         let store = if is_asked { format!(" --store {}", store.name()) } else { String::new() };
         let moving = if self.is_moving { " --moving" } else { "" };
@@ -205,6 +214,8 @@ pub struct Summary {
     pub injected: Injected,
     /// What was done.
     pub tally: Tally,
+    /// What was done, where whole nodes ran.
+    pub nodes: Option<NodeTally>,
     /// What was compared.
     pub compared: Compared,
     /// Those that failed, with why, by seed.
@@ -220,6 +231,9 @@ impl Summary {
         self.engine_runs += u64::from(report.store.0 == StoreKind::Engine);
         self.injected.merge(&report.injected);
         self.tally.merge(&report.tally);
+        if let Some(nodes) = &report.nodes {
+            self.nodes.get_or_insert_default().merge(nodes);
+        }
         self.compared.merge(&report.compared);
         self.hash = self.hash.wrapping_add(crate::seeds::mix(report.hash ^ crate::seeds::mix(report.seed)));
         if let Some(why) = report.verdict() {
@@ -232,6 +246,9 @@ impl Summary {
     pub fn gates(&self, options: &Options) -> Result<(), String> {
         if self.runs < 100 {
             return Ok(());
+        }
+        if let Some(nodes) = &self.nodes {
+            return nodes.campaign_gates(options.kinds, &self.injected);
         }
         let kinds = options.kinds_on(options.store != Some(StoreKind::Plain));
         // Most clocks have to be right where values expire, so few runs have wrong ones.
@@ -287,6 +304,10 @@ impl Summary {
     /// In words.
     #[must_use]
     pub fn text(&self) -> String {
+        self.nodes.map_or_else(|| self.protocol_text(), |nodes| nodes.text(&self.injected))
+    }
+
+    fn protocol_text(&self) -> String {
         let mut out = String::new();
         let mut line =
             |name: &str, count: u64| writeln!(out, "  {count:>12}  {name}").expect("a string takes everything");
@@ -343,8 +364,8 @@ impl Summary {
             line("elements lost", self.tally.set_lost);
         }
         out.push_str("faults that had an effect\n");
-        for kind in Kind::ALL {
-            writeln!(out, "  {:>12}  {}", self.injected.of(*kind), kind.name()).expect("a string takes everything");
+        for kind in Kinds::ALL.iter() {
+            writeln!(out, "  {:>12}  {}", self.injected.of(kind), kind.name()).expect("a string takes everything");
         }
         out.push_str("comparisons\n");
         for promise in Promise::ALL {

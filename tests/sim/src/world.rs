@@ -342,6 +342,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.checkers.compared.add(Promise::Assertions, self.tally.events);
         let of = violation.as_ref().and_then(|violation| violation.key);
         Report {
+            nodes: None,
             seed,
             store: (options.store_of(seed), options.store.is_some()),
             is_moving: options.kinds.has_moves(),

@@ -7,6 +7,8 @@ use crate::faults::{Kind, Kinds};
 use crate::{Options, run};
 
 const SEEDS: u64 = 100;
+/// Whole-node seeds for every hundred of the others.
+const NODE_SEEDS_PERCENT: u64 = 0;
 
 #[test]
 fn seeds_keep_every_promise() {
@@ -15,13 +17,16 @@ fn seeds_keep_every_promise() {
     let moving = Options { kinds: Kinds::ALL, ..Options::default() };
     let expiring = Options { expires: true, ..moving.clone() };
     let claiming = Options { claims: true, ..moving.clone() };
-    for (options, seeds) in [(still, seeds), (moving, seeds / 4), (expiring, seeds / 8), (claiming, seeds / 20)] {
+    let nodes = (Options::whole_nodes(), seeds * NODE_SEEDS_PERCENT / 100);
+    for (options, seeds) in [(still, seeds), (moving, seeds / 4), (expiring, seeds / 8), (claiming, seeds / 20), nodes]
+    {
         let summary = campaign(1, seeds, &options, |_| {});
         println!("{}", summary.text());
         let moving = if options.kinds.has_moves() { " --moving" } else { "" };
+        let mode = if options.whole_nodes { " --nodes" } else { moving };
         let expiring = if options.expires { " --expiring" } else { "" };
         let claiming = if options.claims { " --claiming" } else { "" };
-        let repeat = format!("cargo run -p sim -- --seed S --story{moving}{expiring}{claiming}");
+        let repeat = format!("cargo run -p sim -- --seed S --story{mode}{expiring}{claiming}");
         assert_eq!(summary.failures, [], "repeat one with: {repeat}");
         assert_eq!(summary.gates(&options), Ok(()));
     }

@@ -103,19 +103,6 @@ impl EngineDisk {
         if self.shared.borrow_mut().random.one_in(3) { self.disk.stop() } else { self.disk.crash() }
     }
 
-    /// Removes the logs of all layouts but the one in force.
-    fn remove_layouts_but(&self, layout: u32) {
-        let good = "a good disk removes what is there";
-        let kept = format!("{}/", layout_directory(layout));
-        let paths = self.disk.paths();
-        let others = paths.iter().filter(|path| path.starts_with("log-") && !path.starts_with(&kept));
-        for path in others {
-            block_on(self.disk.remove(path)).expect(good);
-            let directory = path.rsplit_once('/').expect("logs are in directories").0;
-            block_on(self.disk.sync_directory(directory)).expect(good);
-        }
-    }
-
     fn used_bytes(&self) -> u64 {
         self.disk.set_total_bytes(AMPLE_BYTES);
         AMPLE_BYTES - self.disk.space().expect("nothing fails here").available_bytes
@@ -130,6 +117,19 @@ impl EngineDisk {
             (true, false) => used * 100 / 94,
             (false, false) => AMPLE_BYTES,
         });
+    }
+}
+
+/// Removes the logs of all layouts but the one in force.
+pub(crate) fn remove_layouts_but(disk: &MemoryDisk, layout: u32) {
+    let good = "a good disk removes what is there";
+    let kept = format!("{}/", layout_directory(layout));
+    let paths = disk.paths();
+    let others = paths.iter().filter(|path| path.starts_with("log-") && !path.starts_with(&kept));
+    for path in others {
+        block_on(disk.remove(path)).expect(good);
+        let directory = path.rsplit_once('/').expect("logs are in directories").0;
+        block_on(disk.sync_directory(directory)).expect(good);
     }
 }
 
@@ -151,16 +151,16 @@ impl Disk for EngineDisk {
         self.disk.set_pauses(false);
         let before = self.cores.replace(opening.cores);
         let migrate_from = before.filter(|before| *before != opening.cores).map(|before| (self.layout, before));
-        self.remove_layouts_but(self.layout);
+        remove_layouts_but(&self.disk, self.layout);
         let in_force = self.layout;
         self.layout += u32::from(migrate_from.is_some());
         let is_interrupted = before.is_some() && self.shared.borrow_mut().random.one_in(4);
         if let Some(actor) = opening.interrupted.filter(|_| is_interrupted) {
             self.interrupt(&Opening { actor, ..opening }, migrate_from);
-            self.remove_layouts_but(in_force);
+            remove_layouts_but(&self.disk, in_force);
         }
         let cores = (0..opening.cores).map(|core| self.open_core(core, &opening, migrate_from)).collect();
-        self.remove_layouts_but(self.layout);
+        remove_layouts_but(&self.disk, self.layout);
         self.disk.set_pauses(true);
         self.resize();
         cores

@@ -10,14 +10,14 @@ use crate::store::{HINT_AGE_MS, PASSED_AFTER_MS};
 
 /// Sizes that an engine is opened with; they stay the same over restarts.
 #[derive(Debug, Clone)]
-pub(super) struct Sizes {
-    pub(super) limits: Limits,
-    pub(super) hot_log_bytes: u64,
-    pub(super) cache_bytes: usize,
+pub(crate) struct Sizes {
+    pub(crate) limits: Limits,
+    pub(crate) hot_log_bytes: u64,
+    pub(crate) cache_bytes: usize,
 }
 
 impl Sizes {
-    pub(super) fn draw(random: &mut Random) -> Self {
+    pub(crate) fn draw(random: &mut Random) -> Self {
         let tiny = random.one_in(2);
         let segment_bytes = if tiny { 20 << 10 } else { 32 << 10 };
         let limits = Limits {

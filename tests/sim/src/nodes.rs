@@ -1,0 +1,179 @@
+//! The whole-node mode (`sim --nodes`): RESP bytes in and out, through production shards and the production control plane.
+//!
+//! ```text
+//! clients ── byte streams ──▶ cores: Shard<MemoryDisk> ◀── byte streams ──▶ cores of other nodes
+//!    │                           │ views, requests
+//! history ──▶ checker         Control ◀─────────────────── datagrams ─────▶ other control planes
+//! ```
+//!
+//! The simulator stands in for the event-loop driver (`cores`), for `boot` (`machine`), and for TCP and the handshake (`network`).
+//! A run founds its cluster, injects faults while clients work, lets the cluster heal, reads every key through every node, and
+//! gives the clients' history to [`annulus_history::check`].
+//!
+//! Invariant: a run is a function of its seed and its options.
+
+mod clients;
+mod cores;
+mod faults;
+mod host;
+mod machine;
+mod network;
+mod phases;
+mod shape;
+mod tally;
+#[cfg(test)]
+mod tests;
+mod wiretap;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use crate::agenda::Agenda;
+use crate::checkers::{Compared, Promise, Violation};
+use crate::clock::Instant;
+use crate::faults::{Injected, Kind};
+use crate::report::Tally;
+use crate::seeds::{Consumer, Random};
+use crate::trace::Trace;
+use crate::{Options, Report, StoreKind};
+use clients::Clients;
+use cores::{CoreId, Input};
+use faults::Faults;
+use machine::Machine;
+use network::{Dial, Network, SocketId};
+use shape::Shape;
+use wiretap::Wiretap;
+
+pub use faults::KINDS;
+pub use tally::NodeTally;
+
+/// A run with more events than this has a loop that never sleeps.
+const EVENTS_MAX: u64 = 3_000_000;
+
+/// An entry of the agenda.
+enum Event {
+    /// A core's event loop wakes.
+    Turn(CoreId),
+    /// A node's control plane wakes.
+    ControlTurn(usize),
+    /// Something that a core has waited for is ready.
+    Input(CoreId, Input),
+    /// Segments may have reached a socket.
+    Arrival(SocketId),
+    /// A connection attempt reaches its target.
+    Dial(Dial),
+    /// A datagram reaches a node.
+    Datagram { to: usize, bytes: Vec<u8> },
+    /// A node's process starts.
+    Start(usize),
+    /// A disk has free space again.
+    DiskFreed(usize),
+    /// A fault of this kind strikes.
+    Fault(Kind),
+    /// All clients become busy.
+    Burst,
+    /// A client sends its next pipeline.
+    Send(usize),
+}
+
+/// The cluster, its network and its clients.
+struct World {
+    seed: u64,
+    shape: Shape,
+    now: Instant,
+    agenda: Agenda<Event>,
+    machines: Vec<Machine>,
+    network: Network,
+    wiretap: Wiretap,
+    clients: Clients,
+    faults: Faults,
+    /// Draws the durations of turns and disk operations.
+    timing: Random,
+    trace: Trace,
+    injected: Injected,
+    tally: NodeTally,
+}
+
+/// Runs a seed. A panic counts as a violation.
+pub(crate) fn run(seed: u64, options: &Options) -> Report {
+    let mut world = World::new(seed, options);
+    let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
+        Ok(result) => result.err(),
+        Err(panic) => Some(Violation::new(Promise::Assertions, None, crate::panic_text(panic.as_ref()))),
+    };
+    Report {
+        seed,
+        store: (StoreKind::Engine, false),
+        is_moving: false,
+        expires: false,
+        claims: false,
+        hash: world.trace.hash(),
+        injected: world.injected,
+        tally: Tally::default(),
+        nodes: Some(world.tally),
+        compared: Compared::default(),
+        story: world.trace.story(violation.as_ref().and_then(|violation| violation.key)),
+        violation,
+    }
+}
+
+impl World {
+    fn new(seed: u64, options: &Options) -> Self {
+        let shape = Shape::draw(seed, options.kinds);
+        Self {
+            seed,
+            now: 0,
+            agenda: Agenda::default(),
+            machines: (0..shape.machines).map(|node| Machine::new(seed, node)).collect(),
+            network: Network::new(seed, &shape),
+            wiretap: Wiretap::default(),
+            clients: Clients::new(seed, &shape),
+            faults: Faults::new(seed),
+            timing: Random::new(seed, Consumer::Turns, 0),
+            trace: Trace::new(options.keeps_story),
+            injected: Injected::default(),
+            tally: NodeTally::default(),
+            shape,
+        }
+    }
+
+    /// Handles every event up to `end`, and moves the time there.
+    fn run_until(&mut self, end: Instant) -> Result<(), Violation> {
+        while self.agenda.next_due().is_some_and(|due| due <= end) {
+            let (at, event) = self.agenda.take().expect("an event is due");
+            assert!(at >= self.now, "virtual time never goes back");
+            self.now = at;
+            self.tally.events += 1;
+            if self.tally.events > EVENTS_MAX {
+                return Err(Violation::new(Promise::Bounded, None, format!("more than {EVENTS_MAX} events")));
+            }
+            self.handle(event);
+        }
+        self.now = end;
+        Ok(())
+    }
+
+    fn handle(&mut self, event: Event) {
+        match event {
+            Event::Turn(core) => self.turn(core),
+            Event::ControlTurn(node) => self.control_turn(node),
+            Event::Input(core, input) => self.give(core, input),
+            Event::Arrival(socket) => self.on_arrival(socket),
+            Event::Dial(dial) => self.on_dial(dial),
+            Event::Datagram { to, bytes } => self.on_datagram(to, bytes),
+            Event::Start(node) => self.start(node),
+            Event::DiskFreed(node) => self.free_disk(node),
+            Event::Fault(kind) => self.inject(kind),
+            Event::Burst => self.burst(),
+            Event::Send(client) => self.send_pipeline(client),
+        }
+    }
+
+    fn after(&mut self, delay: Instant, event: Event) {
+        self.agenda.add(self.now + delay, event);
+    }
+
+    /// Adds a line that concerns every key to the story.
+    fn tell(&mut self, text: impl FnOnce() -> String) {
+        self.trace.tell(self.now, None, text);
+    }
+}

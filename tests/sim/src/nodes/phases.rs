@@ -1,0 +1,157 @@
+//! The phases of a run: founding, faults, healing, the final reads, and the check of the history.
+
+use std::time::Duration;
+
+use annulus::node::metrics::Metric;
+use annulus_cluster::membership::Role;
+use annulus_cluster::route::Routes;
+use annulus_history::Level;
+
+use super::World;
+use crate::checkers::{Promise, Violation};
+use crate::clock::{Instant, MILLISECOND, SECOND};
+
+/// The time between two looks at a condition that a phase waits for.
+const POLL: Instant = 10 * MILLISECOND;
+/// The time within which each such condition must hold.
+const PATIENCE: Instant = 90 * SECOND;
+/// The final reads through a node are tried this often. A node avoids a peer for a while after that peer has recovered.
+const READ_ATTEMPTS: usize = 20;
+const READ_RETRY: Instant = 500 * MILLISECOND;
+
+impl World {
+    pub(super) fn run(&mut self) -> Result<(), Violation> {
+        let shape = self.shape.clone();
+        self.tell(|| format!("{shape:?}"));
+        self.found()?;
+        self.start_clients();
+        self.schedule_faults();
+        self.run_until(self.clients.active.end)?;
+        // A wrong answer says more than a cluster that does not heal, so the history is checked in any case.
+        let healed = self.heal().and_then(|()| self.read_everywhere());
+        self.tally.virtual_ms = self.now / MILLISECOND;
+        self.check_history().and(healed)
+    }
+
+    pub(super) fn serving_nodes(&self) -> Vec<usize> {
+        (0..self.machines.len()).filter(|node| self.machines[*node].serving().is_some()).collect()
+    }
+
+    /// Runs until `obstacle` finds none. A lasting obstacle breaks `promise`.
+    fn wait(&mut self, promise: Promise, obstacle: impl Fn(&Self) -> Option<String>) -> Result<(), Violation> {
+        let deadline = self.now + PATIENCE;
+        while let Some(text) = obstacle(self) {
+            if self.now >= deadline {
+                return Err(Violation::new(promise, None, format!("after {} s: {text}", PATIENCE / SECOND)));
+            }
+            self.run_until(self.now + POLL)?;
+        }
+        Ok(())
+    }
+
+    fn found(&mut self) -> Result<(), Violation> {
+        let (founders, machines) = (self.shape.founders, self.shape.machines);
+        (0..founders).for_each(|node| self.start(node));
+        self.wait(Promise::Convergence, |world| world.unsettled(founders))?;
+        (founders..machines).for_each(|node| self.start(node));
+        self.wait(Promise::Convergence, |world| world.unsettled(machines))?;
+        if self.trace.tells() {
+            let view = self.machines[0].serving().expect("the cluster is founded").view.get();
+            let replicas = |partition: u16| {
+                let nodes = view.routes.owners(partition).iter().map(|node| format!(" n{}", node.raw() - 1));
+                format!("p{partition}{}", nodes.collect::<String>())
+            };
+            let partitions: Vec<String> = (0..).take(view.safety.partitions).map(replicas).collect();
+            self.tell(|| format!("clients begin; the replicas are {}", partitions.join(", ")));
+        }
+        Ok(())
+    }
+
+    /// The reason why the first `nodes` nodes are not a healthy cluster.
+    fn unsettled(&self, nodes: usize) -> Option<String> {
+        let mut ring = None;
+        for (index, machine) in self.machines[..nodes].iter().enumerate() {
+            let Some(node) = machine.serving() else { return Some(format!("n{index} does not serve")) };
+            let view = node.view.get();
+            let obstacles = [
+                (node.founding().is_some() || view.members.len() < nodes, "does not know every member"),
+                (view.members.iter().any(|it| !it.is_up && it.role != Role::Removed), "takes a member for down"),
+                (*ring.get_or_insert(view.routes.fingerprint()) != view.routes.fingerprint(), "has another ring"),
+                (view.safety.moving > 0 || view.safety.thin > 0, "sees a rebalance"),
+                (node.refilling.is_under_way(), "is incomplete"),
+                (node.metrics.sum(Metric::ReadOnly) > 0, "takes no writes"),
+                (node.metrics.sum(Metric::HintsKept) > 0, "keeps hints"),
+                (view.is_settling, "waits for the ring to settle"),
+            ];
+            if let Some((_, text)) = obstacles.iter().find(|(applies, _)| *applies) {
+                return Some(format!("n{index} {text}"));
+            }
+        }
+        None
+    }
+
+    fn heal(&mut self) -> Result<(), Violation> {
+        self.tell(|| "the faults are over".to_owned());
+        self.machines.iter_mut().for_each(|machine| machine.fails_next_write = false);
+        self.wait(Promise::Answers, |world| Some(format!("no reply to {}", world.clients.unanswered()?)))?;
+        self.restart_read_only_nodes()?;
+        self.wait(Promise::Convergence, |world| world.unsettled(world.machines.len()))
+    }
+
+    /// An engine whose log writes have failed too often takes no writes until an operator restarts its node.
+    fn restart_read_only_nodes(&mut self) -> Result<(), Violation> {
+        let read_only = |world: &Self| -> Vec<usize> {
+            let is_read_only = |node: &usize| {
+                world.machines[*node].serving().is_some_and(|node| node.metrics.sum(Metric::ReadOnly) > 0)
+            };
+            (0..world.machines.len()).filter(is_read_only).collect()
+        };
+        if !read_only(self).is_empty() {
+            // A disk that was only full recovers by itself.
+            self.run_until(self.now + 200 * MILLISECOND)?;
+        }
+        for node in read_only(self) {
+            self.tell(|| format!("n{node} is read-only, and an operator restarts it"));
+            self.stop(node, MILLISECOND);
+        }
+        Ok(())
+    }
+
+    /// Reads every key through every node. Afterwards no core may have anything in flight.
+    fn read_everywhere(&mut self) -> Result<(), Violation> {
+        self.tell(|| "the cluster has healed".to_owned());
+        (0..self.machines.len()).try_for_each(|node| self.read_through(node))?;
+        let since = self.now;
+        self.wait(Promise::Bounded, |world| {
+            let is_busy = |machine: &super::Machine| {
+                machine.process.iter().flat_map(|process| &process.cores).any(|core| core.idle_at < since)
+            };
+            Some(format!("n{} has requests in flight", world.machines.iter().position(is_busy)?))
+        })
+    }
+
+    fn read_through(&mut self, node: usize) -> Result<(), Violation> {
+        for _ in 0..READ_ATTEMPTS {
+            let client = self.read_every_key(node);
+            self.wait(Promise::Answers, |world| Some(format!("no reply to {}", world.clients.unanswered()?)))?;
+            if self.clients.failures(client) == 0 {
+                return Ok(());
+            }
+            self.run_until(self.now + READ_RETRY)?;
+        }
+        Err(Violation::new(Promise::Convergence, None, format!("reads through n{node} still fail after healing")))
+    }
+
+    fn check_history(&mut self) -> Result<(), Violation> {
+        let level = if self.wiretap.has_seen_fallback { Level::Sloppy } else { Level::Strict };
+        self.tally.count_run(&self.shape, level);
+        let (least_ms, most_ms) = self.faults.clock_errors_ms;
+        let clock_slack = Duration::from_millis(most_ms.abs_diff(least_ms));
+        let statistics = annulus_history::check(&self.clients.history, level, clock_slack).map_err(|violation| {
+            let key = self.wiretap.key_named_in(&violation.key);
+            Violation::new(Promise::History, key, format!("{level:?}, {} nodes, {violation}", self.shape.machines))
+        })?;
+        self.tally.count_history(&statistics);
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! Counts of whole-node runs, and the least that a campaign must have covered.
+
+use std::fmt::Write as _;
+
+use annulus_history::{Level, Statistics};
+
+use super::shape::{COPIES, Shape};
+use crate::faults::{Injected, Kinds};
+
+macro_rules! tally {
+    ($($field:ident = $text:literal,)+) => {
+        /// What whole-node runs have done.
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+        pub struct NodeTally {
+            $(#[doc = $text] pub $field: u64,)+
+        }
+
+        impl NodeTally {
+            /// Adds the counts of another run.
+            pub fn merge(&mut self, other: &Self) {
+                $(self.$field += other.$field;)+
+            }
+
+            fn lines(&self) -> Vec<(u64, &'static str)> {
+                vec![$((self.$field, $text),)+]
+            }
+        }
+    };
+}
+
+tally! {
+    strict_runs = "runs checked as strict",
+    standalone_runs = "of these on a standalone node",
+    primary_quorum_runs = "of these on more than three nodes with PR 2 and PW 2",
+    default_quorum_runs = "of these on more than three nodes at the default quorums",
+    sloppy_runs = "runs checked as sloppy, because a fallback stood in",
+    virtual_ms = "milliseconds of virtual time",
+    events = "events",
+    turns = "turns of cores",
+    requests = "requests",
+    acknowledged = "operations acknowledged",
+    refused = "operations refused",
+    in_doubt = "operations in doubt",
+    messages = "published messages received",
+    keys = "keys checked",
+    undecided = "of these undecided within the checker's budget",
+    steps = "steps of the checker",
+}
+
+impl NodeTally {
+    pub(super) fn count_run(&mut self, shape: &Shape, level: Level) {
+        if level == Level::Sloppy {
+            self.sloppy_runs += 1;
+            return;
+        }
+        self.strict_runs += 1;
+        self.standalone_runs += u64::from(shape.is_standalone());
+        self.primary_quorum_runs += u64::from(shape.uses_primary_quorums);
+        self.default_quorum_runs += u64::from(shape.machines > COPIES && !shape.uses_primary_quorums);
+    }
+
+    pub(super) fn count_history(&mut self, statistics: &Statistics) {
+        let Statistics { requests, acknowledged, refused, in_doubt, messages, keys, undecided, steps, .. } =
+            *statistics;
+        self.merge(&Self {
+            requests,
+            acknowledged,
+            refused,
+            in_doubt,
+            messages,
+            keys,
+            undecided,
+            steps,
+            ..Self::default()
+        });
+    }
+
+    /// The reason why one run proves nothing.
+    pub(crate) fn run_gates(&self) -> Result<(), String> {
+        if self.acknowledged == 0 { Err("no operation was acknowledged".to_owned()) } else { Ok(()) }
+    }
+
+    /// The reason why a campaign with these kinds of faults proves nothing.
+    pub(crate) fn campaign_gates(&self, kinds: Kinds, injected: &Injected) -> Result<(), String> {
+        if let Some(kind) = super::KINDS.iter().find(|kind| kinds.has(*kind) && injected.of(*kind) == 0) {
+            return Err(format!("no effect of: {}", kind.name()));
+        }
+        let gates = [
+            (self.strict_runs >= 2 * self.sloppy_runs, "fewer than two thirds of the runs were checked as strict"),
+            (self.sloppy_runs > 0 || kinds != super::KINDS, "no fallback stood in"),
+            (self.standalone_runs > 0, "no node was standalone"),
+            (self.primary_quorum_runs > 0, "no client asked for PR 2 and PW 2"),
+            (self.default_quorum_runs > 0, "no large cluster was checked as strict at the default quorums"),
+            (self.acknowledged > self.refused + self.in_doubt, "most operations failed"),
+            (self.messages > 0, "no subscriber received a message"),
+            (self.undecided * 20 <= self.keys, "the checker left more than one key in twenty undecided"),
+        ];
+        gates.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, text)| Err((*text).to_owned()))
+    }
+
+    /// The counts and the faults, one on each line.
+    pub(crate) fn text(&self, injected: &Injected) -> String {
+        let mut out = String::new();
+        for (count, text) in self.lines() {
+            writeln!(out, "  {count:>12}  {text}").expect("a string takes everything");
+        }
+        out.push_str("faults that had an effect\n");
+        for kind in super::KINDS.iter() {
+            writeln!(out, "  {:>12}  {}", injected.of(kind), kind.name()).expect("a string takes everything");
+        }
+        out
+    }
+}

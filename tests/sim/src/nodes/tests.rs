@@ -1,0 +1,19 @@
+//! A whole-node run depends on its seed alone, and its verdict is reported.
+
+use crate::{Options, run};
+
+#[test]
+fn the_same_seed_is_the_same_run() {
+    let options = Options::whole_nodes();
+    let mut hashes = Vec::new();
+    for seed in 1..=12 {
+        let (first, told) = (run(seed, &options), run(seed, &Options { keeps_story: true, ..options.clone() }));
+        // Another thread has other keys for its hash tables, and other addresses.
+        let second = std::thread::scope(|scope| scope.spawn(|| run(seed, &options)).join().unwrap());
+        assert_eq!((first.hash, first.nodes), (second.hash, second.nodes), "seed {seed}");
+        assert_eq!(first.hash, told.hash, "a story changes nothing, seed {seed}");
+        assert!(first.story.is_empty() && told.story.contains(" gets "), "seed {seed}");
+        assert!(!hashes.contains(&first.hash), "seed {seed} repeats another one");
+        hashes.push(first.hash);
+    }
+}

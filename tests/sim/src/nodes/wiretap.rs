@@ -1,0 +1,198 @@
+//! Decodes the data-plane messages between nodes: to notice a fallback that stands in for a replica, and for the story.
+
+use std::collections::BTreeMap;
+
+use annulus::peers::Channel;
+use annulus_cluster::message::{ForwardOutcome, ForwardPut, Header, Message, Telling, Unverified};
+use annulus_cluster::route::Routes;
+use annulus_cluster::store::{Versions, VersionsView};
+use annulus_net::peer_frame::FrameDecoder;
+use annulus_object::{Database, ObjectView};
+
+use super::World;
+use super::cores::CoreId;
+use super::machine::node_id;
+use super::network::SocketId;
+use crate::clock::START_UNIX_MS;
+use crate::model::KeyIndex;
+
+#[derive(Default)]
+pub(super) struct Wiretap {
+    /// A coordinator has asked a node that was no replica, or was none itself.
+    pub has_seen_fallback: bool,
+    /// The rest is for the story only.
+    decoders: BTreeMap<SocketId, FrameDecoder>,
+    names: Vec<Vec<u8>>,
+    keys_by_hash: BTreeMap<u128, KeyIndex>,
+    /// By the session and the request of the message that a reply answers.
+    keys_by_request: BTreeMap<(u64, u64), Option<KeyIndex>>,
+}
+
+impl Wiretap {
+    /// The number under which the story files the lines about a key. Keys of one name in different databases share it.
+    pub fn key_index(&mut self, name: &[u8]) -> KeyIndex {
+        let index = self.names.iter().position(|known| known == name).unwrap_or_else(|| {
+            self.names.push(name.to_vec());
+            self.names.len() - 1
+        });
+        KeyIndex::try_from(index).expect("keys are few")
+    }
+
+    /// The key with the longest name that occurs in `text`.
+    pub fn key_named_in(&self, text: &str) -> Option<KeyIndex> {
+        let named = (0..).zip(&self.names).filter(|(_, name)| text.contains(&*String::from_utf8_lossy(name)));
+        named.max_by_key(|(_, name)| name.len()).map(|(index, _)| index)
+    }
+
+    /// The key that a message is about. `None` where it is about several keys, or an unknown one.
+    fn key_of(&mut self, header: &Header, message: &Message<'_>, bytes: &[u8]) -> Option<KeyIndex> {
+        let request = (header.session.0, header.request.0);
+        let key = match *message {
+            Message::Write { hash, key, .. }
+            | Message::Repair { hash, key, .. }
+            | Message::VersionRead { hash, key }
+            | Message::ObjectRead { hash, key }
+            | Message::ForwardPut(ForwardPut { hash, key, .. })
+            | Message::ForwardGet { hash, key, .. }
+            | Message::Claim { hash, key, .. } => {
+                let index = self.key_index(Database::split(key).1);
+                self.keys_by_hash.insert(hash, index);
+                Some(index)
+            }
+            Message::Release { hash, .. } => self.keys_by_hash.get(&hash).copied(),
+            Message::BundleRead(_) => {
+                let mut keys = Unverified::new(bytes).likely_bundle()?.map(|(_, hash)| self.keys_by_hash.get(&hash));
+                let first = keys.next()?;
+                first.copied().filter(|_| keys.all(|other| other == first))
+            }
+            _ => return *self.keys_by_request.get(&request)?,
+        };
+        self.keys_by_request.insert(request, key);
+        key
+    }
+}
+
+/// Calls `visit` with each data-plane message in a stream's next bytes.
+fn visit_messages(decoder: &mut FrameDecoder, mut bytes: &[u8], mut visit: impl FnMut(&Header, &Message<'_>, &[u8])) {
+    while let Some(frame) = decoder.next(&mut bytes).expect("a link sends valid frames") {
+        if frame.label.channel == Channel::Data.number() {
+            let (header, message) =
+                Unverified::new(frame.payload).check(usize::MAX).expect("a node sends valid messages");
+            visit(&header, &message, frame.payload);
+        }
+    }
+}
+
+impl World {
+    /// Looks for a fallback among the nodes that a core sends to. A link's buffer holds whole frames.
+    pub(super) fn tap_sent(&mut self, from: CoreId, socket: SocketId, bytes: &[u8]) {
+        if !self.shape.may_use_fallbacks() || self.wiretap.has_seen_fallback {
+            return;
+        }
+        let Some((_, to)) = self.network.cores_towards(socket.other_end()) else { return };
+        let view = self.machines[from.node].process.as_ref().expect("the core runs").node.view.get();
+        let mut is_fallback = false;
+        visit_messages(&mut FrameDecoder::new(), bytes, |header, message, _| {
+            let is_replica = |core: CoreId| view.routes.owners(header.partition).contains(&node_id(core.node));
+            is_fallback |= match message {
+                Message::Write { target: Some(_), .. } => true,
+                Message::Write { .. } | Message::VersionRead { .. } => !is_replica(from) || !is_replica(to),
+                _ => false,
+            };
+        });
+        if is_fallback {
+            self.wiretap.has_seen_fallback = true;
+            self.tell(|| {
+                format!("n{} → n{}: a fallback stands in, so the run is checked as sloppy", from.node, to.node)
+            });
+        }
+    }
+
+    /// Tells the story of the messages that a core receives.
+    pub(super) fn tap_received(&mut self, to: CoreId, socket: SocketId, bytes: &[u8]) {
+        let Some((from, _)) = self.network.cores_towards(socket).filter(|_| self.trace.tells()) else { return };
+        let mut decoder = self.wiretap.decoders.remove(&socket).unwrap_or_default();
+        visit_messages(&mut decoder, bytes, |header, message, bytes| {
+            let Some(text) = describe(message) else { return };
+            let key = self.wiretap.key_of(header, message, bytes);
+            let text = text.replace(&(START_UNIX_MS / 1_000_000).to_string(), "…");
+            let (partition, request) = (header.partition, header.request.0);
+            self.trace.tell(self.now, key, || {
+                format!("    n{}.{} → n{}.{}  p{partition} #{request:x} {text}", from.node, from.core, to.node, to.core)
+            });
+        });
+        self.wiretap.decoders.insert(socket, decoder);
+    }
+}
+
+/// A message in words. `None` for background traffic.
+fn describe(message: &Message<'_>) -> Option<String> {
+    let name = |key: &[u8]| key.escape_ascii().to_string();
+    let owner = |is_owner: bool| if is_owner { "" } else { " (no complete replica)" };
+    Some(match *message {
+        Message::Write { target, key, object, is_claimed, .. } => {
+            let hint = target.map_or(String::new(), |target| format!(" as hint for n{}", target.raw() - 1));
+            format!("{} {}{hint} {}", if is_claimed { "Accept" } else { "Write" }, name(key), describe_object(object))
+        }
+        Message::Repair { key, object, .. } => format!("Repair {} {}", name(key), describe_object(object)),
+        Message::VersionRead { key, .. } => format!("VersionRead {}", name(key)),
+        Message::ObjectRead { key, .. } => format!("ObjectRead {}", name(key)),
+        Message::VersionReply { is_owner, versions, .. } => {
+            format!("VersionReply{} {}", owner(is_owner), describe_versions(VersionsView::check(versions).ok()?))
+        }
+        Message::ObjectReply { is_owner, object, .. } => {
+            format!("ObjectReply{} {}", owner(is_owner), object.map_or("unreadable".to_owned(), describe_object))
+        }
+        Message::BundleRead(questions) => {
+            format!("BundleRead {:?}", questions.iter().map(|question| question.dot).collect::<Vec<_>>())
+        }
+        Message::BundleReply(tellings) => {
+            let describe = |telling| match telling {
+                Telling::Versions { is_owner, versions, .. } => describe_versions(versions) + owner(is_owner),
+                other => format!("{other:?}"),
+            };
+            format!("BundleReply {}", tellings.iter().map(describe).collect::<Vec<_>>().join("; "))
+        }
+        Message::ForwardPut(ForwardPut { key, write, own_last, is_claimed, .. }) => {
+            let value = write.value.map_or("tombstone".to_owned(), name);
+            format!("ForwardPut {} {value} own_last={own_last:?} is_claimed={is_claimed}", name(key))
+        }
+        Message::ForwardGet { key, own_last, claims, .. } => {
+            format!("ForwardGet {} own_last={own_last:?} claims={claims}", name(key))
+        }
+        Message::ForwardReply(ForwardOutcome::Found { reach, object, .. }) => {
+            format!("ForwardReply Found {reach:?} {}", describe_object(object))
+        }
+        Message::ForwardReply(ForwardOutcome::Written { dot, is_alone, .. }) => {
+            format!("ForwardReply Written {dot:?} is_alone={is_alone}")
+        }
+        Message::Claim { ballot, key, .. } => format!("Prepare {} {ballot:?}", name(key)),
+        Message::Release { .. } => "Release".to_owned(),
+        Message::Exchange(_)
+        | Message::LowRead
+        | Message::LowReply { .. }
+        | Message::ClockRead
+        | Message::ClockReply { .. } => return None,
+        ref other => format!("{other:?}"),
+    })
+}
+
+fn describe_object(bytes: &[u8]) -> String {
+    let Ok(object) = ObjectView::check(bytes) else { return "nothing".to_owned() };
+    let siblings = object.siblings().map(|sibling| {
+        let value = sibling.value.map_or("tombstone".to_owned(), |value| format!("\"{}\"", value.escape_ascii()));
+        let made_by = sibling.value_dot.map_or(String::new(), |dot| format!(" made by {dot:?}"));
+        let expiry =
+            if sibling.expires_at_ms > 0 { format!(" expires {}", sibling.expires_at_ms) } else { String::new() };
+        format!("{:?} {value}{made_by}{expiry}", sibling.dot)
+    });
+    let context: Vec<String> =
+        object.context().entries().map(|(actor, clock)| format!("{clock:?}@{actor:?}")).collect();
+    format!("[{}] seen {{{}}}", siblings.collect::<Vec<_>>().join(", "), context.join(", "))
+}
+
+fn describe_versions(versions: VersionsView<'_>) -> String {
+    let mut decoded = Versions::default();
+    versions.copy_to(&mut decoded);
+    format!("{:?}", decoded.siblings.iter().map(|version| version.dot).collect::<Vec<_>>())
+}
