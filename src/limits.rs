@@ -77,6 +77,11 @@ pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 pub const UNIT_REPLY_BYTES_MAX: usize = 128 << 20;
 /// Keys of one MSETNX, which sets them one after the other.
 pub const NEW_KEYS_MAX: usize = 10_000;
+/// Bytes of a core's commands that wait for an earlier command on their key. Above it the core takes no more requests.
+pub(crate) const QUEUED_COMMAND_BYTES_MAX: usize = 64 << 20;
+/// For so long after a connection's write, its reads that lack the write are errors. Later the write may be gone for
+/// good: another client deleted it, and the tombstone was purged.
+pub(crate) const OWN_WRITE_CHECKED: Duration = Duration::from_secs(60);
 /// Commands that share one claim of their key.
 pub const SHARED_CLAIM_COMMANDS_MAX: usize = 1024;
 /// How long they may run together before the rest waits for the next claim.

@@ -38,8 +38,8 @@ pub use proof::Keys;
 pub const HOST_BYTES_MAX: usize = 255;
 /// The protocol versions that this build speaks. Since 2 nodes say what they hold, and hand it over; since 3 they know
 /// that versions end, since 4 they agree on what a FLUSHALL deletes, since 5 they pass on published messages and know
-/// databases, and since 6 they answer bundles of questions.
-pub const VERSIONS: RangeInclusive<u16> = 1..=6;
+/// databases, since 6 they answer bundles of questions, and since 7 replicas report conflicts.
+pub const VERSIONS: RangeInclusive<u16> = 1..=7;
 
 /// What a node says of itself, and what the other side has to agree with.
 #[derive(Debug, Clone, PartialEq, Eq)]

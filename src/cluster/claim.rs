@@ -8,12 +8,10 @@
 //! ```
 //!
 //! Until the write nothing is sent but questions, so a claim may begin anew, or be given up, at any time. Commands that claim a key wait for
-//! each other. Plain ones wait for a claim only as long as the guards answer in time: a write is not refused because too few nodes answer a
-//! claim.
+//! each other. Plain commands do not wait for claims, so a slow guard delays no plain write.
 //!
 //! Two coordinators of one key hinder each other. So all pass their claims to the first guard that answers, and then the write too: it goes
-//! through that guard, which stamps it. Meanwhile the claim keeps its place in this node's line, so that a client's commands take effect in
-//! their order.
+//! through that guard, which stamps it. Meanwhile the claim keeps its place in this node's line.
 //!
 //! Invariant: what is answered includes everything that most guards had when they promised, and all of that is older than the ballot.
 
@@ -28,7 +26,7 @@ use crate::get::GetCommand;
 use crate::ids::{Fingerprint, Home, NodeId};
 use crate::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
 use crate::mutation::{Mutation, mutated};
-use crate::promises::{Grant, guards, has_claimed, is_guard};
+use crate::promises::{Grant, guards, is_guard};
 use crate::put::{NODES_RETRY_US, PutCommand, merge_into, next_retry_us};
 use crate::read_repair::repair_now;
 use crate::slab::Handle;
@@ -49,7 +47,7 @@ pub(crate) enum Phase {
     /// Nothing to do, or nothing any more.
     #[default]
     Done,
-    /// Behind another command of the key.
+    /// Behind another claim of the key.
     Queued,
     /// To be started under a new number: answers to the old one come too late.
     Again,
@@ -120,7 +118,7 @@ impl Claim {
         (self.ballot, self.through, self.has_turned_away) = (None, None, false);
     }
 
-    /// Waits behind another command of the key.
+    /// Waits behind another claim of the key.
     pub(crate) fn queue(&mut self) {
         (self.phase, self.wake_us) = (Phase::Queued, self.deadline_us);
     }
@@ -402,10 +400,7 @@ impl Claim {
             if !mutated(Mutation::PlainValueNotSpread) && self.spread_plain_values(turn) {
                 return self.begin_anew(Clock::ZERO);
             }
-            // A claimed write that fewer than most guards have may yet vanish. Whoever relies on it has to write it again.
-            let lacking = || self.evidence.stale(self.promised.iter().copied()).len();
-            let is_firm = !has_claimed(object) || self.promised.len() - lacking() >= self.needed();
-            let reach = if has_own && is_firm { Reach::Owners } else { Reach::Nodes };
+            let reach = if has_own && self.is_committed(turn) { Reach::Owners } else { Reach::Nodes };
             turn.answer_found((self.origin, self.partition), object, reach);
             turn.common.counters.claims += 1;
             self.hold(turn);
@@ -414,23 +409,41 @@ impl Claim {
         }
     }
 
+    /// Whether every later claim will find the state that this one has read, or one that follows from it. If not, the
+    /// client writes the state again before it relies on it.
+    ///
+    /// Copies on a majority do not prove that of a claimed write: repair stores it without asking for promises, so a
+    /// write with a higher ballot that has not seen it may still replace it. Only its coordinator knows.
+    fn is_committed(&self, turn: &Turn<'_>) -> bool {
+        let (object, floor) = (self.evidence.object(), turn.store.floor(self.partition));
+        let is_committed = |sibling: SiblingRef<'_>| match sibling.dot.actor {
+            Actor::CLAIMS if !mutated(Mutation::EqualCopiesCommit) => {
+                turn.common.promises.is_committed(self.hash, sibling.dot.clock)
+            }
+            _ => sibling.dot.clock <= floor || self.is_on_majority(sibling.dot),
+        };
+        object.is_empty() || ObjectView::checked_before(object).siblings().all(is_committed)
+    }
+
+    fn is_on_majority(&self, dot: Dot) -> bool {
+        self.promised.iter().filter(|node| self.evidence.was_seen_by(**node, dot)).count() >= self.needed()
+    }
+
     /// Sends plain values that fewer than most guards have to the others; false if there are none.
     ///
     /// The claim's write replaces such a value. If that write ends in doubt, a later claim may miss both and replace the write in turn. The
     /// value would then be gone, and no client would have seen it.
     fn spread_plain_values(&self, turn: &mut Turn<'_>) -> bool {
         let (object, floor) = (self.evidence.object(), turn.store.floor(self.partition));
-        let lacking =
-            |dot: Dot| self.promised.iter().copied().filter(move |node| !self.evidence.was_seen_by(*node, dot));
         let is_rare = |value: &SiblingRef<'_>| {
             let is_plain = value.dot.actor != Actor::CLAIMS && value.is_live(turn.now.unix_ms);
-            is_plain && value.dot.clock > floor && self.promised.len() - lacking(value.dot).count() < self.needed()
+            is_plain && value.dot.clock > floor && !self.is_on_majority(value.dot)
         };
         let rare = (!object.is_empty()).then(|| ObjectView::checked_before(object).siblings().find(is_rare));
         let Some(rare) = rare.flatten() else { return false };
         // The ring may have changed since they promised.
-        let owners: Nodes =
-            lacking(rare.dot).filter(|node| turn.routes.owners(self.partition).contains(node)).collect();
+        let lacking = self.promised.iter().copied().filter(|node| !self.evidence.was_seen_by(*node, rare.dot));
+        let owners: Nodes = lacking.filter(|node| turn.routes.owners(self.partition).contains(node)).collect();
         repair_now(
             turn,
             &Key { bytes: &self.key, partition: self.partition, hash: self.hash },
@@ -461,15 +474,14 @@ impl Claim {
         }
     }
 
-    /// Whether guards keep it waiting, and so the commands behind it.
-    pub(crate) fn is_held_up(&self, turn: &Turn<'_>) -> bool {
-        (self.phase == Phase::Waiting && !self.awaits_store)
-            || (self.phase == Phase::Asking && turn.now.steady_us >= self.late_us)
+    /// Whether it waits until more guards answer.
+    pub(crate) fn awaits_nodes(&self) -> bool {
+        self.phase == Phase::Waiting && !self.awaits_store
     }
 
-    /// Plain commands of the key go before it.
+    /// Too many commands wait for nodes.
     pub(crate) fn give_up(&mut self, turn: &mut Turn<'_>) {
-        assert!(self.is_held_up(turn), "what goes on is not given up");
+        assert!(self.awaits_nodes(), "what goes on is not given up");
         self.fail(turn, Failure::NoReplicas);
     }
 

@@ -151,10 +151,16 @@ pub(crate) fn compose(
             versions.siblings.iter().map(|version| (version.dot.actor, version.dot.clock)),
         );
     }
-    let stays = staying(&versions.siblings, write);
-    if ballot.is_some() && !stays.is_empty() {
-        // Somebody has written without a claim since.
-        return Err(Obstacle::NotNow);
+    let mut stays = staying(&versions.siblings, write);
+    if let Some(ballot) = ballot.filter(|_| !stays.is_empty()) {
+        // A plain write has come since the claim read the key. A delete, or a change of the older value, is ordered before
+        // it and leaves it alone, as if it had not arrived yet. A new value would compete with it, and reads again.
+        let is_new_value = write.wanted.value.is_some() && write.wanted.value_dot.is_none();
+        if is_new_value || versions.context.covers(Dot::new(ballot.clock, Actor::CLAIMS)) {
+            return Err(Obstacle::NotNow);
+        }
+        versions.clear();
+        stays.clear();
     }
     let adds_one = stays.len() == versions.siblings.len();
     if adds_one && stays.len() >= common.limits.siblings_max {

@@ -15,6 +15,8 @@ pub struct Counters {
     pub claims_again: u64,
     /// Claims that ended before their client did anything with them.
     pub claims_expired: u64,
+    /// Clients' blind writes that a replica stored beside a version which their coordinator lacked.
+    pub conflicts: u64,
     /// Clients' commands that were passed to an owner.
     pub forwards: u64,
     /// Repeatable writes that were passed to another owner because the first did not say what became of them.

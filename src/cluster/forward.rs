@@ -110,23 +110,6 @@ impl Forward {
         self.tried.clear();
     }
 
-    /// Waits behind a claim of the key; until when at most.
-    pub(crate) fn queue(&mut self) -> u64 {
-        assert!(self.is_queued(), "what was sent waits for an answer");
-        (self.ends_us, self.wake_us) = (self.deadline_us, self.deadline_us);
-        self.deadline_us
-    }
-
-    /// Whether nobody was asked yet.
-    pub(crate) fn is_queued(&self) -> bool {
-        self.current.is_none() && self.tried.is_empty()
-    }
-
-    /// The key's hash.
-    pub(crate) fn hash(&self) -> u128 {
-        self.key().hash
-    }
-
     /// Whether it is a write.
     pub(crate) fn is_put(&self) -> bool {
         self.is_put
@@ -267,7 +250,7 @@ impl Forward {
         // An owner that was asked before and did not answer in time may have served the command after all.
         let is_enough = |reach| reach != Reach::Fewer;
         let is_served = match *outcome {
-            ForwardOutcome::Written { .. } => true,
+            ForwardOutcome::Written { .. } | ForwardOutcome::WrittenBeside { .. } => true,
             ForwardOutcome::Found { reach, .. } => is_enough(reach),
             _ => false,
         };
@@ -279,6 +262,9 @@ impl Forward {
         let asker = (self.origin, self.key().partition);
         match *outcome {
             ForwardOutcome::Written { dot, is_alone, context } => turn.answer_written(asker, dot, is_alone, context),
+            ForwardOutcome::WrittenBeside { dot, context, newest } => {
+                turn.answer_written_beside(asker, dot, context, newest)
+            }
             // Others may reach more nodes; at the end this node waits for them.
             ForwardOutcome::Found { reach, .. }
                 if !is_enough(reach) && self.has_time_left(turn) && !self.is_overtaken(turn) =>
@@ -350,12 +336,7 @@ impl Forward {
     /// Its time has come.
     pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>, id: Handle, number: &mut u64) -> Next {
         if turn.now.steady_us >= self.deadline_us {
-            let failure = match self.is_put {
-                _ if self.is_queued() => Failure::Busy,
-                true => Failure::InDoubt,
-                false => Failure::ReadTimeout,
-            };
-            self.fail(turn, failure);
+            self.fail(turn, if self.is_put { Failure::InDoubt } else { Failure::ReadTimeout });
             return Next::Done;
         }
         // The commands that come now go elsewhere; this one too, once it may.

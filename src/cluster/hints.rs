@@ -313,7 +313,10 @@ impl Hints {
     /// An owner has stored a hint, or refused it.
     pub(crate) fn on_outcome(&mut self, turn: &mut Turn<'_>, handle: Handle, from: NodeId, outcome: WriteOutcome) {
         // What has been replaced or deleted for good the receiver need not have.
-        let is_over = matches!(outcome, WriteOutcome::Stored { .. } | WriteOutcome::Refused(Refusal::Floor));
+        let is_over = matches!(
+            outcome,
+            WriteOutcome::Stored { .. } | WriteOutcome::StoredBeside { .. } | WriteOutcome::Refused(Refusal::Floor)
+        );
         self.on_receipt(turn, handle, from, is_over);
     }
 

@@ -57,6 +57,8 @@ pub const MESSAGES_SINCE_VERSION: u32 = 5;
 pub const DATABASES_SINCE_VERSION: u32 = 5;
 /// Nodes answer bundles of questions since this version of the protocol.
 pub const BUNDLES_SINCE_VERSION: u32 = 6;
+/// Replicas report the versions that a write does not replace since this version of the protocol.
+pub const CONFLICTS_SINCE_VERSION: u32 = 7;
 /// "annulus: " and "holdings"; only for telling lists apart.
 const MARK_KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x686f_6c64_696e_6773);
 
@@ -457,6 +459,11 @@ impl Holdings {
     #[must_use]
     pub fn knows_claims(&self) -> bool {
         self.all_speak(CLAIMS_SINCE_VERSION)
+    }
+
+    /// Whether every member understands an acknowledgement that reports a conflict.
+    pub(crate) fn knows_conflicts(&self) -> bool {
+        self.all_speak(CONFLICTS_SINCE_VERSION)
     }
 
     /// The members that answer bundles of questions, ascending, and how many cores each has.

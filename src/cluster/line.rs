@@ -6,7 +6,7 @@
 //! The store shows a stamped write from the next event on. So a line moves up by one write an event, never by two: the second
 //! stamp would not see the first (rule S2).
 //!
-//! Commands that claim a key wait for each other here as well. So there may be as many lines as commands, and every command looks whether
+//! Commands that claim a key wait for each other in lines of their own. So there may be as many lines as commands, and every command looks whether
 //! its key has one.
 //!
 //! Invariant: at most one write of a key is on its way to its stamp; the commands behind it go on in the order of arrival.
@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 
 use annulus_object::KeyMap;
 
-use crate::slab::{Handle, Kind};
+use crate::slab::Handle;
 
 /// The lines of a core, by their keys' hashes.
 #[derive(Debug, Default)]
@@ -52,9 +52,9 @@ impl Line {
         assert!(*row.ahead.get_or_insert(write) == write, "one write of a key at a time");
     }
 
-    /// The write takes the place of the claim that it was made for.
-    pub(crate) fn pass(&mut self, hash: u128, claim: Handle, write: Handle) {
-        let ahead = self.keys.get_mut(&hash).and_then(|row| row.ahead.replace(write));
+    /// The claim that is ahead goes on under a new number.
+    pub(crate) fn pass(&mut self, hash: u128, claim: Handle, renewed: Handle) {
+        let ahead = self.keys.get_mut(&hash).and_then(|row| row.ahead.replace(renewed));
         assert!(ahead == Some(claim), "a claim holds its key");
     }
 
@@ -66,17 +66,6 @@ impl Line {
     /// Whether a command of the key waits.
     pub(crate) fn has_behind(&self, hash: u128) -> bool {
         self.keys.get(&hash).is_some_and(|row| !row.waiting.is_empty())
-    }
-
-    /// Whether the line of a key has a claim, or commands to be passed on, which only wait for claims.
-    pub(crate) fn has_claims(&self, hash: u128) -> bool {
-        let is_one = |command: &Handle| matches!(command.kind, Kind::Claim | Kind::Forward);
-        self.keys.get(&hash).is_some_and(|row| row.ahead.iter().chain(&row.waiting).any(is_one))
-    }
-
-    /// Whether a plain command of the key waits.
-    pub(crate) fn has_plain_behind(&self, hash: u128) -> bool {
-        self.keys.get(&hash).is_some_and(|row| row.waiting.iter().any(|command| command.kind != Kind::Claim))
     }
 
     /// A command waits.
@@ -149,7 +138,7 @@ impl Line {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slab::Slab;
+    use crate::slab::{Kind, Slab};
 
     #[test]
     fn commands_of_a_key_go_on_in_their_order() {

@@ -260,6 +260,13 @@ pub enum WriteOutcome {
         /// On stable storage.
         is_durable: bool,
     },
+    /// Kept beside versions that the write does not cover (rule S16). Since version 7.
+    StoredBeside {
+        /// On stable storage.
+        is_durable: bool,
+        /// The newest of those versions.
+        newest: Dot,
+    },
     /// Not kept, or not known to be.
     Refused(Refusal),
 }
@@ -293,6 +300,15 @@ pub enum ForwardOutcome<'a> {
         is_alone: bool,
         /// The encoded context for the client's next write.
         context: &'a [u8],
+    },
+    /// See [`crate::effect::Answer::WrittenBeside`]. Since version 7.
+    WrittenBeside {
+        /// The write's name.
+        dot: Dot,
+        /// The encoded context for the client's next write.
+        context: &'a [u8],
+        /// The newest version that the write does not cover.
+        newest: Dot,
     },
     /// See [`crate::effect::Answer::Found`].
     Found {
@@ -380,6 +396,7 @@ mod flag {
     pub(super) const IS_OWNER: u8 = 1;
     pub(super) const IS_PRESENT: u8 = 2;
     pub(super) const IS_DURABLE: u8 = 1;
+    pub(super) const HAS_CONFLICT: u8 = 2;
     pub(super) const HAS_VALUE: u8 = 1;
     pub(super) const HAS_CONTEXT: u8 = 2;
     pub(super) const HAS_OWN: u8 = 4;
@@ -410,6 +427,7 @@ const NOT_CARRIED_OUT: [NotCarriedOut; 3] =
 mod outcome {
     pub(super) const WRITTEN: u8 = 1;
     pub(super) const FOUND: u8 = 2;
+    pub(super) const WRITTEN_BESIDE: u8 = 3;
     pub(super) const FAILED: u8 = 16;
     pub(super) const NOT: u8 = 32;
 }

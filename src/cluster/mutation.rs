@@ -17,6 +17,8 @@ macro_rules! mutations {
         $($(#[doc = $moves_text:literal])+ $moves_name:ident = $moves_word:literal,)+
         claims:
         $($(#[doc = $claims_text:literal])+ $claims_name:ident = $claims_word:literal,)+
+        nodes:
+        $($(#[doc = $nodes_text:literal])+ $nodes_name:ident = $nodes_word:literal,)+
         narrow:
         $($(#[doc = $narrow_text:literal])+ $narrow_name:ident = $narrow_word:literal,)+
         map:
@@ -29,6 +31,7 @@ macro_rules! mutations {
             $($(#[doc = $ends_text])+ $ends_name,)+
             $($(#[doc = $moves_text])+ $moves_name,)+
             $($(#[doc = $claims_text])+ $claims_name,)+
+            $($(#[doc = $nodes_text])+ $nodes_name,)+
             $($(#[doc = $narrow_text])+ $narrow_name,)+
             $($(#[doc = $map_text])+ $map_name,)+
         }
@@ -36,13 +39,15 @@ macro_rules! mutations {
         impl Mutation {
             /// Those of the data plane, which the simulator has to find.
             pub const ALL: &'static [Mutation] = &[$(Mutation::$name,)+ $(Mutation::$ends_name,)+ $(Mutation::$moves_name,)+
-                $(Mutation::$claims_name,)+];
+                $(Mutation::$claims_name,)+ $(Mutation::$nodes_name,)+];
             /// Of these, such as concern what expires and ends.
             pub const OF_ENDS: &'static [Mutation] = &[$(Mutation::$ends_name,)+];
             /// Of these, such as concern who holds what while members come and go.
             pub const OF_MOVES: &'static [Mutation] = &[$(Mutation::$moves_name,)+];
             /// Of these, such as concern claims of a key.
             pub const OF_CLAIMS: &'static [Mutation] = &[$(Mutation::$claims_name,)+];
+            /// Of these, the bugs between a client's connection and the protocol. Only runs of whole nodes find them.
+            pub const OF_NODES: &'static [Mutation] = &[$(Mutation::$nodes_name,)+];
             /// Those of the data plane that break no promise and only cost work, or break one too seldom for the simulator to
             /// find: `tests/data_plane` finds each, or the tests of `holdings` and `custody`.
             pub const NARROW: &'static [Mutation] = &[$(Mutation::$narrow_name,)+];
@@ -63,6 +68,7 @@ macro_rules! mutations {
                     $(Mutation::$ends_name => $ends_word,)+
                     $(Mutation::$moves_name => $moves_word,)+
                     $(Mutation::$claims_name => $claims_word,)+
+                    $(Mutation::$nodes_name => $nodes_word,)+
                     $(Mutation::$narrow_name => $narrow_word,)+
                     $(Mutation::$map_name => $map_word,)+
                 }
@@ -76,6 +82,7 @@ macro_rules! mutations {
                     $(Mutation::$ends_name => concat!($($ends_text),+),)+
                     $(Mutation::$moves_name => concat!($($moves_text),+),)+
                     $(Mutation::$claims_name => concat!($($claims_text),+),)+
+                    $(Mutation::$nodes_name => concat!($($nodes_text),+),)+
                     $(Mutation::$narrow_name => concat!($($narrow_text),+),)+
                     $(Mutation::$map_name => concat!($($map_text),+),)+
                 }
@@ -290,6 +297,28 @@ mutations! {
     OlderBallotStays = "older-ballot-stays",
     /// A guard takes a claimed write though it has promised a newer ballot.
     PromisedWriteTaken = "promised-write-taken",
+
+    nodes:
+    /// A command that reads a key starts before its connection's earlier write of that key has ended.
+    ReadOvertakesWrite = "read-overtakes-write",
+    /// A write starts before its connection's earlier commands on its key have ended.
+    WriteOvertakes = "write-overtakes",
+    /// A command joins a Paxos round whose read began before the command arrived.
+    LateCommandsShareRead = "late-commands-share-read",
+    /// A SET is acknowledged although an earlier value with a later timestamp is shown in its place (S16).
+    HiddenSetStays = "hidden-set-stays",
+    /// A SET leaves an earlier value beside itself, which comes back when the SET is deleted or expires (S16).
+    ReplacedValueStays = "replaced-value-stays",
+    /// A value outlives a FLUSHALL if a command rewrites it meanwhile.
+    FlushIgnoresBirth = "flush-ignores-birth",
+    /// DEL reads and writes without a Paxos round, so an exact command can undo it.
+    DeleteWithoutPaxos = "delete-without-paxos",
+    /// PUBLISH does not wait for its connection's earlier writes.
+    PublishOvertakes = "publish-overtakes",
+    /// A value counts as committed because a majority has it, although repair may have put it there.
+    EqualCopiesCommit = "equal-copies-commit",
+    /// A read answers with a value from before its connection's last write (S9).
+    OwnWriteMissed = "own-write-missed",
 
     narrow:
     /// Guards promise to nodes that know other guards.

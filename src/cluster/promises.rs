@@ -100,22 +100,53 @@ impl Grant {
     }
 }
 
+/// What a core remembers of one key.
+#[derive(Debug, Clone, Copy)]
+struct Promise {
+    ballot: Dot,
+    /// The last ballot whose write this core has coordinated and a majority has accepted.
+    committed: Clock,
+}
+
 /// What one core has promised.
 #[derive(Debug, Default)]
 pub(crate) struct Promises {
-    newer: KeyMap<Dot>,
-    older: KeyMap<Dot>,
+    newer: KeyMap<Promise>,
+    older: KeyMap<Promise>,
     /// At or below this everything may have been promised to others.
     forgotten: Option<Clock>,
 }
 
 impl Promises {
+    /// The clock up to which everything may have been promised. The first call fixes it: earlier lives have promised
+    /// nothing above it, and the later it comes, the further ballots are pushed ahead of the wall clock.
+    pub(crate) fn begin(&mut self, store: &dyn Store, unix_ms: u64) -> Clock {
+        *self.forgotten.get_or_insert_with(|| {
+            let ahead = Clock::from_unix_ms((unix_ms + AHEAD_MS).min(CLOCK_LAST.unix_ms()), 0);
+            if mutated(Mutation::PromisesForgotten) { Clock::ZERO } else { store.clock().max(ahead) }
+        })
+    }
+
+    /// A majority has accepted the write of a ballot.
+    pub(crate) fn note_committed(&mut self, hash: u128, ballot: Clock) {
+        if let Some(promise) = self.newer.get_mut(&hash).or_else(|| self.older.get_mut(&hash)) {
+            promise.committed = promise.committed.max(ballot);
+        }
+    }
+
+    /// Whether this core knows that a majority has accepted the write of a ballot.
+    pub(crate) fn is_committed(&self, hash: u128, ballot: Clock) -> bool {
+        self.of(hash).is_some_and(|promise| promise.committed == ballot)
+    }
+
+    fn of(&self, hash: u128) -> Option<Promise> {
+        self.newer.get(&hash).or_else(|| self.older.get(&hash)).copied()
+    }
+
     /// Promises a key to a ballot, in memory. Otherwise says above which clock a ballot has to be.
     pub(crate) fn give(&mut self, (store, unix_ms): (&dyn Store, u64), hash: u128, ballot: Dot) -> Result<(), Clock> {
-        let ahead = Clock::from_unix_ms((unix_ms + AHEAD_MS).min(CLOCK_LAST.unix_ms()), 0);
-        let at_start = || if mutated(Mutation::PromisesForgotten) { Clock::ZERO } else { store.clock().max(ahead) };
-        let forgotten = *self.forgotten.get_or_insert_with(at_start);
-        let known = self.newer.get(&hash).or_else(|| self.older.get(&hash)).copied();
+        let (forgotten, before) = (self.begin(store, unix_ms), self.of(hash));
+        let known = before.map(|promise| promise.ballot);
         // A promise that is known is the key's newest, whatever was forgotten of other keys since.
         if known.is_none() && ballot.clock <= forgotten {
             return Err(forgotten);
@@ -130,10 +161,11 @@ impl Promises {
         }
         if self.newer.len() >= KEPT_MAX {
             std::mem::swap(&mut self.older, &mut self.newer);
-            let newest = self.newer.drain().map(|(_, ballot)| ballot.clock).max();
+            let newest = self.newer.drain().map(|(_, promise)| promise.ballot.clock).max();
             self.forgotten = self.forgotten.max(newest);
         }
-        self.newer.insert(hash, ballot);
+        let committed = before.map_or(Clock::ZERO, |promise| promise.committed);
+        self.newer.insert(hash, Promise { ballot, committed });
         Ok(())
     }
 }

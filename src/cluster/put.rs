@@ -14,7 +14,7 @@
 //! Invariant: the client is answered once. `NoReplicas` and all other refusals are said only while nothing was sent; from the
 //! first copy on it is `Written` or `InDoubt` (rule S14).
 
-use annulus_object::{Context, Object, ObjectView};
+use annulus_object::{Context, Dot, Object, ObjectView};
 use smallvec::SmallVec;
 
 use crate::compose::{Composed, Obstacle, SavedWrite, WriteRef, compose, shrink};
@@ -107,6 +107,10 @@ pub(crate) struct Put {
     loads: u8,
     copies: Copies,
     stamped: Option<Composed>,
+    /// It is a blind write of a value.
+    is_overwrite: bool,
+    /// The newest version that a replica has and this write does not cover (rule S16).
+    beside: Option<Dot>,
     is_answered: bool,
     repetition: Repetition,
     /// What it waits for: also what the client is told when that does not come.
@@ -142,6 +146,8 @@ impl Put {
         self.loaded.clear();
         (self.loads, self.stamped, self.is_answered, self.repetition) = (0, None, false, command.repetition);
         (self.retry_us, self.grant) = (NODES_RETRY_US, None);
+        (self.is_overwrite, self.beside) =
+            (command.write.context.is_none() && command.write.wanted.value.is_some(), None);
         turn.common.counters.puts += 1;
     }
 
@@ -355,6 +361,10 @@ impl Put {
         assert!(self.stamped.is_some(), "copies are of a stamped write");
         let (is_stored, is_durable) = match outcome {
             WriteOutcome::Stored { is_durable } => (true, is_durable),
+            WriteOutcome::StoredBeside { is_durable, newest } => {
+                self.beside = self.beside.max(self.is_overwrite.then_some(newest));
+                (true, is_durable)
+            }
             WriteOutcome::Refused(_) => (false, false),
         };
         self.copies.on_outcome(turn, id, from, is_stored, is_durable);
@@ -453,10 +463,16 @@ impl Put {
         self.is_answered = true;
         let Composed { dot, is_alone } = self.stamped.expect("what is kept was stamped");
         let asker = (self.origin, self.partition);
+        if self.grant.is_some() {
+            turn.common.promises.note_committed(self.hash, dot.clock);
+        }
         if is_alone {
             let object = ObjectView::check(&self.copies.object).expect("composed here");
             assert!(object.context().covers(dot), "the client's next write replaces this one");
-            turn.answer_written(asker, dot, true, object.context().bytes());
+            match self.beside {
+                None => turn.answer_written(asker, dot, true, object.context().bytes()),
+                Some(newest) => turn.answer_written_beside(asker, dot, object.context().bytes(), newest),
+            }
         } else {
             let mut context = Vec::new();
             self.saved.context().encode(&mut context);

@@ -19,7 +19,7 @@ use crate::put::merge_into;
 use crate::slab::{Handle, Kind, Slab};
 use crate::strays::{Left, without_strays};
 use crate::turn::Turn;
-use crate::versions::VersionsView;
+use crate::versions::{Versions, VersionsView};
 
 /// An operation of the store that a coordinator waits for.
 #[derive(Debug, Default)]
@@ -27,6 +27,8 @@ struct Operation {
     from: Option<NodeId>,
     asked: Header,
     is_stable: bool,
+    /// The newest version here that the write does not cover.
+    beside: Option<Dot>,
     /// Reads of an object that are under way; what they gave so far, `None` once one could not tell.
     loads: u8,
     object: Option<Vec<u8>>,
@@ -45,6 +47,7 @@ pub(crate) struct Replica {
     operations: Slab<Operation>,
     untold: Vec<Untold>,
     held: Held,
+    stored: Versions,
     encoded: Vec<u8>,
     tellings: Vec<u8>,
 }
@@ -55,6 +58,7 @@ impl Replica {
             operations: Slab::new(Kind::Replica, operations_max),
             untold: Vec::new(),
             held: Held::default(),
+            stored: Versions::default(),
             encoded: Vec::new(),
             tellings: Vec::new(),
         }
@@ -88,15 +92,25 @@ impl Replica {
             Some(_) => Left::Object(object),
             None => without_strays(&*turn.store, key, object, &mut rest),
         };
-        self.keep(turn, (from, asked), target, key, left);
+        let is_checked = target.is_none() && !is_claimed && turn.routes.knows_conflicts();
+        let beside = if is_checked { self.newest_beside(turn, key, object) } else { None };
+        self.keep(turn, (from, asked), (target, beside), key, left);
         self.encoded = rest;
+    }
+
+    /// The newest version that this replica has and a write does not cover. Tombstones count: the coordinator's next
+    /// write must get a later timestamp than theirs (rule S16).
+    fn newest_beside(&mut self, turn: &Turn<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
+        turn.store.versions(Home::Owned(key.partition), key, &mut self.stored);
+        let context = ObjectView::checked_before(object).context();
+        self.stored.siblings.iter().rev().map(|version| version.dot).find(|dot| !context.covers(*dot))
     }
 
     fn keep(
         &mut self,
         turn: &mut Turn<'_>,
         (from, asked): (NodeId, &Header),
-        target: Option<NodeId>,
+        (target, beside): (Option<NodeId>, Option<Dot>),
         key: &Key<'_>,
         left: Left<'_>,
     ) {
@@ -121,7 +135,7 @@ impl Replica {
         let operation = self.operations.get(handle).expect("claimed just now");
         assert!(operation.loads == 0, "an operation ends after its reads");
         (operation.from, operation.asked) = (Some(from), *asked);
-        operation.is_stable = turn.store.is_stable(key);
+        (operation.is_stable, operation.beside) = (turn.store.is_stable(key), beside);
         let partition = key.partition;
         let target = target.filter(|_| !mutated(Mutation::HintKeptAsOwn));
         let home = target.map_or(Home::Owned(partition), |target| Home::Hinted { partition, target });
@@ -132,7 +146,7 @@ impl Replica {
     /// A merge would leave more siblings than a client may make.
     fn is_above_cap(&mut self, turn: &Turn<'_>, key: &Key<'_>, object: &[u8]) -> bool {
         self.held.look_up(&*turn.store, key);
-        let mut merged = crate::store::Versions::default();
+        let mut merged = Versions::default();
         merged.copy_from_object(ObjectView::check(object).expect("checked with the message"));
         merged.merge(&self.held.versions);
         merged.siblings.len() > turn.common.limits.siblings_max
@@ -272,9 +286,11 @@ impl Replica {
     /// A write that a coordinator asked for has ended.
     pub(crate) fn on_stored(&mut self, turn: &mut Turn<'_>, handle: Handle, result: Result<(), StoreFailure>) {
         let Some(operation) = self.operations.get(handle) else { return };
-        let outcome = match result {
-            Ok(()) => WriteOutcome::Stored { is_durable: operation.is_stable },
-            Err(_) => WriteOutcome::Refused(Refusal::Store),
+        let is_durable = operation.is_stable;
+        let outcome = match (result, operation.beside) {
+            (Ok(()), None) => WriteOutcome::Stored { is_durable },
+            (Ok(()), Some(newest)) => WriteOutcome::StoredBeside { is_durable, newest },
+            (Err(_), _) => WriteOutcome::Refused(Refusal::Store),
         };
         let from = operation.from.expect("every operation was asked for");
         turn.reply(from, &operation.asked, &Message::WriteReply(outcome));

@@ -129,12 +129,6 @@ impl Requests {
         begin(forward);
         forward.note_writes(turn);
         turn.common.request_bytes += forward.bytes;
-        if self.line.has_claims(hash) {
-            // Behind a claim of this node's: a client's commands take effect in their order.
-            let wake_us = forward.queue();
-            self.line.wait(hash, id);
-            return self.forward_timers.set(id.slot(), wake_us);
-        }
         let next = forward.send_on(turn, id, &mut self.number);
         self.after_forward(turn, id, next);
     }
@@ -191,9 +185,6 @@ impl Requests {
     /// Another command for the key has come: what waits for more nodes waits no longer.
     fn make_way(&mut self, turn: &mut Turn<'_>, hash: u128) {
         let Some(id) = self.line.ahead(hash) else { return };
-        if id.kind == Kind::Claim {
-            return self.make_way_for_plain(turn, id);
-        }
         let put = self.puts.get(id).expect("it is on its way");
         if put.awaits_nodes() {
             put.give_up(turn);
@@ -223,14 +214,6 @@ impl Requests {
                     }
                     self.line.hold(hash);
                     break;
-                }
-                if id.kind == Kind::Forward {
-                    let next = self.forwards.get(id).expect("it waits").send_on(turn, id, &mut self.number);
-                    self.after_forward_of_many(turn, id, next);
-                    if self.line.is_taken(hash) {
-                        break;
-                    }
-                    continue;
                 }
                 if id.kind == Kind::Claim {
                     self.claims.get(id).expect("it waits").start(turn, id);
@@ -534,9 +517,6 @@ impl Requests {
             self.coordinate_as_fallback(turn, id);
         }
         let forward = self.forwards.get(id).expect("it is under way");
-        if forward.is_queued() && !self.line.is_empty() {
-            self.line.leave(forward.hash(), id);
-        }
         forward.shrink(turn.common.limits.buffer_keep_bytes);
         self.forward_timers.clear(id.slot());
         self.forwards.release(id);

@@ -93,6 +93,11 @@ pub trait Routes {
         !self.is_mixed()
     }
 
+    /// Whether every member understands an acknowledgement that reports a conflict: since protocol version 7.
+    fn knows_conflicts(&self) -> bool {
+        false
+    }
+
     /// The core of another node that has a partition, if that node answers bundles of questions: since protocol version 6.
     fn core_for_bundles(&self, _node: NodeId, _partition: PartitionId) -> Option<u16> {
         None

@@ -41,6 +41,7 @@ pub struct RouteTable {
     is_mixed: bool,
     knows_ends: bool,
     knows_claims: bool,
+    knows_conflicts: bool,
     /// Nodes that answer bundles of questions, ascending, and how many cores each has.
     cores: Vec<(NodeId, u16)>,
     members: Vec<NodeId>,
@@ -107,6 +108,7 @@ impl RouteTable {
             is_mixed: holdings.is_mixed(),
             knows_ends: holdings.knows_ends(),
             knows_claims: holdings.knows_claims(),
+            knows_conflicts: holdings.knows_conflicts(),
             cores: holdings.cores_for_bundles().collect(),
             members: ring.loads().map(|(member, _)| member.node).collect(),
             keepers: holdings.keepers().collect(),
@@ -273,6 +275,10 @@ impl Routes for RouteTable {
 
     fn knows_claims(&self) -> bool {
         self.knows_claims
+    }
+
+    fn knows_conflicts(&self) -> bool {
+        self.knows_conflicts
     }
 
     fn core_for_bundles(&self, node: NodeId, partition: PartitionId) -> Option<u16> {

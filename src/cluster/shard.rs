@@ -152,6 +152,7 @@ impl Shard {
             Event::ClockKept => self.parts.resume_promises(turn),
             Event::TurnEnds => self.parts.requests.send_bundles(turn),
             Event::Tick => {
+                turn.common.promises.begin(&*turn.store, now.unix_ms);
                 self.parts.requests.send_bundles(turn);
                 // The log write that was to keep the clock may have failed.
                 self.parts.resume_promises(turn);

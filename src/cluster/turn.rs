@@ -267,6 +267,26 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// A blind write is kept as asked, beside versions of which `newest` is the newest.
+    pub(crate) fn answer_written_beside(
+        &mut self,
+        (origin, partition): (Origin, PartitionId),
+        dot: Dot,
+        context: &[u8],
+        newest: Dot,
+    ) {
+        match origin {
+            Origin::Client(client) => {
+                self.common.counters.conflicts += 1;
+                let context = self.effects.write(|out| out.extend_from_slice(context));
+                self.effects.push(Effect::Answer { client, answer: Answer::WrittenBeside { dot, context, newest } });
+            }
+            Origin::Forward { .. } => {
+                self.answer_forward(origin, partition, ForwardOutcome::WrittenBeside { dot, context, newest });
+            }
+        }
+    }
+
     /// A key was read.
     pub(crate) fn answer_found(&mut self, (origin, partition): (Origin, PartitionId), object: &[u8], reach: Reach) {
         debug_assert!(object.is_empty() || ObjectView::check(object).is_ok(), "a client gets a whole object");

@@ -1,147 +1,112 @@
-//! Changes that depend on what a value is: counters, and parts of a value that are written.
-//!
-//! They are served while nobody else can write the key between the look and the write: on a node alone, and where the key is claimed
-//! (`claims`).
-//!
-//! Invariant: a value is replaced only by what was made of it in the same run.
+//! Commands that compute a string from the one before: counters, and writes to a part of a value. The expiry stays.
 
 mod decimal;
 
-use annulus_engine::Key;
-use annulus_net::resp::writer;
-use smallvec::SmallVec;
-
-use super::Args;
-use super::data::{Data, Keys, Made, Outcome, Seen, parse_integer};
-use super::table;
-use super::table::refusals::OLD_MEMBER;
+use super::call::{Call, NOT_AN_INTEGER, Stop};
+use super::data::parse_integer;
+use super::draft::Computed;
+use super::table::Access::Exact;
+use super::table::access::{ACCESS, INSERT, RW, UPDATE};
+use super::table::{Row, rows};
 use decimal::Decimal;
 
-const NO_INTEGER: &str = "ERR value is not an integer or out of range";
-const NO_FLOAT: &str = "ERR value is not a valid float";
+const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
-/// In which direction a number changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
-    /// INCR, INCRBY.
-    Up,
-    /// DECR, DECRBY.
-    Down,
+pub(super) static ROWS: &[Row] = rows! { String:
+    "incr" 2 (1 1 1) [WRITE DENYOOM FAST] "1.0.0"
+        => data(incr, Exact, "key", "O(1)", "Adds one to a number; no step is lost.")
+        .access(RW | ACCESS | UPDATE);
+    "incrby" 3 (1 1 1) [WRITE DENYOOM FAST] "1.0.0"
+        => data(incrby, Exact, "key increment", "O(1)", "Adds to a number.")
+        .access(RW | ACCESS | UPDATE);
+    "decr" 2 (1 1 1) [WRITE DENYOOM FAST] "1.0.0"
+        => data(decr, Exact, "key", "O(1)", "Takes one from a number.")
+        .access(RW | ACCESS | UPDATE);
+    "decrby" 3 (1 1 1) [WRITE DENYOOM FAST] "1.0.0"
+        => data(decrby, Exact, "key decrement", "O(1)", "Takes from a number.")
+        .access(RW | ACCESS | UPDATE);
+    "incrbyfloat" 3 (1 1 1) [WRITE DENYOOM FAST] "2.6.0"
+        => data(incrbyfloat, Exact, "key increment", "O(1)", "Adds to a number with decimal places.")
+        .access(RW | ACCESS | UPDATE);
+    "append" 3 (1 1 1) [WRITE DENYOOM FAST] "2.0.0"
+        => data(append, Exact, "key value", "O(N) for N bytes of the value",
+            "Adds bytes at the end of a value, and returns its length.")
+        .access(RW | INSERT);
+    "setrange" 4 (1 1 1) [WRITE DENYOOM] "2.2.0"
+        => data(setrange, Exact, "key offset value", "O(N) for N bytes of the value",
+            "Writes over a part of a value, and returns its length.")
+        .access(RW | UPDATE);
+};
+
+fn incr(call: &mut Call<'_>) -> Result<(), Stop> {
+    add(call, 1)
 }
 
-/// The reply and end of a run where others may write the key; `None` where nobody does.
-fn refused<'v, K: Keys<'v>>(data: &mut Data<'_, K>, title: &str) -> Option<Outcome> {
-    if data.keys.is_exclusive() {
-        return None;
-    }
-    table::refuse(data.out, title, &OLD_MEMBER);
-    Some(Outcome::Done(None))
+fn incrby(call: &mut Call<'_>) -> Result<(), Stop> {
+    add(call, call.integer(2)?)
 }
 
-/// INCR, DECR, INCRBY, DECRBY. An expiry stays.
-pub fn add<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'_>, direction: Direction) -> Outcome {
-    let title = match (direction, args.len()) {
-        (Direction::Up, 2) => "INCR",
-        (Direction::Up, _) => "INCRBY",
-        (Direction::Down, 2) => "DECR",
-        (Direction::Down, _) => "DECRBY",
-    };
-    if let Some(outcome) = refused(data, title) {
-        return outcome;
-    }
-    let Some(by) = args.get(2).map_or(Some(1), |text| parse_integer(text)) else { return data.fail(NO_INTEGER) };
-    let by = match direction {
-        Direction::Up => by,
-        Direction::Down if by == i64::MIN => return data.fail("ERR decrement would overflow"),
-        Direction::Down => -by,
-    };
-    let seen = data.read_to_write(key, |_, seen| (parse_integer(seen.value), seen.expires_at_ms));
-    let (before, expires_at_ms) = match seen {
-        Seen::Here((Some(number), expires_at_ms), _) => (number, expires_at_ms),
-        Seen::Here((None, _), _) => return data.fail(NO_INTEGER),
-        Seen::Absent(_) => (0, 0),
-        Seen::NotYet(outcome) => return outcome,
-    };
-    let Some(now) = before.checked_add(by) else {
-        return data.fail("ERR increment or decrement would overflow");
-    };
-    let reply_start = data.out.len();
-    writer::integer(data.out, now);
-    // The reply is `:`, the number and a line end.
-    let made = SmallVec::from_slice(&data.out[reply_start + 1..data.out.len() - 2]);
-    let written = data.keys.put_made(key, made, expires_at_ms, data.now_ms);
-    data.finish(reply_start, written)
+fn decr(call: &mut Call<'_>) -> Result<(), Stop> {
+    add(call, -1)
 }
 
-/// INCRBYFLOAT. An expiry stays.
-pub fn add_float<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'_>) -> Outcome {
-    if let Some(outcome) = refused(data, "INCRBYFLOAT") {
-        return outcome;
-    }
-    let Some(by) = Decimal::parse(args[2]) else { return data.fail(NO_FLOAT) };
-    let seen = data.read_to_write(key, |_, seen| (Decimal::parse(seen.value), seen.expires_at_ms));
-    let (before, expires_at_ms) = match seen {
-        Seen::Here((Some(number), expires_at_ms), _) => (number, expires_at_ms),
-        Seen::Here((None, _), _) => return data.fail(NO_FLOAT),
-        Seen::Absent(_) => (Decimal::ZERO, 0),
-        Seen::NotYet(outcome) => return outcome,
-    };
-    let Some(now) = before.plus(by) else { return data.fail("ERR increment would produce NaN or Infinity") };
-    let text = now.to_string();
-    let reply_start = data.out.len();
-    writer::bulk(data.out, text.as_bytes());
-    let written = data.keys.put_made(key, Made::from_slice(text.as_bytes()), expires_at_ms, data.now_ms);
-    data.finish(reply_start, written)
+fn decrby(call: &mut Call<'_>) -> Result<(), Stop> {
+    add(call, call.integer(2)?.checked_neg().ok_or("ERR decrement would overflow")?)
 }
 
-/// APPEND. An expiry stays.
-pub fn append<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'_>) -> Outcome {
-    if let Some(outcome) = refused(data, "APPEND") {
-        return outcome;
-    }
-    write_at(data, key, (None, args[2]))
+fn add(call: &mut Call<'_>, increment: i64) -> Result<(), Stop> {
+    call.key.update(|old| {
+        let old = old.map_or(Some(0), parse_integer).ok_or(NOT_AN_INTEGER)?;
+        let sum = old.checked_add(increment).ok_or("ERR increment or decrement would overflow")?;
+        let reply_start = call.reply.out.len();
+        call.reply.integer(sum)?;
+        // The reply is `:`, the digits and a line end.
+        Ok(Computed::from_slice(&call.reply.out[reply_start + 1..call.reply.out.len() - 2]))
+    })
 }
 
-/// SETRANGE. An expiry stays.
-pub fn set_range<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'_>) -> Outcome {
-    if let Some(outcome) = refused(data, "SETRANGE") {
-        return outcome;
-    }
-    let Some(offset) = parse_integer(args[2]) else { return data.fail(NO_INTEGER) };
-    let Ok(offset) = usize::try_from(offset) else { return data.fail("ERR offset is out of range") };
-    if !args[3].is_empty() {
-        return write_at(data, key, (Some(offset), args[3]));
-    }
-    // Nothing is written, and so no key is made.
-    match data.read_to_write(key, |_, seen| seen.value.len()) {
-        Seen::Here(length, after) => data.integer(i64::try_from(length).unwrap_or(i64::MAX), after),
-        Seen::Absent(after) => data.integer(0, after),
-        Seen::NotYet(outcome) => outcome,
+fn incrbyfloat(call: &mut Call<'_>) -> Result<(), Stop> {
+    let increment = Decimal::parse(call.args[2]).ok_or(NOT_A_FLOAT)?;
+    call.key.update(|old| {
+        let old = old.map_or(Some(Decimal::ZERO), Decimal::parse).ok_or(NOT_A_FLOAT)?;
+        let sum = old.plus(increment).ok_or("ERR increment would produce NaN or Infinity")?.to_string();
+        call.reply.bulk(sum.as_bytes())?;
+        Ok(Computed::from_slice(sum.as_bytes()))
+    })
+}
+
+fn append(call: &mut Call<'_>) -> Result<(), Stop> {
+    write_at(call, None, call.args[2])
+}
+
+fn setrange(call: &mut Call<'_>) -> Result<(), Stop> {
+    let offset = usize::try_from(call.integer(2)?).map_err(|_| "ERR offset is out of range")?;
+    match call.args[3] {
+        // An empty value creates no key.
+        [] => call.reply.integer(call.key.string()?.map_or(0, <[u8]>::len)),
+        bytes => write_at(call, Some(offset), bytes),
     }
 }
 
-/// Writes bytes at a place of the value, `None` for its end, and answers with its length. What is missing before them is zeros.
-fn write_at<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, (at, bytes): (Option<usize>, &[u8])) -> Outcome {
-    let value_bytes_max = data.value_bytes_max;
-    // Looked at before any room is made: an offset may be far beyond the value.
-    let change = |old: &[u8]| {
-        let at = at.unwrap_or(old.len());
-        let end = at.checked_add(bytes.len()).filter(|end| *end <= value_bytes_max)?;
-        let mut made = Made::with_capacity(end.max(old.len()));
-        made.extend_from_slice(old);
-        made.resize(end.max(old.len()), 0);
-        made[at..end].copy_from_slice(bytes);
-        Some(made)
-    };
-    let (made, expires_at_ms) = match data.read_to_write(key, |_, seen| (change(seen.value), seen.expires_at_ms)) {
-        Seen::Here((made, expires_at_ms), _) => (made, expires_at_ms),
-        Seen::Absent(_) => (change(&[]), 0),
-        Seen::NotYet(outcome) => return outcome,
-    };
-    let Some(made) = made else { return data.fail(TOO_LONG) };
-    let reply_start = data.out.len();
-    writer::integer(data.out, i64::try_from(made.len()).expect("values are far shorter"));
-    let written = data.keys.put_made(key, made, expires_at_ms, data.now_ms);
-    data.finish(reply_start, written)
+/// Writes bytes at an offset of the value, `None` for its end, and replies with the new length.
+fn write_at(call: &mut Call<'_>, offset: Option<usize>, bytes: &[u8]) -> Result<(), Stop> {
+    call.key.update(|old| {
+        let old = old.unwrap_or_default();
+        let offset = offset.unwrap_or(old.len());
+        let end = offset.checked_add(bytes.len()).filter(|end| *end <= call.scope.value_bytes_max).ok_or(TOO_LONG)?;
+        let mut new = padded(old, end);
+        new[offset..end].copy_from_slice(bytes);
+        call.reply.integer(new.len())?;
+        Ok(new)
+    })
+}
+
+/// A copy of a value, with zeros added up to a length.
+pub(super) fn padded(value: &[u8], length: usize) -> Computed {
+    let length = length.max(value.len());
+    let mut copy = Computed::with_capacity(length);
+    copy.extend_from_slice(value);
+    copy.resize(length, 0);
+    copy
 }

@@ -2,11 +2,49 @@
 //!
 //! Instants are Unix milliseconds; 0 stands for never. A key whose instant has come counts as absent everywhere.
 
-use annulus_engine::Key;
+use super::call::{Call, Stop};
+use super::data::parse_integer;
+use super::table::Access::{Expiry, Read};
+use super::table::access::{ACCESS, RO, RW, UPDATE};
+use super::table::{Row, rows};
+use super::{Args, keys};
 
-use super::Args;
-use super::data::{Data, Keys, Outcome, Seen, parse_integer};
-use super::keys;
+const CHANGES_BY_ITSELF: &[&str] = &["nondeterministic_output"];
+
+pub(super) static ROWS: &[Row] = rows! { Generic:
+    "expire" -3 (1 1 1) [WRITE FAST] "1.0.0"
+        => data(expire, Expiry, "key seconds [NX | XX | GT | LT]",
+            "O(1)",
+            "Sets the expiry of a key in seconds from now.")
+        .access(RW | UPDATE);
+    "pexpire" -3 (1 1 1) [WRITE FAST] "2.6.0"
+        => data(pexpire, Expiry, "key milliseconds [NX | XX | GT | LT]", "O(1)",
+            "Sets the expiry of a key in milliseconds from now.")
+        .access(RW | UPDATE);
+    "expireat" -3 (1 1 1) [WRITE FAST] "1.2.0"
+        => data(expireat, Expiry, "key unix-time-seconds [NX | XX | GT | LT]", "O(1)",
+            "Sets the expiry of a key as Unix time in seconds.")
+        .access(RW | UPDATE);
+    "pexpireat" -3 (1 1 1) [WRITE FAST] "2.6.0"
+        => data(pexpireat, Expiry, "key unix-time-milliseconds [NX | XX | GT | LT]", "O(1)",
+            "Sets the expiry of a key as Unix time in milliseconds.")
+        .access(RW | UPDATE);
+    "ttl" 2 (1 1 1) [READONLY FAST] "1.0.0"
+        => data(ttl, Read, "key", "O(1)", "Returns the seconds until a key expires.")
+        .access(RO | ACCESS).tips(CHANGES_BY_ITSELF);
+    "pttl" 2 (1 1 1) [READONLY FAST] "2.6.0"
+        => data(pttl, Read, "key", "O(1)", "Returns the milliseconds until a key expires.")
+        .access(RO | ACCESS).tips(CHANGES_BY_ITSELF);
+    "expiretime" 2 (1 1 1) [READONLY FAST] "7.0.0"
+        => data(expiretime, Read, "key", "O(1)", "Returns the Unix time in seconds at which a key expires.")
+        .access(RO | ACCESS);
+    "pexpiretime" 2 (1 1 1) [READONLY FAST] "7.0.0"
+        => data(pexpiretime, Read, "key", "O(1)", "Returns the Unix time in milliseconds at which a key expires.")
+        .access(RO | ACCESS);
+    "persist" 2 (1 1 1) [WRITE FAST] "2.2.0"
+        => data(persist, Expiry, "key", "O(1)", "Removes the expiry of a key.")
+        .access(RW | UPDATE);
+};
 
 /// What an argument counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,72 +139,75 @@ impl Conditions {
     }
 }
 
-/// EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT.
-pub fn expire<'v, K: Keys<'v>>(
-    data: &mut Data<'_, K>,
-    key: &Key<'_>,
-    args: Args<'_>,
-    unit: Unit,
-    from: From,
-) -> Outcome {
-    let conditions = match Conditions::parse(&args[3..]) {
-        Ok(conditions) => conditions,
-        Err(text) => return data.fail(&text),
-    };
-    let Some(number) = parse_integer(args[2]) else {
-        return data.fail("ERR value is not an integer or out of range");
-    };
-    let Some(wanted) = instant(number, unit, from, data.now_ms) else {
-        let command = String::from_utf8_lossy(args[0]).to_ascii_lowercase();
-        return data.fail(&format!("ERR invalid expire time in '{command}' command"));
-    };
-    // An instant that has come already deletes, whatever it is; 0 would mean never.
+fn expire(call: &mut Call<'_>) -> Result<(), Stop> {
+    set_expiry(call, Unit::Seconds, From::Now)
+}
+
+fn pexpire(call: &mut Call<'_>) -> Result<(), Stop> {
+    set_expiry(call, Unit::Milliseconds, From::Now)
+}
+
+fn expireat(call: &mut Call<'_>) -> Result<(), Stop> {
+    set_expiry(call, Unit::Seconds, From::Epoch)
+}
+
+fn pexpireat(call: &mut Call<'_>) -> Result<(), Stop> {
+    set_expiry(call, Unit::Milliseconds, From::Epoch)
+}
+
+fn set_expiry(call: &mut Call<'_>, unit: Unit, from: From) -> Result<(), Stop> {
+    let conditions = Conditions::parse(&call.args[3..])?;
+    let wanted = instant(call.integer(2)?, unit, from, call.scope.now_ms)
+        .ok_or_else(|| format!("ERR invalid expire time in '{}' command", call.row.name))?;
+    // Every instant in the past deletes the key, but 0 would mean never.
     let expires_at_ms = u64::try_from(wanted).unwrap_or(0).max(1);
-    let has_come = expires_at_ms <= data.now_ms;
-    if has_come && conditions == Conditions::default() {
-        return keys::del(data, key);
+    if expires_at_ms <= call.scope.now_ms && conditions == Conditions::default() {
+        return keys::del(call);
     }
-    let seen = data.change_expiry(key, |_, seen| conditions.allow(seen.expires_at_ms, wanted).then_some(expires_at_ms));
-    match seen {
-        Seen::NotYet(outcome) => outcome,
-        Seen::Absent(after) => data.integer(0, after),
-        Seen::Here(is_written, after) => data.integer(i64::from(is_written), after),
+    let is_allowed = call.key.describe()?.is_some_and(|old| conditions.allow(old.expires_at_ms, wanted));
+    if is_allowed {
+        call.key.set_expiry(expires_at_ms);
     }
+    call.reply.integer(is_allowed)
 }
 
-/// TTL, PTTL, EXPIRETIME, PEXPIRETIME: −2 without the key, −1 without expiry.
-pub fn ttl<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, unit: Unit, from: From) -> Outcome {
-    let (described, after) = match data.describe(key) {
-        Seen::Here(described, after) => (described, after),
-        Seen::Absent(after) => return data.integer(-2, after),
-        Seen::NotYet(outcome) => return outcome,
-    };
-    let left = match (described.expires_at_ms, from) {
-        (0, _) => return data.integer(-1, after),
+fn ttl(call: &mut Call<'_>) -> Result<(), Stop> {
+    get_expiry(call, Unit::Seconds, From::Now)
+}
+
+fn pttl(call: &mut Call<'_>) -> Result<(), Stop> {
+    get_expiry(call, Unit::Milliseconds, From::Now)
+}
+
+fn expiretime(call: &mut Call<'_>) -> Result<(), Stop> {
+    get_expiry(call, Unit::Seconds, From::Epoch)
+}
+
+fn pexpiretime(call: &mut Call<'_>) -> Result<(), Stop> {
+    get_expiry(call, Unit::Milliseconds, From::Epoch)
+}
+
+/// Replies with −2 for a missing key, and −1 for a key without expiry.
+fn get_expiry(call: &mut Call<'_>, unit: Unit, from: From) -> Result<(), Stop> {
+    let Some(metadata) = call.key.describe()? else { return call.reply.integer(-2) };
+    let milliseconds = match (metadata.expires_at_ms, from) {
+        (0, _) => return call.reply.integer(-1),
         (at, From::Epoch) => at,
-        (at, From::Now) => at.saturating_sub(data.now_ms),
+        (at, From::Now) => at.saturating_sub(call.scope.now_ms),
     };
-    let left = match unit {
-        Unit::Milliseconds => left,
+    call.reply.integer(match unit {
+        Unit::Milliseconds => milliseconds,
         // To the nearest second, as in Redis.
-        Unit::Seconds => left.saturating_add(500) / 1000,
-    };
-    data.integer(i64::try_from(left).unwrap_or(i64::MAX), after)
+        Unit::Seconds => milliseconds.saturating_add(500) / 1000,
+    })
 }
 
-/// PERSIST.
-pub fn persist<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>) -> Outcome {
-    match data.describe(key) {
-        Seen::NotYet(outcome) => return outcome,
-        Seen::Absent(after) => return data.integer(0, after),
-        Seen::Here(described, after) if described.expires_at_ms == 0 => return data.integer(0, after),
-        Seen::Here(..) => {}
+fn persist(call: &mut Call<'_>) -> Result<(), Stop> {
+    let has_expiry = call.key.describe()?.is_some_and(|old| old.expires_at_ms != 0);
+    if has_expiry {
+        call.key.set_expiry(0);
     }
-    match data.change_expiry(key, |_, seen| (seen.expires_at_ms != 0).then_some(0)) {
-        Seen::NotYet(outcome) => outcome,
-        Seen::Absent(after) => data.integer(0, after),
-        Seen::Here(is_written, after) => data.integer(i64::from(is_written), after),
-    }
+    call.reply.integer(has_expiry)
 }
 
 #[cfg(test)]

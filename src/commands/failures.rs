@@ -13,6 +13,14 @@ pub fn write(out: &mut Vec<u8>, failure: Failure) {
     writer::error(out, text(failure));
 }
 
+/// The error of a command that failed so.
+#[cold]
+pub(crate) fn reply(failure: Failure) -> Vec<u8> {
+    let mut out = Vec::new();
+    write(&mut out, failure);
+    out
+}
+
 fn text(failure: Failure) -> &'static str {
     match failure {
         Failure::NoReplicas => {

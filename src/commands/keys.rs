@@ -1,62 +1,60 @@
-//! Commands on a key whatever it holds; commands on several keys come here one key at a time.
+//! Commands on a key of any type. A command on several keys runs here one key at a time.
 
-use annulus_engine::Key;
-use annulus_net::resp::writer;
-
-use super::Args;
-use super::data::{Data, Keys, Outcome, Seen, parse_integer};
+use super::call::{Call, SYNTAX_ERROR, Stop};
+use super::table::Access::{Delete, Read};
+use super::table::Gather::Sum;
+use super::table::Route::Gather;
+use super::table::access::{DELETE, RM, RO};
+use super::table::{Row, rows};
 
 /// Bytes of a key's slot in the index, free slots included, rounded up: at most 33 per key.
-const INDEX_BYTES_PER_KEY: u64 = 33;
+const INDEX_BYTES_PER_KEY: usize = 33;
 /// Bytes in memory for an expiry.
-const EXPIRY_BYTES: u64 = 48;
+const EXPIRY_BYTES: usize = 48;
 
-/// DEL, UNLINK: 1 when the key was there.
-pub fn del<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>) -> Outcome {
-    match data.keys.delete(key, data.now_ms) {
-        Ok(deleted) => data.integer(i64::from(deleted.existed), deleted.after),
-        Err(stop) => data.stopped(stop),
-    }
+const MULTI_SHARD_SUM: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
+
+pub(super) static ROWS: &[Row] = rows! { Generic:
+    "del" -2 (1 -1 1) [WRITE] "1.0.0"
+        => data(del, Delete, "key [key ...]", "O(N) for N keys", "Deletes keys, each atomic on its own.")
+        .access(RM | DELETE).tips(MULTI_SHARD_SUM).route(Gather(Sum));
+    "unlink" -2 (1 -1 1) [WRITE FAST] "4.0.0"
+        => data(del, Delete, "key [key ...]", "O(N) for N keys", "Deletes keys, as DEL does.")
+        .access(RM | DELETE).tips(MULTI_SHARD_SUM).route(Gather(Sum));
+    "exists" -2 (1 -1 1) [READONLY FAST] "1.0.0"
+        => data(exists, Read, "key [key ...]", "O(N) for N keys",
+            "Counts those of the keys that exist; one named twice counts twice.")
+        .access(RO).tips(MULTI_SHARD_SUM).route(Gather(Sum));
+    "touch" -2 (1 -1 1) [READONLY FAST] "3.2.1"
+        => data(exists, Read, "key [key ...]", "O(N) for N keys", "Counts those of the keys that exist.")
+        .access(RO).tips(MULTI_SHARD_SUM).route(Gather(Sum));
+    "type" 2 (1 1 1) [READONLY FAST] "1.0.0"
+        => data(kind, Read, "key", "O(1)", "Returns the type of a value: string, or none.")
+        .access(RO);
+};
+
+pub(super) fn del(call: &mut Call<'_>) -> Result<(), Stop> {
+    exists(call)?;
+    call.key.delete();
+    Ok(())
 }
 
-/// EXISTS, TOUCH: 1 when the key is there. The index knows it; no record is read.
-pub fn exists<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>) -> Outcome {
-    match data.describe(key) {
-        Seen::Here(_, after) => data.integer(1, after),
-        Seen::Absent(after) => data.integer(0, after),
-        Seen::NotYet(outcome) => outcome,
-    }
+fn exists(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.reply.integer(call.key.describe()?.is_some())
 }
 
-/// TYPE.
-pub fn kind<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>) -> Outcome {
-    let (kind, after) = match data.describe(key) {
-        Seen::Here(_, after) => ("string", after),
-        Seen::Absent(after) => ("none", after),
-        Seen::NotYet(outcome) => return outcome,
-    };
-    writer::simple(data.out, kind);
-    Outcome::Done(after)
+fn kind(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.reply.simple(if call.key.describe()?.is_some() { "string" } else { "none" })
 }
 
-/// MEMORY USAGE: what the key takes in the index and its record in the log, or in memory.
-pub fn memory_usage<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'_>) -> Outcome {
-    match args.get(3..).unwrap_or_default() {
+/// MEMORY USAGE: the key's share of the index, and its record in the log or in memory.
+pub(super) fn memory_usage(call: &mut Call<'_>) -> Result<(), Stop> {
+    match &call.args[3..] {
         [] => {}
-        [option, count] if option.eq_ignore_ascii_case(b"SAMPLES") => match parse_integer(count) {
-            None => return data.fail("ERR value is not an integer or out of range"),
-            Some(..0) => return data.fail("ERR syntax error"),
-            Some(_) => {}
-        },
-        _ => return data.fail("ERR syntax error"),
+        [option, _] if option.eq_ignore_ascii_case(b"SAMPLES") && call.integer(4)? >= 0 => {}
+        _ => return Err(SYNTAX_ERROR.into()),
     }
-    match data.describe(key) {
-        Seen::Here(described, after) => {
-            let expiry_bytes = if described.expires_at_ms == 0 { 0 } else { EXPIRY_BYTES };
-            let bytes = INDEX_BYTES_PER_KEY + expiry_bytes + described.record_bytes as u64;
-            data.integer(i64::try_from(bytes).unwrap_or(i64::MAX), after)
-        }
-        Seen::Absent(after) => data.null(after),
-        Seen::NotYet(outcome) => outcome,
-    }
+    let Some(metadata) = call.key.describe()? else { return call.reply.null() };
+    let expiry_bytes = if metadata.expires_at_ms == 0 { 0 } else { EXPIRY_BYTES };
+    call.reply.integer(INDEX_BYTES_PER_KEY + expiry_bytes + metadata.record_bytes)
 }

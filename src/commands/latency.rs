@@ -1,5 +1,6 @@
 //! LATENCY HISTOGRAM, and INFO's statistics of commands, from what [`crate::node::latency`] counts.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::LazyLock;
 
@@ -8,31 +9,23 @@ use annulus_net::resp::{Protocol, writer};
 use super::Args;
 use super::session::SessionCommand;
 use super::table::{self, Command, Row};
-use crate::node::latency::{COMMANDS_MAX, Latency, Total, errors};
+use crate::node::latency::{Latency, Total, errors};
 
-const _: () = assert!(Command::COUNT <= COMMANDS_MAX, "every command is counted");
-
-/// Names of the commands by number; the HELPs share one.
-static NAMES: LazyLock<[&str; Command::COUNT]> = LazyLock::new(|| {
-    let mut names = ["help"; Command::COUNT];
-    let rows = table::all().flat_map(|row| std::iter::once(row).chain(row.subcommands));
-    for (row, command) in rows.filter_map(|row| row.command().map(|command| (row, command))) {
-        if command != Command::Help {
-            names[command.index()] = row.name;
-        }
-    }
-    names
+/// Names of the served commands by number; the HELPs share one.
+static NAMES: LazyLock<BTreeMap<usize, &str>> = LazyLock::new(|| {
+    let rows = table::served().flat_map(|row| std::iter::once(row).chain(row.served_subcommands()));
+    rows.map(|row| (row.number(), if row.command() == Some(Command::Help) { "help" } else { row.name })).collect()
 });
 
 /// Commands that ran, by number.
-fn ran(cores: &[Latency]) -> impl Iterator<Item = (Command, &'static str, Total)> {
-    let total = |command: &Command| (*command, NAMES[command.index()], Total::of(cores, command.index()));
-    Command::ALL.iter().map(total).filter(|(.., total)| total.calls + total.rejected > 0)
+fn ran(cores: &[Latency]) -> impl Iterator<Item = (usize, &'static str, Total)> {
+    let totals = NAMES.iter().map(|(number, name)| (*number, *name, Total::of(cores, *number)));
+    totals.filter(|(.., total)| total.calls + total.rejected > 0)
 }
 
 /// LATENCY HISTOGRAM.
 pub fn histogram(context: &mut SessionCommand<'_>, args: Args<'_>) {
-    let wanted: Vec<Command> = args[2..].iter().flat_map(|name| commands_named(name)).collect();
+    let wanted: Vec<usize> = args[2..].iter().flat_map(|name| commands_named(name)).collect();
     let all = args.len() == 2;
     let chosen: Vec<(&str, Total)> = ran(&context.node.latency)
         .filter(|(command, _, total)| total.calls > 0 && (all || wanted.contains(command)))
@@ -41,12 +34,12 @@ pub fn histogram(context: &mut SessionCommand<'_>, args: Args<'_>) {
     write_histograms(context.out, context.client.protocol, &chosen);
 }
 
-/// The command of a name, or all of a container's.
-fn commands_named(name: &[u8]) -> Vec<Command> {
+/// The number of the command of a name, or those of all of a container's.
+fn commands_named(name: &[u8]) -> Vec<usize> {
     let Some(row) = table::resolve_full_name(name) else {
         return Vec::new();
     };
-    std::iter::once(row).chain(row.subcommands).filter_map(Row::command).collect()
+    std::iter::once(row).chain(row.subcommands).filter(|row| row.command().is_some()).map(Row::number).collect()
 }
 
 fn write_histograms(out: &mut Vec<u8>, protocol: Protocol, totals: &[(&str, Total)]) {

@@ -29,6 +29,11 @@ impl Packed {
         }
     }
 
+    /// Bytes of all arguments.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// The arguments.
     pub fn arguments(&self) -> SmallVec<[&[u8]; 4]> {
         let mut start = 0;

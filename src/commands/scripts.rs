@@ -1,21 +1,21 @@
 //! EVAL and SCRIPT: scripts on one key, and which commands they may call. The crate `script` is the interpreter.
 //!
-//! A script is a data command on a draft of its key. In a cluster it claims the key, and may run more than once before its write is sent.
-//! So it may call nothing that has an effect beyond the draft.
+//! A script is a data command on a draft of its key. In a cluster it runs in a Paxos round, perhaps more than once
+//! before its write is sent. So it may call nothing that has an effect beyond the draft.
 //!
 //! Invariant: a script that raises an error, or runs for too long, changes nothing.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use annulus_engine::Key;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
-use annulus_script::{Call, Ended, Host, Interpreter, Script, sha, sha_from_hex, sha_to_hex};
+use annulus_script::{Call as ScriptCall, Ended, Host, Interpreter, Script, sha, sha_from_hex, sha_to_hex};
 
-use super::data::{Data, Draft, Keys, Outcome, parse_integer};
-use super::table::refusals::OLD_MEMBER;
-use super::table::{self, Command, Route, Row, flag};
+use super::call::{Call, Stop};
+use super::data::parse_integer;
+use super::draft::Source;
+use super::table::{self, Command, Row, flag};
 use super::{Args, server, session};
 use crate::node::scripts::{Came, KnownScripts};
 
@@ -98,55 +98,36 @@ pub fn key_of(args: Args<'_>) -> Result<Option<&[u8]>, &'static str> {
     }
 }
 
-/// EVAL and its like, on the core of the key.
-#[inline(never)]
-pub fn eval<'v, K: Keys<'v>>(command: Command, data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'_>) -> Outcome {
-    if !is_read_only(command) && !data.keys.is_exclusive() {
-        table::refuse(data.out, "EVAL", &OLD_MEMBER);
-        return Outcome::Done(None);
+/// EVAL and its like. A script with a key runs on the core of that key.
+pub(super) fn eval(call: &mut Call<'_>) -> Result<(), Stop> {
+    if call.scope.key_name.is_some() {
+        // The interpreter cannot wait for the key in the middle of a script.
+        call.key.value()?;
     }
-    let mut draft = match Draft::read(data, key) {
-        Ok(draft) => draft,
-        Err(outcome) => return outcome,
-    };
-    let start = data.out.len();
-    match run(command, data.on(&mut draft), Some(key), args) {
-        Ended::Returned => draft.write(data, key, start),
-        Ended::Failed | Ended::Overdue => draft.discard(),
-    }
-}
-
-fn is_read_only(command: Command) -> bool {
-    matches!(command, Command::EvalRo | Command::EvalShaRo)
-}
-
-/// Runs the script of a checked EVAL on a draft, and writes its reply.
-pub fn run(command: Command, mut data: Data<'_, &mut Draft>, key: Option<&Key<'_>>, args: Args<'_>) -> Ended {
-    let scripts = data.scripts.take().expect("no script calls a script");
-    let script = match scripts.find(command, args) {
-        Ok(script) => script,
-        Err(text) => {
-            writer::error(data.out, &text);
-            return Ended::Failed;
-        }
-    };
+    let (args, command) = (call.args, call.row.command().expect("the row is served"));
+    let scripts = call.scope.scripts.take().expect("no script calls a script");
+    let script = scripts.find(command, args)?;
     let count = declared_keys(args).expect("routing has checked the keys").len();
     // The arguments may have the key's stored name.
-    let keys = key.map_or_else(Vec::new, |key| vec![Database::split(key.bytes).1; count]);
-    let call = Call { keys: &keys, arguments: &args[KEY_ARGUMENT + count..], protocol: data.protocol };
+    let key = call.scope.key_name.map(|name| Database::split(name).1);
+    let keys = key.map_or_else(Vec::new, |key| vec![key; count]);
+    let input = ScriptCall { keys: &keys, arguments: &args[KEY_ARGUMENT + count..], protocol: call.reply.protocol };
     let (may_write, time_max) =
-        (script.may_write() && !is_read_only(command), Duration::from_millis(scripts.time_max_ms.into()));
-    let mut out = std::mem::take(data.out);
-    let mut host = Caller { data, key, may_write, time_max, began: None };
-    let ended = scripts.interpreter.run(&script, call, &mut host, &mut out);
-    *host.data.out = out;
-    ended
+        (script.may_write() && call.row.writes(), Duration::from_millis(scripts.time_max_ms.into()));
+    let mut out = std::mem::take(call.reply.out);
+    let mut host = Caller { call, key, may_write, time_max, began: None };
+    let ended = scripts.interpreter.run(&script, input, &mut host, &mut out);
+    *call.reply.out = out;
+    if !matches!(ended, Ended::Returned) {
+        call.key.discard();
+    }
+    Ok(())
 }
 
 /// Runs the commands that a script calls.
-struct Caller<'a, 'd> {
-    data: Data<'a, &'d mut Draft>,
-    key: Option<&'a Key<'a>>,
+struct Caller<'c, 'a> {
+    call: &'c mut Call<'a>,
+    key: Option<&'c [u8]>,
     may_write: bool,
     time_max: Duration,
     /// When the interpreter first asked for the time. A short script is never timed, so a pause of the machine does not end it.
@@ -155,12 +136,12 @@ struct Caller<'a, 'd> {
 
 impl Host for Caller<'_, '_> {
     fn call(&mut self, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) {
-        self.data.protocol = protocol;
-        std::mem::swap(self.data.out, out);
+        self.call.reply.protocol = protocol;
+        std::mem::swap(self.call.reply.out, out);
         if let Err(text) = self.run(args) {
-            writer::error(self.data.out, text);
+            writer::error(self.call.reply.out, text);
         }
-        std::mem::swap(self.data.out, out);
+        std::mem::swap(self.call.reply.out, out);
     }
 
     fn is_overdue(&mut self) -> bool {
@@ -176,13 +157,12 @@ impl Caller<'_, '_> {
         if !row.check_arity(args.len()) {
             return Err("ERR Wrong number of args calling Redis command from script");
         }
-        let is_on_keys =
-            matches!(row.route, Route::OneKey | Route::Gather(_) | Route::Rounds) && !row.has(flag::NOSCRIPT);
+        let is_on_keys = row.data.is_some() && !row.has(flag::NOSCRIPT);
         match (row.command(), args) {
-            (None, _) => table::refused(self.data.out, row),
-            (Some(Command::Time), _) => server::write_time(self.data.out, self.data.now_ms),
-            (Some(Command::Ping), [_]) => writer::simple(self.data.out, "PONG"),
-            (Some(Command::Ping | Command::Echo), [_, text]) => writer::bulk(self.data.out, text),
+            (None, _) => table::refused(self.call.reply.out, row),
+            (Some(Command::Time), _) => server::write_time(self.call.reply.out, self.call.scope.now_ms),
+            (Some(Command::Ping), [_]) => writer::simple(self.call.reply.out, "PONG"),
+            (Some(Command::Ping | Command::Echo), [_, text]) => writer::bulk(self.call.reply.out, text),
             _ if is_on_keys => self.run_on_key(row, args)?,
             _ => return Err("ERR This Redis command is not allowed from script"),
         }
@@ -194,16 +174,16 @@ impl Caller<'_, '_> {
             return Err("ERR Write commands are not allowed from read-only scripts.");
         }
         let named = || row.key_positions(args.len()).map(|at| args[at]);
-        let key = self.key.filter(|key| named().eq([Database::split(key.bytes).1]));
-        let key =
-            key.ok_or("ERR Script attempted to access a non local key: a script has one key in Annulus, KEYS[1]")?;
-        if args.iter().any(|argument| argument.len() > self.data.value_bytes_max) {
+        if self.key.is_none_or(|key| !named().eq([key])) {
+            return Err("ERR Script attempted to access a non local key: a script has one key in Annulus, KEYS[1]");
+        }
+        if args.iter().any(|argument| argument.len() > self.call.scope.value_bytes_max) {
             return Err("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
         }
         if row.command() == Some(Command::MGet) {
-            writer::array_header(self.data.out, 1);
+            writer::array_header(self.call.reply.out, 1);
         }
-        super::run(row.on_one_key().command().expect("the row is served"), &mut self.data, key, args);
+        self.call.run_nested(row.on_one_key(), args).expect("the key was loaded before the script began");
         Ok(())
     }
 }

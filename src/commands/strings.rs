@@ -2,255 +2,168 @@
 
 mod options;
 
-use annulus_engine::{Commit, Key};
-use annulus_net::resp::writer;
-
-use super::Args;
-use super::data::{Data, Keys, Looked, Outcome, Seen, Stop, parse_integer};
+use super::call::{Call, SYNTAX_ERROR, Stop};
 use super::expiry::{self, From, Unit};
-use super::table;
-use super::table::refusals::{OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
+use super::table::Access::{self, Exact, Overwrite, Read};
+use super::table::Gather::{AllOk, Positions};
+use super::table::Route::{Gather, Rounds};
+use super::table::access::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
+use super::table::refusals::COMPARISON;
+use super::table::{Promise, Row, rows};
 use options::{Expiry, Options, OptionsOf};
 
-/// GET.
-#[inline]
-pub fn get<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>) -> Outcome {
-    match data.read(key, writer::bulk) {
-        Seen::Here((), after) => Outcome::Done(after),
-        Seen::Absent(after) => data.null(after),
-        Seen::NotYet(outcome) => outcome,
-    }
+const MULTI_SHARD: &[&str] = &["request_policy:multi_shard"];
+const MULTI_SHARD_OK: &[&str] = &["request_policy:multi_shard", "response_policy:all_succeeded"];
+
+pub(super) static ROWS: &[Row] = rows! { String:
+    "get" 2 (1 1 1) [READONLY FAST] "1.0.0"
+        => data(get, Read, "key", "O(1)", "Returns the value of a key.")
+        .access(RO | ACCESS);
+    "set" -3 (1 1 1) [WRITE DENYOOM] "1.0.0"
+        => data(set, Overwrite, "key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
+            PXAT unix-time-milliseconds | KEEPTTL]", "O(1)",
+            "Sets the value of a key, whatever it held, and removes or sets its expiry; with NX or XX \
+            only a key that is not there, or is.")
+        .access(RW | ACCESS | UPDATE | VARIABLE_FLAGS)
+        .options(&[(&["NX", "XX", "GET"], Exact), (&["KEEPTTL"], Access::Expiry)]);
+    "setex" 4 (1 1 1) [WRITE DENYOOM] "2.0.0"
+        => data(setex, Overwrite, "key seconds value", "O(1)", "Sets the value of a key and its expiry in seconds.")
+        .access(OW | UPDATE).deprecated("2.6.12", "`SET` with the `EX` argument");
+    "psetex" 4 (1 1 1) [WRITE DENYOOM] "2.6.0"
+        => data(psetex, Overwrite, "key milliseconds value", "O(1)",
+            "Sets the value of a key and its expiry in milliseconds.")
+        .access(OW | UPDATE).deprecated("2.6.12", "`SET` with the `PX` argument");
+    "getset" 3 (1 1 1) [WRITE DENYOOM FAST] "1.0.0"
+        => data(getset, Exact, "key value", "O(1)", "Sets the value of a key and returns the one before.")
+        .access(RW | ACCESS | UPDATE).deprecated("6.2.0", "`SET` with the `GET` argument");
+    "getdel" 2 (1 1 1) [WRITE FAST] "6.2.0"
+        => data(getdel, Exact, "key", "O(1)", "Returns the value of a key and deletes the key.")
+        .access(RW | ACCESS | DELETE);
+    "getex" -2 (1 1 1) [WRITE FAST] "6.2.0"
+        => data(getex, Read, "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
+            PXAT unix-time-milliseconds | PERSIST]", "O(1)",
+            "Returns the value of a key and sets or removes its expiry.")
+        .access(RW | ACCESS | UPDATE)
+        .options(&[(&["EX", "PX", "EXAT", "PXAT", "PERSIST"], Access::Expiry)]);
+    "mget" -2 (1 -1 1) [READONLY FAST] "1.0.0"
+        => data(get, Read, "key [key ...]", "O(N) for N keys",
+            "Returns the values of several keys, each read on its own.")
+        .access(RO | ACCESS).tips(MULTI_SHARD).route(Gather(Positions));
+    "mset" -3 (1 -1 2) [WRITE DENYOOM] "1.0.1"
+        => data(set, Overwrite, "key value [key value ...]", "O(N) for N keys",
+            "Sets the values of several keys, each atomic on its own.")
+        .access(OW | UPDATE).tips(MULTI_SHARD_OK).route(Gather(AllOk));
+    "strlen" 2 (1 1 1) [READONLY FAST] "2.2.0"
+        => data(strlen, Read, "key", "O(1)", "Returns the length of a value in bytes.")
+        .access(RO);
+    "getrange" 4 (1 1 1) [READONLY] "2.4.0"
+        => data(getrange, Read, "key start end", "O(N) for N bytes returned", "Returns a part of a value.")
+        .access(RO | ACCESS);
+    "substr" 4 (1 1 1) [READONLY] "1.0.0"
+        => data(getrange, Read, "key start end", "O(N) for N bytes returned", "Returns a part of a value.")
+        .access(RO | ACCESS).deprecated("2.0.0", "`GETRANGE`");
+    "setnx" 3 (1 1 1) [WRITE DENYOOM FAST] "1.0.0"
+        => data(setnx, Exact, "key value", "O(1)", "Sets the value of a key that is not there yet; of several clients one succeeds.")
+        .access(OW | INSERT).deprecated("2.6.12", "`SET` with the `NX` argument");
+    "msetnx" -3 (1 -1 2) [WRITE DENYOOM] "1.0.1"
+        => data(setnx, Exact, "key value [key value ...]", "O(N) for N keys",
+            "Sets several keys, one after the other, if none of them is there.")
+        .access(OW | INSERT).route(Rounds).promise(Promise::NewKeys);
+    "lcs" -3 (1 2 1) [READONLY] "7.0.0" => refused(COMPARISON);
+};
+
+fn get(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.reply.bulk_or_null(call.key.string()?)
 }
 
-/// SET.
-#[inline]
-pub fn set<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'v>) -> Outcome {
-    if args.len() == 3 {
-        return put(data, key, args[2], 0);
+fn set(call: &mut Call<'_>) -> Result<(), Stop> {
+    if call.args.len() > 3 {
+        return set_with_options(call);
     }
-    let options = match Options::parse(args, 3, OptionsOf::Set) {
-        Ok(options) => options,
-        Err(_) => return data.fail("ERR syntax error"),
-    };
+    call.key.set_to_argument(2, 0);
+    call.reply.ok()
+}
+
+#[inline(never)]
+fn set_with_options(call: &mut Call<'_>) -> Result<(), Stop> {
+    let options = Options::parse(call.args, 3, OptionsOf::Set).map_err(|_| SYNTAX_ERROR)?;
     let expires_at_ms = match options.expiry {
-        Expiry::Given { argument, unit, from } => {
-            match expiry::parse_expiry(args[argument], unit, from, data.now_ms, "set") {
-                Ok(instant) => instant,
-                Err(text) => return data.fail(&text),
-            }
-        }
-        Expiry::Unsaid | Expiry::Keep | Expiry::Persist => 0,
+        Expiry::Given { argument, unit, from } => expiry_argument(call, argument, unit, from)?,
+        Expiry::Keep => call.key.describe()?.map_or(0, |old| old.expires_at_ms),
+        Expiry::Unsaid | Expiry::Persist => 0,
     };
-    if let Some(is_there) = options.only_if.filter(|_| !data.keys.is_exclusive()) {
-        table::refuse(data.out, if is_there { "SET XX" } else { "SET NX" }, &OLD_MEMBER);
-        return Outcome::Done(None);
-    }
-    let change = Change { expires_at_ms, keeps_expiry: options.expiry == Expiry::Keep, only_if: options.only_if };
-    if options.get {
-        return set_and_get(data, key, args[2], (change, "SET with GET"));
-    }
-    if options.only_if.is_none() && !change.keeps_expiry {
-        return put(data, key, args[2], expires_at_ms);
-    }
-    match set_if(data, key, args[2], change) {
-        Ok((true, after)) => {
-            data.out.extend_from_slice(writer::OK);
-            Outcome::Done(after)
-        }
-        Ok((false, after)) => data.null(after),
-        Err(stop) => data.stopped(stop),
-    }
-}
-
-#[inline]
-fn put<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, value: &'v [u8], expires_at_ms: u64) -> Outcome {
-    match data.store(key, value, expires_at_ms) {
-        Ok(after) => {
-            data.out.extend_from_slice(writer::OK);
-            Outcome::Done(after)
-        }
-        Err(stop) => data.stopped(stop),
-    }
-}
-
-/// How a value replaces what was there.
-#[derive(Debug, Clone, Copy)]
-struct Change {
-    expires_at_ms: u64,
-    /// The expiry before stays instead.
-    keeps_expiry: bool,
-    /// Whether the key has to be there, or must not be.
-    only_if: Option<bool>,
-}
-
-impl Change {
-    /// A value that never expires, whatever is there.
-    const PLAIN: Self = Self { expires_at_ms: 0, keeps_expiry: false, only_if: None };
-
-    /// The expiry of the new value, where a key that is there expires at `before`; `None` where nothing is to be written.
-    fn decide(&self, before: Option<u64>) -> Option<u64> {
-        let may = self.only_if.is_none_or(|is_there| is_there == before.is_some());
-        may.then(|| if self.keeps_expiry { before.unwrap_or(0) } else { self.expires_at_ms })
-    }
-}
-
-/// Writes the value and answers with the one before; `title` is the command as a refusal names it.
-fn set_and_get<'v, K: Keys<'v>>(
-    data: &mut Data<'_, K>,
-    key: &Key<'_>,
-    value: &'v [u8],
-    (change, title): (Change, &str),
-) -> Outcome {
-    if !data.keys.may_swap() {
-        return refuse_swap(data, title);
-    }
-    let reply_start = data.out.len();
-    let seen = data.read_to_write(key, |out, seen| {
-        writer::bulk(out, seen.value);
-        seen.expires_at_ms
-    });
-    let (before, after) = match seen {
-        Seen::Here(expires_at_ms, after) => (Some(expires_at_ms), after),
-        Seen::Absent(after) => {
-            writer::null(data.out, data.protocol);
-            (None, after)
-        }
-        Seen::NotYet(outcome) => return outcome,
+    let is_allowed = match options.only_if {
+        Some(must_exist) => call.key.describe()?.is_some() == must_exist,
+        None => true,
     };
-    let Some(expires_at_ms) = change.decide(before) else { return Outcome::Done(after) };
-    let written = data.store(key, value, expires_at_ms);
-    data.finish(reply_start, written)
+    match (options.get, is_allowed) {
+        (true, _) => get(call)?,
+        (false, true) => call.reply.ok()?,
+        (false, false) => call.reply.null()?,
+    }
+    if is_allowed {
+        call.key.set_to_argument(2, expires_at_ms);
+    }
+    Ok(())
 }
 
-/// Writes the value as `change` says, which looks at the key first; whether it did, and what the reply waits for.
-fn set_if<'v, K: Keys<'v>>(
-    data: &mut Data<'_, K>,
-    key: &Key<'_>,
-    value: &'v [u8],
-    change: Change,
-) -> Result<(bool, Option<Commit>), Stop> {
-    let (before, after) = match data.keys.describe(key, data.now_ms) {
-        Looked::Here(described, after) => (Some(described.expires_at_ms), after),
-        Looked::Absent(after) => (None, after),
-        Looked::Stop(stop) => return Err(stop),
+fn expiry_argument(call: &Call<'_>, index: usize, unit: Unit, from: From) -> Result<u64, Stop> {
+    Ok(expiry::parse_expiry(call.args[index], unit, from, call.scope.now_ms, call.row.name)?)
+}
+
+fn setnx(call: &mut Call<'_>) -> Result<(), Stop> {
+    let is_new = call.key.describe()?.is_none();
+    if is_new {
+        call.key.set_to_argument(2, 0);
+    }
+    call.reply.integer(is_new)
+}
+
+fn setex(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.key.set_to_argument(3, expiry_argument(call, 2, Unit::Seconds, From::Now)?);
+    call.reply.ok()
+}
+
+fn psetex(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.key.set_to_argument(3, expiry_argument(call, 2, Unit::Milliseconds, From::Now)?);
+    call.reply.ok()
+}
+
+fn getset(call: &mut Call<'_>) -> Result<(), Stop> {
+    get(call)?;
+    call.key.set_to_argument(2, 0);
+    Ok(())
+}
+
+fn getdel(call: &mut Call<'_>) -> Result<(), Stop> {
+    get(call)?;
+    call.key.delete();
+    Ok(())
+}
+
+fn getex(call: &mut Call<'_>) -> Result<(), Stop> {
+    let expires_at_ms = match Options::parse(call.args, 2, OptionsOf::GetEx).map_err(|_| SYNTAX_ERROR)?.expiry {
+        Expiry::Unsaid | Expiry::Keep => return get(call),
+        Expiry::Persist => Ok(0),
+        Expiry::Given { argument, unit, from } => expiry_argument(call, argument, unit, from),
     };
-    match change.decide(before) {
-        Some(expires_at_ms) => data.store(key, value, expires_at_ms).map(|after| (true, after)),
-        None => Ok((false, after)),
+    // As in Redis, a missing key comes before a wrong expiry.
+    let Some(old) = call.key.describe()? else { return call.reply.null() };
+    let expires_at_ms = expires_at_ms?;
+    get(call)?;
+    if old.expires_at_ms != expires_at_ms {
+        call.key.set_expiry(expires_at_ms);
     }
+    Ok(())
 }
 
-/// SETNX.
-pub fn setnx<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'v>) -> Outcome {
-    if !data.keys.is_exclusive() {
-        table::refuse(data.out, "SETNX", &OLD_MEMBER);
-        return Outcome::Done(None);
-    }
-    match set_if(data, key, args[2], Change { only_if: Some(false), ..Change::PLAIN }) {
-        Ok((was_set, after)) => data.integer(i64::from(was_set), after),
-        Err(stop) => data.stopped(stop),
-    }
+fn strlen(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.reply.integer(call.key.string()?.map_or(0, <[u8]>::len))
 }
 
-/// Answers a command that reads a value and replaces it, where others may write in between.
-#[cold]
-fn refuse_swap<'v, K: Keys<'v>>(data: &mut Data<'_, K>, title: &str) -> Outcome {
-    table::refuse(data.out, title, &OLD_MEMBER_OR_RELAXED);
-    Outcome::Done(None)
-}
-
-/// SETEX, PSETEX.
-pub fn setex<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'v>, unit: Unit) -> Outcome {
-    let command = match unit {
-        Unit::Seconds => "setex",
-        Unit::Milliseconds => "psetex",
-    };
-    match expiry::parse_expiry(args[2], unit, From::Now, data.now_ms, command) {
-        Ok(instant) => put(data, key, args[3], instant),
-        Err(text) => data.fail(&text),
-    }
-}
-
-/// GETSET.
-pub fn getset<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'v>) -> Outcome {
-    set_and_get(data, key, args[2], (Change::PLAIN, "GETSET"))
-}
-
-/// GETDEL.
-pub fn getdel<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>) -> Outcome {
-    if !data.keys.may_swap() {
-        return refuse_swap(data, "GETDEL");
-    }
-    let reply_start = data.out.len();
-    match data.read_to_write(key, |out, seen| writer::bulk(out, seen.value)) {
-        Seen::NotYet(outcome) => outcome,
-        Seen::Absent(after) => data.null(after),
-        Seen::Here((), read_after) => {
-            let deleted = data.keys.delete(key, data.now_ms);
-            let written = deleted.map(|deleted| if deleted.existed { deleted.after } else { read_after });
-            data.finish(reply_start, written)
-        }
-    }
-}
-
-/// GETEX.
-pub fn getex<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'_>) -> Outcome {
-    let options = match Options::parse(args, 2, OptionsOf::GetEx) {
-        Ok(options) => options,
-        Err(_) => return data.fail("ERR syntax error"),
-    };
-    let (argument, unit, from) = match options.expiry {
-        Expiry::Unsaid | Expiry::Keep => return get(data, key),
-        Expiry::Persist => return get_and_expire(data, key, 0),
-        Expiry::Given { argument, unit, from } => (args[argument], unit, from),
-    };
-    match expiry::parse_expiry(argument, unit, from, data.now_ms, "getex") {
-        Ok(instant) => get_and_expire(data, key, instant),
-        // As in Redis, a key that is not there comes before an expiry that is wrong.
-        Err(text) => match data.describe(key) {
-            Seen::Here(..) => data.fail(&text),
-            Seen::Absent(after) => data.null(after),
-            Seen::NotYet(outcome) => outcome,
-        },
-    }
-}
-
-/// Answers with the value and gives it another expiry, 0 for none.
-fn get_and_expire<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, expires_at_ms: u64) -> Outcome {
-    let seen = data.change_expiry(key, |out, seen| {
-        writer::bulk(out, seen.value);
-        (seen.expires_at_ms != expires_at_ms).then_some(expires_at_ms)
-    });
-    match seen {
-        Seen::NotYet(outcome) => outcome,
-        Seen::Absent(after) => data.null(after),
-        Seen::Here(_, after) => Outcome::Done(after),
-    }
-}
-
-/// STRLEN.
-pub fn strlen<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>) -> Outcome {
-    match data.read(key, |_, value| value.len()) {
-        Seen::NotYet(outcome) => outcome,
-        Seen::Absent(after) => data.integer(0, after),
-        Seen::Here(length, after) => data.integer(i64::try_from(length).unwrap_or(i64::MAX), after),
-    }
-}
-
-/// GETRANGE, SUBSTR.
-pub fn getrange<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'_>) -> Outcome {
-    let (Some(start), Some(end)) = (parse_integer(args[2]), parse_integer(args[3])) else {
-        return data.fail("ERR value is not an integer or out of range");
-    };
-    let seen = data.read(key, |out, value| writer::bulk(out, range(value, start, end)));
-    match seen {
-        Seen::NotYet(outcome) => outcome,
-        Seen::Here((), after) => Outcome::Done(after),
-        Seen::Absent(after) => {
-            writer::bulk(data.out, b"");
-            Outcome::Done(after)
-        }
-    }
+fn getrange(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (start, end) = (call.integer(2)?, call.integer(3)?);
+    call.reply.bulk(range(call.key.string()?.unwrap_or_default(), start, end))
 }
 
 /// The bytes from `start` to `end`, both included; negative ones count from the end, −1 being the last byte.

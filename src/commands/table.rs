@@ -1,18 +1,19 @@
 //! Every command of Redis 7.2, one row each: served, or refused with the reason and what to use instead; and our own, whose
 //! names begin with `dyn.`.
 //!
-//! What it is not: the commands' code, which matches on [`Command`], and COMMAND's replies, which
-//! `describe` renders from these rows. The rows are constants; nothing is built when a node starts.
+//! The row of a data command is its only declaration, and stands beside its handler in the file of its family. The code
+//! of other commands matches on [`Command`]. The rows are constants; nothing is built when a node starts.
 //!
 //! Invariant: names are lower case and unique, and a row that is served has a syntax that can be
 //! described and a route that agrees with its keys (checked by the tests beside it).
 
 mod admin;
-mod build;
+pub(super) mod build;
 mod cluster;
 mod collections;
 mod command;
 mod connection;
+mod data;
 mod dynamo;
 mod errors;
 mod generic;
@@ -22,11 +23,12 @@ mod promise;
 mod readme;
 pub mod refusals;
 mod server;
-mod strings;
 #[cfg(test)]
 mod tests;
 
+pub(super) use build::rows;
 pub use command::Command;
+pub(crate) use data::Access;
 pub use errors::{refuse, refused, unknown_command, unknown_subcommand, wrong_arity};
 pub use lookup::lookup;
 pub use promise::{Promise, Terms};
@@ -34,8 +36,11 @@ pub use readme::{check_readme, manual_tables, markdown};
 pub use refusals::Refusal;
 
 /// The rows by file, in the order in which COMMAND lists them.
-static ROWS: [&[Row]; 19] = [
-    strings::ROWS,
+static ROWS: [&[Row]; 22] = [
+    super::strings::ROWS,
+    super::changes::ROWS,
+    super::keys::ROWS,
+    super::expiry::ROWS,
     generic::ROWS,
     connection::ROWS,
     server::ROWS,
@@ -48,7 +53,7 @@ static ROWS: [&[Row]; 19] = [
     collections::SET,
     collections::SORTED_SET,
     collections::STREAM,
-    collections::BITMAP,
+    super::bitmap::ROWS,
     collections::HYPERLOGLOG,
     collections::GEO,
     messaging::MESSAGING,
@@ -71,6 +76,8 @@ pub struct Row {
     pub route: Route,
     /// Served, or why not.
     pub service: Service,
+    /// The handler and the access class of a data command.
+    pub(crate) data: Option<data::DataCommand>,
     /// Redis' group of commands.
     pub group: Group,
     /// First version of Redis that had it; of Annulus, when Redis has none such.
@@ -89,7 +96,7 @@ pub struct Row {
     pub summary: &'static str,
     /// What a data command promises under concurrent writes, a split and a retry.
     pub promise: Option<Promise>,
-    /// Options with which the command promises something else.
+    /// Options of a DYN command with which it promises something else. See [`Row::promises_by_option`].
     pub promise_with: &'static [(&'static str, Promise)],
     /// Since which version Redis advises against it, and what it advises.
     pub deprecated: Option<(&'static str, &'static str)>,
@@ -307,7 +314,7 @@ pub fn resolve(name: &[u8], first_argument: Option<&[u8]>) -> Result<&'static Ro
 
 /// The row of a unit ([`super::unit`]). No name resolves to it, so no client can send one.
 pub fn unit() -> &'static Row {
-    &messaging::UNIT[0]
+    &super::unit::ROWS[0]
 }
 
 /// As `resolve`, from a name in one piece: `get`, `CONFIG|GET`.
@@ -325,6 +332,15 @@ impl Row {
         match self.service {
             Service::Served(command) => Some(command),
             Service::Refused(_) => None,
+        }
+    }
+
+    /// The index of a served command in the statistics.
+    #[inline]
+    pub(crate) fn number(&self) -> usize {
+        match self.command().expect("only served commands are counted") {
+            Command::Data => lookup::data_number(self),
+            command => command.index(),
         }
     }
 

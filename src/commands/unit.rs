@@ -9,16 +9,20 @@
 //!
 //! Invariant: a unit reads its key at most once and writes it at most once, so nobody sees a part of its changes.
 
-use annulus_engine::Key;
 use annulus_net::resp::{reader, writer};
 use smallvec::SmallVec;
 
 use super::Args;
-use super::data::{Data, Draft, Keys, Outcome, Version, parse_integer};
+use super::call::{Call, Stop};
+use super::data::{Version, parse_integer};
+use super::draft::Source;
 use super::packed::Packed;
-use super::table::refusals::OLD_MEMBER;
-use super::table::{self, Command, Row};
+use super::table::{self, Access, Command, Row, rows};
 use crate::limits;
+
+pub(super) static ROWS: &[Row] = rows! { Transactions:
+    "exec-on-key" -3 (1 1 1) [WRITE] "1.2.0" => data(run, Access::Exact, "", "", "").nests(Command::Exec, access);
+};
 
 /// The argument `watch`: empty for nothing, this for the key's version in the reply, or `EXPECT` with a version behind it.
 const TELL: u8 = b'?';
@@ -104,29 +108,15 @@ fn row_of(args: Args<'_>) -> &'static Row {
 }
 
 /// The commands of a unit, each with its arguments.
-fn commands(args: Args<'_>) -> impl Iterator<Item = (Command, Args<'_>)> {
+fn commands(args: Args<'_>) -> impl Iterator<Item = (&'static Row, Args<'_>)> {
     let mut rest = &args[3..];
     std::iter::from_fn(move || {
         let (count, behind) = rest.split_first()?;
         let count = parse_integer(count).and_then(|count| usize::try_from(count).ok());
         let (args, behind) = behind.split_at(count.expect("a count stands before each command"));
         rest = behind;
-        Some((row_of(args).command().expect("a unit has served commands"), args))
+        Some((row_of(args), args))
     })
-}
-
-/// Whether a command sets a value without a look at the key, and cannot fail. Behind one that fails the key is what it was.
-fn is_blind(command: Command, args: Args<'_>) -> bool {
-    // So many seconds from now are far from an overflow.
-    let is_span = |text| parse_integer(text).is_some_and(|span| (1..1 << 40).contains(&span));
-    match (command, args) {
-        (Command::Set, [_, _, _]) => true,
-        (Command::Set, [_, _, _, unit, span]) => {
-            (unit.eq_ignore_ascii_case(b"EX") || unit.eq_ignore_ascii_case(b"PX")) && is_span(span)
-        }
-        (Command::SetEx | Command::PSetEx, [_, _, span, _]) => is_span(span),
-        _ => false,
-    }
 }
 
 /// Whether a unit tells or expects its key's version.
@@ -139,55 +129,39 @@ pub fn tells_version(args: Args<'_>) -> bool {
     args[2] == [TELL]
 }
 
-/// Whether anything in a unit depends on what its key was. After a plain SET nothing does.
-fn looks(args: Args<'_>) -> bool {
-    watches(args) || !commands(args).next().is_some_and(|(command, args)| is_blind(command, args))
+/// The access class of a unit. One that only reads, or begins by replacing the value, is as available as GET, SET and
+/// DEL are.
+fn access(args: Args<'_>) -> Access {
+    let mut classes = commands(args).map(|(row, args)| row.access_class(args).expect("a unit has data commands"));
+    match classes.next() {
+        _ if watches(args) => Access::Exact,
+        Some(first @ (Access::Overwrite | Access::Delete)) => first,
+        None | Some(Access::Read) if classes.all(|class| class == Access::Read) => Access::Read,
+        _ => Access::Exact,
+    }
 }
 
-/// Whether a unit claims its key. One that only reads, or only replaces the value, is as available as GET, SET and DEL are.
-pub fn claims(args: Args<'_>) -> bool {
-    let deletes_first = matches!(commands(args).next(), Some((Command::Del | Command::Unlink, _)));
-    watches(args) || looks(args) && !deletes_first && commands(args).any(|(_, args)| row_of(args).writes())
-}
-
-/// Runs a unit on the core of its key.
-#[inline(never)]
-pub fn run<'v, K: Keys<'v>>(data: &mut Data<'_, K>, key: &Key<'_>, args: Args<'_>) -> Outcome {
-    if !data.keys.is_exclusive() && claims(args) {
-        table::refuse(data.out, "A transaction that depends on a key's value", &OLD_MEMBER);
-        return Outcome::Done(None);
+fn run(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (args, reply_start) = (call.args, call.reply.out.len());
+    let version = if watches(args) { call.key.version()? } else { Version::new() };
+    if args[2].strip_prefix(&[EXPECT]).is_some_and(|expected| *expected != *version) {
+        return call.reply.null();
     }
-    let watch = args[2];
-    let mut draft = match if looks(args) { Draft::read(data, key) } else { Ok(Draft::default()) } {
-        Ok(draft) => draft,
-        Err(outcome) => return outcome,
-    };
-    let version = match if watch.is_empty() { Ok(Version::new()) } else { data.keys.version(key, data.now_ms) } {
-        Ok(version) => version,
-        Err(stop) => return data.stopped(stop),
-    };
-    if watch.strip_prefix(&[EXPECT]).is_some_and(|expected| *expected != *version) {
-        writer::null(data.out, data.protocol);
-        return draft.discard();
-    }
-    let start = data.out.len();
-    writer::array_header(data.out, 1 + commands(args).count());
-    writer::bulk(data.out, &version);
-    for (command, args) in commands(args) {
-        let reply_start = data.out.len();
-        super::run(command, &mut data.on(&mut draft), key, args);
-        // As a string, so that nobody has to look into a reply to find its end.
-        let reply = data.out.split_off(reply_start);
-        writer::bulk(data.out, &reply);
-        if data.out.len() - start > limits::UNIT_REPLY_BYTES_MAX {
-            data.out.truncate(start);
+    writer::array_header(call.reply.out, 1 + commands(args).count());
+    call.reply.bulk(&version)?;
+    for (row, args) in commands(args) {
+        let start = call.reply.out.len();
+        call.run_nested(row, args)?;
+        // As a string, so that routing need not parse a reply to find its end.
+        let reply = call.reply.out.split_off(start);
+        call.reply.bulk(&reply)?;
+        if call.reply.out.len() - reply_start > limits::UNIT_REPLY_BYTES_MAX {
             let most = limits::UNIT_REPLY_BYTES_MAX >> 20;
-            return data.fail(&format!(
-                "ERR the replies for this key exceed {most} MiB; the key was not changed: send smaller transactions"
-            ));
+            let text = "the key was not changed: send smaller transactions";
+            return Err(format!("ERR the replies for this key exceed {most} MiB; {text}").into());
         }
     }
-    draft.write(data, key, start)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -195,25 +169,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_claims_its_key_if_a_write_may_follow_from_a_read() {
+    fn a_unit_is_exact_if_a_write_may_follow_from_a_read() {
         let cases = [
-            ("GET k;TTL k", false),
-            ("SET k 1;EXPIRE k 5", false),
-            ("DEL k;INCR k", false),
-            ("GET k;DEL k", true),
-            ("SET k 1 NX", true),
-            ("INCR k;EXPIRE k 5", true),
-            ("EVAL x 1 k", true),
-            ("EVAL_RO x 1 k", false),
+            ("GET k;TTL k", Access::Read),
+            ("SET k 1;EXPIRE k 5", Access::Overwrite),
+            ("DEL k;INCR k", Access::Delete),
+            ("GET k;DEL k", Access::Exact),
+            ("SET k 1 NX", Access::Exact),
+            ("INCR k;EXPIRE k 5", Access::Exact),
+            ("EVAL x 1 k", Access::Exact),
+            ("EVAL_RO x 1 k", Access::Read),
         ];
         for (text, expected) in cases {
             let mut unit = Unit::new(b"k".to_vec());
             for command in text.split(';') {
                 unit.push(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
             }
-            assert_eq!(claims(&unit.arguments()), expected, "{text}");
+            assert_eq!(access(&unit.arguments()), expected, "{text}");
             unit.expect_version(b"");
-            assert!(claims(&unit.arguments()), "{text}, watched");
+            assert_eq!(access(&unit.arguments()), Access::Exact, "{text}, watched");
         }
     }
 }

@@ -6,11 +6,10 @@ use std::sync::{Arc, LazyLock};
 
 use annulus_cluster::event::Now as ProtocolNow;
 use annulus_cluster::ids::NodeId;
-use annulus_net::resp::Protocol;
 use annulus_net::ring::ConnectionId;
 
 use crate::commands::Args;
-use crate::commands::data::Data;
+use crate::commands::call::Scope;
 use crate::commands::scripts::Scripts;
 use crate::commands::slowlog::SlowLog;
 use crate::commands::table::{self, Command, Group, Row};
@@ -21,7 +20,7 @@ use crate::node::cluster_view::ClusterView;
 use crate::node::control_inbox::ToControl;
 use crate::node::core_map::CoreMap;
 use crate::node::coverage::OwnCoverage;
-use crate::node::latency::Latency;
+use crate::node::latency::{COMMANDS_MAX, Latency};
 use crate::node::metrics::{CoreCounts, Family};
 use crate::node::operation::Operation;
 use crate::node::snapshot::Task;
@@ -160,10 +159,10 @@ pub struct Core {
 
 /// What every served command is about.
 static FAMILIES: LazyLock<Vec<Family>> = LazyLock::new(|| {
-    let mut families = vec![Family::Server; Command::COUNT];
+    let mut families = vec![Family::Server; COMMANDS_MAX];
     for row in table::served().flat_map(|row| std::iter::once(row).chain(row.subcommands)) {
         if let Some(command) = row.command() {
-            families[command.index()] = family_of(row, command);
+            families[row.number()] = family_of(row, command);
         }
     }
     families
@@ -178,7 +177,7 @@ fn family_of(row: &Row, command: Command) -> Family {
         (Group::Pubsub, _) => Family::Message,
         (_, Command::Exec) => Family::Write,
         _ if row.writes() => Family::Write,
-        (Group::String, _) => Family::Read,
+        (Group::String | Group::Bitmap, _) => Family::Read,
         _ => Family::Key,
     }
 }
@@ -189,12 +188,12 @@ impl Core {
         usize::try_from(self.runtime.bulk_bytes_max).expect("checked with the configuration")
     }
 
-    /// What a data command sees in this turn.
+    /// The parts of the core that a data command on this key may use.
     #[inline]
-    pub fn data<'a, K>(&'a mut self, keys: K, protocol: Protocol, out: &'a mut Vec<u8>) -> Data<'a, K> {
+    pub(crate) fn scope<'a>(&'a mut self, key_name: Option<&'a [u8]>) -> Scope<'a> {
         let (now_ms, value_bytes_max) = (self.now.unix_ms, self.value_bytes_max());
         let Self { hits, misses, scripts, .. } = self;
-        Data { keys, now_ms, protocol, value_bytes_max, hits, misses, scripts: Some(scripts), out }
+        Scope { key_name, now_ms, value_bytes_max, hits, misses, scripts: Some(scripts) }
     }
 
     /// A core of a node, before its first turn.
@@ -330,15 +329,29 @@ impl Core {
 
     /// A command has run; counts it, and how long it took.
     pub fn time_command(&mut self, command: Command, args: Args<'_>) {
+        self.time(command.index(), args);
+    }
+
+    /// A command on a key has run and made this reply; counts it, how long it took, and its error.
+    #[inline]
+    pub(crate) fn count_call(&mut self, row: &Row, args: Args<'_>, reply: &[u8]) {
+        let number = row.number();
+        if reply.first() == Some(&b'-') {
+            self.latency.record_failure(number, reply);
+        }
+        self.time(number, args);
+    }
+
+    fn time(&mut self, number: usize, args: Args<'_>) {
         let threshold = self.runtime.slowlog_slower_than_us;
         if !self.runtime.latency_tracking && threshold < 0 {
-            self.counts.command(FAMILIES[command.index()], 0);
-            return self.latency.record(command.index(), 0);
+            self.counts.command(FAMILIES[number], 0);
+            return self.latency.record(number, 0);
         }
         let end = (self.stopwatch)();
         let nanos = end.saturating_sub(std::mem::replace(&mut self.command_started_ns, end));
-        self.latency.record(command.index(), if self.runtime.latency_tracking { nanos } else { 0 });
-        self.counts.command(FAMILIES[command.index()], nanos / 1000);
+        self.latency.record(number, if self.runtime.latency_tracking { nanos } else { 0 });
+        self.counts.command(FAMILIES[number], nanos / 1000);
         if threshold >= 0 && nanos / 1000 >= threshold.unsigned_abs() {
             self.slowlog.push(self.now.unix_ms, nanos / 1000, args);
         }

@@ -66,7 +66,6 @@ impl<D: Disk> Shard<D> {
             }
             Outcome::Done(Some(commit)) => execution.wait_for_commit(commit, to, &reply),
             Outcome::Stall => assert_eq!(execution.stall(request.park(to)), Reply::Later),
-            Outcome::Read(_) | Outcome::Ask | Outcome::Sent => unreachable!("a core part reads and writes no key"),
             Outcome::Snapshot => {
                 let directory = parse_directory(request.args[2]).expect("checked before it was sent to the cores");
                 execution.begin_snapshot(core, directory, request.protocol, to);

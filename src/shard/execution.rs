@@ -1,23 +1,28 @@
-//! Runs commands on the core that has their key: on the engine where this node is alone, else through the replication protocol.
-//! What a command may have to wait for is here as well: the disk, a commit, other nodes, another command that holds the key, or
-//! room.
+//! Runs commands on the core that has their key, and keeps those that wait: for the disk, a commit, other nodes, an
+//! earlier command of their connection, or room. `executor` is the entry point for commands on one key.
 //!
 //! ```text
 //! run ─┬─ the reply is written at once ──────────────────────────▶ Ready
-//!      └─ waits ─▶ … ─▶ on_disk, end_turn, carry_out ─▶ Answers ─▶ whoever asked
+//!      └─ waits ─▶ … ─▶ on_disk, end_turn, carry_out ─▶ Answers ─▶ the client's core
 //! ```
 //!
-//! Execution knows neither clients nor connections: it is given a buffer for a reply, and [`Answers`] for those that come later.
+//! Execution knows no connections: it is given a buffer for a reply, and [`Answers`] for those that come later.
 //!
-//! Invariant: every command that waits is answered once; within a key, commands run in the order in which they came here.
+//! Invariant: every command is answered once, and a connection's commands on one key take effect in the order in which
+//! they came here.
 
-mod claimed;
+mod executor;
+mod key_queue;
+mod object;
 pub mod own_writes;
-pub mod replicated;
+mod paxos;
+mod purge;
+mod quorum;
 pub mod replication;
 pub mod request;
 pub mod scan;
 mod snapshot;
+pub(crate) mod standalone;
 pub mod waiting;
 
 use std::collections::VecDeque;
@@ -26,25 +31,25 @@ use std::rc::Rc;
 
 use annulus_cluster::event::Now as ProtocolNow;
 use annulus_engine as engine;
-use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadError, ReadPlan, Record};
+use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadError, Record};
 use annulus_net::resp::writer;
 use annulus_replica_store::ReplicaStore;
 
 use super::core::{Core, Now};
 use super::slab::Slab;
-use crate::commands;
-use crate::commands::data::{EngineKeys, Outcome};
-use crate::commands::table::Route;
 use crate::limits;
 use crate::node::core_facts::{CoreFacts, LinkFact};
-use crate::node::logging::panics;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
-use replicated::{Known, Replicated};
+use key_queue::KeyQueues;
+use own_writes::OwnWrites;
+use paxos::Proposers;
+use purge::Purge;
+use quorum::Operations;
 use replication::{Life, Replication};
 use request::{Parked, Reply, ReplyTo, Request};
 use scan::Scans;
-use waiting::{BusyKeys, CommitWaiters};
+use waiting::CommitWaiters;
 
 /// What a command's record turned out to be.
 pub type Fetched = Result<Rc<Record>, ReadError>;
@@ -89,11 +94,7 @@ pub trait Answers {
 /// A command that waits for a record.
 pub(super) enum Reading {
     /// To be run again with the record.
-    Command {
-        parked: Parked,
-        /// The key that it holds.
-        holds: Option<u128>,
-    },
+    Command(Parked),
     /// One of the records of a scan.
     Scan { scan: u32, place: usize },
 }
@@ -102,11 +103,13 @@ pub(super) enum Reading {
 pub struct Execution<D: Disk> {
     pub(super) store: ReplicaStore<D>,
     replication: Replication,
-    /// Commands that the protocol is at work on.
-    replicated: Replicated,
+    pub(super) queues: KeyQueues,
+    operations: Operations,
+    proposers: Proposers,
+    own_writes: OwnWrites,
+    purge: Purge,
     pub(super) commits: CommitWaiters,
     pub(super) readings: Slab<Reading>,
-    pub(super) busy_keys: BusyKeys,
     pub(super) scans: Scans,
     /// The snapshot that this core has a part of.
     snapshot: Option<snapshot::Part>,
@@ -124,10 +127,13 @@ impl<D: Disk> Execution<D> {
         Self {
             store: ReplicaStore::new(engine, durability),
             replication: Replication::new(start),
-            replicated: Replicated::default(),
+            queues: KeyQueues::default(),
+            operations: Operations::default(),
+            proposers: Proposers::default(),
+            own_writes: OwnWrites::default(),
+            purge: Purge::default(),
             commits: CommitWaiters::default(),
             readings: Slab::default(),
-            busy_keys: BusyKeys::default(),
             scans: Scans::default(),
             snapshot: None,
             stalled: VecDeque::new(),
@@ -147,7 +153,7 @@ impl<D: Disk> Execution<D> {
 
     /// Nothing is under way in the protocol, for clients or for others.
     pub fn is_idle(&self) -> bool {
-        self.replication.is_idle()
+        self.replication.is_idle() && self.queues.is_empty() && self.proposers.is_empty()
     }
 
     /// What time it is: what the wall clock says, unless that is far from the time on which most members agree.
@@ -188,7 +194,10 @@ impl<D: Disk> Execution<D> {
         if self.is_stalled() {
             return self.stall(request.park(to));
         }
-        self.run_next(core, request, to, out)
+        match request.key {
+            Some(_) => self.run_on_key(core, request, to, out),
+            None => self.start_scan(core, request, to, out),
+        }
     }
 
     /// Lets a command wait until there is room.
@@ -197,91 +206,15 @@ impl<D: Disk> Execution<D> {
         Reply::Later
     }
 
-    /// Runs a command whose turn it is.
-    fn run_next(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo, out: &mut Vec<u8>) -> Reply {
-        let Some(key) = request.key else { return self.start_scan(core, request, to, out) };
-        if !self.busy_keys.is_empty() && self.busy_keys.is_held(key.hash) {
-            self.busy_keys.wait(key.hash, request.park(to));
-            return Reply::Later;
-        }
-        // Two cores that stamp for one partition would give one dot to two writes.
-        assert_eq!(
-            core.map.core_of(key.partition),
-            core.number,
-            "one core of a node runs commands on a partition's keys"
-        );
-        let is_of_protocol = request.row.route == Route::Protocol;
-        // The engine alone knows neither other nodes nor contexts.
-        if core.cluster.is_alone && !is_of_protocol && !request.carries_context() {
-            return self.run_on_engine(core, request, None, to, out);
-        }
-        if !self.has_room() {
-            return self.stall(request.park(to));
-        }
-        if is_of_protocol {
-            return self.run_dynamo(core, request, to, out);
-        }
-        self.run_replicated(core, request, Known::default(), to, out)
-    }
-
-    /// Whether the protocol takes on a client's command; if not, it waits.
-    fn has_room(&self) -> bool {
-        self.replicated.has_room() && self.replication.shard().has_room()
-    }
-
-    /// Runs a command on the engine; `fetched` is the record that the run before had to wait for.
+    /// Whether the protocol takes one more command, beside the rounds that are about to begin.
     #[inline]
-    fn run_on_engine(
-        &mut self,
-        core: &mut Core,
-        request: &Request<'_>,
-        fetched: Option<&Fetched>,
-        to: ReplyTo,
-        out: &mut Vec<u8>,
-    ) -> Reply {
-        let command = request.command();
-        panics::enter_command(request.row.name);
-        let start = out.len();
-        let mut data = core.data(EngineKeys { engine: self.store.engine_mut(), fetched }, request.protocol, out);
-        let outcome = commands::run(command, &mut data, request.the_key(), request.args);
-        core.note_failure(command, &out[start..]);
-        match outcome {
-            Outcome::Done(after) => {
-                core.time_command(command, request.args);
-                let Some(commit) = after else { return Reply::Ready };
-                self.commits.push(commit, to, &out[start..]);
-            }
-            // It will be run again, and counts then.
-            Outcome::Stall => {
-                core.start_timing();
-                self.stalled.push_back(request.park(to));
-            }
-            Outcome::Read(plan) => {
-                core.start_timing();
-                self.read_for(&plan, request, to);
-            }
-            Outcome::Snapshot | Outcome::Ask | Outcome::Sent => {
-                unreachable!("the engine has the key's only copy, and no command on a key makes a snapshot")
-            }
-        }
-        Reply::Later
+    fn has_room(&self) -> bool {
+        self.has_room_for(1 + self.proposers.due_count())
     }
 
-    fn read_for(&mut self, plan: &ReadPlan, request: &Request<'_>, to: ReplyTo) {
-        // A command that writes what it has read must see no other write in between.
-        let holds = request.row.writes().then_some(request.the_key().hash);
-        let reading = self.readings.insert(Reading::Command { parked: request.park(to), holds });
-        if self.store.engine_mut().start_read(plan, u64::from(reading)) {
-            if let Some(hash) = holds {
-                self.busy_keys.hold(hash);
-            }
-            return;
-        }
-        // Too many reads are in flight: nothing was held yet, so it simply runs again later.
-        let Reading::Command { parked, .. } = self.readings.remove(reading) else {
-            unreachable!("inserted above");
-        };
-        self.stalled.push_back(parked);
+    #[inline]
+    fn has_room_for(&self, requests: usize) -> bool {
+        self.operations.has_room_for(requests) && self.replication.shard().has_room()
     }
 
     /// A record came from the disk.
@@ -289,56 +222,19 @@ impl<D: Disk> Execution<D> {
         let reading = u32::try_from(token).expect("tokens are numbers of readings");
         match self.readings.remove(reading) {
             Reading::Scan { scan, place } => self.on_scan_read(core, answers, (scan, place), result),
-            Reading::Command { parked, holds } => {
-                core.start_timing();
-                self.with_released(core, answers, holds, |execution, core, answers| {
-                    let args = parked.arguments();
-                    let request = Request::of(&parked, &args);
-                    answers.answer(core, parked.to, |core, out| {
-                        execution.run_on_engine(core, &request, Some(result), parked.to, out)
-                    });
-                });
-            }
+            Reading::Command(command) => self.on_fetched(core, answers, command, result),
         }
-    }
-
-    /// Lets a key go that a command held: that command goes on, and behind it run those that waited for the key.
-    fn with_released<A: Answers>(
-        &mut self,
-        core: &mut Core,
-        answers: &mut A,
-        held: Option<u128>,
-        go_on: impl FnOnce(&mut Self, &mut Core, &mut A),
-    ) {
-        let mut waiting = held.map(|hash| self.busy_keys.release(hash)).unwrap_or_default();
-        // What has stalled meanwhile came later than those that wait for this key.
-        let mut later = std::mem::take(&mut self.stalled);
-        go_on(self, core, answers);
-        while let Some(hash) = held.filter(|_| !waiting.is_empty()) {
-            if self.busy_keys.is_held(hash) {
-                // All at once: one by one, a long line would be copied again for each of its commands.
-                std::mem::swap(self.busy_keys.waiting(hash), &mut waiting);
-                // The command that holds it again may wait itself, and stays the first.
-                waiting.drain(..).rev().for_each(|parked| self.busy_keys.waiting(hash).push_front(parked));
-            } else if let Some(parked) = waiting.pop_front() {
-                self.run_parked(core, answers, &parked);
-            }
-        }
-        self.stalled.append(&mut later);
-    }
-
-    /// Runs a command on keys that waited.
-    fn run_parked(&mut self, core: &mut Core, answers: &mut impl Answers, parked: &Parked) {
-        let args = parked.arguments();
-        let request = Request::of(parked, &args);
-        answers.answer(core, parked.to, |core, out| self.run(core, &request, parked.to, out));
     }
 
     /// Takes what stalled, to be run again, if there may be room for it; what does not run then goes back with
     /// [`Execution::stall_again`].
     pub fn take_stalled(&mut self) -> VecDeque<Parked> {
         // Without room each would be copied only to wait again.
-        if self.stalled.is_empty() || !self.has_room() { VecDeque::new() } else { std::mem::take(&mut self.stalled) }
+        if self.stalled.is_empty() || !self.has_room() || !self.has_room_to_wait() {
+            VecDeque::new()
+        } else {
+            std::mem::take(&mut self.stalled)
+        }
     }
 
     /// Puts back what has not run, behind what has stalled anew: that came before it.
@@ -350,7 +246,7 @@ impl<D: Disk> Execution<D> {
     /// Whether a command on all keys has to wait: it sees what the commands before it do, those that wait for a record
     /// included. In a cluster, where that may be another node's, it sees what is there.
     pub fn must_wait_for_keys(&self, core: &Core) -> bool {
-        core.cluster.is_alone && !self.busy_keys.is_empty()
+        core.cluster.is_alone && !self.queues.is_empty()
     }
 
     /// Holds back a reply until what it depends on is durable.

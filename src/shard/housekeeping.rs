@@ -44,6 +44,7 @@ impl<D: Disk> Shard<D> {
         let (core, execution, mut way) = self.rooms();
         execution.tick(core, &mut way);
         self.links.peers.tick(now / 1000);
+        self.follow_flushes();
         self.execution.engine_mut().set_outside_bytes(self.clients.buffer_bytes());
         figures::publish(&mut self.core, &self.execution, &self.links);
         // The first view of a process is none of the cluster's.
@@ -69,13 +70,14 @@ impl<D: Disk> Shard<D> {
     pub(super) fn follow_flushes(&mut self) {
         let view = &self.core.cluster.view;
         let (question, dead) = (view.question, view.dead);
-        let (mut flush, store) = (self.flush, &mut self.execution.store);
+        let mut flush = self.flush;
         if let Some(newer) = question.filter(|_| question > flush.heard) {
+            self.execution.on_flush_begun(&self.core);
+            let store = &mut self.execution.store;
             (flush.heard, flush.stamped) = (question, store.engine_mut().stamp_above(newer.clock));
             flush.has_databases = store.has_databases();
         }
-        if dead > flush.gone {
-            store.engine_mut().flush_to(dead);
+        if dead > flush.gone && self.execution.flush_to(&self.core, dead) {
             flush.gone = dead;
         }
         if flush != std::mem::replace(&mut self.flush, flush) {

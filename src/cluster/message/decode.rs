@@ -165,6 +165,9 @@ impl<'a> Parts<'a> {
     fn write_reply(&mut self) -> Result<Message<'a>, MessageError> {
         let is_durable = self.flag(flag::IS_DURABLE);
         let outcome = match std::mem::take(&mut self.detail) {
+            0 if self.flag(flag::HAS_CONFLICT) => {
+                WriteOutcome::StoredBeside { is_durable, newest: self.reader.dot()?.ok_or(MessageError::Field)? }
+            }
             0 => WriteOutcome::Stored { is_durable },
             _ if is_durable => return Err(MessageError::Field),
             detail => WriteOutcome::Refused(numbered(&REFUSALS, detail - 1)?),
@@ -228,6 +231,13 @@ impl<'a> Parts<'a> {
                 let context = ContextView::check(self.reader.rest())?;
                 check_clock(context.highest())?;
                 ForwardOutcome::Written { dot, is_alone, context: context.bytes() }
+            }
+            outcome::WRITTEN_BESIDE => {
+                let dot = self.reader.dot()?.ok_or(MessageError::Field)?;
+                let newest = self.reader.dot()?.ok_or(MessageError::Field)?;
+                let context = ContextView::check(self.reader.rest())?;
+                check_clock(context.highest())?;
+                ForwardOutcome::WrittenBeside { dot, context: context.bytes(), newest }
             }
             outcome::FOUND => {
                 let reach = match (self.flag(flag::REACH_NODES), self.flag(flag::REACH_FEWER)) {

@@ -72,6 +72,9 @@ impl Message<'_> {
             Message::WriteReply(WriteOutcome::Stored { is_durable }) => {
                 (kind::WRITE_REPLY, if_set(*is_durable, flag::IS_DURABLE), 0)
             }
+            Message::WriteReply(WriteOutcome::StoredBeside { is_durable, .. }) => {
+                (kind::WRITE_REPLY, if_set(*is_durable, flag::IS_DURABLE) | flag::HAS_CONFLICT, 0)
+            }
             Message::WriteReply(WriteOutcome::Refused(refusal)) => {
                 (kind::WRITE_REPLY, 0, number(&REFUSALS, refusal) + 1)
             }
@@ -132,7 +135,9 @@ impl Message<'_> {
             Message::BundleReply(tellings) => (&[], tellings.0),
             Message::ObjectReply { object, .. } => (&[], object.unwrap_or_default()),
             Message::ForwardPut(put) => (put.key, put.write.value.unwrap_or_default()),
-            Message::ForwardReply(ForwardOutcome::Written { context, .. }) => (&[], context),
+            Message::ForwardReply(
+                ForwardOutcome::Written { context, .. } | ForwardOutcome::WrittenBeside { context, .. },
+            ) => (&[], context),
             Message::ForwardReply(ForwardOutcome::Found { object, .. }) => (&[], object),
             Message::ForwardReply(_) => (&[], &[]),
             Message::Exchange(message) => (&[], message.rest()),
@@ -157,6 +162,11 @@ impl Message<'_> {
                 put_quorum(*quorum, out);
             }
             Message::ForwardReply(ForwardOutcome::Written { dot, .. }) => put_dot(Some(*dot), out),
+            Message::ForwardReply(ForwardOutcome::WrittenBeside { dot, newest, .. }) => {
+                put_dot(Some(*dot), out);
+                put_dot(Some(*newest), out);
+            }
+            Message::WriteReply(WriteOutcome::StoredBeside { newest, .. }) => put_dot(Some(*newest), out),
             Message::Exchange(message) => message.body(out),
             Message::Claim { ballot, hash, .. } => {
                 out.extend_from_slice(&hash.to_le_bytes());
@@ -200,6 +210,7 @@ impl ForwardPut<'_> {
 fn outcome_head(reply: &ForwardOutcome<'_>) -> (u8, u8) {
     match reply {
         ForwardOutcome::Written { is_alone, .. } => (if_set(*is_alone, flag::IS_ALONE), outcome::WRITTEN),
+        ForwardOutcome::WrittenBeside { .. } => (0, outcome::WRITTEN_BESIDE),
         ForwardOutcome::Found { reach, .. } => {
             let flag = match reach {
                 Reach::Owners => 0,

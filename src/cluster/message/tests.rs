@@ -50,6 +50,7 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     visit(Message::Repair { hash, key: b"", object });
     for is_durable in [false, true] {
         visit(Message::WriteReply(WriteOutcome::Stored { is_durable }));
+        visit(Message::WriteReply(WriteOutcome::StoredBeside { is_durable, newest: dot(5, 2) }));
     }
     REFUSALS.into_iter().for_each(|refusal| visit(Message::WriteReply(WriteOutcome::Refused(refusal))));
     visit(Message::Claim { ballot: dot(7, 4), hash, key });
@@ -98,6 +99,7 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
         }
     }
     visit(Message::ForwardReply(ForwardOutcome::Written { dot: dot(6, 3), is_alone: true, context }));
+    visit(Message::ForwardReply(ForwardOutcome::WrittenBeside { dot: dot(6, 3), context, newest: dot(5, 2) }));
     for object in [&[][..], object] {
         for reach in [Reach::Owners, Reach::Nodes, Reach::Fewer] {
             visit(Message::ForwardReply(ForwardOutcome::Found { reach, object }));

@@ -1,6 +1,6 @@
-//! Claims among a core's commands: how they take their place in a key's line, and give it to the write that follows.
+//! Claims among a core's commands. The claims of a key wait for each other in a line of their own, which plain commands pass.
 //!
-//! Invariant: whoever holds a claim is ahead of its key's line, until its write takes that place or it ends.
+//! Invariant: a claim that is held is ahead of its line, until its write is stamped or it ends.
 
 use annulus_object::Clock;
 
@@ -11,8 +11,13 @@ use crate::get::GetCommand;
 use crate::ids::NodeId;
 use crate::message::ForwardOutcome;
 use crate::put::PutCommand;
-use crate::slab::{Handle, Kind};
+use crate::slab::Handle;
 use crate::turn::{Origin, Turn};
+
+/// The name of the line of a key's claims. Plain commands use the hash itself.
+fn line_of(hash: u128) -> u128 {
+    !hash
+}
 
 impl Requests {
     /// A client claims a key.
@@ -25,15 +30,12 @@ impl Requests {
             // That core has one claim of a key at a time: it has given the other one up.
             self.on_release(turn, command.origin, hash);
         }
-        if self.line.ahead(hash).is_some_and(|ahead| ahead.kind != Kind::Claim) {
-            self.make_way(turn, hash);
-        }
         let claim = self.claims.get(id).expect("claimed just now");
         assert!(claim.phase == Phase::Done, "a free place holds no claim that is under way");
         claim.begin(command);
-        if self.line.is_taken(hash) {
+        if self.line.is_taken(line_of(hash)) {
             claim.queue();
-            self.line.wait(hash, id);
+            self.line.wait(line_of(hash), id);
         } else {
             claim.start(turn, id);
         }
@@ -72,9 +74,9 @@ impl Requests {
         put.begin(turn, command);
         turn.common.request_bytes += put.bytes;
         put.grant = Some(grant);
-        self.line.pass(hash, claim_id, id);
-        self.end_claim(turn, claim_id);
-        self.puts.get(id).expect("it is under way").start(turn, id, Some(&command.write));
+        put.start(turn, id, Some(&command.write));
+        assert!(!put.is_unstamped(), "a claimed write is stamped or refused at once");
+        self.after_claim(turn, claim_id);
         self.after_put(turn, id);
     }
 
@@ -87,7 +89,7 @@ impl Requests {
     }
 
     fn ahead_of_line(&mut self, hash: u128, claimant: Origin) -> Option<Handle> {
-        let id = self.line.ahead(hash).filter(|ahead| ahead.kind == Kind::Claim)?;
+        let id = self.line.ahead(line_of(hash))?;
         self.claims.get(id).is_some_and(|claim| claim.is_of(claimant)).then_some(id)
     }
 
@@ -119,15 +121,6 @@ impl Requests {
         }
     }
 
-    /// A plain command has come for a key that is claimed.
-    pub(super) fn make_way_for_plain(&mut self, turn: &mut Turn<'_>, id: Handle) {
-        let claim = self.claims.get(id).expect("who is ahead is under way");
-        if claim.is_held_up(turn) {
-            claim.give_up(turn);
-            self.after_claim(turn, id);
-        }
-    }
-
     /// Sets a claim's next deadline, lets it begin anew, or ends it.
     pub(super) fn after_claim(&mut self, turn: &mut Turn<'_>, mut id: Handle) {
         while self.claims.get(id).is_some_and(|claim| claim.phase == Phase::Again) {
@@ -137,20 +130,19 @@ impl Requests {
         let claim = self.claims.get(id).expect("it is under way");
         claim.schedule(turn);
         let may_wait = claim.is_counted || turn.common.patience.has_room(&turn.common.limits, 0);
-        let is_in_the_way = claim.is_held_up(turn) && self.line.has_plain_behind(claim.hash);
-        if is_in_the_way || (claim.is_held_up(turn) && !may_wait && claim.phase == Phase::Waiting) {
+        if claim.awaits_nodes() && !may_wait {
             claim.give_up(turn);
         }
         turn.common.patience.count(&mut claim.is_counted, claim.phase == Phase::Waiting, 0);
         if claim.phase == Phase::Done {
             if !self.line.is_empty() {
-                self.line.leave(claim.hash, id);
+                self.line.leave(line_of(claim.hash), id);
             }
             self.end_claim(turn, id);
             return;
         }
         if claim.phase != Phase::Queued {
-            self.line.enter(claim.hash, id);
+            self.line.enter(line_of(claim.hash), id);
         }
         self.claim_timers.set(id.slot(), claim.wake_us);
     }
@@ -158,9 +150,9 @@ impl Requests {
     /// The claim under a new number, in the same place of its line.
     fn renew_claim(&mut self, id: Handle) -> Handle {
         let renewed = self.claims.renew(id);
-        let hash = self.claims.get(renewed).expect("it is under way").hash;
-        if self.line.ahead(hash) == Some(id) {
-            self.line.pass(hash, id, renewed);
+        let line = line_of(self.claims.get(renewed).expect("it is under way").hash);
+        if self.line.ahead(line) == Some(id) {
+            self.line.pass(line, id, renewed);
         }
         renewed
     }

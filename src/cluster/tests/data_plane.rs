@@ -6,6 +6,7 @@ mod basics;
 mod batches;
 mod bundles;
 mod claims;
+mod conflicts;
 mod exchanges;
 mod facts;
 mod floors;

@@ -39,10 +39,10 @@ fn errors_by_prefix() {
 fn every_command_has_a_name_and_containers_are_all_they_hold() {
     for (number, command) in Command::ALL.iter().enumerate() {
         assert_eq!(number, command.index());
-        assert!(*command == Command::Help || NAMES[number] != "help", "{command:?}");
+        assert!(*command == Command::Help || NAMES.get(&number) != Some(&"help"), "{command:?}");
     }
-    assert_eq!(commands_named(b"GET"), [Command::Get]);
-    assert!(commands_named(b"client").contains(&Command::ClientList));
+    assert_eq!(commands_named(b"GET"), [Command::Get.index()]);
+    assert!(commands_named(b"client").contains(&Command::ClientList.index()));
     assert!(commands_named(b"nothing").is_empty());
 }
 

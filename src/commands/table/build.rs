@@ -1,9 +1,12 @@
 //! Rows from one line of text each: the macro `rows!` and the constant functions behind it.
 //!
-//! `"name" arity (first last step) [FLAGS] "since" => served(…) or refused(…)`, then optional details.
+//! `"name" arity (first last step) [FLAGS] "since" => data(…), served(…) or refused(…)`, then optional details.
 
+use super::data::{Access, DataCommand, OptionAccess};
 use super::refusals::Refusal;
 use super::{Command, Group, Keys, Promise, Route, Row, Service, category};
+use crate::commands::Args;
+use crate::commands::call::Handler;
 
 /// An array of rows of one group. An empty `()` means no keys at fixed positions.
 macro_rules! rows {
@@ -27,10 +30,16 @@ macro_rules! rows {
         }
     };
 }
-pub(super) use rows;
+pub(in crate::commands) use rows;
 
 /// A row without keys, of its group's category.
-pub(super) const fn row(name: &'static str, arity: i8, flags: u32, group: Group, since: &'static str) -> Row {
+pub(in crate::commands) const fn row(
+    name: &'static str,
+    arity: i8,
+    flags: u32,
+    group: Group,
+    since: &'static str,
+) -> Row {
     Row {
         name,
         arity,
@@ -38,6 +47,7 @@ pub(super) const fn row(name: &'static str, arity: i8, flags: u32, group: Group,
         keys: None,
         route: Route::Session,
         service: Service::Refused(Refusal { why: "", instead: "" }),
+        data: None,
         group,
         since,
         own_categories: category_of(group),
@@ -73,13 +83,13 @@ const fn category_of(group: Group) -> u32 {
 }
 
 impl Row {
-    pub(super) const fn keys(mut self, first: u8, last: i8, step: u8) -> Self {
+    pub(in crate::commands) const fn keys(mut self, first: u8, last: i8, step: u8) -> Self {
         assert!(first > 0 && step > 0);
         self.keys = Some(Keys { first, last, step });
         self
     }
 
-    pub(super) const fn served(
+    pub(in crate::commands) const fn served(
         mut self,
         command: Command,
         route: Route,
@@ -95,49 +105,82 @@ impl Row {
         self
     }
 
+    /// A data command on one key. The manual's promise follows from the access class.
+    pub(in crate::commands) const fn data(
+        mut self,
+        handler: Handler,
+        access: Access,
+        syntax: &'static str,
+        complexity: &'static str,
+        summary: &'static str,
+    ) -> Self {
+        let command = Command::of_data_row(self.name);
+        self.data = Some(DataCommand { handler, access, options: &[], classify: None });
+        self.served(command, Route::OneKey, syntax, complexity, summary).promise(access.promise())
+    }
+
+    /// Options that give a data command another access class.
+    pub(in crate::commands) const fn options(mut self, options: &'static [OptionAccess]) -> Self {
+        self.data.as_mut().expect("a data command").options = options;
+        self
+    }
+
+    /// A data command that holds other commands. It is counted as `command`.
+    pub(in crate::commands) const fn nests(mut self, command: Command, classify: fn(Args<'_>) -> Access) -> Self {
+        self.data.as_mut().expect("a data command").classify = Some(classify);
+        self.service = Service::Served(command);
+        self
+    }
+
+    /// Of a data command that has several keys, or names its key in another way.
+    pub(in crate::commands) const fn route(mut self, route: Route) -> Self {
+        self.route = route;
+        self
+    }
+
     /// The HELP of a container.
-    pub(super) const fn help(self) -> Self {
+    pub(in crate::commands) const fn help(self) -> Self {
         self.served(Command::Help, Route::Session, "", "O(1)", "Lists the subcommands.")
     }
 
-    pub(super) const fn refused(mut self, refusal: Refusal) -> Self {
+    pub(in crate::commands) const fn refused(mut self, refusal: Refusal) -> Self {
         self.service = Service::Refused(refusal);
         self
     }
 
-    pub(super) const fn access(mut self, access: u32) -> Self {
+    pub(in crate::commands) const fn access(mut self, access: u32) -> Self {
         self.access = access;
         self
     }
 
-    pub(super) const fn promise(mut self, promise: Promise) -> Self {
+    pub(in crate::commands) const fn promise(mut self, promise: Promise) -> Self {
         self.promise = Some(promise);
         self
     }
 
-    pub(super) const fn promise_with(mut self, options: &'static [(&'static str, Promise)]) -> Self {
+    pub(in crate::commands) const fn promise_with(mut self, options: &'static [(&'static str, Promise)]) -> Self {
         self.promise_with = options;
         self
     }
 
     /// Instead of the group's category.
-    pub(super) const fn categories_instead(mut self, categories: u32) -> Self {
+    pub(in crate::commands) const fn categories_instead(mut self, categories: u32) -> Self {
         self.own_categories = categories;
         self
     }
 
-    pub(super) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
+    pub(in crate::commands) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.tips = tips;
         self
     }
 
-    pub(super) const fn deprecated(mut self, since: &'static str, replaced_by: &'static str) -> Self {
+    pub(in crate::commands) const fn deprecated(mut self, since: &'static str, replaced_by: &'static str) -> Self {
         self.deprecated = Some((since, replaced_by));
         self
     }
 
     /// A container has no category of its own.
-    pub(super) const fn container(mut self, subcommands: &'static [Self]) -> Self {
+    pub(in crate::commands) const fn container(mut self, subcommands: &'static [Self]) -> Self {
         self.own_categories = 0;
         self.subcommands = subcommands;
         self

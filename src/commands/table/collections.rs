@@ -2,7 +2,7 @@
 
 use super::Row;
 use super::build::rows;
-use super::refusals::{BITMAPS, HASHES, LISTS, PLACES, SETS, SKETCHES, SORTED_SETS, STREAMS};
+use super::refusals::{HASHES, LISTS, PLACES, SETS, SKETCHES, SORTED_SETS, STREAMS};
 
 pub(super) static LIST: &[Row] = rows! { List:
     "blmove" 6 (1 2 1) [WRITE DENYOOM NOSCRIPT BLOCKING] "6.2.0" => refused(LISTS);
@@ -122,16 +122,6 @@ pub(super) static STREAM: &[Row] = rows! { Stream:
     "xrevrange" -4 (1 1 1) [READONLY] "5.0.0" => refused(STREAMS);
     "xsetid" -3 (1 1 1) [WRITE DENYOOM FAST] "5.0.0" => refused(STREAMS);
     "xtrim" -4 (1 1 1) [WRITE] "5.0.0" => refused(STREAMS);
-};
-
-pub(super) static BITMAP: &[Row] = rows! { Bitmap:
-    "bitcount" -2 (1 1 1) [READONLY] "2.6.0" => refused(BITMAPS);
-    "bitfield" -2 (1 1 1) [WRITE DENYOOM] "3.2.0" => refused(BITMAPS);
-    "bitfield_ro" -2 (1 1 1) [READONLY FAST] "6.0.0" => refused(BITMAPS);
-    "bitop" -4 (2 -1 1) [WRITE DENYOOM] "2.6.0" => refused(BITMAPS);
-    "bitpos" -3 (1 1 1) [READONLY] "2.8.7" => refused(BITMAPS);
-    "getbit" 3 (1 1 1) [READONLY FAST] "2.2.0" => refused(BITMAPS);
-    "setbit" 4 (1 1 1) [WRITE DENYOOM] "2.2.0" => refused(BITMAPS);
 };
 
 pub(super) static HYPERLOGLOG: &[Row] = rows! { Hyperloglog:

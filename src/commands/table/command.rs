@@ -1,7 +1,8 @@
 //! The served commands as numbers, to match on and to count by.
 //!
 //! A container has a variant of its own besides its subcommands' (COMMAND alone is a command too);
-//! all HELP subcommands share one.
+//! all HELP subcommands share one. A data command needs no variant: it gets the one of its name if there is one, and
+//! else [`Command::Data`].
 
 macro_rules! commands {
     ($($name:ident)*) => {
@@ -15,6 +16,7 @@ macro_rules! commands {
         impl Command {
             /// Every one, by number.
             pub const ALL: &[Self] = &[$(Self::$name),*];
+            const NAMES: &[&str] = &[$(stringify!($name)),*];
         }
     };
 }
@@ -47,16 +49,36 @@ commands! {
     PubSub PubSubChannels PubSubNumPat PubSubNumSub PubSubShardChannels PubSubShardNumSub
     Multi Exec Discard Watch Unwatch MSetNx
     Eval EvalRo EvalSha EvalShaRo Script ScriptExists ScriptFlush ScriptKill ScriptLoad
-    Help
+    Help Data
 }
 
 impl Command {
     /// How many there are: the length of a table by [`Command::index`].
     pub const COUNT: usize = Self::ALL.len();
 
+    /// The variant with the letters of a row's name, or [`Command::Data`].
+    pub(super) const fn of_data_row(name: &str) -> Self {
+        let mut index = 0;
+        while index < Self::COUNT {
+            if has_same_letters(name.as_bytes(), Self::NAMES[index].as_bytes()) {
+                return Self::ALL[index];
+            }
+            index += 1;
+        }
+        Self::Data
+    }
+
     /// Its number, below [`Command::COUNT`].
     #[inline]
     pub fn index(self) -> usize {
         self as usize
+    }
+}
+
+const fn has_same_letters(row_name: &[u8], variant: &[u8]) -> bool {
+    match (row_name, variant) {
+        ([b'|' | b'_', rest @ ..], _) => has_same_letters(rest, variant),
+        ([one, rest @ ..], [other, others @ ..]) => one.eq_ignore_ascii_case(other) && has_same_letters(rest, others),
+        _ => row_name.is_empty() && variant.is_empty(),
     }
 }

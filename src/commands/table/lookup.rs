@@ -4,7 +4,8 @@
 //! an open-addressing table built at compile time is probed linearly and compares words. A name of
 //! more than 23 bytes is no command.
 
-use super::{ROWS, Row};
+use super::{Command, ROWS, Row, Service};
+use crate::node::latency::COMMANDS_MAX;
 
 /// Twice as many as there are commands, so that most names are found at the first probe.
 const SLOTS: usize = 512;
@@ -19,10 +20,23 @@ struct Slot {
 }
 
 static TABLE: [Slot; SLOTS] = build();
+/// For each slot that holds a row of [`Command::Data`]: the row's index in the statistics.
+static DATA_NUMBERS: [u16; SLOTS] = number_data_rows();
 
 /// The row of a command; subcommands are found in their containers.
 #[inline]
 pub fn lookup(name: &[u8]) -> Option<&'static Row> {
+    find(name).map(|(_, row)| row)
+}
+
+/// The index in the statistics of a row of [`Command::Data`].
+pub(super) fn data_number(row: &Row) -> usize {
+    let (slot, _) = find(row.name.as_bytes()).expect("a subcommand has its own variant of `Command`");
+    DATA_NUMBERS[slot].into()
+}
+
+#[inline]
+fn find(name: &[u8]) -> Option<(usize, &'static Row)> {
     let packed = pack(name)?;
     let mut at = home(packed);
     loop {
@@ -30,7 +44,7 @@ pub fn lookup(name: &[u8]) -> Option<&'static Row> {
         let row = slot.row?;
         // Word by word: compared as a whole, the name would go through memory.
         if (slot.name[0] ^ packed[0]) | (slot.name[1] ^ packed[1]) | (slot.name[2] ^ packed[2]) == 0 {
-            return Some(row);
+            return Some((at % SLOTS, row));
         }
         at += 1;
     }
@@ -114,6 +128,19 @@ const fn build() -> [Slot; SLOTS] {
     // Leaves free slots, at which a search ends.
     assert!(count <= SLOTS * 5 / 8);
     table
+}
+
+const fn number_data_rows() -> [u16; SLOTS] {
+    let (mut numbers, mut next, mut at) = ([0; SLOTS], Command::COUNT, 0);
+    while at < SLOTS {
+        if let Some(Row { service: Service::Served(Command::Data), .. }) = TABLE[at].row {
+            numbers[at] = next as u16;
+            next += 1;
+        }
+        at += 1;
+    }
+    assert!(next <= COMMANDS_MAX, "every command is counted");
+    numbers
 }
 
 #[cfg(test)]

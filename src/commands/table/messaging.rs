@@ -1,9 +1,11 @@
 //! Messages, transactions and scripts.
 
+use super::Access;
 use super::access::{ACCESS, NOT_KEY, RO, RW, UPDATE};
 use super::build::rows;
 use super::refusals::{DEBUGGER, FUNCTIONS};
 use super::{Command, Command::*, Promise, Route, Route::*, Row};
+use crate::commands::scripts;
 
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
@@ -56,27 +58,23 @@ pub(super) static TRANSACTION: &[Row] = rows! { Transactions:
         .access(RO).promise(Promise::Read);
 };
 
-pub(super) static UNIT: &[Row] = rows! { Transactions:
-    "exec-on-key" -3 (1 1 1) [WRITE] "1.2.0" => served(Exec, OneKey, "", "", "");
-};
-
 pub(super) static SCRIPTING: &[Row] = rows! { Scripting:
     "eval" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "2.6.0"
-        => served(Eval, Route::Script, "script numkeys [key] [arg [arg ...]]", "That of the script.",
+        => data(scripts::eval, Access::Exact, "script numkeys [key] [arg [arg ...]]", "That of the script.",
             "Runs a Lua script on one key: all of its changes are made, or none.")
-        .access(RW | ACCESS | UPDATE).promise(Promise::Exact);
+        .access(RW | ACCESS | UPDATE).route(Route::Script);
     "eval_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
-        => served(EvalRo, Route::Script, "script numkeys [key] [arg [arg ...]]", "That of the script.",
+        => data(scripts::eval, Access::Read, "script numkeys [key] [arg [arg ...]]", "That of the script.",
             "Runs a Lua script that only reads its key.")
-        .access(RO | ACCESS).promise(Promise::Read);
+        .access(RO | ACCESS).route(Route::Script);
     "evalsha" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "2.6.0"
-        => served(EvalSha, Route::Script, "sha1 numkeys [key] [arg [arg ...]]", "That of the script.",
+        => data(scripts::eval, Access::Exact, "sha1 numkeys [key] [arg [arg ...]]", "That of the script.",
             "Runs a script that this node knows, as EVAL does.")
-        .access(RW | ACCESS | UPDATE).promise(Promise::Exact);
+        .access(RW | ACCESS | UPDATE).route(Route::Script);
     "evalsha_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
-        => served(EvalShaRo, Route::Script, "sha1 numkeys [key] [arg [arg ...]]", "That of the script.",
+        => data(scripts::eval, Access::Read, "sha1 numkeys [key] [arg [arg ...]]", "That of the script.",
             "Runs a script that this node knows, as EVAL_RO does.")
-        .access(RO | ACCESS).promise(Promise::Read);
+        .access(RO | ACCESS).route(Route::Script);
     "fcall" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0" => refused(FUNCTIONS);
     "fcall_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
         => refused(FUNCTIONS);

@@ -9,13 +9,13 @@ pub enum Promise {
     Overwrite,
     /// Deletes whatever is there.
     Delete,
-    /// Needs a claim of its key.
+    /// Runs in a Paxos round of its key.
     Exact,
-    /// Claims its key where that is possible.
+    /// Runs in a Paxos round while a majority answers.
     Expiry,
     /// Writes with a context.
     Versioned,
-    /// Claims several keys, one after the other.
+    /// Runs a Paxos round for each of several keys.
     NewKeys,
     /// Runs other commands, key by key.
     Transaction,
@@ -52,20 +52,19 @@ impl Promise {
             },
             Self::Overwrite => Terms {
                 name: "overwrite",
-                concurrent: "Writes that did not see each other are all kept, and GET shows the newest; atomic for each key",
+                concurrent: "Replaces every value that was acknowledged before it; of concurrent writes GET shows the newest; atomic for each key",
                 split: "Served where W nodes answer, so in a large cluster on both sides",
                 retry: "Can replace what another client wrote in between",
             },
             Self::Delete => Terms {
                 name: "delete",
-                concurrent: "Deletes what R nodes have. A write that they have not seen stays, also an EXPIRE or INCR of the same \
-                    moment: GETDEL is exact",
-                split: "Served where R and W nodes answer; a write of the other side stays",
+                concurrent: "As exact while most copies answer: no EXPIRE or INCR brings the value back",
+                split: "Served where R and W nodes answer, but not exact without most copies: a write of the other side stays",
                 retry: "Can delete what another client wrote in between; the count may differ",
             },
             Self::Exact => Terms {
                 name: "exact",
-                concurrent: "Exact commands on a key run one after the other: one SET NX succeeds, no INCR is lost. A plain \
+                concurrent: "Linearizable among the exact commands on a key: one SET NX succeeds, no INCR is lost. A plain \
                     SET does not wait for them",
                 split: "Served only where most copies of the key answer, else NOQUORUM",
                 retry: "Not safe: INCR can count twice, SET NX can find its own lock. Read first",

@@ -67,7 +67,7 @@ fn promising(rows: impl Iterator<Item = &'static Row>) -> String {
     for row in rows {
         let mut names: Vec<String> = row.promise.iter().map(|promise| promise.terms().name.to_owned()).collect();
         names.extend(
-            row.promise_with.iter().map(|(option, promise)| format!("with {option}: {}", promise.terms().name)),
+            row.promises_by_option().map(|(option, promise)| format!("with {option}: {}", promise.terms().name)),
         );
         text.push_str(&format!("{} {} |\n", line(row), names.join("; ")));
     }
@@ -77,10 +77,8 @@ fn promising(rows: impl Iterator<Item = &'static Row>) -> String {
 fn promises() -> String {
     let mut kinds: Vec<(Promise, Vec<String>)> = Vec::new();
     for row in served_rows() {
-        let options = row
-            .promise_with
-            .iter()
-            .map(|(option, promise)| (*promise, format!("{} (with {})", row.title(), option.replace(", ", " or "))));
+        let options =
+            row.promises_by_option().map(|(option, promise)| (promise, format!("{} (with {option})", row.title())));
         for (promise, title) in row.promise.map(|promise| (promise, row.title())).into_iter().chain(options) {
             match kinds.iter_mut().find(|(known, _)| *known == promise) {
                 Some((_, titles)) => titles.push(title),

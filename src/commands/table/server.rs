@@ -132,8 +132,8 @@ static LATENCY: &[Row] = rows! { Server:
 static MEMORY: &[Row] = rows! { Server:
     "memory|help" 2 () [LOADING STALE] "4.0.0" => help();
     "memory|usage" -3 (2 2 1) [READONLY] "4.0.0"
-        => served(MemoryUsage, OneKey, "key [SAMPLES count]", "O(1)", "Estimates the bytes that a key takes.")
-        .access(RO).promise(Promise::Read);
+        => data(crate::commands::keys::memory_usage, super::Access::Read, "key [SAMPLES count]", "O(1)", "Estimates the bytes that a key takes.")
+        .access(RO);
 
     "memory|doctor" 2 () [] "4.0.0" => refused(MEMORY_FIGURES);
     "memory|malloc-stats" 2 () [] "4.0.0" => refused(MEMORY_FIGURES);

@@ -18,6 +18,7 @@ const FIGURES: [Figure; REPLICATION_METRICS] = [
     (Metric::Claims, |counters| counters.claims),
     (Metric::ClaimsAgain, |counters| counters.claims_again),
     (Metric::ClaimsExpired, |counters| counters.claims_expired),
+    (Metric::WriteConflicts, |counters| counters.conflicts),
     (Metric::Forwards, |counters| counters.forwards),
     (Metric::ForwardsAgain, |counters| counters.forwards_again),
     (Metric::Forwarded, |counters| counters.forwarded),

@@ -15,13 +15,36 @@ use annulus_object::Dot;
 const ENTRIES_MAX: usize = 16_384;
 const NONE: u32 = u32::MAX;
 
+/// A connection's last acknowledged write of a key.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OwnWrite {
+    pub(super) dot: Dot,
+    /// It had no siblings at its coordinator.
+    pub(super) is_alone: bool,
+    /// The expiry of its value in Unix milliseconds, 0 for never, or [`OwnWrite::DELETED`].
+    pub(super) absent_from_ms: u64,
+}
+
+impl OwnWrite {
+    /// Marks a delete. No value is written with this expiry, because it lies in the past.
+    pub(super) const DELETED: u64 = 1;
+
+    /// Whether it wrote a value that has not expired.
+    pub(super) fn is_live(&self, now_ms: u64) -> bool {
+        !(1..=now_ms).contains(&self.absent_from_ms)
+    }
+
+    /// Whether it wrote a value that has expired, and that replicas may have dropped.
+    #[inline]
+    pub(super) fn has_expired(&self, now_ms: u64) -> bool {
+        self.absent_from_ms != Self::DELETED && !self.is_live(now_ms)
+    }
+}
+
 struct Entry {
     client: u64,
     hash: u128,
-    dot: Dot,
-    is_alone: bool,
-    /// In Unix milliseconds, 0 for never: from then on the write means nothing any more.
-    expires_at_ms: u64,
+    write: OwnWrite,
     /// The next of the chain.
     next: u32,
     older: u32,
@@ -67,31 +90,40 @@ impl OwnWrites {
     /// of it, and a read would wait in vain for one that still has it.
     #[inline]
     pub fn get(&self, client: u64, hash: u128, now_ms: u64) -> Option<(Dot, bool)> {
+        self.last(client, hash).filter(|own| !own.has_expired(now_ms)).map(|own| (own.dot, own.is_alone))
+    }
+
+    /// The client's last write of the key with this hash, expired or not.
+    #[inline]
+    pub(super) fn last(&self, client: u64, hash: u128) -> Option<OwnWrite> {
         if self.entries.is_empty() {
             return None;
         }
-        let entry = &self.entries[self.find(client, hash)? as usize];
-        let has_expired = (1..=now_ms).contains(&entry.expires_at_ms);
-        (!has_expired).then_some((entry.dot, entry.is_alone))
+        Some(self.entries[self.find(client, hash)? as usize].write)
     }
 
     /// Notes a write that was answered. Answers of one client for one key come in the order of their dots; should one come
     /// late, the newer stays.
     pub fn insert(&mut self, client: u64, hash: u128, (dot, is_alone): (Dot, bool), expires_at_ms: u64) {
+        self.note(client, hash, OwnWrite { dot, is_alone, absent_from_ms: expires_at_ms });
+    }
+
+    /// As [`OwnWrites::insert`].
+    pub(super) fn note(&mut self, client: u64, hash: u128, write: OwnWrite) {
         if self.heads.is_empty() {
             self.heads = vec![Head { first: NONE, marks: 0 }; self.entries_max.next_power_of_two()];
             self.entries.reserve_exact(self.entries_max);
         }
         if let Some(number) = self.find(client, hash) {
             let entry = &mut self.entries[number as usize];
-            if entry.dot < dot {
-                (entry.dot, entry.is_alone, entry.expires_at_ms) = (dot, is_alone, expires_at_ms);
+            if entry.write.dot < write.dot {
+                entry.write = write;
             }
             self.leave_list(number);
             return self.append(number);
         }
         let head = self.head_of(client, hash);
-        let entry = Entry { client, hash, dot, is_alone, expires_at_ms, next: NONE, older: NONE, newer: NONE };
+        let entry = Entry { client, hash, write, next: NONE, older: NONE, newer: NONE };
         let number = if self.entries.len() < self.entries_max {
             self.entries.push(entry);
             u32::try_from(self.entries.len() - 1).expect("bounded at the start")

@@ -12,7 +12,7 @@
 use annulus_cluster::counters::Counters;
 use annulus_cluster::effect::{Effect, Effects};
 use annulus_cluster::event::{Event, Key, Now};
-use annulus_cluster::ids::{NodeId, Session};
+use annulus_cluster::ids::{Home, NodeId, Session};
 use annulus_cluster::limits::Limits;
 use annulus_cluster::shard::{Shard, Start};
 use annulus_engine::Disk;
@@ -132,6 +132,9 @@ impl<D: Disk> Execution<D> {
             match effect {
                 Effect::Store { token, home, key, hash, object } => {
                     let key = Key { bytes: effects.bytes(key), partition: home.partition(), hash: *hash };
+                    if let Home::Owned(_) = home {
+                        self.purge.on_store(&key, effects.bytes(object));
+                    }
                     store.store(*token, *home, &key, effects.bytes(object), now);
                 }
                 Effect::Load { token, home, key, hash } => {
@@ -218,11 +221,17 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// Sends and answers. The questions that reads have gathered leave, too.
+    /// Starts the commands whose turn has come, then sends and answers until nothing is left.
     pub fn carry_out(&mut self, core: &mut Core, answers: &mut impl Answers) {
-        while !self.replication.effects.list().is_empty() || self.replication.shard.gathers_questions() {
+        loop {
+            self.resume_queues(core, answers);
+            self.continue_purge(core);
+            self.begin_rounds(core, answers);
             if self.replication.shard.gathers_questions() {
                 self.tell(core, Event::TurnEnds);
+            }
+            if self.replication.effects.list().is_empty() {
+                return;
             }
             let Replication { effects, spare, carried, .. } = &mut self.replication;
             assert_eq!(*carried, effects.list().len(), "the store's part is carried out at once");

@@ -7,6 +7,7 @@ use annulus_net::resp::Protocol;
 use annulus_object::Database;
 use smallvec::SmallVec;
 
+use super::key_queue::QueueId;
 use crate::commands::consistency::Asker;
 use crate::commands::packed::Packed;
 use crate::commands::table::{Command, Row};
@@ -159,14 +160,25 @@ impl<'a> Request<'a> {
     /// Whether its reply is to carry the key's context as an attribute.
     #[inline]
     pub fn carries_context(&self) -> bool {
-        let consistency = self.asker.consistency;
-        consistency.attributes && self.row.command().is_some_and(|command| dynamo::has_attribute(command, consistency))
+        carries_context(self.row, self.asker)
+    }
+
+    /// The queue of its connection and key.
+    #[inline]
+    pub(super) fn queue(&self) -> QueueId {
+        QueueId::new(self.asker.client, self.the_key().hash)
     }
 
     /// Copies the command: it has to wait.
     pub fn park(&self, to: ReplyTo) -> Parked {
         Parked::new(self, to)
     }
+}
+
+#[inline]
+fn carries_context(row: &Row, asker: Asker) -> bool {
+    let consistency = asker.consistency;
+    consistency.attributes && row.command().is_some_and(|command| dynamo::has_attribute(command, consistency))
 }
 
 /// A command with its own copy of its arguments.
@@ -210,6 +222,22 @@ impl Parked {
     /// The hash of its key, if it has one.
     pub fn key_hash(&self) -> Option<u128> {
         self.key.map(|(_, hash)| hash)
+    }
+
+    /// As [`Request::carries_context`].
+    #[inline]
+    pub(super) fn carries_context(&self) -> bool {
+        carries_context(self.row, self.asker)
+    }
+
+    /// As [`Request::queue`].
+    pub(super) fn queue(&self) -> QueueId {
+        QueueId::new(self.asker.client, self.key_hash().expect("a command in a key queue has a key"))
+    }
+
+    /// The memory that it takes.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.args.bytes()
     }
 
     /// Its arguments.

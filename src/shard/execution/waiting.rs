@@ -1,13 +1,12 @@
-//! Replies and commands that wait for something: a commit, a record from the disk, a key that another command holds.
+//! Replies that wait until a commit is durable.
 //!
 //! Invariant: everything here has a reply reserved somewhere, and leaves exactly once.
 
 use std::collections::VecDeque;
 
 use annulus_engine::Commit;
-use annulus_object::KeyMap;
 
-use super::request::{Parked, ReplyBytes, ReplyTo};
+use super::request::{ReplyBytes, ReplyTo};
 
 /// Replies that leave when a commit is durable, in commit order per instance of the log.
 #[derive(Debug, Default)]
@@ -57,58 +56,6 @@ impl CommitWaiters {
     /// Bytes of waiting replies.
     pub fn bytes(&self) -> usize {
         self.bytes
-    }
-}
-
-/// Keys that a command holds while its record is read, and the commands that wait for them.
-///
-/// A command that writes a key after having read it must see no other write in between.
-#[derive(Debug, Default)]
-pub struct BusyKeys {
-    waiting: KeyMap<VecDeque<Parked>>,
-}
-
-impl BusyKeys {
-    /// True when no key is held: the common case, checked before anything else.
-    pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
-    }
-
-    /// True when a command holds the key with this hash.
-    pub fn is_held(&self, hash: u128) -> bool {
-        self.waiting.contains_key(&hash)
-    }
-
-    /// Holds a key.
-    pub fn hold(&mut self, hash: u128) {
-        let before = self.waiting.insert(hash, VecDeque::new());
-        assert!(before.is_none(), "a key is held once");
-    }
-
-    /// Lets a command wait for a held key.
-    pub fn wait(&mut self, hash: u128, parked: Parked) {
-        assert_eq!(parked.key_hash(), Some(hash), "a command waits for its own key");
-        self.waiting.get_mut(&hash).expect("the key is held").push_back(parked);
-    }
-
-    /// The commands that wait for a held key.
-    pub fn waiting(&mut self, hash: u128) -> &mut VecDeque<Parked> {
-        self.waiting.get_mut(&hash).expect("the key is held")
-    }
-
-    /// The first of them.
-    pub fn first_waiting(&self, hash: u128) -> Option<&Parked> {
-        self.waiting.get(&hash)?.front()
-    }
-
-    /// Lets a key go: the commands that waited, to be run in this order.
-    pub fn release(&mut self, hash: u128) -> VecDeque<Parked> {
-        self.waiting.remove(&hash).expect("the key was held")
-    }
-
-    /// Commands that wait.
-    pub fn len(&self) -> usize {
-        self.waiting.values().map(VecDeque::len).sum()
     }
 }
 

@@ -8,9 +8,10 @@ use smallvec::SmallVec;
 use super::Routing;
 use super::gather::Gather;
 use super::mesh::RequestFlags;
+use crate::commands::call::{self, ReplyWriter};
 use crate::commands::client_state::{Buffers, ClientState};
 use crate::commands::consistency::Asker;
-use crate::commands::data::Draft;
+use crate::commands::draft::Unloaded;
 use crate::commands::session::{self, Answer, SessionCommand};
 use crate::commands::table::{self, Command, Gather as GatherKind, Route, Row, Service, Unknown, flag};
 use crate::commands::{Args, dynamo, messages, scripts, transactions};
@@ -153,13 +154,8 @@ impl<D: Disk> Dispatch<'_, D> {
                 (_, Err(text)) => return self.refuse(&text),
                 (Ok(Some(_)), Ok(_)) => return self.route_key(row, args, raw),
                 (Ok(None), Ok(_)) => {
-                    let mut nothing = Draft::default();
-                    scripts::run(
-                        command,
-                        core.data(&mut nothing, self.requester.client.protocol, &mut out),
-                        None,
-                        args,
-                    );
+                    let reply = ReplyWriter { out: &mut out, protocol: self.requester.client.protocol };
+                    call::run(row, args, &mut Unloaded, core.scope(None), reply).expect("the script has no key");
                 }
             }
         }
@@ -490,7 +486,9 @@ impl<D: Disk> Dispatch<'_, D> {
         transactions::on_refused(&mut self.requester.client);
         let mut error = Vec::new();
         write(&mut error);
-        self.core.latency.record_rejection(self.requester.client.last_served.map(Command::index), &error);
+        let client = &self.requester.client;
+        let row = client.last_served.and_then(|_| table::resolve_full_name(client.last_command.as_bytes()));
+        self.core.latency.record_rejection(row.map(Row::number), &error);
         self.reply(|out| out.extend_from_slice(&error));
     }
 }

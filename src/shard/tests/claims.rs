@@ -54,8 +54,7 @@ fn an_increment_in_doubt_does_not_bring_back_a_counter_that_was_taken_since() {
         fleet.cut_off(0);
         fleet.publish();
         assert!(ask(&mut fleet, 1, "GETDEL").starts_with("$1|"));
-        // This waits behind the increment until that has ended.
-        ask(&mut fleet, 0, "GET");
+        fleet.settle();
         in_doubt += usize::from(fleet.nodes[0].replies(counter)[0].starts_with("-INDOUBT"));
         fleet.heal();
         assert_eq!(ask(&mut fleet, 0, "GET"), "$-1|", "round {round}");

@@ -64,7 +64,7 @@ fn a_read_answers_as_of_its_place_although_a_write_overtakes_it() {
 }
 
 #[test]
-fn commands_that_write_what_they_read_hold_the_key() {
+fn later_commands_of_a_connection_wait_for_one_that_writes_what_it_reads() {
     for seed in 0..20 {
         let (mut cluster, client) = stored(3, seed, limits());
         cluster.completions_max = 0;
@@ -75,18 +75,18 @@ fn commands_that_write_what_they_read_hold_the_key() {
         );
         cluster.turn(0);
         assert_eq!(cluster.in_flight(), 2, "k0 is read once, k1 beside it");
-        cluster.say(other, "GETDEL k0; SET k0 d; PING");
+        assert_eq!(cluster.cores[0].shard.execution.queues.waiting_count(), 7);
+        cluster.say(other, "SET k0 d; PING");
         cluster.turn(0);
-        assert_eq!(cluster.cores[0].shard.execution.busy_keys.len(), 7 + 2);
+        assert_eq!(cluster.cores[0].shard.execution.queues.waiting_count(), 7, "another connection does not wait");
         cluster.completions_max = 1;
         cluster.settle();
-        let replies = ["$2|v0|", "$1|a|", "$1|a|", ":1|", "$1|b|", "$-1|", ":0|", "+OK|", "$2|v1|"];
+        let replies = ["$1|d|", "$1|a|", "$1|a|", ":1|", "$1|b|", "$-1|", ":0|", "+OK|", "$2|v1|"];
         assert_eq!(cluster.replies(client), replies);
-        assert_eq!(cluster.replies(other), ["$2|cc|", "+OK|", "+PONG|"]);
-        cluster.expect(client, "GET k0", &["$1|d|"]);
+        assert_eq!(cluster.replies(other), ["+OK|", "+PONG|"]);
+        cluster.expect(client, "GET k0", &["$2|cc|"]);
         assert!(
-            cluster.cores[0].shard.execution.busy_keys.is_empty()
-                && cluster.cores[0].shard.execution.readings.is_empty()
+            cluster.cores[0].shard.execution.queues.is_empty() && cluster.cores[0].shard.execution.readings.is_empty()
         );
     }
 }
@@ -136,7 +136,7 @@ fn an_unreadable_record_is_an_error_of_its_command_only() {
         assert_eq!(replies[1..], expected[..]);
     }
     assert_eq!(cluster.cores[0].disk.injected().failed_calls, 2);
-    assert!(cluster.cores[0].shard.execution.busy_keys.is_empty());
+    assert!(cluster.cores[0].shard.execution.queues.is_empty());
 }
 
 #[test]

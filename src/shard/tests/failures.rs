@@ -229,7 +229,7 @@ fn faults_and_departures_leave_nobody_without_a_reply() {
             assert!(
                 shard.routing.gathers.is_empty()
                     && shard.execution.readings.is_empty()
-                    && shard.execution.busy_keys.is_empty()
+                    && shard.execution.queues.is_empty()
             );
             assert!(
                 shard.execution.commits.is_empty()

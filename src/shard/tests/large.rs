@@ -41,7 +41,7 @@ fn a_value_that_no_store_takes_is_refused_before_anything_is_sent() {
         let said = fleet.ask((node, *client), &commands);
         assert!(said[..4].iter().all(|reply| reply.starts_with(TOO_LONG)), "{node}: {:?}", &said[..4]);
         assert_eq!(said[4], "$-1|");
-        assert_eq!(fleet.refused(node), 4);
+        assert_eq!(fleet.refused(node), 5, "KEEPTTL is tried with the GET behind it, and then alone");
         let sent = fleet.sent_bytes(node) - before;
         assert!(sent < 10_000, "{sent} bytes of it were sent by {node}");
         assert_eq!(fleet.nodes[node].cores[0].shard.execution.store.engine().keys(), 0);
@@ -52,7 +52,7 @@ fn a_value_that_no_store_takes_is_refused_before_anything_is_sent() {
             ["+OK|", &format!(":{most}|")]
         );
     }
-    (0..4).for_each(|node| assert_eq!(fleet.refused(node), 4));
+    (0..4).for_each(|node| assert_eq!(fleet.refused(node), 5));
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! Makes the manual's tables from the code, and compares them with the pages. `ANNULUS_BLESS=1` rewrites the pages.
 
-use annulus::commands::claims::{claims_key, needs_claim};
 use annulus::commands::error_replies::ERROR_REPLIES;
-use annulus::commands::table::{self, Promise, flag};
+use annulus::commands::table::{self, flag};
 use annulus::config::runtime::parameters::is_hot;
 use annulus::config::{self, Config, Environment, Sources};
 use annulus::manual::PAGES;
@@ -89,22 +88,9 @@ fn metrics_that_pages_name_exist() {
 }
 
 #[test]
-fn promises_agree_with_claims() {
+fn every_command_on_data_makes_a_promise() {
     for row in table::served() {
         assert!(row.promise.is_some() || !(row.writes() || row.has(flag::READONLY)), "{} has no promise", row.name);
-        let Some(plain) = row.promise.filter(|promise| *promise != Promise::Transaction) else { continue };
-        let check = |args: &[&[u8]], promise| {
-            let command = row.command().unwrap();
-            let claims = claims_key(command, args);
-            assert_eq!(claims, matches!(promise, Promise::Exact | Promise::Expiry), "{}", row.name);
-            assert_eq!(claims && needs_claim(command, args), promise == Promise::Exact, "{}", row.name);
-        };
-        check(&[row.name.as_bytes(), b"key"], plain);
-        for (options, promise) in row.promise_with {
-            for option in options.replace(" or ", ", ").split(", ") {
-                check(&[row.name.as_bytes(), b"key", b"value", option.as_bytes()], *promise);
-            }
-        }
     }
 }
 

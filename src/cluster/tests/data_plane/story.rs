@@ -80,6 +80,7 @@ pub fn message(bytes: &[u8]) -> String {
         Message::Repair { key, object: bytes, .. } => format!("repair {}: {}", text(key), object(bytes)),
         Message::WriteReply(WriteOutcome::Stored { is_durable: true }) => "kept".to_owned(),
         Message::WriteReply(WriteOutcome::Stored { is_durable: false }) => "kept in memory".to_owned(),
+        Message::WriteReply(WriteOutcome::StoredBeside { newest, .. }) => format!("kept beside {}", dot(newest)),
         Message::WriteReply(WriteOutcome::Refused(why)) => format!("refused: {why:?}"),
         Message::VersionRead { key, .. } => format!("versions of {}?", text(key)),
         Message::VersionReply { versions: bytes, .. } => format!("versions: {}", versions(bytes)),
@@ -101,6 +102,9 @@ pub fn message(bytes: &[u8]) -> String {
         Message::ForwardGet { key, .. } => format!("pass on: get {}", text(key)),
         Message::ForwardReply(outcome) => match outcome {
             ForwardOutcome::Written { dot: written, .. } => format!("done: {}", dot(written)),
+            ForwardOutcome::WrittenBeside { dot: written, newest, .. } => {
+                format!("done: {} beside {}", dot(written), dot(newest))
+            }
             ForwardOutcome::Found { object: bytes, .. } => format!("done: {}", object(bytes)),
             ForwardOutcome::Failed(failure) => format!("done: {failure:?}"),
             ForwardOutcome::NotCarriedOut(why) => format!("not done: {why:?}"),
@@ -164,6 +168,9 @@ pub fn line(index: usize, effect: &Effect, effects: &Effects) -> String {
                 let seen = context(ContextView::check(effects.bytes(span)).expect("a context"));
                 let beside = if *is_alone { "" } else { ", beside others" };
                 format!("{at} tells {}: written {}{beside}, context {seen}", client.0, dot(*written))
+            }
+            Answer::WrittenBeside { dot: written, newest, .. } => {
+                format!("{at} tells {}: written {} beside {}", client.0, dot(*written), dot(*newest))
             }
             Answer::Found { object: span, reach } => {
                 let stale = match reach {

@@ -104,6 +104,8 @@ pub struct World {
     pub cuts: BTreeSet<(usize, usize)>,
     pub steady_us: u64,
     pub told: BTreeMap<u64, Told>,
+    /// Clients whose write met a conflict, and the newest version that it did not cover.
+    pub conflicts: Vec<(u64, Dot)>,
     pub heard: Vec<Heard>,
     pub quorum: Quorum,
     pub limits: Limits,
@@ -147,12 +149,14 @@ impl World {
             guests: Vec::new(),
             successors: 0,
             has_bundles: false,
+            knows_conflicts: false,
         };
         let mut world = World {
             nodes: Vec::new(),
             packets: VecDeque::new(),
             steady_us: BEGIN_US,
             told: BTreeMap::new(),
+            conflicts: Vec::new(),
             heard: Vec::new(),
             quorum: Quorum { n: 3, r: 2, w: 2, pr: 0, pw: 0, dw: 2 },
             limits,
@@ -461,6 +465,11 @@ impl World {
                     Answer::Written { dot, is_alone, context } => {
                         let context = ContextView::check(effects.bytes(context)).expect("a context").to_context();
                         Told::Written { dot: *dot, is_alone: *is_alone, context }
+                    }
+                    Answer::WrittenBeside { dot, context, newest } => {
+                        self.conflicts.push((client.0, *newest));
+                        let context = ContextView::check(effects.bytes(context)).expect("a context").to_context();
+                        Told::Written { dot: *dot, is_alone: true, context }
                     }
                     Answer::Found { object, reach } => {
                         let bytes = effects.bytes(object);

@@ -377,7 +377,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let op = u32::try_from(client.0).expect("clients are named by their operations");
         let key = Some(self.checkers.model.op(op).key);
         let bytes = match answer {
-            Answer::Written { context, .. } => effects.bytes(context),
+            Answer::Written { context, .. } | Answer::WrittenBeside { context, .. } => effects.bytes(context),
             Answer::Found { object, .. } => effects.bytes(object),
             Answer::Failed(_) => &[],
         };
@@ -387,6 +387,10 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             Answer::Written { dot, is_alone, .. } => {
                 let context = Context::decode(bytes).map_err(rotten)?;
                 self.answer_written(node, op, (*dot, *is_alone), context)
+            }
+            Answer::WrittenBeside { dot, .. } => {
+                let context = Context::decode(bytes).map_err(rotten)?;
+                self.answer_written(node, op, (*dot, true), context)
             }
             Answer::Found { reach, .. } => {
                 let object: Object = rot::decode(bytes, key, &format!("#{op} is given"))?;

@@ -25,6 +25,8 @@ pub struct Ring {
     pub successors: usize,
     /// Whether the others answer bundles of questions.
     pub has_bundles: bool,
+    /// Whether replicas report conflicts.
+    pub knows_conflicts: bool,
 }
 
 impl Routes for Ring {
@@ -65,6 +67,10 @@ impl Routes for Ring {
 
     fn core_for_bundles(&self, _: NodeId, _: PartitionId) -> Option<u16> {
         self.has_bundles.then_some(0)
+    }
+
+    fn knows_conflicts(&self) -> bool {
+        self.knows_conflicts
     }
 
     fn is_up(&self, node: NodeId) -> bool {

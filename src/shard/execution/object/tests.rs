@@ -1,10 +1,12 @@
-//! Data commands in a cluster: what they ask for, what they answer from what was read, and what they want written.
+//! Data commands on an object that replicas returned: their replies, and the writes that follow.
 
 use annulus_net::resp::Protocol;
-use annulus_object::{Actor, Clock, Context, Dot, SiblingRef, encode_object};
+use annulus_object::Actor;
 
-use super::{Data, Intended, Outcome, ReplicatedKeys};
-use crate::commands::{self, table};
+use super::*;
+use crate::commands::call::{self, ReplyWriter, Scope};
+use crate::commands::draft::{Draft, Unloaded};
+use crate::commands::table;
 
 const NOW: u64 = 1_700_000_000_000;
 
@@ -25,43 +27,35 @@ fn object(siblings: &[(u64, Option<&str>, u64)]) -> Vec<u8> {
     out
 }
 
-/// What a run does, in a word: `reply`, `ASK`, or `reply` and what is written: `← value @expiry` or `← (deleted)`, with `seen`
-/// where it replaces what was read, and `of` the clock of the write that made the value where it only touches that.
-fn run(text: &str, object: Option<&[u8]>, may_swap: bool) -> String {
+/// A run in words: `ASK` if it needs the key, else its reply, and behind `<-` its write: the value, `@` its expiry, `seen`
+/// if it replaces an object, and `of` the clock of its birth.
+fn run(text: &str, object: Option<&[u8]>) -> String {
     let args: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
     let row = table::resolve(args[0], args.get(1).copied()).expect(text);
-    let key = annulus_engine::Key { bytes: args[usize::from(row.keys.expect(text).first)], partition: 5, hash: 9 };
-    let (mut hits, mut misses, mut out) = (0, 0, Vec::new());
-    let mut data = Data {
-        keys: ReplicatedKeys::new(object, may_swap, false),
-        now_ms: NOW,
-        protocol: Protocol::Resp2,
-        value_bytes_max: 1 << 20,
-        hits: &mut hits,
-        misses: &mut misses,
-        scripts: None,
-        out: &mut out,
+    let (hits, misses, mut out) = (&mut 0, &mut 0, Vec::new());
+    let scope = Scope { key_name: Some(b"k"), now_ms: NOW, value_bytes_max: 1 << 20, hits, misses, scripts: None };
+    let read = object.map(|object| ReadObject::new(object, NOW));
+    let (mut loaded, mut unloaded) = (read, Unloaded);
+    let mut draft = Draft::new(loaded.as_mut().map_or(&mut unloaded, |object| object as &mut dyn Source), &[], NOW);
+    let reply = ReplyWriter { out: &mut out, protocol: Protocol::Resp2 };
+    let Ok(change) = call::run(row, &args, &mut draft, scope, reply) else { return String::from("ASK") };
+    draft.apply(change, &args);
+    let (change, reply) = (draft.into_change(), String::from_utf8(out).unwrap().replace("\r\n", "|"));
+    let write = match read {
+        Some(read) => read.write_of(&change, None),
+        None => (change != Change::None).then(|| blind_write(&change, &args)),
     };
-    let outcome = commands::run(row.command().expect(text), &mut data, &key, &args);
-    let write = data.keys.write;
-    let reply = String::from_utf8(out).unwrap().replace("\r\n", "|");
-    match (outcome, write) {
-        (Outcome::Ask, None) => String::from("ASK"),
-        (Outcome::Done(None), None) => reply,
-        (Outcome::Sent, Some(Intended { write, has_read })) => {
-            let value = write.value.map_or("(deleted)", |value| std::str::from_utf8(value).unwrap());
-            let expiry = if write.expires_at_ms == 0 { String::new() } else { format!(" @{}", write.expires_at_ms) };
-            let of = write.value_dot.map_or_else(String::new, |made| format!(" of {}", made.clock.raw()));
-            format!("{reply} <- {value}{expiry}{}{of}", if has_read { " seen" } else { "" })
-        }
-        (outcome, write) => panic!("{text}: {outcome:?} {write:?}"),
-    }
+    let Some(write) = write else { return reply };
+    let value = write.value.map_or("(deleted)", |value| std::str::from_utf8(value).unwrap());
+    let expiry = if write.expires_at_ms == 0 { String::new() } else { format!(" @{}", write.expires_at_ms) };
+    let of = write.value_dot.map_or_else(String::new, |birth| format!(" of {}", birth.clock.raw()));
+    format!("{reply} <- {value}{expiry}{}{of}", if read.is_some() { " seen" } else { "" })
 }
 
 fn check(object: Option<&[u8]>, script: &str) {
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (command, expected) = line.split_once(" > ").expect(line);
-        assert_eq!(run(command, object, true), expected, "{command}");
+        assert_eq!(run(command, object), expected, "{command}");
     }
 }
 
@@ -85,7 +79,7 @@ fn a_first_run_asks_unless_it_needs_nothing() {
          GETEX k EX 0 > ASK
          SET k v KEEPTTL > ASK
          SET k v GET > ASK
-         SET k v PXAT 1 > ASK
+         SET k v PXAT 1 > +OK| <- (deleted)
          GETSET k v > ASK
          GETDEL k > ASK
          SET k v > +OK| <- v
@@ -101,7 +95,7 @@ fn what_is_not_there_is_answered_and_deleted_only_where_it_may_be_there_for_othe
     let deleted = object(&[(7, None, 0)]);
     let expired = object(&[(7, Some("old"), NOW), (8, None, 0)]);
     for object in [&[][..], &deleted] {
-        check(Some(object), "DEL k > :0|\n EXPIRE k -1 > :0|\n SET k v PXAT 1 > +OK|");
+        check(Some(object), "DEL k > :0|\n GETDEL k > $-1|\n EXPIRE k -1 > :0|\n SET k v PXAT 1 > +OK|");
     }
     // By another node's clock it has not expired yet.
     check(
@@ -122,7 +116,6 @@ fn what_is_not_there_is_answered_and_deleted_only_where_it_may_be_there_for_othe
              EXPIRE k 10 > :0|
              PERSIST k > :0|
              GETEX k EX 10 > $-1|
-             GETDEL k > $-1|
              SET k v KEEPTTL > +OK| <- v seen
              GETSET k v > $-1| <- v seen",
         );
@@ -162,7 +155,7 @@ fn the_newest_sibling_that_lives_is_the_value_and_writes_replace_them_all() {
          GETDEL k > $5|value| <- (deleted) seen",
     );
     check_touched();
-    let usage = run("MEMORY USAGE k", Some(&object), true);
+    let usage = run("MEMORY USAGE k", Some(&object));
     let bytes: usize = usage.trim_matches([':', '|']).parse().unwrap();
     assert!((object.len()..object.len() + 200).contains(&bytes), "{bytes}");
 }
@@ -191,15 +184,14 @@ fn check_touched() {
 }
 
 #[test]
-fn what_cannot_be_atomic_is_refused_unless_that_is_wanted() {
-    let object = object(&[(5, Some("value"), 0)]);
-    for (command, title) in [("GETSET k v", "GETSET"), ("GETDEL k", "GETDEL"), ("SET k v GET", "SET with GET")] {
-        for object in [None, Some(&object[..])] {
-            let reply = run(command, object, false);
-            assert!(reply.starts_with(&format!("-ERR {title} is not served by Annulus: a member")), "{reply}");
-            assert!(reply.contains("relaxed-commands = yes"), "{reply}");
-        }
-    }
-    assert_eq!(run("SET k v", None, false), "+OK| <- v");
-    assert_eq!(run("GETEX k PERSIST", Some(&object), false), "$5|value|");
+fn a_value_born_before_a_flush_is_absent_whatever_its_own_dot() {
+    let dot = |clock| Dot::new(Clock::from_raw(clock).unwrap(), Actor::new(1, 1));
+    let sibling =
+        SiblingRef { dot: dot(9), expires_at_ms: 0, value: Some(b"7"), value_dot: Some(dot(3)), ends_at_ms: 0 };
+    let mut object = Vec::new();
+    encode_object(&Context::with_floor(dot(9).clock), [sibling], &mut object);
+    check(Some(&without_flushed(&object, dot(2).clock)), "GET k > $1|7|");
+    let flushed = without_flushed(&object, dot(3).clock);
+    check(Some(&flushed), "GET k > $-1|\nEXPIRE k 9 > :0|\nINCR k > :1| <- 1 seen");
+    assert!(ReadObject::new(&flushed, NOW).has_hidden_values());
 }

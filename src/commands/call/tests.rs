@@ -9,8 +9,10 @@ use annulus_engine::{Config, Durability, Engine, Limits};
 use annulus_net::resp::Protocol;
 use annulus_object::{Actor, Clock};
 
-use super::{Data, EngineKeys, Outcome, parse_integer};
-use crate::commands::{self, table};
+use super::{ReplyWriter, Scope};
+use crate::commands::data::{self, parse_integer};
+use crate::commands::table;
+use crate::shard::execution::standalone::{EngineKey, Unwritten};
 
 const NOW: u64 = 1_700_000_000_000;
 
@@ -67,18 +69,19 @@ impl Client {
         let key = args[usize::from(row.keys.expect(text).first)];
         let key = self.engine.key(key, 5);
         let mut out = Vec::new();
-        let mut data = Data {
-            keys: EngineKeys { engine: &mut self.engine, fetched: None },
-            now_ms: self.now_ms,
-            protocol: self.protocol,
-            value_bytes_max: 1 << 20,
-            hits: &mut self.hits,
-            misses: &mut self.misses,
-            scripts: None,
-            out: &mut out,
-        };
-        let outcome = commands::run(row.command().expect(text), &mut data, &key, &args);
-        assert!(matches!(outcome, Outcome::Done(None)), "{text}: {outcome:?}");
+        let Self { engine, now_ms, protocol, hits, misses } = self;
+        let (now_ms, mut stored) = (*now_ms, EngineKey::new(engine, &key, *now_ms));
+        let scope = Scope { key_name: Some(key.bytes), now_ms, value_bytes_max: 1 << 20, hits, misses, scripts: None };
+        let reply = ReplyWriter { out: &mut out, protocol: *protocol };
+        let change = super::run(row, &args, &mut stored, scope, reply).expect(text);
+        match stored.write(&change, &args) {
+            Ok(()) => {}
+            Err(Unwritten::Refused(refusal)) => {
+                out.clear();
+                data::refused(&mut out, &refusal);
+            }
+            Err(Unwritten::Stopped(stop)) => panic!("{text}: {stop:?}"),
+        }
         String::from_utf8(out).expect(text).replace("\r\n", "|")
     }
 

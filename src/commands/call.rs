@@ -1,0 +1,192 @@
+//! The interface between a data command and the executor.
+//!
+//! A data command is one row of the table and one [`Handler`]. The handler gets a [`Call`]: its arguments, a [`Draft`]
+//! of its key and a place for its reply. It does not know whether the key is in this core's engine or on other nodes.
+//!
+//! ```text
+//! executor: Source ──▶ run ──▶ handler ──▶ Change ──▶ executor writes, then replies
+//!              ▲                  │
+//!              └── load, run again ┘ Stop::NotLoaded
+//! ```
+//!
+//! Invariant: a handler has no effect beyond its `Call`, so the executor may run it more than once. A handler that
+//! returns an error changes nothing.
+
+use std::borrow::Cow;
+
+use annulus_net::resp::{Protocol, writer};
+
+use super::Args;
+use super::data::parse_integer;
+use super::draft::{Change, Draft, Source};
+use super::scripts::Scripts;
+use super::table::{Access, Row};
+
+/// The code of a data command.
+pub(crate) type Handler = fn(&mut Call<'_>) -> Result<(), Stop>;
+
+/// Redis' error for an argument or a value that must be an integer.
+pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+/// Redis' error for options that are unknown or contradict each other.
+pub(crate) const SYNTAX_ERROR: &str = "ERR syntax error";
+
+/// Why a handler ends early. The part of the reply that it has written is dropped.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    /// The executor must load the key, from the disk or from the replicas, and run the handler again.
+    NotLoaded,
+    /// This error is the reply.
+    Error(Cow<'static, str>),
+}
+
+impl From<&'static str> for Stop {
+    fn from(text: &'static str) -> Self {
+        Self::Error(Cow::Borrowed(text))
+    }
+}
+
+impl From<String> for Stop {
+    fn from(text: String) -> Self {
+        Self::Error(Cow::Owned(text))
+    }
+}
+
+/// The command needs its key, which the [`Source`] does not have in memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NotLoaded;
+
+impl From<NotLoaded> for Stop {
+    fn from(NotLoaded: NotLoaded) -> Self {
+        Self::NotLoaded
+    }
+}
+
+/// The parts of a core that a command may use.
+pub(crate) struct Scope<'a> {
+    /// The stored name of the key. A script may have none.
+    pub(crate) key_name: Option<&'a [u8]>,
+    /// The wall clock, in Unix milliseconds.
+    pub(crate) now_ms: u64,
+    /// The longest value that a command may make.
+    pub(crate) value_bytes_max: usize,
+    /// Counts reads of keys that exist.
+    pub(crate) hits: &'a mut u64,
+    /// Counts reads of keys that do not.
+    pub(crate) misses: &'a mut u64,
+    /// `None` inside a script.
+    pub(crate) scripts: Option<&'a mut Scripts>,
+}
+
+impl Scope<'_> {
+    fn reborrow(&mut self) -> Scope<'_> {
+        let Self { key_name, now_ms, value_bytes_max, .. } = *self;
+        let scripts = self.scripts.as_deref_mut();
+        Scope { key_name, now_ms, value_bytes_max, hits: self.hits, misses: self.misses, scripts }
+    }
+}
+
+/// Writes a reply in the client's protocol. The methods never fail: their result lets a handler end with them.
+pub(crate) struct ReplyWriter<'a> {
+    pub(crate) out: &'a mut Vec<u8>,
+    pub(crate) protocol: Protocol,
+}
+
+impl ReplyWriter<'_> {
+    #[inline]
+    pub(crate) fn ok(&mut self) -> Result<(), Stop> {
+        self.out.extend_from_slice(writer::OK);
+        Ok(())
+    }
+
+    pub(crate) fn simple(&mut self, text: &str) -> Result<(), Stop> {
+        writer::simple(self.out, text);
+        Ok(())
+    }
+
+    /// A number beyond 63 bits is written as the largest one.
+    #[inline]
+    pub(crate) fn integer(&mut self, number: impl TryInto<i64>) -> Result<(), Stop> {
+        writer::integer(self.out, number.try_into().unwrap_or(i64::MAX));
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn bulk(&mut self, bytes: &[u8]) -> Result<(), Stop> {
+        writer::bulk(self.out, bytes);
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn null(&mut self) -> Result<(), Stop> {
+        writer::null(self.out, self.protocol);
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn bulk_or_null(&mut self, bytes: Option<&[u8]>) -> Result<(), Stop> {
+        match bytes {
+            Some(bytes) => self.bulk(bytes),
+            None => self.null(),
+        }
+    }
+}
+
+/// One run of a data command.
+pub(crate) struct Call<'a> {
+    pub(crate) row: &'static Row,
+    /// The command's name comes first. Routing has checked their number against the row's arity.
+    pub(crate) args: Args<'a>,
+    pub(crate) key: Draft<'a>,
+    pub(crate) reply: ReplyWriter<'a>,
+    pub(crate) scope: Scope<'a>,
+}
+
+impl Call<'_> {
+    /// The argument at an index, as an integer.
+    pub(crate) fn integer(&self, index: usize) -> Result<i64, Stop> {
+        Ok(parse_integer(self.args[index]).ok_or(NOT_AN_INTEGER)?)
+    }
+
+    /// Runs another command on the same key and appends its reply, as MULTI and EVAL do.
+    pub(crate) fn run_nested(&mut self, row: &'static Row, args: Args<'_>) -> Result<(), NotLoaded> {
+        let reply = ReplyWriter { out: self.reply.out, protocol: self.reply.protocol };
+        let change = run(row, args, &mut self.key, self.scope.reborrow(), reply)?;
+        self.key.apply(change, args);
+        Ok(())
+    }
+}
+
+/// Runs the handler of a data command. Appends its reply, which may be an error, and returns its change of the key.
+#[inline]
+pub(crate) fn run<'a>(
+    row: &'static Row,
+    args: Args<'a>,
+    source: &'a mut dyn Source,
+    scope: Scope<'a>,
+    reply: ReplyWriter<'a>,
+) -> Result<Change, NotLoaded> {
+    let command = row.data.as_ref().expect("only data commands are run on a key");
+    let reply_start = reply.out.len();
+    let mut call = Call { row, args, key: Draft::new(source, args, scope.now_ms), reply, scope };
+    if let Err(stop) = (command.handler)(&mut call) {
+        return stopped(stop, call.reply.out, reply_start);
+    }
+    match call.key.was_found() {
+        Some(true) if command.access == Access::Read => *call.scope.hits += 1,
+        Some(false) if command.access == Access::Read => *call.scope.misses += 1,
+        _ => {}
+    }
+    Ok(call.key.into_change())
+}
+
+/// Replaces the reply from `reply_start` on by the error of a run that has stopped.
+#[cold]
+pub(crate) fn stopped(stop: Stop, out: &mut Vec<u8>, reply_start: usize) -> Result<Change, NotLoaded> {
+    out.truncate(reply_start);
+    let Stop::Error(text) = stop else { return Err(NotLoaded) };
+    writer::error(out, &text);
+    Ok(Change::None)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,234 @@
+//! A key as a command sees it: the stored value, and the change that the command has made so far.
+//!
+//! A draft is itself a [`Source`]. So the commands of a transaction, of a script or of one Paxos round each see the
+//! changes of those before them, and the executor writes the result once.
+//!
+//! Invariant: no other client sees a change before the executor writes it.
+
+use smallvec::SmallVec;
+
+use super::Args;
+use super::call::Stop;
+use super::data::{Version, has_expired};
+
+/// A value that a command has computed. Numbers need no allocation.
+pub(crate) type Computed = SmallVec<[u8; 24]>;
+
+/// A value that has not expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Value<'a> {
+    pub(crate) bytes: &'a [u8],
+    /// In Unix milliseconds; 0 for never.
+    pub(crate) expires_at_ms: u64,
+}
+
+/// The facts of an existing key that need no read of its value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Metadata {
+    /// In Unix milliseconds; 0 for never.
+    pub(crate) expires_at_ms: u64,
+    /// An estimate of the size of its record.
+    pub(crate) record_bytes: usize,
+}
+
+/// The stored state of one key. `None` means that the key does not exist or has expired.
+pub(crate) trait Source {
+    fn value(&mut self) -> Result<Option<Value<'_>>, Stop>;
+
+    /// The value without its expiry, which some sources find faster.
+    fn bytes(&mut self) -> Result<Option<&[u8]>, Stop> {
+        Ok(self.value()?.map(|value| value.bytes))
+    }
+
+    fn metadata(&mut self) -> Result<Option<Metadata>, Stop>;
+
+    /// The version that WATCH compares; empty if the key does not exist.
+    fn version(&mut self) -> Result<Version, Stop>;
+}
+
+/// A key that was not loaded. Only a blind write runs to its end on it.
+pub(crate) struct Unloaded;
+
+impl Source for Unloaded {
+    fn value(&mut self) -> Result<Option<Value<'_>>, Stop> {
+        Err(Stop::NotLoaded)
+    }
+
+    fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
+        Err(Stop::NotLoaded)
+    }
+
+    fn version(&mut self) -> Result<Version, Stop> {
+        Err(Stop::NotLoaded)
+    }
+}
+
+/// The bytes of a new value.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum NewValue {
+    /// The command's argument at this index, which saves a copy.
+    Argument(usize),
+    /// Bytes that replace the value.
+    Copied(Computed),
+    /// Bytes that the command computed from the stored value.
+    Derived(Computed),
+}
+
+impl NewValue {
+    /// `args` are those of the command that made the change.
+    #[inline]
+    pub(crate) fn bytes<'a>(&'a self, args: Args<'a>) -> &'a [u8] {
+        match self {
+            Self::Argument(index) => args[*index],
+            Self::Copied(bytes) | Self::Derived(bytes) => bytes,
+        }
+    }
+}
+
+/// The effect of one or more commands on their key. Its expiry is 0 for never, or lies in the future.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum Change {
+    #[default]
+    None,
+    /// The stored value gets this expiry.
+    Expiry(u64),
+    Set {
+        value: NewValue,
+        expires_at_ms: u64,
+    },
+    Delete,
+}
+
+/// A key and its pending change.
+pub(crate) struct Draft<'a> {
+    source: &'a mut dyn Source,
+    args: Args<'a>,
+    now_ms: u64,
+    change: Change,
+    was_found: Option<bool>,
+}
+
+impl<'a> Draft<'a> {
+    #[inline]
+    pub(crate) fn new(source: &'a mut dyn Source, args: Args<'a>, now_ms: u64) -> Self {
+        Self { source, args, now_ms, change: Change::None, was_found: None }
+    }
+
+    /// The key's string.
+    #[inline]
+    pub(crate) fn string(&mut self) -> Result<Option<&[u8]>, Stop> {
+        let bytes = match &self.change {
+            Change::None | Change::Expiry(_) => self.source.bytes()?,
+            Change::Set { value, .. } => Some(value.bytes(self.args)),
+            Change::Delete => None,
+        };
+        self.was_found = Some(bytes.is_some());
+        Ok(bytes)
+    }
+
+    /// The key's metadata. Unlike [`Draft::string`] it seldom needs the disk.
+    #[inline]
+    pub(crate) fn describe(&mut self) -> Result<Option<Metadata>, Stop> {
+        let metadata = self.metadata()?;
+        self.was_found = Some(metadata.is_some());
+        Ok(metadata)
+    }
+
+    /// Sets the key to the argument at an index. An expiry in the past deletes the key instead.
+    #[inline]
+    pub(crate) fn set_to_argument(&mut self, index: usize, expires_at_ms: u64) {
+        self.change = match has_expired(expires_at_ms, self.now_ms) {
+            true => Change::Delete,
+            false => Change::Set { value: NewValue::Argument(index), expires_at_ms },
+        };
+    }
+
+    /// Replaces the string by one that `compute` derives from it. The expiry stays.
+    #[inline]
+    pub(crate) fn update(&mut self, compute: impl FnOnce(Option<&[u8]>) -> Result<Computed, Stop>) -> Result<(), Stop> {
+        let old = self.value()?;
+        let expires_at_ms = old.map_or(0, |old| old.expires_at_ms);
+        let bytes = compute(old.map(|old| old.bytes))?;
+        self.apply(Change::Set { value: NewValue::Derived(bytes), expires_at_ms }, &[]);
+        Ok(())
+    }
+
+    /// Sets the expiry of a key that exists, 0 for never. An expiry in the past deletes the key.
+    pub(crate) fn set_expiry(&mut self, expires_at_ms: u64) {
+        match &mut self.change {
+            _ if has_expired(expires_at_ms, self.now_ms) => self.delete(),
+            Change::None | Change::Expiry(_) => self.change = Change::Expiry(expires_at_ms),
+            Change::Set { expires_at_ms: expiry, .. } => *expiry = expires_at_ms,
+            Change::Delete => unreachable!("a deleted key gets no expiry"),
+        }
+    }
+
+    pub(crate) fn delete(&mut self) {
+        self.change = Change::Delete;
+    }
+
+    /// Drops the pending change.
+    pub(crate) fn discard(&mut self) {
+        self.change = Change::None;
+    }
+
+    /// Adds the change of a command with these arguments, which has run with this draft as its source.
+    #[inline]
+    pub(crate) fn apply(&mut self, change: Change, args: Args<'_>) {
+        let is_replaced =
+            !matches!(self.change, Change::None | Change::Expiry(_) | Change::Set { value: NewValue::Derived(_), .. });
+        match change {
+            Change::None => {}
+            Change::Expiry(expires_at_ms) => self.set_expiry(expires_at_ms),
+            Change::Delete => self.delete(),
+            Change::Set { value, expires_at_ms } => {
+                let value = match value {
+                    NewValue::Argument(index) => NewValue::Copied(Computed::from_slice(args[index])),
+                    NewValue::Derived(bytes) if is_replaced => NewValue::Copied(bytes),
+                    owned => owned,
+                };
+                self.change = Change::Set { value, expires_at_ms };
+            }
+        }
+    }
+
+    /// Whether the key existed when the command read it; `None` if it has not read it.
+    #[inline]
+    pub(super) fn was_found(&self) -> Option<bool> {
+        self.was_found
+    }
+
+    #[inline]
+    pub(crate) fn into_change(self) -> Change {
+        self.change
+    }
+}
+
+impl Source for Draft<'_> {
+    #[inline]
+    fn value(&mut self) -> Result<Option<Value<'_>>, Stop> {
+        Ok(match self.change {
+            Change::None => self.source.value()?,
+            Change::Expiry(expires_at_ms) => self.source.bytes()?.map(|bytes| Value { bytes, expires_at_ms }),
+            Change::Set { ref value, expires_at_ms } => Some(Value { bytes: value.bytes(self.args), expires_at_ms }),
+            Change::Delete => None,
+        })
+    }
+
+    #[inline]
+    fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
+        Ok(match self.change {
+            Change::None => self.source.metadata()?,
+            Change::Expiry(expires_at_ms) => self.source.metadata()?.map(|old| Metadata { expires_at_ms, ..old }),
+            Change::Set { ref value, expires_at_ms } => {
+                Some(Metadata { expires_at_ms, record_bytes: value.bytes(self.args).len() })
+            }
+            Change::Delete => None,
+        })
+    }
+
+    fn version(&mut self) -> Result<Version, Stop> {
+        assert!(self.change == Change::None, "a pending change has no version");
+        self.source.version()
+    }
+}

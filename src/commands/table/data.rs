@@ -1,0 +1,113 @@
+//! The part of a row that makes it a data command: its handler and its access class.
+//!
+//! The access class decides how a cluster runs the command, and which promise the manual prints for it.
+
+use super::{Promise, Row};
+use crate::commands::Args;
+use crate::commands::call::Handler;
+
+/// How a data command uses its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Only reads: a quorum read.
+    Read,
+    /// Writes without reading: a quorum write.
+    Overwrite,
+    /// Deletes. A CASPaxos round while a majority answers, else a quorum read and a quorum write.
+    Delete,
+    /// Sets or keeps an expiry. It runs as `Delete` does, because sessions need it while machines are away.
+    Expiry,
+    /// Writes depending on what it reads: a CASPaxos round, refused without a majority.
+    Exact,
+}
+
+impl Access {
+    pub(super) const fn promise(self) -> Promise {
+        match self {
+            Self::Read => Promise::Read,
+            Self::Overwrite => Promise::Overwrite,
+            Self::Delete => Promise::Delete,
+            Self::Expiry => Promise::Expiry,
+            Self::Exact => Promise::Exact,
+        }
+    }
+}
+
+/// Options, any of which gives a command this access class.
+pub(crate) type OptionAccess = (&'static [&'static str], Access);
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct DataCommand {
+    pub(crate) handler: Handler,
+    /// The access class without options.
+    pub(crate) access: Access,
+    /// The first entry that matches counts.
+    pub(super) options: &'static [OptionAccess],
+    /// Of a command that holds other commands: computes the access class instead.
+    pub(super) classify: Option<fn(Args<'_>) -> Access>,
+}
+
+impl Row {
+    /// The access class of a data command with these arguments, whose number was checked; `None` of other commands.
+    #[inline]
+    pub(crate) fn access_class(&self, args: Args<'_>) -> Option<Access> {
+        let command = self.data.as_ref()?;
+        Some(match command.classify {
+            Some(classify) => classify(args),
+            None => self.deciding_option(args).map_or(command.access, |(_, access)| access),
+        })
+    }
+
+    /// The option among the arguments that changes the command's access class, and that class.
+    #[inline]
+    pub(crate) fn deciding_option(&self, args: Args<'_>) -> Option<(&'static str, Access)> {
+        let given = args.get(usize::from(self.arity.unsigned_abs())..).filter(|given| !given.is_empty())?;
+        let is_given = |name: &&&str| given.iter().any(|option| option.eq_ignore_ascii_case(name.as_bytes()));
+        let mut options = self.data.as_ref()?.options.iter();
+        options.find_map(|(names, access)| Some((*names.iter().find(is_given)?, *access)))
+    }
+
+    /// The options with which the command promises something else than [`Row::promise`], in words.
+    pub fn promises_by_option(&self) -> impl Iterator<Item = (String, Promise)> {
+        let derived = self.data.iter().flat_map(|command| command.options);
+        let derived = derived.map(|(names, access)| (names.join(" or "), access.promise()));
+        derived.chain(self.promise_with.iter().map(|(option, promise)| ((*option).to_owned(), *promise)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::table;
+
+    #[test]
+    fn options_change_the_access_class() {
+        let cases = [
+            ("GET k", Access::Read),
+            ("SET k v", Access::Overwrite),
+            ("SET k nx", Access::Overwrite),
+            ("SET k v EX 5", Access::Overwrite),
+            ("SET k v nx", Access::Exact),
+            ("SET k v PX 5 XX", Access::Exact),
+            ("SET k v KEEPTTL", Access::Expiry),
+            ("SET k v KEEPTTL get", Access::Exact),
+            ("GETEX k", Access::Read),
+            ("GETEX k PERSIST", Access::Expiry),
+            ("INCR k", Access::Exact),
+            ("DEL k", Access::Delete),
+        ];
+        for (text, expected) in cases {
+            let args: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
+            assert_eq!(table::lookup(args[0]).unwrap().access_class(&args), Some(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_commands_that_may_write_have_a_writing_access_class() {
+        for row in table::all().flat_map(|row| std::iter::once(row).chain(row.subcommands)) {
+            let Some(command) = &row.data else { continue };
+            assert_eq!(command.access != Access::Read || !command.options.is_empty(), row.writes(), "{}", row.name);
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! The executor: gives a command its turn in its key queue, and picks the back end that runs it.
+//!
+//! ```text
+//! command ─▶ key queue ─┬─ a node without peers ────▶ standalone: the engine
+//!                       ├─ read, blind write, DYN ──▶ quorum: R or W replicas
+//!                       └─ exact, delete, expiry ───▶ paxos: a CASPaxos round
+//! ```
+//!
+//! Every back end loads the key, runs the command's handler, writes its change and then replies.
+
+use annulus_cluster::effect::Failure;
+use annulus_engine::Disk;
+use annulus_net::resp::writer;
+
+use super::key_queue::{Mode, Position, QueueId, Waiting};
+use super::quorum::timeout_us;
+use super::request::{Parked, Reply, ReplyTo, Request};
+use super::{Answers, Execution, Fetched};
+use crate::commands::call::{self, NotLoaded, ReplyWriter};
+use crate::commands::draft::{Change, Source, Unloaded};
+use crate::commands::failures;
+use crate::commands::table::{Access, Command, Route};
+use crate::limits;
+use crate::node::logging::panics;
+use crate::shard::core::Core;
+
+/// Why a command cannot start now. Nothing has happened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Blocked {
+    /// An earlier command of its connection on its key has not ended.
+    Behind,
+    /// The engine's buffers are full, or too many requests are in flight.
+    NoRoom,
+}
+
+/// Runs a command's handler on a source, and appends its reply.
+#[inline]
+pub(super) fn run_handler(
+    core: &mut Core,
+    request: &Request<'_>,
+    source: &mut dyn Source,
+    out: &mut Vec<u8>,
+) -> Result<Change, NotLoaded> {
+    panics::enter_command(request.row.name);
+    let scope = core.scope(Some(request.the_key().bytes));
+    call::run(request.row, request.args, source, scope, ReplyWriter { out, protocol: request.protocol })
+}
+
+impl<D: Disk> Execution<D> {
+    /// Runs a command on one key that has just arrived.
+    #[inline]
+    pub(super) fn run_on_key(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Reply {
+        // Two cores that stamp for one partition would give one dot to two writes.
+        assert_eq!(core.map.core_of(request.partition), core.number, "one core runs the commands of a partition");
+        match self.start(core, request, Position::Last, None, to, out) {
+            Ok(reply) => reply,
+            Err(Blocked::Behind) if self.has_room_to_wait() => {
+                let waiting = Waiting { command: request.park(to), since_us: core.now_us() };
+                self.queues.wait(request.queue(), waiting, Position::Last);
+                Reply::Later
+            }
+            Err(Blocked::Behind | Blocked::NoRoom) => self.stall(request.park(to)),
+        }
+    }
+
+    pub(super) fn has_room_to_wait(&self) -> bool {
+        self.queues.waiting_bytes() + self.proposers.waiting_bytes() < limits::QUEUED_COMMAND_BYTES_MAX
+    }
+
+    /// Starts a command on its back end. `fetched` is the record that its last run had to wait for.
+    #[inline]
+    fn start(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        position: Position,
+        fetched: Option<&Fetched>,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Result<Reply, Blocked> {
+        if !self.is_standalone(core, request) {
+            return self.start_replicated(core, request, position, to, out);
+        }
+        if !self.queues.is_free(request.queue(), position) {
+            return Err(Blocked::Behind);
+        }
+        self.run_standalone(core, request, fetched, to, out)
+    }
+
+    /// The engine knows neither other nodes nor contexts, nor a round that a client with contexts has begun.
+    #[inline]
+    fn is_standalone(&self, core: &Core, request: &Request<'_>) -> bool {
+        core.cluster.is_alone
+            && request.row.route != Route::Protocol
+            && !request.carries_context()
+            && !self.proposers.has(request.the_key().hash)
+    }
+
+    fn start_replicated(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        position: Position,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Result<Reply, Blocked> {
+        if !self.has_room() || position == Position::Last && !self.has_room_to_wait() {
+            return Err(Blocked::NoRoom);
+        }
+        let access = request.row.access_class(request.args);
+        let wanted = match access {
+            Some(Access::Read) if !request.carries_context() => Mode::Read,
+            Some(Access::Delete | Access::Expiry | Access::Exact) => Mode::Round,
+            // A reply with a context needs a request of its own.
+            Some(Access::Read | Access::Overwrite) | None => Mode::Write,
+        };
+        let mode = self.queues.start(request.queue(), wanted, position).ok_or(Blocked::Behind)?;
+        let reply = match access {
+            None => self.run_dynamo(core, request, to, out),
+            Some(Access::Read) if mode != Mode::Round && request.command() == Command::Get => {
+                self.get(core, request, to)
+            }
+            Some(access) => self.run_unloaded(core, request, (access, mode), to, out),
+        };
+        if reply == Reply::Ready {
+            let superseded = self.queues.end(request.queue());
+            assert!(superseded.is_empty(), "only a write that is sent replaces others");
+        }
+        Ok(reply)
+    }
+
+    /// Runs a command without its key. That is enough for a blind write, and for an error in the arguments.
+    fn run_unloaded(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        (access, mode): (Access, Mode),
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Reply {
+        let reply_start = out.len();
+        let Ok(change) = run_handler(core, request, &mut Unloaded, out) else {
+            core.start_timing();
+            return match access {
+                Access::Read if mode != Mode::Round => self.read(core, request, to),
+                // A transaction whose first SET is refused goes on with the stored value.
+                Access::Overwrite => self.propose(core, request, Access::Exact, to, out),
+                _ => self.propose(core, request, access, to, out),
+            };
+        };
+        core.count_call(request.row, request.args, &out[reply_start..]);
+        if change == Change::None {
+            return Reply::Ready;
+        }
+        assert_eq!(access, Access::Overwrite, "{} reads its key before it writes", request.row.name);
+        self.write_blind(core, request, &change, &out[reply_start..], to);
+        Reply::Later
+    }
+
+    /// Ends a running command with a reply, which the blind writes that it has replaced get too.
+    pub(super) fn finish(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        id: QueueId,
+        to: ReplyTo,
+        reply: &[u8],
+    ) {
+        for to in self.queues.end(id).into_iter().chain([to]) {
+            answers.reply(core, to, reply);
+        }
+    }
+
+    /// Ends a running command with an error. Commands that have waited behind it for two timeouts are refused: each would
+    /// else wait for its own timeout, and a long pipeline would hang for minutes.
+    pub(super) fn fail(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        id: QueueId,
+        to: ReplyTo,
+        failure: Failure,
+    ) {
+        self.finish(core, answers, id, to, &failures::reply(failure));
+        let overdue_us = core.now_us().saturating_sub(2 * timeout_us(core));
+        while self.queues.waiting(id).next().is_some_and(|first| first.since_us < overdue_us) {
+            let refused = self.queues.take_first(id).expect("it waits");
+            answers.reply(core, refused.command.to, &failures::reply(Failure::NoReplicas));
+        }
+    }
+
+    /// Starts the commands whose turn has come.
+    pub(super) fn resume_queues(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        for _ in 0..self.queues.ready_count() {
+            let Some(id) = self.has_room().then(|| self.queues.next_ready()).flatten() else { return };
+            self.resume(core, answers, id, None);
+        }
+    }
+
+    /// Starts the commands of a queue, as far as they may. `fetched` is the record that the first one has waited for.
+    pub(super) fn resume(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        id: QueueId,
+        mut fetched: Option<&Fetched>,
+    ) {
+        core.start_timing();
+        if !core.cluster.is_alone {
+            self.supersede_writes(core, id);
+        }
+        while let Some(first) = self.queues.take_first(id) {
+            let (to, fetched, mut blocked) = (first.command.to, fetched.take(), None);
+            answers.answer(core, to, |core, out| {
+                let started =
+                    first.command.with(|request| self.start(core, request, Position::First, fetched, to, out));
+                started.unwrap_or_else(|why| {
+                    blocked = Some(why);
+                    Reply::Later
+                })
+            });
+            if let Some(why) = blocked {
+                self.queues.wait(id, first, Position::First);
+                if why == Blocked::NoRoom {
+                    self.queues.retry_later(id);
+                }
+                return;
+            }
+        }
+    }
+
+    /// Skips the blind writes at the front of a queue that the next command replaces.
+    fn supersede_writes(&mut self, core: &mut Core, id: QueueId) {
+        if self.queues.waiting(id).nth(1).is_none() || !self.queues.is_idle(id) {
+            return;
+        }
+        let consistency = self.queues.waiting(id).next().map(|first| first.command.asker.consistency);
+        let is_alike = |waiting: &&Waiting| Some(waiting.command.asker.consistency) == consistency;
+        let mut out = Vec::new();
+        let alike = self.queues.waiting(id).take_while(is_alike);
+        let writes = alike.take_while(|waiting| is_plain_set(core, &waiting.command, &mut out)).count();
+        for _ in 1..writes {
+            let first = &self.queues.waiting(id).next().expect("it was counted").command;
+            core.count_call(first.row, &first.arguments(), writer::OK);
+            self.queues.supersede_first(id);
+        }
+    }
+}
+
+/// Whether a command replaces its key without reading it, and replies with a bare OK.
+fn is_plain_set(core: &mut Core, command: &Parked, out: &mut Vec<u8>) -> bool {
+    out.clear();
+    command.with(|request| {
+        request.row.access_class(request.args) == Some(Access::Overwrite)
+            && request.command() != Command::Exec
+            && !request.carries_context()
+            && run_handler(core, request, &mut Unloaded, out).is_ok_and(|change| change != Change::None)
+            && out == writer::OK
+    })
+}

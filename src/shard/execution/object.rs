@@ -1,0 +1,125 @@
+//! A key as its replicas returned it, and the write that follows from a command's change.
+//!
+//! Of several siblings the key's value is the newest that is neither a tombstone nor expired. A value's age is its
+//! *birth*: the dot of the write that created it, which later writes keep as their value dot (rule S10). So a rewrite
+//! of an old value neither hides a concurrent SET nor escapes a FLUSHALL.
+
+use std::borrow::Cow;
+
+use annulus_cluster::mutation::{Mutation, mutated};
+use annulus_object::{Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, shown};
+
+use crate::commands::Args;
+use crate::commands::call::Stop;
+use crate::commands::data::{Version, version_of};
+use crate::commands::draft::{Change, Metadata, Source, Value};
+
+/// A merged object. Its bytes were checked, and are empty where no replica has the key.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ReadObject<'a> {
+    view: Option<ObjectView<'a>>,
+    shown: Option<SiblingRef<'a>>,
+    now_ms: u64,
+}
+
+impl<'a> ReadObject<'a> {
+    #[inline]
+    pub(super) fn new(bytes: &'a [u8], now_ms: u64) -> Self {
+        let view = (!bytes.is_empty()).then(|| ObjectView::checked_before(bytes));
+        Self { view, shown: view.and_then(|view| shown(view.siblings(), now_ms)), now_ms }
+    }
+
+    fn siblings(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
+        self.view.into_iter().flat_map(ObjectView::siblings)
+    }
+
+    /// The sibling that holds the key's value.
+    pub(super) fn shown(&self) -> Option<SiblingRef<'a>> {
+        self.shown
+    }
+
+    /// The context of a write that replaces the object.
+    pub(super) fn context(&self) -> Context {
+        self.view.map(|view| view.context().to_context()).unwrap_or_default()
+    }
+
+    pub(super) fn covers(&self, dot: Dot) -> bool {
+        self.view.is_some_and(|view| view.context().covers(dot))
+    }
+
+    /// The dot of the latest sibling, tombstones included.
+    pub(super) fn latest(&self) -> Option<Dot> {
+        self.view?.latest().map(|latest| latest.dot)
+    }
+
+    /// Whether a sibling has a value that is not shown: an older one, or one that has expired.
+    pub(super) fn has_hidden_values(&self) -> bool {
+        self.siblings().filter(|sibling| sibling.value.is_some()).count() > usize::from(self.shown.is_some())
+    }
+
+    /// The write that makes the shown value the only sibling.
+    pub(super) fn rewrite(&self) -> Write<'a> {
+        self.shown.map_or(Write::DELETE, |shown| Write {
+            value: shown.value,
+            expires_at_ms: shown.expires_at_ms,
+            value_dot: Some(shown.made_by()),
+        })
+    }
+
+    /// The write for a change of this object, if it needs one. A new value gets the given birth, or else its own.
+    pub(super) fn write_of(&self, change: &'a Change, birth: Option<Dot>) -> Option<Write<'a>> {
+        match change {
+            Change::None => None,
+            Change::Expiry(expires_at_ms) => Some(Write { expires_at_ms: *expires_at_ms, ..self.rewrite() }),
+            Change::Set { .. } => Some(Write { value_dot: birth, ..blind_write(change, &[]) }),
+            // A value that has expired by this node's clock may be alive by another's.
+            Change::Delete => self.siblings().any(|sibling| sibling.value.is_some()).then_some(Write::DELETE),
+        }
+    }
+}
+
+/// The write for a change that a command with these arguments made without reading its key.
+#[inline]
+pub(super) fn blind_write<'a>(change: &'a Change, args: Args<'a>) -> Write<'a> {
+    match change {
+        Change::Set { value, expires_at_ms } => Write::value(value.bytes(args), *expires_at_ms),
+        Change::Delete => Write::DELETE,
+        Change::None | Change::Expiry(_) => unreachable!("a blind write replaces the value"),
+    }
+}
+
+/// The object with those values expired that were born before a FLUSHALL and rewritten during it. The engine drops a
+/// version by its own dot, so it still has these; `purge` deletes them.
+#[inline]
+pub(super) fn without_flushed(bytes: &[u8], flushed_to: Clock) -> Cow<'_, [u8]> {
+    if flushed_to == Clock::ZERO || bytes.is_empty() || mutated(Mutation::FlushIgnoresBirth) {
+        return Cow::Borrowed(bytes);
+    }
+    let view = ObjectView::checked_before(bytes);
+    let is_flushed = |sibling: &SiblingRef<'_>| sibling.value.is_some() && sibling.made_by().clock <= flushed_to;
+    if !view.siblings().any(|sibling| is_flushed(&sibling)) {
+        return Cow::Borrowed(bytes);
+    }
+    let expire = |sibling| if is_flushed(&sibling) { SiblingRef { expires_at_ms: 1, ..sibling } } else { sibling };
+    let mut encoded = Vec::with_capacity(bytes.len());
+    encode_object(&view.context().to_context(), view.siblings().map(expire), &mut encoded);
+    Cow::Owned(encoded)
+}
+
+impl Source for ReadObject<'_> {
+    fn value(&mut self) -> Result<Option<Value<'_>>, Stop> {
+        Ok(self.shown.map(|shown| Value { bytes: shown.value.unwrap_or_default(), expires_at_ms: shown.expires_at_ms }))
+    }
+
+    fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
+        let record_bytes = self.view.map_or(0, |view| view.bytes().len());
+        Ok(self.shown.map(|shown| Metadata { expires_at_ms: shown.expires_at_ms, record_bytes }))
+    }
+
+    fn version(&mut self) -> Result<Version, Stop> {
+        Ok(version_of(self.siblings(), self.now_ms))
+    }
+}
+
+#[cfg(test)]
+mod tests;

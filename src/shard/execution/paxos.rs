@@ -1,0 +1,496 @@
+//! The CASPaxos back end (Rystsov, "CASPaxos: Replicated State Machines without logs", 2018): the commands of a round.
+//! The protocol's side, with ballots and acceptors, is [`annulus_cluster::promises`].
+//!
+//! ```text
+//! wait ─▶ prepare: a majority returns the key ─▶ run the commands ─▶ accept: a majority stores the result ─▶ reply
+//!            ▲────────────── a higher ballot came first, and nothing was sent ──────────┘
+//! ```
+//!
+//! A core runs one round for a key at a time. The commands that wait when it begins share it, so a hot counter pays for
+//! one round per batch. A command that arrives later waits for the next round: the read of this one may miss a write
+//! that was acknowledged before that command began.
+//!
+//! Without a majority, deletes and expiry commands go on in a round of a quorum read and a quorum write, and so do
+//! exact commands under `relaxed-commands`. Such a round excludes only the other commands of this core.
+//!
+//! Invariant: the commands of a key run in the order in which they came here, and none runs again once its write was sent.
+
+use std::collections::VecDeque;
+
+use annulus_cluster::effect::{Failure, Reach};
+use annulus_cluster::event::{Event, Get, Put};
+use annulus_cluster::ids::ClientToken;
+use annulus_cluster::mutation::{Mutation, mutated};
+use annulus_cluster::promises::are_enough;
+use annulus_cluster::route::Routes;
+use annulus_engine::Disk;
+use annulus_object::{Dot, KeyMap, Write};
+
+use super::executor::run_handler;
+use super::object::ReadObject;
+use super::own_writes::OwnWrite;
+use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, quorum, timeout_us};
+use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
+use super::{Answers, Execution};
+use crate::commands::draft::{Change, Draft, NewValue, Source};
+use crate::commands::table::refusals::{OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
+use crate::commands::table::{self, Access, Command};
+use crate::commands::unit;
+use crate::limits;
+use crate::shard::core::Core;
+
+/// Rounds that the first command of a key tries at most.
+const TRIES_MAX: u8 = 64;
+/// How long one try lasts while no majority answers. Between two tries, commands that need none get their turn.
+const TRY_WITHOUT_MAJORITY_US: u64 = 20_000;
+
+/// A blind write that a replica stored beside versions which it did not cover.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Conflict {
+    pub(super) own: OwnWrite,
+    /// The newest of those versions.
+    pub(super) newest: Dot,
+}
+
+impl Conflict {
+    /// Whether a value with this birth may be older than the write, and is shown in its place.
+    fn is_hidden_by(&self, birth: Dot) -> bool {
+        birth != self.own.dot && birth.clock <= self.newest.clock && !mutated(Mutation::HiddenSetStays)
+    }
+
+    /// Whether no reader can ever be shown one of those versions instead of the write.
+    fn is_harmless(&self) -> bool {
+        self.newest.clock < self.own.dot.clock && self.own.absent_from_ms == 0
+    }
+}
+
+/// The job of a task.
+#[derive(Debug, Clone, Copy)]
+enum Job {
+    /// Run a client's command.
+    Run(Access),
+    /// Replace the siblings of a blind write, which has its reply already.
+    Resolve(Conflict),
+    /// Delete a value that a FLUSHALL has removed. No client waits.
+    Purge,
+}
+
+/// A command in a round, or waiting for one.
+#[derive(Debug)]
+struct Task {
+    command: Parked,
+    job: Job,
+    /// It needs the stored key itself, for its version or its context.
+    is_solo: bool,
+    /// It is refused where no majority answers.
+    needs_majority: bool,
+    reply: ReplyBytes,
+}
+
+/// The tasks of one key that are in no round yet.
+#[derive(Debug, Default)]
+struct Proposer {
+    waiting: VecDeque<Task>,
+    /// Rounds that the first task has tried, and until when it tries more.
+    tries: u8,
+    deadline_us: u64,
+}
+
+/// A read and a write for some tasks of one key.
+#[derive(Debug)]
+pub(super) struct Round {
+    hash: u128,
+    tasks: VecDeque<Task>,
+    is_paxos: bool,
+    /// Its only task has told the key's version, which the round's own write replaces.
+    tells_old_version: bool,
+}
+
+/// The keys of a core that have a round, in flight or due.
+#[derive(Debug, Default)]
+pub(super) struct Proposers {
+    keys: KeyMap<Proposer>,
+    /// Keys whose next round begins at the end of the event-loop iteration, so that its commands share it.
+    due: VecDeque<u128>,
+    /// Bytes of the commands of all tasks.
+    bytes: usize,
+    purges: usize,
+}
+
+impl Proposers {
+    #[inline]
+    pub(super) fn has(&self, hash: u128) -> bool {
+        !self.keys.is_empty() && self.keys.contains_key(&hash)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn due_count(&self) -> usize {
+        self.due.len()
+    }
+
+    #[inline]
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Purges that have not ended.
+    pub(super) fn purge_count(&self) -> usize {
+        self.purges
+    }
+
+    fn push(&mut self, task: Task) {
+        let hash = task.command.key_hash().expect("a task has a key");
+        self.bytes += task.command.bytes();
+        let proposer = self.keys.entry(hash).or_insert_with(|| {
+            self.due.push_back(hash);
+            Proposer::default()
+        });
+        proposer.waiting.push_back(task);
+    }
+
+    fn of(&mut self, hash: u128) -> &mut Proposer {
+        self.keys.get_mut(&hash).expect("a key has its proposer until its last round has ended")
+    }
+
+    /// Lets tasks wait again, before all others.
+    fn put_back(&mut self, hash: u128, tasks: VecDeque<Task>) {
+        let waiting = &mut self.of(hash).waiting;
+        tasks.into_iter().rev().for_each(|task| waiting.push_front(task));
+    }
+
+    /// A key's first tasks were answered.
+    fn go_on(&mut self, hash: u128) {
+        let proposer = self.of(hash);
+        proposer.tries = 0;
+        match proposer.waiting.is_empty() {
+            true => drop(self.keys.remove(&hash)),
+            false => self.due.push_back(hash),
+        }
+    }
+}
+
+/// Whether a majority of the acceptors of a command's key answers.
+fn has_majority(core: &Core, command: &Parked) -> bool {
+    let view = &core.cluster.view;
+    view.routes.knows_claims() && are_enough(&*view.routes, view.own, command.partition, quorum(core, command.asker).n)
+}
+
+/// Whether a command replies with the value that it replaces.
+fn is_swap(request: &Request<'_>) -> bool {
+    let option = request.row.deciding_option(request.args).map(|(name, _)| name);
+    matches!(request.command(), Command::GetSet | Command::GetDel) || option == Some("GET")
+}
+
+/// Whether an exact command may go on without CASPaxos. Before that existed, a key with one copy could be swapped.
+fn may_relax(core: &Core, request: &Request<'_>) -> bool {
+    let view = &core.cluster.view;
+    core.runtime.relaxed_commands || !view.routes.knows_claims() && view.wanted == 1 && is_swap(request)
+}
+
+/// Refuses an exact command because a member's version has no CASPaxos.
+#[cold]
+fn refuse_beside_old_member(request: &Request<'_>, out: &mut Vec<u8>) {
+    let option = request.row.deciding_option(request.args).map(|(name, _)| format!(" {name}"));
+    let title = match request.command() {
+        Command::Exec => "A transaction that depends on a key's value".to_owned(),
+        _ => request.row.title() + &option.unwrap_or_default(),
+    };
+    table::refuse(out, &title, if is_swap(request) { &OLD_MEMBER_OR_RELAXED } else { &OLD_MEMBER });
+}
+
+impl<D: Disk> Execution<D> {
+    /// Lets a command run in a round of its key.
+    pub(super) fn propose(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        access: Access,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Reply {
+        let needs_majority = access == Access::Exact && !may_relax(core, request);
+        if needs_majority && !core.cluster.view.routes.knows_claims() {
+            let reply_start = out.len();
+            refuse_beside_old_member(request, out);
+            core.count_call(request.row, request.args, &out[reply_start..]);
+            return Reply::Ready;
+        }
+        let is_solo = request.carries_context() || request.command() == Command::Exec && unit::watches(request.args);
+        let (command, reply) = (request.park(to), ReplyBytes::new());
+        self.proposers.push(Task { command, job: Job::Run(access), is_solo, needs_majority, reply });
+        Reply::Later
+    }
+
+    /// Holds back the reply of a blind write until a round has made it replace the versions that were there before it.
+    pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, conflict: Conflict) {
+        let job = Job::Resolve(conflict);
+        self.proposers.push(Task { command, job, is_solo: false, needs_majority: false, reply });
+    }
+
+    /// Lets a round delete the values of a request's key that a FLUSHALL has removed.
+    pub(super) fn purge(&mut self, request: &Request<'_>) {
+        let (command, reply) = (request.park(ReplyTo::Nobody), ReplyBytes::new());
+        self.proposers.purges += 1;
+        self.proposers.push(Task { command, job: Job::Purge, is_solo: false, needs_majority: false, reply });
+    }
+
+    /// Begins the rounds that are due, as far as there is room.
+    pub(super) fn begin_rounds(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        while self.proposers.due_count() > 0 && self.has_room_for(1) {
+            let hash = self.proposers.due.pop_front().expect("it was counted");
+            self.begin_round(core, answers, hash);
+        }
+    }
+
+    fn begin_round(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128) {
+        let proposer = self.proposers.of(hash);
+        let first = proposer.waiting.front().expect("a key is due while a task waits");
+        let has_majority = has_majority(core, &first.command);
+        let in_the_way = || {
+            let last_with_waiting =
+                || proposer.waiting.iter().rposition(|task| self.queues.has_waiting(task.command.queue()));
+            proposer.waiting.iter().position(|task| !task.needs_majority).or_else(|| Some(last_with_waiting()? + 1))
+        };
+        if !has_majority && let Some(count @ 1..) = in_the_way() {
+            // These would keep a command waiting that can be served.
+            for task in proposer.waiting.drain(..count).collect::<Vec<_>>() {
+                self.fail_task(core, answers, &task, Failure::NoReplicas);
+            }
+            return self.proposers.go_on(hash);
+        }
+        let is_bypass = matches!(first.job, Job::Run(Access::Delete)) && mutated(Mutation::DeleteWithoutPaxos);
+        let is_paxos = (has_majority || first.needs_majority) && !is_bypass;
+        if proposer.tries == 0 {
+            proposer.deadline_us = core.now_us() + timeout_us(core);
+        }
+        proposer.tries += 1;
+        let deadline_us = match (is_paxos, has_majority) {
+            (true, true) => proposer.deadline_us,
+            (true, false) => proposer.deadline_us.min(core.now_us() + TRY_WITHOUT_MAJORITY_US),
+            (false, _) => core.now_us() + timeout_us(core),
+        };
+        let round =
+            Round { hash, tasks: take_batch(&mut proposer.waiting, is_paxos), is_paxos, tells_old_version: false };
+        let token = round.tasks[0].command.with(|request| {
+            let token = self.operations.begin_round(request, WriteFacts::default());
+            let own = self.own_write(core, request.asker.client, hash);
+            let get = Get { deadline_us, ..get_request(core, token, request, own) };
+            self.tell(core, if is_paxos { Event::Claim(get) } else { Event::Get(get) });
+            token
+        });
+        self.operations.keep_round(token, round);
+    }
+
+    /// A round has read its key: runs its commands, and writes their change.
+    pub(super) fn on_round_read(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        (claim, mut round): (ClientToken, Round),
+        object: ReadObject<'_>,
+        reach: Reach,
+    ) {
+        let (hash, first) = (round.hash, &round.tasks[0].command);
+        if !round.is_paxos && has_majority(core, first) && !mutated(Mutation::DeleteWithoutPaxos) {
+            // The majority is back, so other nodes may run Paxos rounds on the key.
+            return self.retry(round);
+        }
+        let own = self.own_write(core, first.asker.client, hash);
+        if own.is_some_and(|own| misses_own_write(core, &object, reach, own)) {
+            self.release(core, claim, &round);
+            self.proposers.put_back(hash, round.tasks.split_off(1));
+            self.fail_task(core, answers, &round.tasks[0], Failure::ReadTimeout);
+            return self.proposers.go_on(hash);
+        }
+        if mutated(Mutation::LateCommandsShareRead) && !round.tasks[0].is_solo {
+            let waiting = &mut self.proposers.of(hash).waiting;
+            round.tasks.extend(std::iter::from_fn(|| waiting.pop_front_if(|task| !task.is_solo)));
+        }
+        let (change, birth) = self.run_tasks(core, &mut round, object);
+        let is_cleanup = round.tasks.iter().any(|task| !matches!(task.job, Job::Run(_)));
+        let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
+        // Only a write of this round proves that the state which its commands saw is committed.
+        let must_commit = round.is_paxos && reach != Reach::Owners && object.latest().is_some();
+        let changed = object.write_of(&change, birth);
+        let Some(write) = changed.or_else(|| (must_clean || must_commit).then(|| object.rewrite())) else {
+            self.release(core, claim, &round);
+            return self.end_round(core, answers, round, None);
+        };
+        let token = round.tasks[0].command.with(|request| {
+            let is_unit = request.command() == Command::Exec;
+            round.tells_old_version = changed.is_none() && is_unit && unit::tells_version(request.args);
+            self.write_round(core, request, (write, &object), round.is_paxos.then_some(claim))
+        });
+        self.operations.keep_round(token, round);
+    }
+
+    /// Runs the tasks of a round on one draft. Returns their change, and the birth of a value that it sets.
+    fn run_tasks(&mut self, core: &mut Core, round: &mut Round, object: ReadObject<'_>) -> (Change, Option<Dot>) {
+        core.start_timing();
+        let began_ns = (round.tasks.len() > 1).then(|| core.stopwatch_ns());
+        let (mut source, mut out, mut count) = (object, Vec::new(), 0);
+        let mut draft = Draft::new(&mut source, &[], core.now.unix_ms);
+        let mut birth = object.shown().map(|shown| shown.made_by());
+        for task in &mut round.tasks {
+            if count > 0 {
+                // The read has looked for the last write of the first task's connection only.
+                let own = self.own_write(core, task.command.asker.client, round.hash);
+                let spent_ns = began_ns.map_or(0, |began_ns| core.stopwatch_ns().saturating_sub(began_ns));
+                if own.is_some_and(|own| !object.covers(own.dot) && !own.has_expired(core.now.unix_ms))
+                    || u128::from(spent_ns) > limits::SHARED_CLAIM_RUNS.as_nanos()
+                {
+                    break;
+                }
+            }
+            count += 1;
+            let is_hidden = |conflict: &Conflict, draft: &mut Draft<'_>| {
+                birth.is_some_and(|birth| conflict.is_hidden_by(birth)) && matches!(draft.metadata(), Ok(Some(_)))
+            };
+            match &task.job {
+                Job::Run(_) => {}
+                Job::Resolve(conflict) if is_hidden(conflict, &mut draft) => birth = None,
+                Job::Resolve(_) | Job::Purge => continue,
+            }
+            out.clear();
+            task.command.with(|request| {
+                let change = run_handler(core, request, &mut draft, &mut out).expect("the object is here");
+                draft.apply(change, request.args);
+                if let Job::Run(_) = task.job {
+                    core.count_call(request.row, request.args, &out);
+                    task.reply = ReplyBytes::from_slice(&out);
+                }
+            });
+        }
+        if count < round.tasks.len() {
+            self.proposers.put_back(round.hash, round.tasks.split_off(count));
+        }
+        let change = draft.into_change();
+        // Without Paxos the read may be stale, and a value that does not follow from it counts as new.
+        let keeps_birth = round.is_paxos || matches!(change, Change::Set { value: NewValue::Derived(_), .. });
+        (change, birth.filter(|_| keeps_birth))
+    }
+
+    fn write_round(
+        &mut self,
+        core: &Core,
+        first: &Request<'_>,
+        (write, object): (Write<'_>, &ReadObject<'_>),
+        claim: Option<ClientToken>,
+    ) -> ClientToken {
+        let (token, context) = (self.operations.begin_round(first, WriteFacts::of(&write)), object.context());
+        let put = Put { context: Some(&context), ..put_request(core, token, first.the_key(), first.asker, write) };
+        self.tell(core, claim.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }));
+        token
+    }
+
+    /// A round writes nothing.
+    fn release(&mut self, core: &Core, claim: ClientToken, round: &Round) {
+        if round.is_paxos {
+            self.tell(core, Event::Release { claim, hash: round.hash });
+        }
+    }
+
+    fn retry(&mut self, round: Round) {
+        self.proposers.put_back(round.hash, round.tasks);
+        self.proposers.due.push_back(round.hash);
+    }
+
+    fn may_retry(&mut self, core: &Core, hash: u128) -> bool {
+        let proposer = self.proposers.of(hash);
+        proposer.tries < TRIES_MAX && core.now_us() < proposer.deadline_us
+    }
+
+    /// A round has succeeded, with or without a write.
+    pub(super) fn end_round(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        round: Round,
+        written: Option<Written<'_>>,
+    ) {
+        if round.tells_old_version && self.may_retry(core, round.hash) {
+            return self.retry(round);
+        }
+        for mut task in round.tasks {
+            if let Some(written) = written.filter(|_| !matches!(task.job, Job::Purge)) {
+                self.own_writes.note(task.command.asker.client, round.hash, written.own);
+                if matches!(task.job, Job::Run(_)) && task.command.carries_context() {
+                    task.reply = written.with_attribute(round.hash, &task.reply);
+                }
+            }
+            if self.end_task(&task) {
+                self.finish(core, answers, task.command.queue(), task.command.to, &task.reply);
+            }
+        }
+        self.proposers.go_on(round.hash);
+    }
+
+    /// The read or the write of a round has failed.
+    pub(super) fn on_round_failed(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        mut round: Round,
+        failure: Failure,
+    ) {
+        let (hash, first) = (round.hash, &round.tasks[0]);
+        let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy);
+        let is_relaxed = || !first.needs_majority && !has_majority(core, &first.command);
+        if round.is_paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
+            return self.retry(round);
+        }
+        let consistency = first.command.asker.consistency;
+        if failure == Failure::TooLarge && round.tasks.len() > 1 {
+            // Nothing was sent, and only one of the commands is at fault.
+            round.tasks.iter_mut().for_each(|task| task.is_solo = true);
+            return self.retry(round);
+        }
+        let mut failed = round.tasks;
+        if round.is_paxos && failure == Failure::NoReplicas {
+            // Each would wait for the same acceptors until its own deadline.
+            let waiting = &mut self.proposers.of(hash).waiting;
+            let is_alike = |task: &mut Task| task.needs_majority && task.command.asker.consistency == consistency;
+            failed.extend(std::iter::from_fn(|| waiting.pop_front_if(is_alike)));
+        }
+        failed.iter().for_each(|task| self.fail_task(core, answers, task, failure));
+        self.proposers.go_on(hash);
+    }
+
+    fn fail_task(&mut self, core: &mut Core, answers: &mut impl Answers, task: &Task, failure: Failure) {
+        if !self.end_task(task) {
+            return;
+        }
+        let (id, to) = (task.command.queue(), task.command.to);
+        match (task.job, failure) {
+            (Job::Resolve(conflict), _) if conflict.is_harmless() => self.finish(core, answers, id, to, &task.reply),
+            (Job::Resolve(_), _) => self.fail(core, answers, id, to, Failure::InDoubt),
+            (Job::Run(Access::Read), Failure::InDoubt) => self.fail(core, answers, id, to, Failure::ReadTimeout),
+            _ => self.fail(core, answers, id, to, failure),
+        }
+    }
+
+    /// Counts a task out; true if a client waits for it.
+    fn end_task(&mut self, task: &Task) -> bool {
+        let is_purge = matches!(task.job, Job::Purge);
+        self.proposers.bytes -= task.command.bytes();
+        self.proposers.purges -= usize::from(is_purge);
+        !is_purge
+    }
+}
+
+/// Takes the first tasks of a key, as many as can share a round.
+fn take_batch(waiting: &mut VecDeque<Task>, is_paxos: bool) -> VecDeque<Task> {
+    let first = &waiting[0];
+    let can_share = |task: &&Task| {
+        !task.is_solo
+            && !first.is_solo
+            && task.command.asker.consistency == first.command.asker.consistency
+            && (is_paxos || !task.needs_majority)
+    };
+    let count = 1 + waiting.iter().take(limits::SHARED_CLAIM_COMMANDS_MAX).skip(1).take_while(can_share).count();
+    if count == waiting.len() { std::mem::take(waiting) } else { waiting.drain(..count).collect() }
+}

@@ -1,0 +1,121 @@
+//! Deletes the values that a FLUSHALL has removed although they were rewritten during it.
+//!
+//! An INCR or EXPIRE that runs during a FLUSHALL gives an old value a dot above the flush marker, so the engine keeps
+//! it. Commands do not see it, because they compare the marker with the value's birth (`object::without_flushed`). But
+//! DBSIZE and SCAN would count it, and it would take space for ever. So while a FLUSHALL is under way, each replica
+//! notes the keys that it stores such values for, and afterwards deletes them in CASPaxos rounds.
+
+use std::collections::BTreeMap;
+
+use annulus_cluster::route::Routes;
+use annulus_engine::{Disk, Key};
+use annulus_net::resp::Protocol;
+use annulus_object::{Clock, ObjectView};
+
+use super::Execution;
+use super::request::Request;
+use crate::commands::consistency::{Asker, Consistency};
+use crate::commands::table;
+use crate::shard::core::Core;
+
+/// Rewrites are noted for so long after news of a FLUSHALL: longer than it may take, and than a write is in flight.
+const WATCH_US: u64 = 10_000_000;
+/// So long the end of a FLUSHALL waits for the purge, which then goes on behind its reply.
+const WAIT_US: u64 = 2_000_000;
+/// Bytes of the keys that a core notes. Further values stay hidden until their key is written again.
+const NOTED_BYTES_MAX: usize = 32 << 20;
+/// Bytes that a noted key takes beside its name.
+const ENTRY_BYTES: usize = 96;
+/// Purges of a core that are in flight at once.
+const IN_FLIGHT_MAX: usize = 512;
+
+/// A key whose value is older than its version.
+#[derive(Debug)]
+struct Rewritten {
+    name: Box<[u8]>,
+    partition: u16,
+    birth: Clock,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Purge {
+    /// Values born up to this clock are noted: all while the flush marker is not decided.
+    watches_to: Clock,
+    /// The flush marker.
+    flushed_to: Clock,
+    /// When one of the two changed last.
+    since_us: u64,
+    /// By the key's hash.
+    keys: BTreeMap<u128, Rewritten>,
+    bytes: usize,
+}
+
+impl Purge {
+    /// This core stores an object as a replica.
+    #[inline]
+    pub(super) fn on_store(&mut self, key: &Key<'_>, object: &[u8]) {
+        if self.watches_to != Clock::ZERO {
+            self.note(key, object);
+        }
+    }
+
+    fn note(&mut self, key: &Key<'_>, object: &[u8]) {
+        let births = ObjectView::checked_before(object).siblings().filter_map(|sibling| sibling.value_dot);
+        let Some(birth) = births.map(|birth| birth.clock).min().filter(|birth| *birth <= self.watches_to) else {
+            return;
+        };
+        if self.bytes < NOTED_BYTES_MAX {
+            let noted = self.keys.entry(key.hash).or_insert_with(|| {
+                self.bytes += ENTRY_BYTES + key.bytes.len();
+                Rewritten { name: key.bytes.into(), partition: key.partition, birth }
+            });
+            noted.birth = noted.birth.min(birth);
+        }
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    /// This core has heard that a FLUSHALL begins.
+    pub(in crate::shard) fn on_flush_begun(&mut self, core: &Core) {
+        (self.purge.watches_to, self.purge.since_us) = (Clock::MAX, core.now_us());
+    }
+
+    /// Removes all values that were born up to a flush marker. Returns whether that is done; call it again until then.
+    pub(in crate::shard) fn flush_to(&mut self, core: &Core, marker: Clock) -> bool {
+        if marker > self.purge.flushed_to {
+            self.engine_mut().flush_to(marker);
+            let is_newest = core.cluster.view.question.is_none_or(|question| question.clock <= marker);
+            let watches_to = if is_newest { marker } else { Clock::MAX };
+            (self.purge.watches_to, self.purge.flushed_to, self.purge.since_us) = (watches_to, marker, core.now_us());
+        }
+        self.continue_purge(core);
+        let is_done = self.purge.keys.is_empty() && self.proposers.purge_count() == 0;
+        is_done || core.now_us() >= self.purge.since_us + WAIT_US
+    }
+
+    /// Begins the next purges, and stops noting keys when the FLUSHALL is long over or has failed.
+    #[inline]
+    pub(super) fn continue_purge(&mut self, core: &Core) {
+        if self.purge.watches_to == Clock::ZERO {
+            return;
+        }
+        let (is_decided, is_over) =
+            (self.purge.watches_to != Clock::MAX, core.now_us() >= self.purge.since_us + WATCH_US);
+        while (is_decided || is_over) && self.proposers.purge_count() < IN_FLIGHT_MAX {
+            let Some((hash, noted)) = self.purge.keys.pop_first() else { break };
+            self.purge.bytes -= ENTRY_BYTES + noted.name.len();
+            // One replica is enough. All have taken part in the FLUSHALL.
+            let view = &core.cluster.view;
+            if noted.birth <= self.purge.flushed_to && view.routes.owners(noted.partition).first() == Some(&view.own) {
+                let row = table::lookup(b"exists").expect("the table has EXISTS");
+                let asker = Asker { client: 0, consistency: Consistency::default() };
+                let key = Key { bytes: &noted.name, partition: noted.partition, hash };
+                self.purge(&Request::on_key(row, (Protocol::Resp2, asker), key, &[b"exists", &noted.name]));
+            }
+        }
+        if is_over && self.purge.keys.is_empty() {
+            self.purge.watches_to = Clock::ZERO;
+        }
+    }
+}

@@ -1,0 +1,433 @@
+//! The quorum back end: Dynamo's reads from R replicas and blind writes to W replicas.
+//!
+//! A blind write replaces the versions that its coordinator has. If a replica acknowledges it beside a version that the
+//! coordinator lacked, that version may have been acknowledged earlier, and must be replaced too. The reply then waits
+//! for a round in `paxos` that resolves the conflict (rule S16).
+//!
+//! This module also keeps the table of all requests that the replication protocol works on.
+//!
+//! Invariant: a read that lacks its connection's last write ends with an error, not with an older value.
+
+use annulus_cluster::effect::{Answer, Effects, Failure, Reach};
+use annulus_cluster::event::{Event, Get, Put, Quorum};
+use annulus_cluster::ids::ClientToken;
+use annulus_cluster::limits::carrying_us;
+use annulus_cluster::mutation::{Mutation, mutated};
+use annulus_engine::{Disk, Key};
+use annulus_net::resp::{Protocol, writer};
+use annulus_object::{Dot, Write};
+
+use super::executor::run_handler;
+use super::key_queue::QueueId;
+use super::object::{ReadObject, blind_write, without_flushed};
+use super::own_writes::OwnWrite;
+use super::paxos::{Conflict, Round};
+use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
+use super::{Answers, Execution};
+use crate::commands::call::{self, ReplyWriter};
+use crate::commands::consistency::{Asker, Bounds};
+use crate::commands::draft::Change;
+use crate::commands::dynamo::{self, Circumstances, Parsed, Wanted};
+use crate::commands::table::Row;
+use crate::limits;
+use crate::node::logging::panics;
+use crate::shard::core::Core;
+use crate::shard::slab::Slab;
+
+/// The command that waits for a quorum read.
+enum Reader {
+    /// GET needs no copy of its arguments.
+    Get {
+        row: &'static Row,
+        protocol: Protocol,
+        with_context: bool,
+    },
+    Command(Box<Parked>),
+    DynGet,
+}
+
+/// A blind write and its reply.
+struct BlindWrite {
+    command: Parked,
+    reply: ReplyBytes,
+}
+
+/// The purpose of a request to the protocol.
+enum Purpose {
+    Read(Reader, Option<OwnWrite>),
+    /// `None` of DYN.PUT and DYN.DEL, which reply with the key's context.
+    Write(Option<Box<BlindWrite>>),
+    /// The round is filled in after the protocol was told, because its request borrows from it.
+    Round(Option<Round>),
+}
+
+/// A request that the protocol works on.
+struct Operation {
+    to: ReplyTo,
+    client: u64,
+    hash: u128,
+    written: WriteFacts,
+    purpose: Purpose,
+}
+
+/// The facts of a write that are needed after its value was sent.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct WriteFacts {
+    value_bytes: usize,
+    /// When the key stops having this value, in Unix milliseconds: 0 for never, and 1 of a delete.
+    absent_from_ms: u64,
+}
+
+impl WriteFacts {
+    pub(super) fn of(write: &Write<'_>) -> Self {
+        let absent_from_ms = if write.value.is_some() { write.expires_at_ms } else { OwnWrite::DELETED };
+        Self { value_bytes: write.value_bytes(), absent_from_ms }
+    }
+}
+
+/// An acknowledged write.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Written<'a> {
+    pub(super) own: OwnWrite,
+    /// The encoded context for the client's next write.
+    pub(super) context: &'a [u8],
+}
+
+impl Written<'_> {
+    /// A reply with the write's context before it, as an attribute.
+    pub(super) fn with_attribute(&self, hash: u128, reply: &[u8]) -> ReplyBytes {
+        let mut out = Vec::new();
+        dynamo::write_written_attribute(&mut out, (self.own.dot, self.own.is_alone, self.context), hash);
+        out.extend_from_slice(reply);
+        ReplyBytes::from_vec(out)
+    }
+}
+
+/// The requests of one core that the protocol works on.
+#[derive(Default)]
+pub(super) struct Operations {
+    all: Slab<Operation>,
+    /// Bytes of the values that they write.
+    value_bytes: usize,
+}
+
+impl Operations {
+    /// Whether so many more may begin.
+    #[inline]
+    pub(super) fn has_room_for(&self, count: usize) -> bool {
+        self.all.len() + count <= limits::REPLICATED_COMMANDS_MAX
+            && self.value_bytes < limits::REPLICATED_VALUE_BYTES_MAX
+    }
+
+    #[inline]
+    fn insert(&mut self, request: &Request<'_>, to: ReplyTo, written: WriteFacts, purpose: Purpose) -> ClientToken {
+        self.value_bytes += written.value_bytes;
+        let (client, hash) = (request.asker.client, request.the_key().hash);
+        ClientToken(self.all.insert(Operation { to, client, hash, written, purpose }).into())
+    }
+
+    /// Begins the read or the write of a round, for its first command. [`Operations::keep_round`] follows.
+    pub(super) fn begin_round(&mut self, first: &Request<'_>, written: WriteFacts) -> ClientToken {
+        self.insert(first, ReplyTo::Nobody, written, Purpose::Round(None))
+    }
+
+    pub(super) fn keep_round(&mut self, token: ClientToken, round: Round) {
+        self.all.get_mut(number_of(token)).purpose = Purpose::Round(Some(round));
+    }
+
+    #[inline]
+    fn remove(&mut self, token: ClientToken) -> Operation {
+        let operation = self.all.remove(number_of(token));
+        self.value_bytes -= operation.written.value_bytes;
+        operation
+    }
+}
+
+fn number_of(token: ClientToken) -> u32 {
+    u32::try_from(token.0).expect("a token is the number of an operation")
+}
+
+impl<D: Disk> Execution<D> {
+    /// The connection's last write of a key, unless a FLUSHALL has removed it.
+    #[inline]
+    pub(super) fn own_write(&self, core: &Core, client: u64, hash: u128) -> Option<OwnWrite> {
+        self.own_writes.last(client, hash).filter(|own| own.dot.clock > core.cluster.view.dead)
+    }
+
+    /// Begins a GET. It is counted here, where its arguments are known.
+    #[inline]
+    pub(super) fn get(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo) -> Reply {
+        core.count_call(request.row, request.args, &[]);
+        let (row, protocol, with_context) = (request.row, request.protocol, request.carries_context());
+        self.begin_read(core, request, Reader::Get { row, protocol, with_context }, to)
+    }
+
+    /// Begins another command that only reads.
+    pub(super) fn read(&mut self, core: &Core, request: &Request<'_>, to: ReplyTo) -> Reply {
+        self.begin_read(core, request, Reader::Command(Box::new(request.park(to))), to)
+    }
+
+    #[inline]
+    fn begin_read(&mut self, core: &Core, request: &Request<'_>, reader: Reader, to: ReplyTo) -> Reply {
+        let own = self.own_write(core, request.asker.client, request.the_key().hash);
+        let token = self.operations.insert(request, to, WriteFacts::default(), Purpose::Read(reader, own));
+        self.tell(core, Event::Get(get_request(core, token, request, own)));
+        Reply::Later
+    }
+
+    /// Sends the change of a command that has not read its key, and keeps its reply until W replicas have it.
+    #[inline]
+    pub(super) fn write_blind(
+        &mut self,
+        core: &Core,
+        request: &Request<'_>,
+        change: &Change,
+        reply: &[u8],
+        to: ReplyTo,
+    ) {
+        let write = blind_write(change, request.args);
+        let blind = Box::new(BlindWrite { command: request.park(to), reply: ReplyBytes::from_slice(reply) });
+        let token = self.operations.insert(request, to, WriteFacts::of(&write), Purpose::Write(Some(blind)));
+        self.tell(core, Event::Put(self.blind_put(core, token, request, write)));
+    }
+
+    #[inline]
+    fn blind_put<'a>(&self, core: &Core, token: ClientToken, request: &Request<'a>, write: Write<'a>) -> Put<'a> {
+        let own = self.own_write(core, request.asker.client, request.the_key().hash);
+        let own = own.filter(|own| !own.has_expired(core.now.unix_ms));
+        Put {
+            own_last: own.map(|own| own.dot),
+            own_is_alone: own.is_some_and(|own| own.is_alone),
+            ..put_request(core, token, request.the_key(), request.asker, write)
+        }
+    }
+
+    /// Runs DYN.GET, DYN.PUT or DYN.DEL.
+    pub(super) fn run_dynamo(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Reply {
+        panics::enter_command(request.row.name);
+        let circumstances = Circumstances {
+            hash: request.the_key().hash,
+            now_ms: core.now.unix_ms,
+            consistency: request.asker.consistency,
+            bounds: Bounds::of(&core.node.config),
+        };
+        let reply_start = out.len();
+        let reply = match dynamo::parse(request.command(), request.args, circumstances) {
+            Ok(parsed) => self.begin_dynamo(core, request, &parsed, to),
+            Err(text) => {
+                writer::error(out, &text);
+                Reply::Ready
+            }
+        };
+        core.count_call(request.row, request.args, &out[reply_start..]);
+        reply
+    }
+
+    fn begin_dynamo(&mut self, core: &Core, request: &Request<'_>, parsed: &Parsed<'_>, to: ReplyTo) -> Reply {
+        let request = &Request { asker: Asker { consistency: parsed.consistency, ..request.asker }, ..*request };
+        let Wanted::Write { write, seen, is_repeatable } = &parsed.wanted else {
+            return self.begin_read(core, request, Reader::DynGet, to);
+        };
+        let token = self.operations.insert(request, to, WriteFacts::of(write), Purpose::Write(None));
+        let put = match seen {
+            None => self.blind_put(core, token, request, *write),
+            // A write with a context replaces only the versions that came with it.
+            Some(seen) => Put {
+                context: Some(&seen.context),
+                own_last: seen.own,
+                is_repeatable: *is_repeatable,
+                ..put_request(core, token, request.the_key(), request.asker, *write)
+            },
+        };
+        self.tell(core, Event::Put(put));
+        Reply::Later
+    }
+
+    /// The protocol has answered a request.
+    pub(super) fn on_answer(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        (token, answer): (ClientToken, &Answer),
+        effects: &Effects,
+    ) {
+        let operation = self.operations.remove(token);
+        let written = |dot: Dot, is_alone, context| {
+            let own = OwnWrite { dot, is_alone, absent_from_ms: operation.written.absent_from_ms };
+            Written { own, context: effects.bytes(context) }
+        };
+        match answer {
+            Answer::Failed(failure) => self.on_failed(core, answers, operation, *failure),
+            // The client asked for R replicas.
+            Answer::Found { reach: Reach::Fewer, .. } => self.on_failed(core, answers, operation, Failure::ReadTimeout),
+            Answer::Found { object, reach } => {
+                let object = without_flushed(effects.bytes(object), core.cluster.view.dead);
+                self.on_found(core, answers, (token, operation), &object, *reach);
+            }
+            Answer::Written { dot, is_alone, context } => {
+                let written = written(*dot, *is_alone, context);
+                self.on_written(core, answers, operation, written, None);
+            }
+            Answer::WrittenBeside { dot, context, newest } => {
+                let written = written(*dot, true, context);
+                self.on_written(core, answers, operation, written, Some(*newest));
+            }
+        }
+    }
+
+    fn on_failed(&mut self, core: &mut Core, answers: &mut impl Answers, operation: Operation, failure: Failure) {
+        let Operation { to, client, hash, purpose, .. } = operation;
+        match purpose {
+            Purpose::Round(round) => self.on_round_failed(core, answers, round.expect("it was kept"), failure),
+            Purpose::Read(..) | Purpose::Write(_) => self.fail(core, answers, QueueId::new(client, hash), to, failure),
+        }
+    }
+
+    #[inline]
+    fn on_found(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        (token, operation): (ClientToken, Operation),
+        bytes: &[u8],
+        reach: Reach,
+    ) {
+        let Operation { to, client, hash, purpose, .. } = operation;
+        let (id, mut object) = (QueueId::new(client, hash), ReadObject::new(bytes, core.now.unix_ms));
+        let reader = match purpose {
+            Purpose::Read(_, Some(own)) if misses_own_write(core, &object, reach, own) => {
+                return self.fail(core, answers, id, to, Failure::ReadTimeout);
+            }
+            Purpose::Read(reader, _) => reader,
+            Purpose::Round(round) => {
+                return self.on_round_read(core, answers, (token, round.expect("it was kept")), object, reach);
+            }
+            Purpose::Write(_) => unreachable!("a write is answered with its dot"),
+        };
+        self.queues.end(id);
+        answers.answer(core, to, |core, out| {
+            match reader {
+                Reader::Get { row, protocol, with_context } => {
+                    if with_context {
+                        dynamo::write_found_attribute(out, bytes, hash);
+                    }
+                    let reply = ReplyWriter { out, protocol };
+                    call::run(row, &[], &mut object, core.scope(None), reply).expect("the object is here");
+                }
+                Reader::Command(command) => command.with(|request| {
+                    core.start_timing();
+                    let reply_start = out.len();
+                    let change = run_handler(core, request, &mut object, out).expect("the object is here");
+                    assert_eq!(change, Change::None, "{} only reads", request.row.name);
+                    core.count_call(request.row, request.args, &out[reply_start..]);
+                }),
+                Reader::DynGet => dynamo::write_found(out, bytes, hash, core.now.unix_ms),
+            }
+            Reply::Ready
+        });
+    }
+
+    /// `beside`: the newest version that a replica had and a blind write did not cover.
+    #[inline]
+    fn on_written(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        operation: Operation,
+        written: Written<'_>,
+        beside: Option<Dot>,
+    ) {
+        let Operation { to, client, hash, purpose, .. } = operation;
+        let blind = match purpose {
+            Purpose::Write(blind) => blind,
+            Purpose::Round(round) => return self.end_round(core, answers, round.expect("it was kept"), Some(written)),
+            Purpose::Read(..) => unreachable!("a read is answered with an object"),
+        };
+        let (id, own) = (QueueId::new(client, hash), written.own);
+        self.own_writes.note(client, hash, own);
+        let Some(mut blind) = blind else {
+            let mut reply = Vec::new();
+            dynamo::write_written(&mut reply, (own.dot, own.is_alone, written.context), hash);
+            return self.finish(core, answers, id, to, &reply);
+        };
+        if blind.command.carries_context() {
+            blind.reply = written.with_attribute(hash, &blind.reply);
+        }
+        match beside {
+            Some(newest) => self.resolve_conflict(blind.command, blind.reply, Conflict { own, newest }),
+            None => self.finish(core, answers, id, to, &blind.reply),
+        }
+    }
+}
+
+/// Whether a read shows a state from before its connection's last write. That happens when fallbacks hold the write or
+/// have answered the read, or when R + W is not above N.
+pub(super) fn misses_own_write(core: &Core, object: &ReadObject<'_>, reach: Reach, own: OwnWrite) -> bool {
+    let now_ms = core.now.unix_ms;
+    let is_recent = u128::from(now_ms.saturating_sub(own.dot.clock.unix_ms())) < limits::OWN_WRITE_CHECKED.as_millis();
+    if object.covers(own.dot) || !is_recent || mutated(Mutation::OwnWriteMissed) {
+        return false;
+    }
+    match object.shown() {
+        Some(shown) => shown.dot < own.dot,
+        None => reach != Reach::Owners && own.is_live(now_ms) && object.latest() < Some(own.dot),
+    }
+}
+
+/// A read of a command's key.
+#[inline]
+pub(super) fn get_request<'a>(
+    core: &Core,
+    token: ClientToken,
+    request: &Request<'a>,
+    own: Option<OwnWrite>,
+) -> Get<'a> {
+    // Replicas drop a value that has expired, so the read would wait in vain for one that has it.
+    let own_last = own.filter(|own| !own.has_expired(core.now.unix_ms)).map(|own| own.dot);
+    let (quorum, deadline_us) = (quorum(core, request.asker), core.now_us() + timeout_us(core));
+    Get { client: token, key: *request.the_key(), own_last, quorum, deadline_us }
+}
+
+/// A write that has seen nothing.
+#[inline]
+pub(super) fn put_request<'a>(
+    core: &Core,
+    token: ClientToken,
+    key: &Key<'a>,
+    asker: Asker,
+    write: Write<'a>,
+) -> Put<'a> {
+    Put {
+        client: token,
+        key: *key,
+        write,
+        context: None,
+        own_last: None,
+        own_is_alone: false,
+        is_repeatable: false,
+        quorum: quorum(core, asker),
+        deadline_us: core.now_us() + timeout_us(core) + carrying_us(write.value_bytes()),
+    }
+}
+
+#[inline]
+pub(super) fn quorum(core: &Core, asker: Asker) -> Quorum {
+    let quorum = asker.consistency.quorum(&core.cluster.quorums, core.cluster.view.copies);
+    assert!(quorum.r > 0 && quorum.w > 0, "a read and a write need a replica");
+    assert!(quorum.r <= quorum.n && quorum.w <= quorum.n, "no request waits for more replicas than the key has");
+    quorum
+}
+
+/// The setting `deadline`.
+#[inline]
+pub(super) fn timeout_us(core: &Core) -> u64 {
+    let timeout_us = u64::try_from(core.node.config.quorums.deadline.as_micros()).expect("checked: seconds");
+    assert!(timeout_us > 0, "a command that is late before it begins would never be carried out");
+    timeout_us
+}

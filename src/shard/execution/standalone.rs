@@ -1,0 +1,238 @@
+//! The back end of a node without peers: the core's engine has the key's only copy.
+//!
+//! A command loads, runs and writes without a pause, so no other command comes in between. If its record is on the disk
+//! it runs again when that was read. A write then takes the key as it is by that time. A read answers from the record
+//! that it asked for, so later commands need not wait for it.
+//!
+//! Invariant: a reply leaves only when the writes that it depends on are durable.
+
+use annulus_engine::record::{Kind, RecordRef};
+use annulus_engine::{Commit, Disk, Durability, Engine, Found, Key, ReadPlan, Refusal};
+
+use super::executor::{Blocked, run_handler};
+use super::key_queue::{Mode, Position, Waiting};
+use super::request::{Parked, Reply, ReplyTo, Request};
+use super::{Answers, Execution, Fetched, Reading};
+use crate::commands::Args;
+use crate::commands::call::{self, NotLoaded, Stop};
+use crate::commands::data::{self, Outcome, Version, version_of};
+use crate::commands::draft::{Change, Metadata, NewValue, Source, Value};
+use crate::commands::table::Access;
+use crate::shard::core::Core;
+
+/// A key in the engine.
+pub(crate) struct EngineKey<'a, D: Disk> {
+    engine: &'a mut Engine<D>,
+    key: &'a Key<'a>,
+    now_ms: u64,
+    /// The record that the run before had to wait for.
+    fetched: Option<&'a Fetched>,
+    /// That record is the answer, also if the key was written since.
+    is_pinned: bool,
+    /// The commit that the reply depends on, while that is not durable.
+    after: Option<Commit>,
+    /// Where the record is, after [`Stop::NotLoaded`].
+    plan: Option<ReadPlan>,
+}
+
+/// Why a change was not written.
+pub(crate) enum Unwritten {
+    Refused(Refusal),
+    /// The value, which a new expiry is stored with, is not at hand.
+    Stopped(Stop),
+}
+
+impl<'a, D: Disk> EngineKey<'a, D> {
+    #[inline]
+    pub(crate) fn new(engine: &'a mut Engine<D>, key: &'a Key<'a>, now_ms: u64) -> Self {
+        Self { engine, key, now_ms, fetched: None, is_pinned: false, after: None, plan: None }
+    }
+
+    #[inline]
+    fn record(&mut self) -> Result<Option<RecordRef<'_>>, Stop> {
+        let fetched = match self.fetched {
+            None => None,
+            Some(Err(error)) => return Err(format!("ERR reading the value failed: {error}").into()),
+            Some(Ok(record)) if self.is_pinned => {
+                let is_shown = record.key() == self.key.bytes && record.is_shown(self.now_ms);
+                return Ok(is_shown.then(|| record.view()));
+            }
+            Some(Ok(record)) => Some(record),
+        };
+        let (record, after) = match self.engine.find_with(self.key, self.now_ms, fetched) {
+            Found::Absent { after } => (None, after),
+            Found::Here { record, after } => (Some(record), after),
+            Found::OnDisk(plan) => {
+                self.plan = Some(plan);
+                return Err(Stop::NotLoaded);
+            }
+        };
+        self.after = after;
+        Ok(record)
+    }
+
+    /// Notes the commit that a reply depends on which calls the key absent.
+    fn note_absent(&mut self) {
+        if let Found::Absent { after } = self.engine.find(self.key, self.now_ms) {
+            self.after = after;
+        }
+    }
+
+    /// Writes the change that a command with these arguments has made.
+    #[inline]
+    pub(crate) fn write(&mut self, change: &Change, args: Args<'_>) -> Result<(), Unwritten> {
+        match change {
+            Change::None => Ok(()),
+            Change::Set { value, expires_at_ms } => {
+                if let NewValue::Copied(bytes) | NewValue::Derived(bytes) = value
+                    && bytes.spilled()
+                {
+                    // A few bytes of a request may make a large value.
+                    self.engine.check_may_grow(bytes.len()).map_err(Unwritten::Refused)?;
+                }
+                self.put(value.bytes(args), *expires_at_ms)
+            }
+            Change::Expiry(expires_at_ms) => {
+                let value = self.bytes().map_err(Unwritten::Stopped)?.map(<[u8]>::to_vec);
+                value.map_or(Ok(()), |value| self.put(&value, *expires_at_ms))
+            }
+            Change::Delete => {
+                match self.engine.delete(self.key, self.now_ms).map_err(Unwritten::Refused)? {
+                    Some(written) => self.after = written.after,
+                    None => self.note_absent(),
+                }
+                Ok(())
+            }
+        }
+    }
+
+    #[inline]
+    fn put(&mut self, value: &[u8], expires_at_ms: u64) -> Result<(), Unwritten> {
+        self.after = self.engine.put(self.key, value, expires_at_ms, self.now_ms).map_err(Unwritten::Refused)?.after;
+        Ok(())
+    }
+}
+
+impl<D: Disk> Source for EngineKey<'_, D> {
+    fn value(&mut self) -> Result<Option<Value<'_>>, Stop> {
+        let now_ms = self.now_ms;
+        Ok(self.record()?.map(|record| {
+            if record.kind() == Kind::Value {
+                return Value { bytes: record.body(), expires_at_ms: record.expires_at_ms() };
+            }
+            let shown = record.shown(now_ms).expect("a record that is found is shown");
+            Value { bytes: shown.value.unwrap_or_default(), expires_at_ms: shown.expires_at_ms }
+        }))
+    }
+
+    fn bytes(&mut self) -> Result<Option<&[u8]>, Stop> {
+        let now_ms = self.now_ms;
+        if self.engine.durability() == Durability::Memory {
+            return Ok(self.engine.value_in_memory(self.key, now_ms));
+        }
+        Ok(self.record()?.map(|record| record.value(now_ms)))
+    }
+
+    fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
+        if !self.is_pinned {
+            let Some(found) = self.engine.describe(self.key, self.now_ms) else {
+                self.note_absent();
+                return Ok(None);
+            };
+            if !found.needs_record {
+                self.after = found.after;
+                return Ok(Some(Metadata { expires_at_ms: found.expires_at_ms, record_bytes: found.record_bytes }));
+            }
+        }
+        let now_ms = self.now_ms;
+        Ok(self.record()?.map(|record| Metadata {
+            expires_at_ms: record.shown(now_ms).map_or(0, |shown| shown.expires_at_ms),
+            record_bytes: record.total_bytes(),
+        }))
+    }
+
+    fn version(&mut self) -> Result<Version, Stop> {
+        let now_ms = self.now_ms;
+        Ok(self.record()?.map_or_else(Version::new, |record| version_of(record.siblings(), now_ms)))
+    }
+}
+
+fn only_reads(request: &Request<'_>) -> bool {
+    request.row.access_class(request.args) == Some(Access::Read)
+}
+
+impl<D: Disk> Execution<D> {
+    /// Runs a command on the engine. `fetched` is the record that its last run had to wait for.
+    #[inline]
+    pub(super) fn run_standalone(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        fetched: Option<&Fetched>,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Result<Reply, Blocked> {
+        let reply_start = out.len();
+        let mut key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
+        (key.fetched, key.is_pinned) = (fetched, fetched.is_some() && only_reads(request));
+        let written = match run_handler(core, request, &mut key, out) {
+            Ok(change) => key.write(&change, request.args),
+            Err(NotLoaded) => Err(Unwritten::Stopped(Stop::NotLoaded)),
+        };
+        match written {
+            Ok(()) => {}
+            Err(Unwritten::Refused(refusal)) => {
+                out.truncate(reply_start);
+                if let Outcome::Stall = data::refused(out, &refusal) {
+                    core.start_timing();
+                    return Err(Blocked::NoRoom);
+                }
+                key.after = None;
+            }
+            Err(Unwritten::Stopped(stop)) => {
+                if call::stopped(stop, out, reply_start).is_err() {
+                    core.start_timing();
+                    let plan = key.plan.expect("a record that is not loaded is on the disk");
+                    return self.read_from_disk(&plan, request, to);
+                }
+            }
+        }
+        core.count_call(request.row, request.args, &out[reply_start..]);
+        let Some(commit) = key.after else { return Ok(Reply::Ready) };
+        self.commits.push(commit, to, &out[reply_start..]);
+        Ok(Reply::Later)
+    }
+
+    fn read_from_disk(&mut self, plan: &ReadPlan, request: &Request<'_>, to: ReplyTo) -> Result<Reply, Blocked> {
+        let reading = self.readings.insert(Reading::Command(request.park(to)));
+        if !self.store.engine_mut().start_read(plan, u64::from(reading)) {
+            self.readings.remove(reading);
+            return Err(Blocked::NoRoom);
+        }
+        if !only_reads(request) {
+            self.queues.start(request.queue(), Mode::Write, Position::First).expect("no earlier command runs");
+        }
+        Ok(Reply::Later)
+    }
+
+    /// The record of a command came from the disk.
+    pub(super) fn on_fetched(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        command: Parked,
+        record: &Fetched,
+    ) {
+        if command.with(only_reads) {
+            core.start_timing();
+            return answers.answer(core, command.to, |core, out| {
+                let reply = command.with(|request| self.run_standalone(core, request, Some(record), command.to, out));
+                reply.expect("a read that has its record needs no room")
+            });
+        }
+        let id = command.queue();
+        self.queues.wait(id, Waiting { command, since_us: core.now_us() }, Position::First);
+        self.queues.end(id);
+        self.resume(core, answers, id, Some(record));
+    }
+}
