@@ -41,5 +41,5 @@ pub mod shard_loop {
 /// Now in [`crate::shard::execution`].
 pub mod waiting {
     pub use crate::shard::execution::request::{Parked, ReplyTo};
-    pub use crate::shard::execution::waiting::{BusyKeys, CommitWaiters};
+    pub use crate::shard::execution::waiting::CommitWaiters;
 }

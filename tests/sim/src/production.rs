@@ -227,6 +227,7 @@ fn outcome_text(outcome: &annulus_cluster::message::ForwardOutcome<'_>) -> Strin
     use annulus_cluster::message::ForwardOutcome as Outcome;
     match outcome {
         Outcome::Written { dot, .. } => format!("written as {dot:?}"),
+        Outcome::WrittenBeside { dot, newest, .. } => format!("written as {dot:?} beside {newest:?}"),
         Outcome::Found { object, .. } => format!("found {} siblings", versions_of(object).len()),
         Outcome::Failed(failure) => format!("{failure}"),
         Outcome::NotCarriedOut(why) => format!("not carried out: {why:?}"),
