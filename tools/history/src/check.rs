@@ -125,7 +125,7 @@ pub fn check(history: &History, level: Level, clock_slack: Duration) -> Result<S
             Verdict::Illegal { culprit } => {
                 return Err(Violation {
                     key: key.to_string(),
-                    guarantee: diagnose(operations, &flushes, rules),
+                    guarantee: diagnose(operations, &flushes, rules, &operations[culprit]),
                     excerpt: excerpt::around(history, operations, &flushes, culprit),
                 });
             }
@@ -147,9 +147,16 @@ fn check_key(operations: &[Operation], flushes: &[Flush], rules: Rules, steps: &
     }
 }
 
-/// Names the guarantee that an illegal history breaks: the first one without which the history is legal.
-fn diagnose(operations: &[Operation], flushes: &[Flush], rules: Rules) -> Guarantee {
-    let is_legal = |rules| check_key(operations, flushes, rules, &mut 0) == Verdict::Legal;
+/// Names the guarantee that an illegal history breaks: the first one without which `culprit` is legal.
+fn diagnose(operations: &[Operation], flushes: &[Flush], rules: Rules, culprit: &Operation) -> Guarantee {
+    let is_legal = |rules| match check_key(operations, flushes, rules, &mut 0) {
+        Verdict::Legal => true,
+        Verdict::Undecided => false,
+        // The key may have a second violation at another time.
+        Verdict::Illegal { culprit: other } => {
+            operations[other].end < culprit.start || culprit.end < operations[other].start
+        }
+    };
     let weakest = Rules {
         staleness: Staleness::Any,
         keeps_connection_order: false,

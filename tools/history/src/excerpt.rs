@@ -40,7 +40,10 @@ pub(crate) fn around(history: &History, operations: &[Operation], flushes: &[Flu
         .chain(operations.iter().filter(wrote_observed_value))
         .chain([culprit]);
     let mut records: BTreeMap<usize, Option<&Operation>> = shown.map(|shown| (shown.record, Some(shown))).collect();
-    records.extend(flushes.iter().rev().filter(|flush| flush.start < culprit.end).take(2).map(|f| (f.record, None)));
+    let (mut finished, overlapping): (Vec<&Flush>, Vec<&Flush>) =
+        flushes.iter().filter(|flush| flush.start < culprit.end).partition(|flush| flush.end < culprit.start);
+    finished.sort_by_key(|flush| flush.end);
+    records.extend(finished.iter().rev().take(2).chain(&overlapping).map(|flush| (flush.record, None)));
     let mut text = String::new();
     for (index, operation) in &records {
         let marker = if *index == culprit.record { '>' } else { ' ' };

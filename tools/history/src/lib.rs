@@ -5,7 +5,7 @@
 //! ```text
 //! let mut workload = Workload::new(seed, &WorkloadOptions::default());
 //! let mut history = History::default();
-//! let connection = history.connect(client);               // for each client in 0..workload.clients(), and to reconnect
+//! let connection = history.connect(client);               // for each of workload.clients(), and to reconnect
 //! for request in workload.next_pipeline(&history, connection) {
 //!     socket.write(&history.send(connection, request, now));
 //! }
@@ -59,8 +59,8 @@
 //!
 //! [`Level::Sloppy`]: no value is invented, and refused writes leave nothing. A command never sees a later write of
 //! its connection. After an acknowledged write, a connection never sees a value that it had itself written or replaced
-//! before. Messages keep their order. A key whose writes are all exact under every fault (not DEL, UNLINK, the expiry
-//! commands or a flush) stays linearizable, its plain reads aside.
+//! before. Rule 7 holds. A key whose writes are all exact under every fault (not DEL, UNLINK, the expiry commands, a
+//! transaction under WATCH or a flush) stays linearizable, its plain reads aside.
 //!
 //! # The checker
 //!

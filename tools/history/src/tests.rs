@@ -2,4 +2,5 @@
 
 mod generated;
 mod reference;
+mod siblings;
 mod written;

@@ -4,21 +4,25 @@ use std::collections::BTreeMap;
 
 use crate::resp::{COMPARE_AND_SET, Command};
 
-#[derive(Clone)]
-struct Stored {
+#[derive(Clone, PartialEq)]
+pub struct Stored {
     value: String,
-    expires_ms: Option<u64>,
+    pub expires_ms: Option<u64>,
     revision: u64,
 }
 
 #[derive(Default, Clone)]
 pub struct Session {
-    database: usize,
+    pub database: usize,
     /// The watched key's name and revision.
     watch: Option<(String, Option<u64>)>,
 }
 
 impl Session {
+    pub fn is_watching(&self) -> bool {
+        self.watch.is_some()
+    }
+
     pub fn unwatch(&mut self) {
         self.watch = None;
     }
@@ -26,7 +30,7 @@ impl Session {
 
 #[derive(Default, Clone)]
 pub struct Server {
-    databases: [BTreeMap<String, Stored>; 2],
+    pub databases: [BTreeMap<String, Stored>; 2],
     revision: u64,
     now_ms: u64,
 }
