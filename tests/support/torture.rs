@@ -90,6 +90,11 @@ impl Outcome {
         count("acknowledged")
     }
 
+    /// A count from the report of the consistency workload, such as `acknowledged` or `undecided`.
+    pub fn count(&self, name: &str) -> u64 {
+        self.report[name].as_u64().expect("a number")
+    }
+
     /// How many attempts failed in that way.
     pub fn errors(&self, kind: &str) -> u64 {
         self.report["errors"][kind].as_u64().unwrap_or(0)

@@ -2,8 +2,11 @@
 //!
 //! [`workload`] does the writes, [`client`] keeps a connection, [`faults`] hurts nodes by way of [`hook`] and notes in [`reach`]
 //! who could reach whom, [`verify`] reads what is left, [`verdict`] judges it.
+//!
+//! [`consistency`] is a workload with clients and a verdict of its own. It shares the faults.
 
 mod client;
+mod consistency;
 mod conversation;
 mod faults;
 mod history;
@@ -43,13 +46,29 @@ pub fn run(options: &Options) -> Result<ExitCode, Box<dyn std::error::Error>> {
     let unix_ns = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos());
     let unix_ns = u64::try_from(unix_ns)?;
     let settings = options.settings(unix_ns)?;
-    let report = torture(&settings, format!("{:x}", unix_ns / 1_000_000))?;
+    let shared = start(&settings, format!("{:x}", unix_ns / 1_000_000))?;
+    let passed = if let Some(consistency) = &settings.consistency {
+        let load = under_faults(&settings, &shared, || consistency::run(consistency, &shared, settings.skew));
+        let report = load.result.with_faults(load.faults);
+        write_json(options, &report)?;
+        report.write(&mut std::io::stdout().lock())?;
+        report.passed()
+    } else {
+        let load = under_faults(&settings, &shared, || run_clients(&settings, &shared));
+        let report = assess(&settings, &shared, load.result, &load.reach, load.elapsed, load.faults);
+        write_json(options, &report)?;
+        report.write(&mut std::io::stdout().lock())?;
+        report.passed()
+    };
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn write_json(options: &Options, report: &impl serde::Serialize) -> Result<(), Box<dyn std::error::Error>> {
     if let Some(path) = &options.json {
-        let text = serde_json::to_string_pretty(&report)?;
+        let text = serde_json::to_string_pretty(report)?;
         std::fs::write(path, text).map_err(|error| format!("{} cannot be written: {error}", path.display()))?;
     }
-    report.write(&mut std::io::stdout().lock())?;
-    Ok(if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(())
 }
 
 /// Set by SIGINT and SIGTERM: the load ends, and what it did is verified. The second one ends the process.
@@ -63,7 +82,8 @@ fn ended_by_signals() -> Result<Arc<AtomicBool>, String> {
     Ok(ended)
 }
 
-fn torture(settings: &Settings, run: String) -> Result<Report, String> {
+/// Waits until every node serves, and starts the run's clock.
+fn start(settings: &Settings, run: String) -> Result<Arc<Shared>, String> {
     for endpoint in &settings.endpoints {
         if !faults::answers(*endpoint, PRESENT_PATIENCE) {
             return Err(format!("no node answers at {endpoint}"));
@@ -75,8 +95,7 @@ fn torture(settings: &Settings, run: String) -> Result<Report, String> {
         }
     }
     let epoch = Instant::now();
-    let nodes = settings.endpoints.len();
-    let shared = Arc::new(Shared {
+    Ok(Arc::new(Shared {
         endpoints: settings.endpoints.clone(),
         kinds: settings.kinds.clone(),
         keys: Keys::new(run, settings.keys),
@@ -89,29 +108,46 @@ fn torture(settings: &Settings, run: String) -> Result<Report, String> {
         attempts: AtomicU64::new(0),
         attempts_max: settings.attempts_max,
         seed: settings.seed,
-    });
-    let reach = Arc::new(Mutex::new(Reach::new(nodes, settings.write_quorum)));
+    }))
+}
+
+/// A finished load, and the faults that it ran under.
+struct FinishedLoad<T> {
+    result: T,
+    elapsed: Duration,
+    reach: Reach,
+    faults: faults::Done,
+}
+
+/// Runs `load` beside the fault driver, and heals every node afterwards.
+fn under_faults<T>(settings: &Settings, shared: &Arc<Shared>, load: impl FnOnce() -> T) -> FinishedLoad<T> {
+    let reach = Arc::new(Mutex::new(Reach::new(settings.endpoints.len(), settings.write_quorum)));
     let driver = settings.faults.clone().map(|(hook, interval, at_once)| {
-        let driver = Driver::new(hook, Arc::clone(&shared), Arc::clone(&reach), interval, at_once);
+        let driver = Driver::new(hook, Arc::clone(shared), Arc::clone(&reach), interval, at_once);
         std::thread::spawn(move || driver.run())
     });
-    let told = Arc::clone(&shared);
+    let told = Arc::clone(shared);
     // It is not waited for: it ends with the run.
     std::thread::spawn(move || tell_progress(&told));
+    let result = load();
+    let elapsed = shared.epoch.elapsed();
+    shared.stopped.store(true, Ordering::Relaxed);
+    let faults = driver.map(|thread| thread.join().expect("the driver does not panic")).unwrap_or_default();
+    let reach = reach.lock().expect("no thread panics with it").clone();
+    FinishedLoad { result, elapsed, reach, faults }
+}
+
+fn run_clients(settings: &Settings, shared: &Arc<Shared>) -> Vec<Log> {
     let clients: Vec<_> = (0..settings.clients)
         .map(|number| {
-            let shared = Arc::clone(&shared);
+            let shared = Arc::clone(shared);
             std::thread::spawn(move || client::run(shared, number))
         })
         .collect();
-    let logs: Vec<Log> = clients.into_iter().map(|thread| thread.join().expect("a client does not panic")).collect();
-    let elapsed = epoch.elapsed();
-    shared.stopped.store(true, Ordering::Relaxed);
-    let attempts = shared.attempts.load(Ordering::Relaxed);
+    let logs = clients.into_iter().map(|thread| thread.join().expect("a client does not panic")).collect();
+    let (elapsed, attempts) = (shared.epoch.elapsed(), shared.attempts.load(Ordering::Relaxed));
     eprintln!("torture: {} s, {attempts} commands; now everything is read back", elapsed.as_secs());
-    let done = driver.map(|thread| thread.join().expect("the driver does not panic")).unwrap_or_default();
-    let reach = reach.lock().expect("no thread panics with it").clone();
-    Ok(assess(settings, &shared, logs, &reach, elapsed, done))
+    logs
 }
 
 /// Says every few seconds how far the load is.

@@ -53,6 +53,15 @@ pub struct Shared {
     pub seed: u64,
 }
 
+impl Shared {
+    /// Whether a signal, the time or the count has ended the load.
+    pub fn is_over(&self) -> bool {
+        self.stopped.load(Ordering::Relaxed)
+            || Instant::now() >= self.end
+            || self.attempts.load(Ordering::Relaxed) >= self.attempts_max
+    }
+}
+
 /// One request, in nanoseconds since the run began.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Made {

@@ -6,8 +6,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use annulus_history::Level;
+use clap::builder::PossibleValue;
+use clap::{Args, ValueEnum};
 
+use super::consistency;
 use super::history::Kind;
 use super::hook::Hook;
 use crate::endpoints::resolve;
@@ -17,6 +20,54 @@ const CLIENTS_MAX: u32 = 1000;
 const KEYS_MAX: u32 = 100_000;
 const ATTEMPTS_MAX: u64 = 5_000_000;
 const SECONDS_MAX: f64 = 24.0 * 3600.0;
+/// More clients on a few keys have more orders than the checker can search.
+const CONSISTENCY_CLIENTS_MAX: u32 = 16;
+const CONSISTENCY_KEYS_MAX: u32 = 100;
+/// The defaults of --clients, --keys and --clock-skew.
+const CLIENTS: u32 = 12;
+const KEYS: u32 = 8;
+const SKEW_MS: u64 = 500;
+/// Fallback nodes exist only in a cluster with more nodes than a key has replicas.
+const REPLICAS: usize = 3;
+
+/// A value of --workload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum WorkloadName {
+    Durability(Kind),
+    Consistency,
+}
+
+impl ValueEnum for WorkloadName {
+    fn value_variants<'a>() -> &'a [Self] {
+        use WorkloadName::{Consistency, Durability};
+        &[
+            Durability(Kind::Set),
+            Durability(Kind::Siblings),
+            Durability(Kind::Register),
+            Durability(Kind::Delete),
+            Consistency,
+        ]
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        match self {
+            Self::Durability(kind) => kind.to_possible_value(),
+            Self::Consistency => Some(
+                PossibleValue::new("consistency")
+                    .help("Pipelines of mixed commands, whose history must have a legal order; runs by itself"),
+            ),
+        }
+    }
+}
+
+/// A value of --level.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum LevelName {
+    /// No fallback node stands in for a replica
+    Strict,
+    /// Fallback nodes may stand in, so reads may be stale
+    Sloppy,
+}
 
 /// Options of a torture.
 #[derive(Debug, Clone, Args)]
@@ -33,18 +84,24 @@ pub struct Options {
     /// Nodes that are hurt at a time; as many as leave three, but one at least, unless told
     #[arg(long, value_name = "N")]
     faults_at_once: Option<usize>,
-    /// What is tried; all of it unless told
+    /// What is tried; all but consistency unless told
     #[arg(long, value_enum, value_name = "W,…", value_delimiter = ',')]
-    workload: Vec<Kind>,
+    workload: Vec<WorkloadName>,
+    /// The contract of the consistency workload; sloppy with --faults on more than three nodes, else strict
+    #[arg(long, value_enum)]
+    level: Option<LevelName>,
+    /// Let the consistency workload send FLUSHALL and FLUSHDB, which DELETE ALL KEYS of the cluster
+    #[arg(long)]
+    flush: bool,
     /// Seconds of load
     #[arg(long, value_name = "S", default_value_t = 30.0)]
     seconds: f64,
-    /// Clients, each on a thread, tied to the nodes in turn
-    #[arg(long, value_name = "C", default_value_t = 12)]
-    clients: u32,
-    /// Keys in use at a time, of each workload
-    #[arg(long, value_name = "K", default_value_t = 8)]
-    keys: u32,
+    /// Clients, each on a thread, tied to the nodes in turn; 12 unless told, or 2 to 5 for consistency
+    #[arg(long, value_name = "C")]
+    clients: Option<u32>,
+    /// Keys in use at a time, of each workload; 8 unless told, or 2 to 6 for consistency
+    #[arg(long, value_name = "K")]
+    keys: Option<u32>,
     /// Attempts a second over all clients; as fast as answers come unless told
     #[arg(long, value_name = "R")]
     rate: Option<f64>,
@@ -60,9 +117,9 @@ pub struct Options {
     /// Nodes that a write needs (W); decides what counts as reachable
     #[arg(long, value_name = "W", default_value_t = 2)]
     write_quorum: usize,
-    /// By how much the nodes' clocks may be apart, milliseconds
-    #[arg(long, value_name = "MS", default_value_t = 500)]
-    clock_skew: u64,
+    /// By how much the nodes' clocks may be apart, milliseconds; 500 unless told, or 0 for consistency with --dev
+    #[arg(long, value_name = "MS")]
+    clock_skew: Option<u64>,
     /// Writes that fail so many seconds after a client's node could not reach enough others are told apart, too
     #[arg(long, value_name = "S", default_value_t = 0.0)]
     grace: f64,
@@ -86,6 +143,8 @@ pub struct Settings {
     pub faults: Option<(Hook, Duration, usize)>,
     /// What is tried, each once.
     pub kinds: Vec<Kind>,
+    /// The consistency workload, which runs instead of `kinds`.
+    pub consistency: Option<consistency::Settings>,
     /// Of load.
     pub length: Duration,
     /// Threads.
@@ -147,28 +206,58 @@ impl Options {
             }
             _ => None,
         };
-        let mut kinds = if self.workload.is_empty() { Kind::ALL.to_vec() } else { self.workload.clone() };
-        kinds.sort_unstable();
-        kinds.dedup();
-        let clients = within("clients", self.clients, 1, CLIENTS_MAX)?;
+        let consistency = self.consistency(nodes)?;
+        // The nodes of `annulus dev` share one clock.
+        let skew_ms = self.clock_skew.unwrap_or(if consistency.is_some() && self.dev.is_some() { 0 } else { SKEW_MS });
+        let is_chosen = |kind: &Kind| self.workload.contains(&WorkloadName::Durability(*kind));
+        let kinds = Kind::ALL.into_iter().filter(|kind| self.workload.is_empty() || is_chosen(kind)).collect();
+        let clients = within("clients", self.clients.unwrap_or(CLIENTS), 1, CLIENTS_MAX)?;
         let rate = self.rate.map(|rate| within("rate", rate, 0.1, 1e6)).transpose()?;
         Ok(Settings {
             faults,
             kinds,
+            consistency,
             length: Duration::from_secs_f64(within("seconds", self.seconds, 0.1, SECONDS_MAX)?),
             clients,
-            keys: within("keys", self.keys, 1, KEYS_MAX)?,
+            keys: within("keys", self.keys.unwrap_or(KEYS), 1, KEYS_MAX)?,
             rate: rate.map(|rate| rate / f64::from(clients)),
             attempts_max: within("count", self.count, 1, ATTEMPTS_MAX)?,
             patience: Duration::from_millis(within("patience", self.patience, 10, 60_000)?),
             stays: self.stay,
             write_quorum: within("write-quorum", self.write_quorum, 1, nodes)?,
-            skew: Duration::from_millis(within("clock-skew", self.clock_skew, 0, 3_600_000)?),
+            skew: Duration::from_millis(within("clock-skew", skew_ms, 0, 3_600_000)?),
             grace: Duration::from_secs_f64(within("grace", self.grace, 0.0, 3600.0)?),
             settle: Duration::from_secs_f64(within("settle", self.settle, 0.0, SECONDS_MAX)?),
             seed: self.seed.unwrap_or(unix_ns),
             endpoints,
         })
+    }
+
+    fn consistency(&self, nodes: usize) -> Result<Option<consistency::Settings>, String> {
+        if !self.workload.contains(&WorkloadName::Consistency) {
+            return match (self.level, self.flush) {
+                (Some(_), _) => Err("--level: needs --workload consistency".to_owned()),
+                (None, true) => Err("--flush: needs --workload consistency".to_owned()),
+                (None, false) => Ok(None),
+            };
+        }
+        if self.workload.iter().any(|name| *name != WorkloadName::Consistency) {
+            return Err("--workload: consistency cannot be combined with other workloads".to_owned());
+        }
+        let count = |option, value: Option<u32>, most| {
+            value.map(|value| within(option, value, 1, most).map(|value| value as usize)).transpose()
+        };
+        Ok(Some(consistency::Settings {
+            level: match self.level {
+                Some(LevelName::Sloppy) => Level::Sloppy,
+                None if self.faults.is_some() && nodes > REPLICAS => Level::Sloppy,
+                Some(LevelName::Strict) | None => Level::Strict,
+            },
+            allows_flush: self.flush,
+            clients: count("clients", self.clients, CONSISTENCY_CLIENTS_MAX)?,
+            keys: count("keys", self.keys, CONSISTENCY_KEYS_MAX)?,
+            rate: self.rate,
+        }))
     }
 }
 
@@ -195,6 +284,17 @@ mod tests {
     }
 
     #[test]
+    fn the_consistency_workload_flushes_only_when_told() {
+        let nodes = "--endpoints 127.0.0.1:1,127.0.0.1:2";
+        assert!(settings(nodes).unwrap().consistency.is_none());
+        let plain = settings(&format!("{nodes} --workload consistency")).unwrap().consistency.unwrap();
+        assert_eq!((plain.level, plain.allows_flush, plain.clients), (Level::Strict, false, None));
+        let options = format!("{nodes} --workload consistency --flush --level sloppy --clients 3");
+        let told = settings(&options).unwrap().consistency.unwrap();
+        assert_eq!((told.level, told.allows_flush, told.clients), (Level::Sloppy, true, Some(3)));
+    }
+
+    #[test]
     fn what_cannot_be_is_named() {
         for (options, word) in [
             ("", "--endpoints"),
@@ -206,6 +306,10 @@ mod tests {
             ("--endpoints 127.0.0.1:1", "--write-quorum"),
             ("--endpoints 127.0.0.1:1 --faults 3", "--dev"),
             ("--dev /nonexistent", "/nonexistent/dev.json"),
+            ("--endpoints 127.0.0.1:1 --workload consistency,set", "--workload"),
+            ("--endpoints 127.0.0.1:1 --workload consistency --clients 17", "--clients"),
+            ("--endpoints 127.0.0.1:1 --flush", "--flush"),
+            ("--endpoints 127.0.0.1:1 --level strict", "--level"),
             ("--workload sets", "sets"),
         ] {
             let error = settings(options).unwrap_err();
