@@ -20,8 +20,8 @@ use crate::seeds::{Consumer, Random};
 const KEY_PREFIX: &str = "~";
 /// The mean time between two bursts.
 const BURST_GAP: Instant = 250 * MILLISECOND;
-/// A worker with this many unanswered requests sends no more.
-const PENDING_MAX: usize = 16;
+/// A worker with this many unanswered requests sends no more. The checker's cost grows steeply with the writes in doubt.
+const PENDING_MAX: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
@@ -55,6 +55,8 @@ struct Connection {
     socket: SocketId,
     recorded: ConnectionId,
     pending: VecDeque<Pending>,
+    /// The rest of a pipeline, where clients await each reply.
+    unsent: VecDeque<Request>,
     unparsed: Vec<u8>,
     /// For the story.
     label: String,
@@ -83,7 +85,9 @@ impl Clients {
     pub fn new(seed: u64, shape: &Shape) -> Self {
         let mut random = Random::new(seed, Consumer::Workload, 0);
         let short_expiry = Duration::from_micros(shape.duration / *random.pick(&[5, 20]));
-        let options = WorkloadOptions { prefix: KEY_PREFIX.to_owned(), short_expiry, ..WorkloadOptions::default() };
+        let keys = *random.pick(&[None, None, Some(2)]);
+        let options =
+            WorkloadOptions { prefix: KEY_PREFIX.to_owned(), keys, short_expiry, ..WorkloadOptions::default() };
         let workload = Workload::new(seed, &options);
         let roles = std::iter::repeat_n(Role::Worker, workload.clients()).chain([Role::Subscriber, Role::Follower]);
         let all = roles.map(Client::new).collect();
@@ -121,7 +125,8 @@ impl World {
         let recorded = self.clients.history.connect(client);
         let label = format!("c{}@n{node}.{core}", self.clients.connections_made);
         self.clients.connections_made += 1;
-        let connection = Connection { socket, recorded, pending: VecDeque::new(), unparsed: Vec::new(), label };
+        let (pending, unsent, unparsed) = Default::default();
+        let connection = Connection { socket, recorded, pending, unsent, unparsed, label };
         self.clients.all[client].connection = Some(connection);
         if self.shape.uses_primary_quorums {
             self.send_requests(client, vec![Request::parse("DYN.CONSISTENCY PR 2 PW 2")], Purpose::Setup);
@@ -201,7 +206,7 @@ impl World {
             let state = &mut all[client];
             match state.role {
                 Role::Worker => {
-                    state.pipelines_left = random.below(4);
+                    state.pipelines_left = random.below(self.shape.burst_pipelines);
                     let is_idle = state.connection.as_ref().is_some_and(|connection| connection.pending.is_empty());
                     let (moves, delay) = (is_idle && random.one_in(6), random.waiting(self.shape.think_time));
                     if moves {
@@ -224,12 +229,17 @@ impl World {
     pub(super) fn send_pipeline(&mut self, client: usize) {
         let state = &mut self.clients.all[client];
         let pending = state.connection.as_ref().map_or(0, |connection| connection.pending.len());
-        if state.pipelines_left == 0 || pending >= PENDING_MAX || !self.clients.active.contains(&self.now) {
+        let is_blocked = pending >= if self.shape.awaits_replies { 1 } else { PENDING_MAX };
+        if state.pipelines_left == 0 || is_blocked || !self.clients.active.contains(&self.now) {
             return;
         }
         state.pipelines_left -= 1;
         let Some(connection) = self.connection_of(client) else { return };
-        let requests = self.clients.workload.next_pipeline(&self.clients.history, connection);
+        let mut requests = self.clients.workload.next_pipeline(&self.clients.history, connection);
+        if self.shape.awaits_replies {
+            let connection = self.clients.all[client].connection.as_mut().expect("the client is connected");
+            connection.unsent = requests.split_off(1).into();
+        }
         self.send_requests(client, requests, Purpose::History);
         // Some pipelines follow without waiting for the replies.
         if self.clients.random.one_in(4) {
@@ -274,7 +284,12 @@ impl World {
         let state = &mut self.clients.all[client];
         let connection = state.connection.as_mut().expect("a reply closes no connection");
         connection.unparsed = unparsed;
-        if connection.pending.is_empty() && state.pipelines_left > 0 {
+        if !connection.pending.is_empty() {
+            return;
+        }
+        if let Some(request) = connection.unsent.pop_front() {
+            self.send_requests(client, vec![request], Purpose::History);
+        } else if state.pipelines_left > 0 {
             self.think(client);
         }
     }

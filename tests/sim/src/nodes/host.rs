@@ -15,7 +15,7 @@ use annulus_cluster::membership::Membership;
 
 use super::cores::Input;
 use super::{Event, World};
-use crate::clock::{Instant, MILLISECOND, START_UNIX_MS};
+use crate::clock::{Instant, MILLISECOND};
 
 /// The control plane's files. They are replaced atomically, so a crash keeps them.
 #[derive(Debug, Clone, Default)]
@@ -133,7 +133,7 @@ impl World {
             return self.wake_control(node, 0);
         }
         let (now, is_disk_full) = (machine.read_clock(self.now), machine.has_no_space);
-        if let Some(control) = machine.control().filter(|control| !control.is_over()) {
+        if let Some(control) = machine.control() {
             (control.host().now, control.host().is_disk_full) = (now, is_disk_full);
             control.turn();
             self.after_control_turn(node);
@@ -161,6 +161,9 @@ impl World {
             self.give(self.machines[node].core_id(core), Input::Core(event));
         }
         self.wake_control(node, sleep);
+        if self.machines[node].control().is_some_and(|control| control.is_over()) {
+            self.machines[node].end_control();
+        }
         self.advance_process(node);
     }
 
@@ -187,5 +190,5 @@ fn describe(view: &ClusterView) -> String {
     if let Some(question) = view.question {
         text += &format!("; flush proposed {:?}, done {:?}", question.clock, view.dead);
     }
-    text.replace(&(START_UNIX_MS / 1_000_000).to_string(), "…")
+    super::wiretap::shorten(&text)
 }

@@ -140,6 +140,18 @@ impl Machine {
         self.process.as_ref().map(|process| &process.node).filter(|node| node.phase() == Phase::Ready)
     }
 
+    /// The reason why the node does not serve.
+    pub fn outage(&self) -> Option<String> {
+        let Some(process) = &self.process else { return Some("is down".to_owned()) };
+        let progress =
+            || process.cores.iter().map(|core| core.shard.as_ref().map(|shard| shard.progress())).collect::<Vec<_>>();
+        match process.node.phase() {
+            Phase::Ready => None,
+            Phase::Loading => Some("loads".to_owned()),
+            Phase::Draining => Some(format!("does not finish its shutdown; its cores are at {:?}", progress())),
+        }
+    }
+
     pub fn used_bytes(&self) -> u64 {
         self.disk.set_total_bytes(AMPLE_BYTES);
         AMPLE_BYTES - self.disk.space().expect("no call of the disk is set to fail").available_bytes
@@ -198,13 +210,18 @@ impl Machine {
         engines
     }
 
-    /// Ends the process, and keeps what it has stored.
-    fn end_process(&mut self) {
-        let Some(mut process) = self.process.take() else { return };
-        self.meta = Some(process.meta.lock().expect("a panic ends the run").1.clone());
-        if let Some(control) = &mut process.control {
+    /// Ends the control plane, and keeps its files. Its inbox takes nothing from now on, as when its thread has ended.
+    pub fn end_control(&mut self) {
+        if let Some(mut control) = self.process.as_mut().and_then(|process| process.control.take()) {
             self.files = std::mem::take(&mut control.host().files);
         }
+    }
+
+    /// Ends the process, and keeps what it has stored.
+    fn end_process(&mut self) {
+        self.end_control();
+        let Some(process) = self.process.take() else { return };
+        self.meta = Some(process.meta.lock().expect("a panic ends the run").1.clone());
     }
 }
 
@@ -345,10 +362,7 @@ impl World {
                 }
                 self.serve(index);
             }
-            Phase::Draining
-                if process.control.as_ref().is_none_or(Control::is_over)
-                    && process.cores.iter().all(|core| core.has_ended) =>
-            {
+            Phase::Draining if process.control.is_none() && process.cores.iter().all(|core| core.has_ended) => {
                 self.end_cleanly(index);
             }
             Phase::Ready | Phase::Draining => {}

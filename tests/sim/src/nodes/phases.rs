@@ -69,9 +69,13 @@ impl World {
 
     /// The reason why the first `nodes` nodes are not a healthy cluster.
     fn unsettled(&self, nodes: usize) -> Option<String> {
+        let mut machines = self.machines[..nodes].iter().enumerate();
+        if let Some((index, text)) = machines.find_map(|(index, machine)| Some((index, machine.outage()?))) {
+            return Some(format!("n{index} {text}"));
+        }
         let mut ring = None;
         for (index, machine) in self.machines[..nodes].iter().enumerate() {
-            let Some(node) = machine.serving() else { return Some(format!("n{index} does not serve")) };
+            let node = machine.serving().expect("no node has an outage");
             let view = node.view.get();
             let obstacles = [
                 (node.founding().is_some() || view.members.len() < nodes, "does not know every member"),

@@ -61,6 +61,10 @@ pub(super) struct Shape {
     pub latency: Instant,
     /// A client's mean pause between two pipelines of a burst.
     pub think_time: Instant,
+    /// A client sends fewer pipelines than this in a burst.
+    pub burst_pipelines: u64,
+    /// Clients send each request only after the reply to the one before. That bounds its time of effect most tightly.
+    pub awaits_replies: bool,
 }
 
 impl Shape {
@@ -97,6 +101,8 @@ impl Shape {
             duration: random.between(if is_mild { SECOND } else { 2 * SECOND }, 3 * SECOND),
             latency: *random.pick(&[50, 200, 1000]),
             think_time: *random.pick(&[100, 1000, 5000]),
+            burst_pipelines: *random.pick(&[4, 4, 8]),
+            awaits_replies: random.one_in(4),
         }
     }
 

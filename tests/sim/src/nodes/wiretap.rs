@@ -7,7 +7,7 @@ use annulus_cluster::message::{ForwardOutcome, ForwardPut, Header, Message, Tell
 use annulus_cluster::route::Routes;
 use annulus_cluster::store::{Versions, VersionsView};
 use annulus_net::peer_frame::FrameDecoder;
-use annulus_object::{Database, ObjectView};
+use annulus_object::{Clock, Database, ObjectView};
 
 use super::World;
 use super::cores::CoreId;
@@ -115,7 +115,7 @@ impl World {
         visit_messages(&mut decoder, bytes, |header, message, bytes| {
             let Some(text) = describe(message) else { return };
             let key = self.wiretap.key_of(header, message, bytes);
-            let text = text.replace(&(START_UNIX_MS / 1_000_000).to_string(), "…");
+            let text = shorten(&text);
             let (partition, request) = (header.partition, header.request.0);
             self.trace.tell(self.now, key, || {
                 format!("    n{}.{} → n{}.{}  p{partition} #{request:x} {text}", from.node, from.core, to.node, to.core)
@@ -123,6 +123,20 @@ impl World {
         });
         self.wiretap.decoders.insert(socket, decoder);
     }
+}
+
+/// Rewrites clocks and Unix times as the run's milliseconds.
+pub(super) fn shorten(text: &str) -> String {
+    let start = format!("{:?}", Clock::from_unix_ms(START_UNIX_MS, 0));
+    let clock_start_ms =
+        start.split('+').next().and_then(|ms| ms.parse().ok()).expect("a clock is shown as ms+counter");
+    let rewrite = |word: &str| {
+        let number: u64 = word.parse().ok().filter(|_| word.len() >= 12)?;
+        let start = [START_UNIX_MS, clock_start_ms].into_iter().find(|start| start.abs_diff(number) < 1 << 30)?;
+        Some(format!("{}ms", i128::from(number) - i128::from(start)))
+    };
+    let words = text.as_bytes().chunk_by(|one, other| one.is_ascii_digit() == other.is_ascii_digit());
+    words.map(String::from_utf8_lossy).map(|word| rewrite(&word).unwrap_or_else(|| word.into_owned())).collect()
 }
 
 /// A message in words. `None` for background traffic.
