@@ -69,8 +69,14 @@ fn is_clean(seed: u64, options: &Options) -> bool {
     run(seed, &Options { mutation: None, store, ..options.clone() }).violation.is_none()
 }
 
-/// The options of runs in which a bug can do harm: some need members that move, or values that expire.
+/// The options of runs in which a bug can do harm: some need whole nodes, members that move, or values that expire.
 fn options_for(mutation: Mutation, options: &Options) -> Options {
+    if options.whole_nodes {
+        return options.clone();
+    }
+    if Mutation::OF_NODES.contains(&mutation) {
+        return Options { mutation: options.mutation, ..Options::whole_nodes() };
+    }
     let moves = Mutation::OF_MOVES.contains(&mutation);
     let kinds = if moves { options.kinds.with_moves() } else { options.kinds };
     let expires = options.expires || Mutation::OF_ENDS.contains(&mutation);

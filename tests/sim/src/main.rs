@@ -62,7 +62,7 @@ struct Arguments {
     #[cfg(feature = "mutations")]
     #[arg(long)]
     mutation: Option<String>,
-    /// Switches every deliberate bug on, one at a time (or the one of `--mutation`), until a seed catches it
+    /// Switches every deliberate bug on, one at a time (or the one of `--mutation`, or those of `--nodes`), until a seed catches it
     #[cfg(feature = "mutations")]
     #[arg(long)]
     hunt: bool,
@@ -72,7 +72,7 @@ struct Arguments {
     known: bool,
     /// With --hunt: the seeds that catch them become the known ones
     #[cfg(feature = "mutations")]
-    #[arg(long, requires = "hunt", conflicts_with_all = ["known", "mutation"])]
+    #[arg(long, requires = "hunt", conflicts_with_all = ["known", "mutation", "nodes"])]
     remember: bool,
 }
 
@@ -230,7 +230,11 @@ fn hunt(arguments: &Arguments, options: &Options) -> ExitCode {
     let begun = std::time::Instant::now();
     let seeds = if arguments.seeds == 1 { sim::hunt::SEEDS } else { arguments.seeds };
     let all = Mutation::ALL.iter().copied();
-    let wanted: Vec<Mutation> = all.filter(|mutation| options.mutation.is_none_or(|only| only == *mutation)).collect();
+    let is_wanted = |mutation: &Mutation| match options.mutation {
+        Some(only) => only == *mutation,
+        None => !arguments.nodes || Mutation::OF_NODES.contains(mutation),
+    };
+    let wanted: Vec<Mutation> = all.filter(is_wanted).collect();
     println!("| bug | what is wrong then | seed | broken |\n|---|---|---|---|");
     let mut caught = Vec::new();
     for mutation in &wanted {

@@ -7,7 +7,8 @@ use crate::{clients, shell, tidy};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Seeds of the simulator that every change runs, beside the known ones of deliberate bugs; a quarter as many with members that move.
+/// Seeds of the simulator that every change runs, beside the known ones of deliberate bugs. The test adds a share of them
+/// for each other mode: members that move, expiry, CASPaxos and whole nodes.
 const SEEDS: &str = "1600";
 /// The test that runs them.
 const SEEDS_TEST: &str = "campaign::tests::seeds_keep_every_promise";
