@@ -401,7 +401,7 @@ impl Claim {
                 return self.begin_anew(Clock::ZERO);
             }
             let reach = if has_own && self.is_committed(turn) { Reach::Owners } else { Reach::Nodes };
-            turn.answer_found((self.origin, self.partition), object, reach);
+            turn.answer_found((self.origin, self.partition), &self.evidence.answer(turn.routes), reach);
             turn.common.counters.claims += 1;
             self.hold(turn);
         } else if self.waiting.is_empty() {

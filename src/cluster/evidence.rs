@@ -5,6 +5,8 @@
 //!
 //! Invariant: `have` holds the versions of `object`, which is the merge of what nodes really had.
 
+use std::borrow::Cow;
+
 use annulus_object::{ContextView, Dot, ObjectView};
 use smallvec::SmallVec;
 
@@ -12,6 +14,8 @@ use crate::compose::shrink;
 use crate::ids::NodeId;
 use crate::mutation::{Mutation, mutated};
 use crate::put::merge_into;
+use crate::revival::{has_rewrite, without_revived};
+use crate::route::Routes;
 use crate::versions::{Versions, VersionsView, encode_of_object};
 
 /// Nodes of one key; seldom more.
@@ -64,6 +68,18 @@ impl Evidence {
     /// The merged object; empty where there is none.
     pub(crate) fn object(&self) -> &[u8] {
         &self.object
+    }
+
+    /// The same for a client: without the rewrites of a value that one of the nodes has deleted (rule S17).
+    pub(crate) fn answer(&self, routes: &dyn Routes) -> Cow<'_, [u8]> {
+        let mut object = Cow::Borrowed(self.object());
+        if !self.is_unanimous() && has_rewrite(&object) && routes.knows_conflicts() {
+            let reference = versions_of(&self.reference);
+            for versions in self.others.iter().map(|witness| &witness.versions).chain([&reference]) {
+                object = without_revived(&object, versions).map_or(object, Cow::Owned);
+            }
+        }
+        object
     }
 
     /// Whether what was read so far has seen the dot.

@@ -545,7 +545,7 @@ impl Get {
         assert!(!self.is_answered && self.has_object, "a client is answered once, with what was read");
         self.is_answered = true;
         let reach = if self.tally.has_owners() && self.has_own() { Reach::Owners } else { Reach::Nodes };
-        turn.answer_found((self.origin, self.partition), self.evidence.object(), reach);
+        turn.answer_found((self.origin, self.partition), &self.evidence.answer(turn.routes), reach);
     }
 
     /// Not enough have answered, and no more will.
@@ -556,7 +556,7 @@ impl Get {
             self.is_answered = true;
             let is_met = self.tally.verdict() == Verdict::Met;
             let reach = if is_met { Reach::Nodes } else { Reach::Fewer };
-            turn.answer_found((self.origin, self.partition), self.evidence.object(), reach);
+            turn.answer_found((self.origin, self.partition), &self.evidence.answer(turn.routes), reach);
         } else {
             self.fail(turn, Failure::ReadTimeout);
         }

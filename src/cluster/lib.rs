@@ -57,6 +57,7 @@ pub mod reachability;
 mod read_repair;
 mod replica;
 mod requests;
+mod revival;
 pub mod ring;
 pub mod route;
 pub mod route_table;

@@ -16,6 +16,7 @@ use crate::message::{Header, Message, Question, QuestionList, Refusal, Telling, 
 use crate::mutation::{Mutation, mutated};
 use crate::promises::is_guard;
 use crate::put::merge_into;
+use crate::revival::{has_rewrite, without_revived};
 use crate::slab::{Handle, Kind, Slab};
 use crate::strays::{Left, without_strays};
 use crate::turn::Turn;
@@ -90,12 +91,25 @@ impl Replica {
         let mut rest = std::mem::take(&mut self.encoded);
         let left = match target {
             Some(_) => Left::Object(object),
-            None => without_strays(&*turn.store, key, object, &mut rest),
+            None => self.admit(turn, key, object, &mut rest),
         };
         let is_checked = target.is_none() && !is_claimed && turn.routes.knows_conflicts();
         let beside = if is_checked { self.newest_beside(turn, key, object) } else { None };
         self.keep(turn, (from, asked), (target, beside), key, left);
         self.encoded = rest;
+    }
+
+    /// The part of an object that this node stores as an owner. `rest` is scratch.
+    fn admit<'a>(&mut self, turn: &Turn<'_>, key: &Key<'_>, object: &'a [u8], rest: &'a mut Vec<u8>) -> Left<'a> {
+        if turn.routes.knows_conflicts() && has_rewrite(object) {
+            turn.store.versions(Home::Owned(key.partition), key, &mut self.stored);
+            if let Some(merged) = without_revived(object, &self.stored) {
+                let (Left::Object(left) | Left::Others(left)) = without_strays(&*turn.store, key, &merged, rest);
+                *rest = left.to_vec();
+                return Left::Object(rest);
+            }
+        }
+        without_strays(&*turn.store, key, object, rest)
     }
 
     /// The newest version that this replica has and a write does not cover. Tombstones count: the coordinator's next
@@ -178,7 +192,7 @@ impl Replica {
     /// Another node repairs this node's copy, and waits for no answer.
     pub(crate) fn on_repair(&mut self, turn: &mut Turn<'_>, key: &Key<'_>, object: &[u8]) {
         let mut rest = std::mem::take(&mut self.encoded);
-        let (Left::Object(object) | Left::Others(object)) = without_strays(&*turn.store, key, object, &mut rest);
+        let (Left::Object(object) | Left::Others(object)) = self.admit(turn, key, object, &mut rest);
         if turn.takes(key.partition) && !object.is_empty() {
             let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
             let object_span = turn.effects.write(|out| out.extend_from_slice(object));

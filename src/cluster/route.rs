@@ -93,7 +93,7 @@ pub trait Routes {
         !self.is_mixed()
     }
 
-    /// Whether every member understands an acknowledgement that reports a conflict: since protocol version 7.
+    /// Whether every member follows rules S16 and S17 about conflicting writes: since protocol version 7.
     fn knows_conflicts(&self) -> bool {
         false
     }

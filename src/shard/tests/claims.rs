@@ -73,6 +73,25 @@ fn a_session_is_prolonged_where_most_copies_are_away() {
 }
 
 #[test]
+fn an_expire_without_a_majority_does_not_undo_a_delete_of_the_other_side() {
+    for reader in 0..3 {
+        let mut fleet = Fleet::configured(3, 1, |config| config.when_cut_off = crate::config::WhenCutOff::Serve);
+        let clients: Vec<(usize, usize)> = (0..3).map(|node| (node, fleet.nodes[node].connect(0))).collect();
+        assert_eq!(fleet.ask(clients[0], "SET session ann EX 100"), ["+OK|"]);
+        fleet.cut_off(0);
+        fleet.publish();
+        assert_eq!(fleet.ask(clients[1], "DEL session"), [":1|"]);
+        assert_eq!(fleet.ask(clients[0], "EXPIRE session 500"), [":1|"]);
+        fleet.heal();
+        for node in (0..6).map(|step| (reader + step) % 3) {
+            let client = (node, fleet.nodes[node].connect(0));
+            assert_eq!(fleet.ask(client, "DYN.CONSISTENCY R 3; GET session")[1], "$-1|", "node {node}");
+        }
+        assert_eq!(fleet.ask(clients[reader], "SET session bob NX"), ["+OK|"]);
+    }
+}
+
+#[test]
 fn a_set_that_fails_in_a_transaction_leaves_the_value_to_the_next_command() {
     let (mut fleet, clients) = fleet_of(3);
     for failing in ["SETEX k 0 v", "SET k v EX x", "SET k v EX", "SET k v EX 9223372036854775807", "SET k v WHAT 1"] {
