@@ -28,6 +28,7 @@
 
 use annulus_object::{Actor, Clock, Dot, KeyMap, ObjectView};
 
+use crate::event::Quorum;
 use crate::evidence::Nodes;
 use crate::ids::{Fingerprint, NodeId, PartitionId};
 use crate::limits::CLOCK_LAST;
@@ -63,6 +64,18 @@ fn guards_by(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) ->
 #[must_use]
 pub fn are_enough(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> bool {
     guards_by(routes, own, partition, n).len() >= usize::from(most_of(n))
+}
+
+/// How many guards must promise a key for a request: a majority, and as many as its read and its write need. A guard that
+/// has not promised may refuse the write, which would then be in doubt.
+pub(crate) fn promises_needed(Quorum { n, r, pr, w, pw, .. }: Quorum) -> u8 {
+    most_of(n).max(r).max(pr).max(w).max(pw)
+}
+
+/// Whether as many guards answer as must promise a key for a request with this quorum.
+#[must_use]
+pub fn can_claim(routes: &dyn Routes, own: NodeId, partition: PartitionId, quorum: Quorum) -> bool {
+    guards_by(routes, own, partition, quorum.n).len() >= usize::from(promises_needed(quorum))
 }
 
 /// Whether a checked object, empty where there is none, has a version that was written under a claim.

@@ -29,7 +29,7 @@ use crate::message::{
 use crate::mutation::{Mutation, mutated};
 use crate::pair_facts::{PairFact, PairFacts};
 use crate::patience::Patience;
-use crate::promises::{Promises, most_of};
+use crate::promises::{Promises, most_of, promises_needed};
 use crate::put::{PutCommand, Repetition};
 use crate::replica::{Replica, is_owner};
 use crate::requests::Requests;
@@ -282,8 +282,7 @@ impl Parts {
     }
 
     fn on_claim(&mut self, turn: &mut Turn<'_>, get: &Get<'_>) {
-        let Quorum { n, r, pr, .. } = get.quorum;
-        let quorum = Quorum { pr: most_of(n).max(r).max(pr), ..get.quorum };
+        let quorum = Quorum { pr: promises_needed(get.quorum), ..get.quorum };
         let Get { client, key, own_last, deadline_us, .. } = *get;
         let origin = Origin::Client(client);
         self.requests.on_claim(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes: 0 });

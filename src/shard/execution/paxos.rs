@@ -21,7 +21,7 @@ use annulus_cluster::effect::{Failure, Reach};
 use annulus_cluster::event::{Event, Get, Put};
 use annulus_cluster::ids::ClientToken;
 use annulus_cluster::mutation::{Mutation, mutated};
-use annulus_cluster::promises::are_enough;
+use annulus_cluster::promises::can_claim;
 use annulus_cluster::route::Routes;
 use annulus_engine::Disk;
 use annulus_object::{Dot, KeyMap, Write};
@@ -173,10 +173,10 @@ impl Proposers {
     }
 }
 
-/// Whether a majority of the acceptors of a command's key answers.
+/// Whether a majority of the acceptors of a command's key answers, and as many as its R and W ask for.
 fn has_majority(core: &Core, command: &Parked) -> bool {
     let view = &core.cluster.view;
-    view.routes.knows_claims() && are_enough(&*view.routes, view.own, command.partition, quorum(core, command.asker).n)
+    view.routes.knows_claims() && can_claim(&*view.routes, view.own, command.partition, quorum(core, command.asker))
 }
 
 /// Whether a command replies with the value that it replaces.
