@@ -71,8 +71,16 @@ impl Row {
     /// The options with which the command promises something else than [`Row::promise`], in words.
     pub fn promises_by_option(&self) -> impl Iterator<Item = (String, Promise)> {
         let derived = self.data.iter().flat_map(|command| command.options);
-        let derived = derived.map(|(names, access)| (names.join(" or "), access.promise()));
+        let derived = derived.map(|(names, access)| (alternatives(names), access.promise()));
         derived.chain(self.promise_with.iter().map(|(option, promise)| ((*option).to_owned(), *promise)))
+    }
+}
+
+/// `A`, `A or B`, `A, B or C`.
+fn alternatives(names: &[&str]) -> String {
+    match names {
+        [others @ .., last] if !others.is_empty() => format!("{} or {last}", others.join(", ")),
+        _ => names.concat(),
     }
 }
 

@@ -52,13 +52,15 @@ impl Promise {
             },
             Self::Overwrite => Terms {
                 name: "overwrite",
-                concurrent: "Replaces every value that was acknowledged before it; of concurrent writes GET shows the newest; atomic for each key",
+                concurrent: "Replaces every value acknowledged before it (DYN.PUT: those that its coordinator has); of \
+                    concurrent writes GET shows the newest; atomic for each key",
                 split: "Served where W nodes answer, so in a large cluster on both sides",
                 retry: "Can replace what another client wrote in between",
             },
             Self::Delete => Terms {
                 name: "delete",
-                concurrent: "As exact while most copies answer: no EXPIRE or INCR brings the value back",
+                concurrent: "As exact while most copies answer: no EXPIRE or INCR brings the value back. DYN.DEL deletes \
+                    what R nodes have",
                 split: "Served where R and W nodes answer, but not exact without most copies: a write of the other side stays",
                 retry: "Can delete what another client wrote in between; the count may differ",
             },

@@ -81,7 +81,7 @@ fn the_tables_are_current() {
 fn metrics_that_pages_name_exist() {
     let all = metrics(false) + &metrics(true);
     for path in documents() {
-        for name in read(&path).split('`').filter(|word| word.starts_with("annulus_")) {
+        for name in read(&path).split('`').filter(|word| word.starts_with("annulus_") && !word.contains("::")) {
             assert!(all.contains(&format!("`{name}`")), "{}: there is no metric {name}", path.display());
         }
     }
