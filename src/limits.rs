@@ -69,8 +69,19 @@ pub const CHANNELS_MAX: usize = 1 << 17;
 pub const PATTERNS_MAX: usize = 1024;
 /// Bytes of the name of a channel, or of a pattern: comparing the two takes as many steps as one times the other.
 pub const CHANNEL_BYTES_MAX: usize = 4096;
-/// Bytes that wait for a core of another node above which messages to it are dropped, for replication needs the link as well.
+/// Bytes that wait for a core of an unresponsive node above which messages to it are dropped, for replication needs the link as well.
 pub const MESSAGES_LINK_BYTES_MAX: usize = 8 << 20;
+/// The same in frames: half of what a link takes.
+pub(crate) const MESSAGES_LINK_FRAMES_MAX: usize = 32 << 10;
+/// Bytes of messages that one core has published and one node has not acknowledged, from which on publishers wait. Replication waits
+/// behind at most so many on a link.
+pub(crate) const MESSAGES_WINDOW_BYTES: u64 = 2 << 20;
+/// Bytes of other nodes' messages that wait for another core of this node, above which further ones are dropped.
+pub(crate) const MESSAGES_MESH_BYTES_MAX: usize = 64 << 20;
+/// Unread bytes of a subscriber above which publishers wait for it. It is sent at most so many at a time.
+pub(crate) const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
+/// The time within which a subscriber has to read one such send, or publishers do not wait for it.
+pub(crate) const SUBSCRIBER_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes of one transaction's commands and watched keys, with 64 more for each argument: about a million small SETs.
 pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 /// Bytes of the replies to a transaction's commands on one key.

@@ -47,10 +47,12 @@ pub static PAGES: &[Page] = pages! {
         "redis, string, lock, counter, expiry";
     "promises" "What does each command promise under concurrent writes, a split and a retry?"
         "guarantee, retry, split, idempotent";
+    "ordering" "In which order do the commands of a pipeline take effect?"
+        "order, pipeline, pipelining, strict, overtake";
     "transactions" "What do MULTI, WATCH and Lua scripts promise?"
         "lua, script, atomic";
     "messages" "Who gets a published message?"
-        "pubsub, channel";
+        "pubsub, channel, burst, backpressure, flow control";
     "databases" "What do SELECT, FLUSHDB, KEYS and SCAN cover?"
         "db";
     "server-commands" "Which commands on connections, the server and the cluster are served?"

@@ -12,13 +12,14 @@
 //! execution runs the command, and gives one reply: at once, or later by way of `answers`
 //! ```
 //!
-//! Invariant: within a client, replies are in command order and a command sees every earlier one; within a key, commands
+//! Invariant: within a client, replies are in command order and a command sees every earlier one on its key; within a key, commands
 //! run in the order in which they reached the key's core.
 
 mod answers;
 pub mod clients;
 pub mod core;
 mod core_part;
+mod delivery;
 pub mod execution;
 mod figures;
 mod housekeeping;
@@ -46,7 +47,6 @@ use smallvec::SmallVec;
 
 use crate::commands::admin::write_plan;
 use crate::commands::consistency::{Asker, Consistency};
-use crate::commands::messages::Message;
 use crate::commands::table::Route;
 use crate::config::QuorumConfig;
 use crate::limits;
@@ -71,8 +71,9 @@ use housekeeping::Drain;
 use links::Links;
 use routing::Routing;
 use routing::dispatch::Dispatch;
+use routing::flow_control;
 use routing::forwarded::{self, Forwarded};
-use routing::mesh::{self, Batch, Mesh, RequestFlags};
+use routing::mesh::{self, Batch, Mesh};
 
 pub use core::{Now, Outbox, SteadyClock};
 pub use execution::replication::Life;
@@ -96,6 +97,8 @@ pub struct Shard<D: Disk> {
     /// For what other cores send.
     mesh_parser: Parser,
     gathered: warming::Gathered,
+    /// Probes of flow control that wait for this core's subscribers, each with the steady time of its arrival.
+    held_probes: Vec<(ReplyTo, u64)>,
     last_tick_ns: u64,
     last_slow_tick_ns: u64,
     /// How far the store has come with FLUSHALLs of the cluster.
@@ -116,6 +119,7 @@ impl<D: Disk> Shard<D> {
             links: Links::new(life.session, core.now_us()),
             mesh_parser: forwarded::parser(),
             gathered: warming::Gathered::default(),
+            held_probes: Vec::new(),
             last_tick_ns: 0,
             last_slow_tick_ns: 0,
             flush: CoreFlush::default(),
@@ -138,6 +142,7 @@ impl<D: Disk> Shard<D> {
         assert!(now.steady_ns >= self.core.now.steady_ns, "the steady clock never goes back");
         self.core.set_time(now, self.execution.judge_time(now));
         self.core.counts.add(Metric::Turns, 1);
+        self.clients.begin_turn();
         if let Some(view) = self.core.node.view.newer_than(self.core.cluster.view.number) {
             self.follow(view);
             self.follow_flushes();
@@ -267,6 +272,9 @@ impl<D: Disk> Shard<D> {
         if request.row.route == Route::Messages {
             return self.deliver(request, to);
         }
+        if request.key.is_none() && flow_control::is_probe(request.row) {
+            return self.hold_probe(to);
+        }
         let is_on_keys = request.key.is_some() || is_scan(request.row);
         let is_on_all_keys = request.key.is_none() && request.row.route != Route::Session;
         let must_wait = is_on_all_keys && self.execution.must_wait_for_keys(&self.core);
@@ -277,33 +285,6 @@ impl<D: Disk> Shard<D> {
             way.answer(core, to, |core, out| execution.run(core, request, to, out));
         } else {
             self.run_core_part(request, to);
-        }
-    }
-
-    /// Gives a message to this core's subscribers, and tells how many they are. It never waits for the store, so messages keep their
-    /// order.
-    fn deliver(&mut self, request: &Request<'_>, to: ReplyTo) {
-        let given = self.clients.deliver(&mut self.core, Message::of(request.row, request.args));
-        let (core, _, mut way) = self.rooms();
-        way.answer(core, to, |_, out| {
-            writer::integer(out, i64::try_from(given).expect("clients are far fewer"));
-            Reply::Ready
-        });
-    }
-
-    /// Gives a message of another node to all subscribers of this one.
-    fn deliver_from_peer(&mut self, request: &Request<'_>) {
-        let cores: SmallVec<[u16; 16]> = self.core.node.audience.cores().collect();
-        for core in cores {
-            if core == self.core.number {
-                self.clients.deliver(&mut self.core, Message::of(request.row, request.args));
-            } else if self.routing.mesh.is_congested(core) {
-                // No client waits for it, so nothing would stop its sender.
-                self.core.counts.add(Metric::MessagesDropped, 1);
-            } else {
-                let head = (RequestFlags::new(request.protocol, 0), request.asker);
-                self.routing.send(&mut self.core, core, ReplyTo::Nobody, head, request.args);
-            }
         }
     }
 
@@ -553,6 +534,7 @@ impl<D: Disk> Shard<D> {
         let request = Request { row, protocol, asker, partition, database, key: None, args };
         match part.row.route {
             Route::Messages => self.deliver_from_peer(&request),
+            _ if flow_control::is_probe(row) => self.routing.probe_subscribers(&mut self.core, to),
             _ => self.run_request(&request, to),
         }
     }
@@ -569,6 +551,7 @@ impl<D: Disk> Shard<D> {
 
     /// What a node was sent may have been lost: whoever waits for it is told.
     fn lose_asked(&mut self, node: NodeId) {
+        self.routing.parts.windows.on_lost(node);
         while let Some((to, text)) = self.routing.parts.next_lost(node) {
             let (core, _, mut way) = self.rooms();
             way.fail(core, to, &text);
@@ -631,6 +614,7 @@ impl<D: Disk> Shard<D> {
         self.execution.retry_scan_reads();
         self.take_ended();
         self.go_on_with_rounds();
+        self.pace_publishers();
         self.resume_sessions();
         self.settle_protocol();
         match more_comes || self.execution.gathers_repairs(&self.core) {
@@ -653,6 +637,7 @@ impl<D: Disk> Shard<D> {
     /// How long the core may sleep when nothing happens: until its next housekeeping.
     pub fn sleep_at_most(&self) -> Duration {
         let is_flushed = !self.awaits_more && self.routing.mesh.is_flushed() && !self.links.has_more();
+        let is_flushed = is_flushed && !self.clients.awaits_sends() && !self.routing.parts.windows.needs_work();
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;

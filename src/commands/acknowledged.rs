@@ -13,22 +13,25 @@ use super::session::{Answer, SessionCommand, ok};
 use super::{Args, yes_or_no};
 use crate::commands::consistency::{Bounds, Consistency, Count};
 use crate::config::Durability;
+use crate::config::runtime::CommandOrder;
 
 /// DYN.CONSISTENCY: without arguments, what is in force.
 pub fn consistency(context: &mut SessionCommand<'_>, args: Args<'_>) {
     let before = in_force(context);
     let client = &mut *context.client;
     if args.len() == 1 {
-        return write_consistency(context.out, client.protocol, &before, client.consistency.attributes);
+        let order = client.order.unwrap_or(context.runtime.command_order);
+        return write_consistency(context.out, client.protocol, &before, client.consistency.attributes, order);
     }
     let bounds = Bounds::of(&context.node.config);
     match parse_consistency(&args[1..], client.consistency, (bounds, client.protocol)) {
         Err(text) => writer::error(context.out, &text),
-        Ok(consistency) => {
+        Ok((consistency, order)) => {
             if client.has_written {
                 client.promised.lower(before.w, before.dw);
             }
             client.consistency = consistency;
+            client.order = order.or(client.order);
             ok(context.out);
         }
     }
@@ -39,12 +42,13 @@ fn in_force(context: &SessionCommand<'_>) -> Quorum {
     context.client.consistency.quorum(&context.node.config.quorums, copies)
 }
 
-/// What a connection says from now on. The error is the reply.
+/// What a connection says from now on, and the order if it names one. The error is the reply.
 fn parse_consistency(
     arguments: Args<'_>,
     mut consistency: Consistency,
     (bounds, protocol): (Bounds, Protocol),
-) -> Result<Consistency, String> {
+) -> Result<(Consistency, Option<CommandOrder>), String> {
+    let mut order = None;
     let (pairs, rest) = arguments.as_chunks::<2>();
     for &[name, value] in pairs {
         if let Some(count) = Count::named(name) {
@@ -54,24 +58,30 @@ fn parse_consistency(
             if consistency.attributes && protocol != Protocol::Resp3 {
                 return Err("ERR only RESP3 has attributes: send HELLO 3 first".to_owned());
             }
+        } else if name.eq_ignore_ascii_case(b"ORDER") {
+            order = Some(CommandOrder::named(value).ok_or("ERR ORDER must be key or strict")?);
         } else {
             let name = String::from_utf8_lossy(&name[..name.len().min(32)]);
-            return Err(format!("ERR DYN.CONSISTENCY has no option '{name}'; it has R, W, PR, PW, DW and ATTRIBUTES"));
+            return Err(format!(
+                "ERR DYN.CONSISTENCY has no option '{name}'; it has R, W, PR, PW, DW, ATTRIBUTES and ORDER"
+            ));
         }
     }
-    if rest.is_empty() { Ok(consistency) } else { Err("ERR syntax error".to_owned()) }
+    if rest.is_empty() { Ok((consistency, order)) } else { Err("ERR syntax error".to_owned()) }
 }
 
-fn write_consistency(out: &mut Vec<u8>, protocol: Protocol, quorum: &Quorum, attributes: bool) {
+fn write_consistency(out: &mut Vec<u8>, protocol: Protocol, quorum: &Quorum, attributes: bool, order: CommandOrder) {
     let Quorum { n, r, w, pr, pw, dw } = *quorum;
     let counts = [("n", n), ("r", r), ("w", w), ("pr", pr), ("pw", pw), ("dw", dw)];
-    writer::map_header(out, protocol, counts.len() + 1);
+    writer::map_header(out, protocol, counts.len() + 2);
     for (name, nodes) in counts {
         writer::bulk(out, name.as_bytes());
         writer::integer(out, i64::from(nodes));
     }
     writer::bulk(out, b"attributes");
     writer::bulk(out, if attributes { b"yes" } else { b"no" });
+    writer::bulk(out, b"order");
+    writer::bulk(out, order.name().as_bytes());
 }
 
 /// WAIT: the replicas, besides the one that the reply came from, that have all that this connection was told is written.
@@ -141,7 +151,7 @@ mod tests {
 
     fn parse(text: &str, protocol: Protocol) -> Result<Consistency, String> {
         let args: Vec<&[u8]> = text.split_ascii_whitespace().map(str::as_bytes).collect();
-        parse_consistency(&args, Consistency::default(), (BOUNDS, protocol))
+        parse_consistency(&args, Consistency::default(), (BOUNDS, protocol)).map(|(consistency, _)| consistency)
     }
 
     #[test]
@@ -155,7 +165,7 @@ mod tests {
         let bad = [
             ("R", "ERR syntax error"),
             ("W 4", "ERR W must be an integer from 1 to 3: a key has 3 copies"),
-            ("N 3", "ERR DYN.CONSISTENCY has no option 'N'; it has R, W, PR, PW, DW and ATTRIBUTES"),
+            ("N 3", "ERR DYN.CONSISTENCY has no option 'N'; it has R, W, PR, PW, DW, ATTRIBUTES and ORDER"),
             ("ATTRIBUTES 1", "ERR ATTRIBUTES must be yes or no"),
             ("ATTRIBUTES yes", "ERR only RESP3 has attributes: send HELLO 3 first"),
         ];
@@ -168,9 +178,12 @@ mod tests {
     fn what_is_in_force_is_a_map() {
         let quorum = Quorum { n: 3, r: 2, w: 2, pr: 0, pw: 0, dw: 1 };
         let mut out = Vec::new();
-        write_consistency(&mut out, Protocol::Resp3, &quorum, true);
+        write_consistency(&mut out, Protocol::Resp3, &quorum, true, CommandOrder::Key);
         let reply = String::from_utf8(out).unwrap().replace("\r\n", "|");
-        assert_eq!(reply, "%7|$1|n|:3|$1|r|:2|$1|w|:2|$2|pr|:0|$2|pw|:0|$2|dw|:1|$10|attributes|$3|yes|");
+        assert_eq!(
+            reply,
+            "%8|$1|n|:3|$1|r|:2|$1|w|:2|$2|pr|:0|$2|pw|:0|$2|dw|:1|$10|attributes|$3|yes|$5|order|$3|key|"
+        );
     }
 
     #[test]

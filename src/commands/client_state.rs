@@ -12,6 +12,7 @@ use super::consistency::{Asker, Consistency, Promised};
 use super::messages::Subscriptions;
 use super::table::Command;
 use super::transactions::Transaction;
+use crate::config::runtime::CommandOrder;
 
 /// `CLIENT REPLY`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +46,8 @@ pub struct ClientState {
     pub database: Database,
     /// `DYN.CONSISTENCY`.
     pub consistency: Consistency,
+    /// `DYN.CONSISTENCY ORDER`; `None` follows `command-order`.
+    pub(crate) order: Option<CommandOrder>,
     /// A command that may write has come.
     pub has_written: bool,
     /// What its earlier writes were promised, where that is less than what is in force.
@@ -97,6 +100,7 @@ impl ClientState {
             protocol: Protocol::Resp2,
             database: Database::ZERO,
             consistency: Consistency::default(),
+            order: None,
             has_written: false,
             promised: Promised::default(),
             authenticated,

@@ -54,6 +54,7 @@ pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
     client.protocol = Protocol::Resp2;
     client.database = Database::ZERO;
     client.consistency = Consistency::default();
+    client.order = None;
     client.authenticated = context.runtime.requirepass.is_none();
     client.astray = Astray::default();
     client.transaction = None;

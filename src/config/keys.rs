@@ -157,6 +157,12 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key(
         "clients",
+        "command-order",
+        "`key` or `strict`: the [order](ordering.md) of a connection's pipelined commands; with `strict` each \
+         waits for all earlier ones",
+    ),
+    key(
+        "clients",
         "busy-reply-threshold",
         "milliseconds after which a [script](transactions.md#scripts) is ended, up to 250",
     ),

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::runtime::{LogLevel, OutputLimit};
+use super::runtime::{CommandOrder, LogLevel, OutputLimit};
 use super::source::Raw;
 use super::{Announce, Durability, WhenCutOff};
 
@@ -199,6 +199,11 @@ pub(super) fn announce(raw: &Raw) -> Result<Announce, String> {
 /// refuse or serve.
 pub(super) fn when_cut_off(raw: &Raw) -> Result<WhenCutOff, String> {
     one_of(raw, &[WhenCutOff::Refuse, WhenCutOff::Serve], WhenCutOff::name)
+}
+
+/// key or strict.
+pub(super) fn command_order(raw: &Raw) -> Result<CommandOrder, String> {
+    one_of(raw, &CommandOrder::ALL, CommandOrder::name)
 }
 
 /// error, warn, info, debug or trace.

@@ -31,6 +31,8 @@ pub struct RuntimeConfig {
     pub subscriber_limit: OutputLimit,
     /// Commands that answer with a value and replace it are served although a key has several copies: as two steps.
     pub relaxed_commands: bool,
+    /// The order of a connection's commands, unless the connection asks for another.
+    pub(crate) command_order: CommandOrder,
     /// Milliseconds after which a script is ended.
     pub script_ms_max: u32,
     /// Commands that took at least this many microseconds are kept in the slow log; below 0 = none.
@@ -53,6 +55,32 @@ pub struct OutputLimit {
     pub soft_bytes: u64,
     /// See `soft_bytes`.
     pub soft_seconds: u32,
+}
+
+/// The order in which the pipelined commands of one connection take effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CommandOrder {
+    /// Commands on one key keep their order. Commands on different keys run side by side, with few exceptions.
+    Key,
+    /// Each command waits until all earlier ones have taken effect.
+    Strict,
+}
+
+impl CommandOrder {
+    pub(crate) const ALL: [Self; 2] = [Self::Key, Self::Strict];
+
+    /// As written in the configuration and in commands.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Key => "key",
+            Self::Strict => "strict",
+        }
+    }
+
+    /// The order of that name, in any case.
+    pub(crate) fn named(name: &[u8]) -> Option<Self> {
+        Self::ALL.into_iter().find(|order| order.name().as_bytes().eq_ignore_ascii_case(name))
+    }
 }
 
 /// The least severity that is logged.
@@ -89,6 +117,7 @@ impl Default for RuntimeConfig {
                 soft_seconds: Limits::SUBSCRIBER_SOFT_SECONDS,
             },
             relaxed_commands: false,
+            command_order: CommandOrder::Key,
             script_ms_max: Limits::SCRIPT_MS,
             slowlog_slower_than_us: Limits::SLOWLOG_US,
             slowlog_entries_max: Limits::SLOWLOG_ENTRIES,
@@ -121,6 +150,7 @@ impl RuntimeConfig {
                 .get("subscriber-output-buffer-limit", parse::output_limit)?
                 .unwrap_or(default.subscriber_limit),
             relaxed_commands: sources.get("relaxed-commands", parse::boolean)?.unwrap_or(default.relaxed_commands),
+            command_order: sources.get("command-order", parse::command_order)?.unwrap_or(default.command_order),
             script_ms_max: sources.get("busy-reply-threshold", parse::count)?.unwrap_or(default.script_ms_max),
             slowlog_slower_than_us: sources
                 .get("slowlog-log-slower-than", parse::integer)?

@@ -111,7 +111,10 @@ impl Peers {
         let peer = &mut self.peers[at];
         peer.needed_us = self.steady_us;
         let slots = &self.slots;
-        let is_doubtful = |connection: &ConnectionId| link_of(slots, *connection).is_none_or(Link::is_doubtful);
+        // Published messages stay on the oldest connection until it ends: the receiver drops one that was overtaken on another.
+        let may_switch = !matches!(way, (Channel::Command, Some(_)));
+        let is_doubtful =
+            |connection: &ConnectionId| may_switch && link_of(slots, *connection).is_none_or(Link::is_doubtful);
         match peer.route(self.steady_us, is_doubtful) {
             Route::Link(connection) => {
                 let link = self.link_mut(connection).expect("a peer's connections are those that stand");

@@ -104,10 +104,20 @@ impl Peers {
 
     /// Bytes that wait to be sent to a core of another node.
     pub fn queued_bytes(&self, id: PeerCore) -> usize {
-        let Ok(at) = self.peers.binary_search_by_key(&id, |peer| peer.id) else { return 0 };
-        let peer = &self.peers[at];
-        let standing = peer.connections.iter().filter_map(|connection| link_of(&self.slots, *connection));
-        standing.chain(peer.waiting.as_deref()).map(Link::queued_bytes).sum()
+        self.links_to(id).map(Link::queued_bytes).sum()
+    }
+
+    /// Messages that wait to be sent to a core of another node.
+    pub(crate) fn queued_messages(&self, id: PeerCore) -> usize {
+        self.links_to(id).map(Link::queued_messages).sum()
+    }
+
+    fn links_to(&self, id: PeerCore) -> impl Iterator<Item = &Link> {
+        let peer = self.peers.binary_search_by_key(&id, |peer| peer.id).ok().map(|at| &self.peers[at]);
+        peer.into_iter().flat_map(|peer| {
+            let standing = peer.connections.iter().filter_map(|connection| link_of(&self.slots, *connection));
+            standing.chain(peer.waiting.as_deref())
+        })
     }
 
     /// Every link that stands, and every peer that has none; ascending by peer.

@@ -4,7 +4,7 @@
 //! bytes ─▶ input: commands ─▶ routing … execution ─▶ replies, in the commands' order ─▶ one send per turn and client
 //! ```
 //!
-//! Invariant: within a client, replies are in command order and a command sees every earlier one. A list that names a session
+//! Invariant: within a client, replies are in command order; `routing/ordering.rs` orders their effects. A list that names a session
 //! keeps its place: else it would later find another client there.
 
 pub mod input;
@@ -12,6 +12,7 @@ pub mod promises;
 pub mod replies;
 pub mod session;
 pub mod sessions;
+mod subscribers;
 
 use std::net::SocketAddr;
 
@@ -21,12 +22,8 @@ use annulus_net::ring::ConnectionId;
 use super::core::Core;
 use super::execution::request::Reply;
 use crate::commands::client_state::{ClientState, Listed};
-use crate::commands::messages::Message;
-use crate::commands::sentinel;
 use crate::config::OutputLimit;
 use crate::limits;
-use crate::node::audience::Kind;
-use crate::node::cluster_view::MemberView;
 use crate::node::metrics::Metric;
 use replies::Says;
 use session::{Blocked, Requester, Session};
@@ -45,6 +42,12 @@ pub struct Clients {
     held: Vec<u32>,
     /// Sessions that wait until the core or the mesh takes more.
     busy: Vec<u32>,
+    /// Sessions whose next command publishes, and waits for flow control.
+    publishers: Vec<u32>,
+    /// Subscribers that have much to read.
+    lagging: Vec<u32>,
+    /// This turn sends to one of those.
+    awaits_sends: bool,
     /// Sessions that may go on.
     ready: Vec<u32>,
     /// Emptied output buffers.
@@ -162,61 +165,6 @@ impl Clients {
         }
     }
 
-    /// Gives a message to all clients that subscribe to its channel; how many times.
-    pub fn deliver(&mut self, core: &mut Core, message: Message<'_>) -> usize {
-        let (mut given, mut slow) = (0, Vec::new());
-        for (kind, name, clients) in core.listeners.of(message) {
-            for &index in clients {
-                given += usize::from(self.push_message(core, index, message, (kind, name), &mut slow));
-            }
-        }
-        core.counts.add(Metric::MessagesDelivered, given as u64);
-        slow.into_iter().for_each(|index| self.close_slow(core, index));
-        given
-    }
-
-    /// Tells those who watch for it, as clients of Redis Sentinel do, that a member is lost and which node to use instead.
-    pub fn tell_of_lost(&mut self, core: &mut Core, lost: &MemberView) {
-        let mut slow = Vec::new();
-        let watched = Message { is_sharded: false, channel: sentinel::SWITCHED, payload: b"" };
-        for (kind, name, clients) in core.listeners.of(watched) {
-            for &index in clients {
-                let local = self.sessions.get_mut(index).requester.client.local;
-                for text in sentinel::switched(&core.node, &core.cluster.view, lost, local) {
-                    let message = Message { payload: text.as_bytes(), ..watched };
-                    self.push_message(core, index, message, (kind, name), &mut slow);
-                }
-            }
-        }
-        slow.into_iter().for_each(|index| self.close_slow(core, index));
-    }
-
-    /// Adds a message to what a client is sent, unless the client is about to go. It comes behind all replies that the client waits
-    /// for, so nobody gets a message before the confirmation of the subscription. A client that has too much to read now is `slow`.
-    fn push_message(
-        &mut self,
-        core: &Core,
-        index: u32,
-        message: Message<'_>,
-        subscribed: (Kind, &[u8]),
-        slow: &mut Vec<u32>,
-    ) -> bool {
-        let session = self.sessions.get_mut(index);
-        if session.is_over() {
-            return false;
-        }
-        let Requester { client, replies, .. } = &mut session.requester;
-        replies.answer(|_, out| {
-            message.write(out, client.protocol, subscribed);
-            Reply::Ready
-        });
-        if replies.unread_bytes() as u64 > output_limit(core, client).hard_bytes {
-            slow.push(index);
-        }
-        self.mark_dirty(index);
-        true
-    }
-
     /// Keeps what a session has not run of its input, and notes why it stopped. `rest` is what arrived last and was not taken
     /// into the session's own buffer; of that buffer `consumed` bytes were run. At least `needed` more bytes will come.
     pub fn stop_input(
@@ -244,6 +192,10 @@ impl Clients {
         if blocked != Blocked::No {
             if blocked == Blocked::Busy && session.blocked != Blocked::Busy {
                 self.busy.push(index);
+            }
+            if (blocked == Blocked::Window) != (session.blocked == Blocked::Window) {
+                self.publishers.retain(|other| *other != index);
+                self.publishers.extend((blocked == Blocked::Window).then_some(index));
             }
             session.blocked = blocked;
             if session.input.len() > BLOCKED_INPUT_BYTES && !session.paused {
@@ -289,10 +241,15 @@ impl Clients {
     /// Lets a session go on if nothing keeps it.
     fn maybe_unblock(&mut self, index: u32) {
         let session = self.sessions.get_mut(index);
-        let is_kept_by_client = matches!(session.blocked, Blocked::SlowReader | Blocked::Outstanding);
-        if is_kept_by_client && session.requester.why_blocked() == Blocked::No {
-            session.blocked = Blocked::No;
-            self.ready.push(index);
+        let Requester { replies, barriers, .. } = &session.requester;
+        match session.blocked {
+            Blocked::Outstanding if replies.awaits_before(barriers.awaited) => {}
+            Blocked::Outstanding | Blocked::SlowReader => {
+                // The reason may change: the reply that it waited for can be more than it has read.
+                session.blocked = session.requester.why_blocked();
+                self.ready.extend((session.blocked == Blocked::No).then_some(index));
+            }
+            Blocked::No | Blocked::Busy | Blocked::Window => {}
         }
     }
 
@@ -322,10 +279,15 @@ impl Clients {
 
     /// A send has ended: more output, or the end of a closing session, may follow.
     pub fn on_sent(&mut self, core: &mut Core, connection: ConnectionId, buffer: Vec<u8>, sent: bool) {
+        let sent_bytes = buffer.len();
         self.recycle(buffer);
         let index = self.sessions.of(connection);
         let session = self.sessions.get_mut(index);
         assert!(session.sending, "a send ends once");
+        if !session.unsent_parts.is_empty() && sent && !session.closed {
+            session.requester.replies.sent_part(sent_bytes);
+            return self.send_next_part(core, index);
+        }
         session.sending = false;
         session.requester.replies.sent();
         if !sent {
@@ -360,7 +322,9 @@ impl Clients {
         let session = self.sessions.get_mut(index);
         session.abandon();
         core.forget_subscriptions((index, &mut session.requester.client));
-        self.busy.retain(|other| *other != index);
+        for list in [&mut self.busy, &mut self.publishers, &mut self.lagging] {
+            list.retain(|other| *other != index);
+        }
         self.maybe_forget(core, index);
     }
 
@@ -464,6 +428,9 @@ impl Clients {
             session.sending = true;
             client.bytes_out += output.len() as u64;
             core.counts.add(Metric::SentBytes, output.len() as u64);
+            if client.subscriptions.is_some() {
+                return self.send_to_subscriber(core, index, output);
+            }
             core.outbox.sends.push((connection, output));
         } else if *closing && session.is_drained() {
             self.close_now(core, index);

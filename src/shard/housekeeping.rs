@@ -45,6 +45,7 @@ impl<D: Disk> Shard<D> {
         execution.tick(core, &mut way);
         self.links.peers.tick(now / 1000);
         self.follow_flushes();
+        self.routing.parts.windows.tick();
         self.execution.engine_mut().set_outside_bytes(self.clients.buffer_bytes());
         figures::publish(&mut self.core, &self.execution, &self.links);
         // The first view of a process is none of the cluster's.

@@ -64,9 +64,15 @@ impl Links {
     /// Sends a peer's core what a client has published, behind all earlier messages. It is dropped, and this is false, when the node is
     /// not reached, or when much waits for that core already.
     pub fn send_message(&mut self, core: &Core, peer: PeerCore, bytes: &[u8]) -> bool {
-        let (address, now_us) = (core.cluster.address(peer.node), core.now_us());
         self.peers.queued_bytes(peer) < limits::MESSAGES_LINK_BYTES_MAX
-            && self.peers.send_in_lane(peer, address, (Channel::Command, MESSAGES_LANE), bytes, now_us).is_ok()
+            && self.peers.queued_messages(peer) < limits::MESSAGES_LINK_FRAMES_MAX
+            && self.send_behind_messages(core, peer, bytes)
+    }
+
+    /// The same for a message or probe that flow control has admitted, however much else waits for that core.
+    pub(crate) fn send_behind_messages(&mut self, core: &Core, peer: PeerCore, bytes: &[u8]) -> bool {
+        let (address, now_us) = (core.cluster.address(peer.node), core.now_us());
+        self.peers.send_in_lane(peer, address, (Channel::Command, MESSAGES_LANE), bytes, now_us).is_ok()
     }
 
     /// What the links want of the ring. With `more_comes` the next turn follows at once, and may add to the same sends.

@@ -6,17 +6,21 @@
 //!           ├─ peer_parts ▶ cores of other nodes
 //!           ├─ gather, wide: one reply of many parts
 //!           ├─ rounds: transactions, key by key
-//!           └─ messages: to all who subscribe
+//!           └─ messages: to all who subscribe, at the pace that flow_control allows
 //! ```
+//!
+//! `ordering` stands before `dispatch`, and holds a command back that must not overtake earlier ones of its connection.
 //!
 //! Invariant: whatever waits here for parts of a command has a reply reserved somewhere, and ends once.
 
 pub mod dispatch;
 pub mod emptying;
+pub(crate) mod flow_control;
 pub mod forwarded;
 pub mod gather;
 pub mod mesh;
 pub mod messages;
+mod ordering;
 pub mod peer_parts;
 pub mod remote;
 pub mod rounds;

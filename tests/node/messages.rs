@@ -1,9 +1,9 @@
 //! Messages between real nodes, of which one dies and comes back.
 
 use crate::relayed_cluster::Cluster;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
 use std::time::Duration;
-use support::resp::{Client, Reply};
+use support::resp::{Client, Reply, encode};
 use support::wait_until;
 
 const NODES: usize = 3;
@@ -87,4 +87,34 @@ fn subscribers_of_all_nodes_hear_of_it_while_one_dies_and_comes_back() {
         next + 1,
         subscribers.iter().map(|one| one.heard.len()).collect::<Vec<_>>()
     );
+}
+
+/// Publishes numbered messages in one pipeline, as fast as the node takes them, and checks that the subscriber gets all in order.
+fn assert_burst_arrives(publisher: &mut Client, subscriber: &mut Client, count: usize, bytes: usize) {
+    let payload = |number: usize| format!("{number:08}{}", "x".repeat(bytes - 8));
+    let mut writer = std::io::BufWriter::with_capacity(1 << 20, publisher.writer());
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            for number in 0..count {
+                let mut command = Vec::new();
+                encode(&mut command, &[b"PUBLISH", b"numbers", payload(number).as_bytes()]);
+                writer.write_all(&command).expect("the node takes the pipeline");
+            }
+            writer.flush().expect("the node takes the pipeline");
+        });
+        scope
+            .spawn(|| (0..count).for_each(|_| assert_eq!(publisher.read_reply().expect("a reply"), Reply::Integer(0))));
+        for number in 0..count {
+            let message = subscriber.read_reply().expect("the next message");
+            assert!(message.items()[2].bytes() == payload(number).as_bytes(), "message {number} is missing");
+        }
+    });
+}
+
+#[test]
+fn a_burst_reaches_a_subscriber_on_another_node_whole() {
+    let cluster = Cluster::start("burst", 2);
+    let (mut publisher, mut subscriber) = (cluster.client(0), Subscriber::new(&cluster, 1).client);
+    assert_burst_arrives(&mut publisher, &mut subscriber, 100_000, 200);
+    assert_burst_arrives(&mut publisher, &mut subscriber, 200, 1_000_000);
 }

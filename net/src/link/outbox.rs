@@ -5,7 +5,8 @@
 //! leave by turns; of the long messages the first few have begun, and their chunks take turns.
 //!
 //! A long message begins after everything that was there before it, so it overtakes nothing. What comes after it passes it, unless
-//! it is in the same lane: then it waits behind it, as a long message of one chunk.
+//! it is in the same lane: then it waits behind it, as a long message of one chunk. Short messages that follow each other there share
+//! that chunk's buffer.
 //!
 //! Long messages, short ones and urgent ones fill room of their own: large values never keep out the answers that others wait for.
 //! What is urgent leaves before all else.
@@ -47,6 +48,8 @@ struct Outgoing {
     chunks: VecDeque<Vec<u8>>,
     /// Bytes of the message.
     total: usize,
+    /// One, and the short messages that follow a short one in its buffer.
+    messages: usize,
     lane: Option<u32>,
     /// So many batches have to leave before it.
     after_batches: u64,
@@ -125,6 +128,9 @@ impl Outbox {
         self.messages += 1;
         // An empty one has nothing that could be cut, and says nothing that could be out of order.
         let is_behind = lane.is_some() && self.streams.iter().any(|stream| stream.lane == lane);
+        if is_behind && self.join_last_stream(channel, lane, message) {
+            return Ok(());
+        }
         if self.is_long(message.len()) || (is_behind && !message.is_empty()) {
             self.push_chunks(channel, lane, message);
             return Ok(());
@@ -156,6 +162,27 @@ impl Outbox {
         message_bytes > self.limits.chunk_bytes
     }
 
+    /// The value of `batches` when all short messages that wait have left.
+    fn batches_queued(&self) -> u64 {
+        self.batches + (self.full.len() + usize::from(self.open.messages > 0)) as u64
+    }
+
+    /// Appends a short message to the last stream, if that is a short message of the same lane. Without this, a lane that never
+    /// runs empty would take one send for each message after its first long one.
+    fn join_last_stream(&mut self, channel: u8, lane: Option<u32>, message: &[u8]) -> bool {
+        let (after_batches, limits) = (self.batches_queued(), self.limits);
+        let Some(last) = self.streams.back_mut() else { return false };
+        let are_short = last.total.max(message.len()) <= limits.chunk_bytes;
+        let follows = are_short && last.lane == lane && last.after_batches == after_batches;
+        let frame_bytes = HEADER_BYTES + message.len();
+        let has_room = |buffer: &&mut Vec<u8>| follows && buffer.len() + frame_bytes <= limits.output_bytes;
+        let Some(buffer) = last.chunks.back_mut().filter(has_room) else { return false };
+        write(Label::message(channel), [message, &[]], buffer);
+        last.messages += 1;
+        self.bytes += frame_bytes;
+        true
+    }
+
     fn push_chunks(&mut self, channel: u8, lane: Option<u32>, message: &[u8]) {
         let message_bytes = u32::try_from(message.len()).expect("limits: a message is at most 1 GiB").to_le_bytes();
         let head = ChunkHead { message_bytes, channel, zero: [0; 3] };
@@ -172,9 +199,8 @@ impl Outbox {
             self.long_bytes += if self.is_long(message.len()) { chunk.len() } else { 0 };
             chunks.push_back(chunk);
         }
-        let waiting = self.full.len() + usize::from(self.open.messages > 0);
-        let after_batches = self.batches + waiting as u64;
-        self.streams.push_back(Outgoing { chunks, total: message.len(), lane, after_batches });
+        let after_batches = self.batches_queued();
+        self.streams.push_back(Outgoing { chunks, total: message.len(), messages: 1, lane, after_batches });
     }
 
     /// What leaves next; empty when nothing waits.
@@ -213,7 +239,7 @@ impl Outbox {
         if stream.chunks.is_empty() {
             self.begun -= 1;
             self.begun_bytes -= stream.total;
-            self.messages -= 1;
+            self.messages -= stream.messages;
             // Who stood behind it has the next turn.
             self.streams.remove(self.turn);
         } else {

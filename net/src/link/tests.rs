@@ -163,6 +163,17 @@ fn a_long_message_overtakes_nothing_that_was_sent_before_it() {
 }
 
 #[test]
+fn short_messages_behind_a_long_one_leave_together() {
+    let (mut a, mut b) = (link(), link());
+    let sent: Delivered = (0..12).map(|number| (1, message(if number == 0 { 200 } else { 5 }, number))).collect();
+    sent.iter().for_each(|(channel, message)| a.send_in_lane(*channel, 7, message).unwrap());
+    let mut delivered = Vec::new();
+    let sends = std::iter::from_fn(|| carry_one(&mut a, &mut b, &mut delivered, 0).then_some(())).count();
+    assert_eq!((sends, a.queued_bytes(), a.queued_messages()), (3, 0, 0), "two chunks, and all the short ones");
+    assert_eq!(delivered, sent);
+}
+
+#[test]
 fn messages_of_one_lane_keep_their_order_whatever_their_lengths() {
     let (mut a, mut b) = (link(), link());
     let sizes = [50, 450, 3, 150, 20, 20];

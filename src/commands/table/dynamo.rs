@@ -25,6 +25,6 @@ pub(super) static KEYS: &[Row] = rows! { String:
 pub(super) static CONNECTION: &[Row] = rows! { Connection:
     "dyn.consistency" -1 () [NOSCRIPT LOADING STALE FAST] "0.1.0"
         => served(DynConsistency, Session,
-            "[R count] [W count] [PR count] [PW count] [DW count] [ATTRIBUTES <yes | no>]", "O(1)",
-            "Sets how many nodes answer for the connection's commands, or returns what is in force.");
+            "[R count] [W count] [PR count] [PW count] [DW count] [ATTRIBUTES <yes | no>] [ORDER <key | strict>]", "O(1)",
+            "Sets how many nodes answer for the connection's commands and in which order these take effect, or returns what is in force.");
 };

@@ -6,7 +6,7 @@ use annulus_object::Database;
 
 use super::super::limits::ConfigLimits as Limits;
 use super::super::{Announce, Config, Durability, Password, parse};
-use super::{LogLevel, OutputLimit, RuntimeConfig};
+use super::{CommandOrder, LogLevel, OutputLimit, RuntimeConfig};
 
 /// How a parameter can be changed.
 #[derive(Clone, Copy)]
@@ -51,6 +51,7 @@ const PARAMETERS: &[Parameter] = &[
     fixed("cache", |config, _| config.cache_bytes.to_string(), RESTART),
     hot("client-output-buffer-limit", |_, runtime| output_limit_text(runtime), set_output_limit),
     immutable("cluster-enabled", |config, _| yes_no(config.announce != Announce::Off)),
+    hot("command-order", |_, runtime| runtime.command_order.name().to_owned(), set_command_order),
     immutable("databases", |_, _| Database::COUNT.to_string()),
     immutable("dir", |config, _| config.data.display().to_string()),
     fixed("durability", |config, _| config.durability.name().to_owned(), RESTART),
@@ -253,6 +254,12 @@ fn set_password(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String> 
 
 fn password_text(runtime: &RuntimeConfig) -> String {
     runtime.requirepass.as_ref().map_or_else(String::new, |password| password.reveal().to_owned())
+}
+
+fn set_command_order(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String> {
+    runtime.command_order =
+        CommandOrder::named(value.as_bytes()).ok_or("argument(s) must be one of the following: key, strict")?;
+    Ok(())
 }
 
 fn set_log_level(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String> {

@@ -148,7 +148,11 @@ pub fn run<D: Disk>(
                 parser.reset();
                 return stopped;
             }
-            dispatch.run(&ahead.args[command.args.clone()], command.known);
+            let blocked = dispatch.run_in_order(&ahead.args[command.args.clone()], command.known);
+            if blocked != Blocked::No {
+                parser.reset();
+                return Ran::Blocked(blocked);
+            }
             *start = parsed_from + command.end;
             if dispatch.routing.has_due() {
                 parser.reset();
@@ -162,13 +166,10 @@ pub fn run<D: Disk>(
         match then {
             Then::More => {}
             Then::Inline { consumed } => {
-                if let Some(stopped) = stops(dispatch) {
+                if let Some(stopped) = stops(dispatch).or_else(|| run_inline(parser, &input[*start..], dispatch)) {
                     parser.reset();
                     return stopped;
                 }
-                let arguments = parser.arguments(&input[*start..]);
-                let args: SmallVec<[&[u8]; 8]> = arguments.iter().collect();
-                dispatch.run(&args, Known::default());
                 *start += consumed;
                 if dispatch.routing.has_due() {
                     return Ran::Due;
@@ -189,6 +190,14 @@ pub fn run<D: Disk>(
             },
         }
     }
+}
+
+/// Runs the inline command that the parser holds. Why it has to wait, if so.
+fn run_inline<D: Disk>(parser: &Parser, input: &[u8], dispatch: &mut Dispatch<'_, D>) -> Option<Ran> {
+    let arguments = parser.arguments(input);
+    let args: SmallVec<[&[u8]; 8]> = arguments.iter().collect();
+    let blocked = dispatch.run_in_order(&args, Known::default());
+    (blocked != Blocked::No).then_some(Ran::Blocked(blocked))
 }
 
 /// Passes over what came of a command that was too long, if there is one. Why nothing else is run now, if so.

@@ -39,7 +39,12 @@ impl Says {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Slot {
     Missing,
-    Held { start: usize, bytes: usize },
+    /// Missing, and dropped when it comes: the client wants none (`CLIENT REPLY`).
+    Muted,
+    Held {
+        start: usize,
+        bytes: usize,
+    },
 }
 
 /// Where replies of one client gather.
@@ -124,12 +129,37 @@ impl Replies {
         reserved
     }
 
-    /// Lets `write` fill a place that was kept; `None` when the reply comes later still. An empty reply stands for none
-    /// (`CLIENT REPLY OFF`).
+    /// As [`Replies::answer`], for a client that wants no reply. A command that ends later has a place all the same, so that later
+    /// commands can wait for it.
+    pub(crate) fn answer_muted(&mut self, write: impl FnOnce(u32, &mut Vec<u8>) -> Reply) -> Says {
+        let mut unsent = Vec::new();
+        if write(self.next_slot(), &mut unsent) == Reply::Ready {
+            return Says::of(&unsent);
+        }
+        self.slots.push_back(Slot::Muted);
+        self.outstanding += 1;
+        Says::Done
+    }
+
+    /// The number of the next place.
+    #[inline]
+    pub(crate) fn next_slot(&self) -> u32 {
+        // Slots are bounded by the session.
+        self.first_slot.wrapping_add(self.slots.len() as u32)
+    }
+
+    /// True while a reply is outstanding whose place is before `slot`, a number that [`Replies::next_slot`] gave.
+    #[inline]
+    pub(crate) fn awaits_before(&self, slot: u32) -> bool {
+        (slot.wrapping_sub(self.first_slot).wrapping_sub(1) as usize) < self.slots.len()
+    }
+
+    /// Lets `write` fill a place that was kept; `None` when the reply comes later still. An empty reply stands for none.
     pub fn fill(&mut self, slot: u32, write: impl FnOnce(&mut Vec<u8>) -> Reply) -> Option<Says> {
         let index = slot.wrapping_sub(self.first_slot) as usize;
         assert!(index < self.slots.len(), "a slot leaves only after it was filled");
-        assert!(self.slots[index] == Slot::Missing, "a slot is filled once");
+        let is_muted = self.slots[index] == Slot::Muted;
+        assert!(is_muted || self.slots[index] == Slot::Missing, "a slot is filled once");
         if index > 0 {
             self.maybe_close_gaps();
         }
@@ -139,8 +169,11 @@ impl Replies {
             target.truncate(start);
             return None;
         }
-        let bytes = target.len() - start;
         let says = Says::of(&target[start..]);
+        if is_muted {
+            target.truncate(start);
+        }
+        let bytes = target.len() - start;
         assert!(self.outstanding > 0, "a slot that is filled was outstanding");
         self.outstanding -= 1;
         if index > 0 {
@@ -234,6 +267,12 @@ impl Replies {
             self.held = Vec::new();
         }
         std::mem::replace(&mut self.output, spare)
+    }
+
+    /// So many bytes of the output that was taken have been sent; the rest follows.
+    pub(crate) fn sent_part(&mut self, bytes: usize) {
+        assert!(bytes < self.sending_bytes, "a part is less than the whole");
+        self.sending_bytes -= bytes;
     }
 
     /// The last send has ended.

@@ -3,6 +3,8 @@
 //! Invariant: a session outlives its connection until every reply that it waits for has come (see [`Session::is_finished`]),
 //! so a late reply never reaches another client.
 
+use std::collections::VecDeque;
+
 use annulus_net::limits::Limits as RespLimits;
 use annulus_net::resp::{Parser, Passing};
 use annulus_net::ring::ConnectionId;
@@ -23,8 +25,10 @@ pub enum Blocked {
     Busy,
     /// The client does not read its replies.
     SlowReader,
-    /// Too many replies are outstanding.
+    /// Too many replies are outstanding, or the command has to wait for earlier ones.
     Outstanding,
+    /// The command publishes, and a window of flow control is full.
+    Window,
 }
 
 /// An operation beside which nothing else of its client is run.
@@ -34,6 +38,26 @@ pub enum Alone {
     Waits(Lone),
     /// Its reply is the only one to come.
     Runs,
+}
+
+/// Places among a client's replies, each behind its last command of one class that had not taken effect when it was dispatched. A
+/// barrier is passed when all replies before it have come. See `routing/ordering.rs`.
+#[derive(Debug, Default)]
+pub(crate) struct Barriers {
+    /// Behind a command of any class.
+    pub(crate) any: u32,
+    /// Behind a command other than PUBLISH.
+    pub(crate) command: u32,
+    /// Behind an exact command or a delete.
+    pub(crate) exact: u32,
+    /// The key of that command after the number of its database; empty if it has several keys.
+    pub(crate) exact_key: Vec<u8>,
+    /// Behind an exact command or a delete on any other key.
+    pub(crate) exact_on_other_keys: u32,
+    /// Behind a command that went to another core, or anywhere but to the executor.
+    pub(crate) elsewhere: u32,
+    /// The barrier at which the client's next command waits.
+    pub(crate) awaited: u32,
 }
 
 /// The part of a session that a command works on while it runs: who asks, and where the reply goes.
@@ -51,6 +75,8 @@ pub struct Requester {
     pub promises: Promises,
     /// A FLUSHDB, a FLUSHALL of the cluster, or a command in several rounds is under way: nothing else is run.
     pub alone: Option<Alone>,
+    /// The earlier commands that later ones wait for.
+    pub(crate) barriers: Barriers,
     /// No further command is run, and the connection is closed when every reply has been sent.
     pub closing: bool,
 }
@@ -59,13 +85,9 @@ impl Requester {
     /// Lets `run` answer the current command: into the buffer that it is given, or later under the name that it is given.
     #[inline]
     pub fn answer(&mut self, run: impl FnOnce(ReplyTo, &mut Vec<u8>) -> Reply) -> Says {
-        if self.client.is_muted() {
-            let mut unsent = Vec::new();
-            let _ = run(ReplyTo::Nobody, &mut unsent);
-            return Says::of(&unsent);
-        }
         let session = self.index;
-        self.replies.answer(|slot, out| run(ReplyTo::Session { session, slot }, out))
+        let run = |slot, out: &mut Vec<u8>| run(ReplyTo::Session { session, slot }, out);
+        if self.client.is_muted() { self.replies.answer_muted(run) } else { self.replies.answer(run) }
     }
 
     /// Where the reply to the current command goes, which comes later.
@@ -96,9 +118,8 @@ impl Requester {
     pub fn begin_alone(&mut self) -> Option<Lone> {
         self.alone.as_ref()?;
         match (self.alone.take(), self.replies.outstanding()) {
-            (Some(Alone::Waits(lone)), 0 | 1) => {
-                // Of a client that wants no reply nobody hears when it has ended.
-                self.alone = (self.replies.outstanding() == 1).then_some(Alone::Runs);
+            (Some(Alone::Waits(lone)), 1) => {
+                self.alone = Some(Alone::Runs);
                 Some(lone)
             }
             (Some(Alone::Runs), 0) => None,
@@ -139,6 +160,12 @@ pub struct Session {
     pub needed_bytes: usize,
     /// A send is in flight.
     pub sending: bool,
+    /// The parts of a subscriber's output that follow that send.
+    pub(crate) unsent_parts: VecDeque<Vec<u8>>,
+    /// When a subscriber's last send began, steady nanoseconds.
+    pub(crate) send_began_ns: u64,
+    /// The core's list of lagging subscribers has it.
+    pub(crate) is_lagging: bool,
     /// Until when it had read enough, Unix milliseconds.
     pub above_soft_since_ms: u64,
     /// The core's list of sessions to flush has it.
@@ -167,6 +194,7 @@ impl Session {
                 replies: Replies::default(),
                 promises: Promises::default(),
                 alone: None,
+                barriers: Barriers::default(),
                 closing: false,
             },
             connection: Some(connection),
@@ -176,6 +204,9 @@ impl Session {
             counted_bytes: 0,
             needed_bytes: 0,
             sending: false,
+            unsent_parts: VecDeque::new(),
+            send_began_ns: 0,
+            is_lagging: false,
             dirty: false,
             held_since_ns: None,
             paused: false,
@@ -215,6 +246,7 @@ impl Session {
         self.blocked = Blocked::No;
         self.close_after_replies();
         self.requester.replies.drop_output();
+        self.unsent_parts.clear();
     }
 
     /// True when it can be closed: nothing is left to run or to send.

@@ -297,8 +297,7 @@ impl<D: Disk> Dispatch<'_, D> {
     fn fill(&mut self, gather: u32, part: u32, reply: &[u8]) {
         let Some(whole) = self.routing.fill(gather, part, reply) else { return };
         let ReplyTo::Session { slot, .. } = whole.to() else {
-            assert_eq!(whole.to(), ReplyTo::Nobody, "a client's command is answered to the client");
-            return;
+            unreachable!("a client's command is answered to the client")
         };
         let Requester { replies, promises, .. } = &mut *self.requester;
         let says = replies.fill(slot, |out| {

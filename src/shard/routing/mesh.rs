@@ -8,6 +8,7 @@
 //!
 //! Invariant: nothing else is shared between cores. A queue that is full delays its sender; nothing is dropped.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use annulus_net::resp::Protocol;
@@ -204,6 +205,11 @@ struct Neighbour {
     replies: Batch,
     /// Emptied batches, to be filled again.
     spare: Vec<Vec<u8>>,
+    /// Entries that `requests_out` has been given so far.
+    requests_pushed: u64,
+    /// Bytes of other nodes' published messages, by the number of the entry that has them, and their sum.
+    published: VecDeque<(u64, usize)>,
+    published_bytes: usize,
 }
 
 /// One core's ends of all queues.
@@ -273,7 +279,29 @@ impl Mesh {
 
     /// Sends a message that is no batch; `false` when the queue is full.
     pub fn send(&mut self, core: u16, message: Message) -> Result<(), Message> {
-        self.neighbour(core).requests_out.push(message).map_err(|rtrb::PushError::Full(message)| message)
+        let neighbour = self.neighbour(core);
+        neighbour.requests_out.push(message).map_err(|rtrb::PushError::Full(message)| message)?;
+        neighbour.requests_pushed += 1;
+        Ok(())
+    }
+
+    /// Counts a published message of another node that is about to be sent to a core; false when too many wait for that core. No
+    /// client of this core sends them, so congestion would not stop them.
+    pub(crate) fn admit_published(&mut self, core: u16, bytes: usize) -> bool {
+        let Neighbour { requests_out, requests_pushed, published, published_bytes, .. } = self.neighbour(core);
+        let taken = *requests_pushed - (limits::MESH_QUEUE_MESSAGES - requests_out.slots()) as u64;
+        while let Some((_, bytes)) = published.pop_front_if(|(entry, _)| *entry < taken) {
+            *published_bytes -= bytes;
+        }
+        if *published_bytes >= limits::MESSAGES_MESH_BYTES_MAX {
+            return false;
+        }
+        *published_bytes += bytes;
+        match published.back_mut() {
+            Some((entry, sum)) if entry == requests_pushed => *sum += bytes,
+            _ => published.push_back((*requests_pushed, bytes)),
+        }
+        true
     }
 
     /// Puts the gathered batches into the queues; calls `sent` for each core that got something. False when something did not
@@ -283,8 +311,9 @@ impl Mesh {
         for core in self.others() {
             let neighbour = self.neighbour(core);
             let mut any = false;
-            let Neighbour { requests, replies, requests_out, replies_out, spare, .. } = neighbour;
-            for (batch, queue) in [(requests, requests_out), (replies, replies_out)] {
+            let Neighbour { requests, replies, requests_out, replies_out, spare, requests_pushed, .. } = neighbour;
+            let had_requests = !requests.is_empty();
+            for (batch, queue) in [(&mut *requests, requests_out), (replies, replies_out)] {
                 if batch.is_empty() || queue.slots() == 0 {
                     fits &= batch.is_empty();
                     continue;
@@ -295,6 +324,7 @@ impl Mesh {
                 assert!(pushed.is_ok(), "a slot was free and this core is the only sender");
                 any = true;
             }
+            *requests_pushed += u64::from(had_requests && requests.is_empty());
             if any {
                 sent(core);
             }
@@ -357,6 +387,9 @@ impl Ends {
             requests: Batch::default(),
             replies: Batch::default(),
             spare: Vec::new(),
+            requests_pushed: 0,
+            published: VecDeque::new(),
+            published_bytes: 0,
         })
     }
 }

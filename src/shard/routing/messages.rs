@@ -6,11 +6,13 @@
 //! ```
 //!
 //! Nodes do not tell each other who subscribes to what: a subscription would else miss messages until all had heard of it. So every
-//! message goes to every node that answers. Nothing waits for that: a message that does not arrive is not sent again.
+//! message goes to every node that answers. A message that does not arrive is not sent again. The reply does not wait for other
+//! nodes, but the next PUBLISH does when they are too far behind: see `flow_control`.
 //!
 //! Invariant: a subscriber gets each message at most once, and those of one publisher in the order of their PUBLISH commands.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use annulus_cluster::holdings::MESSAGES_SINCE_VERSION;
 use annulus_cluster::membership::Role;
@@ -19,14 +21,13 @@ use annulus_net::resp::writer;
 use smallvec::SmallVec;
 
 use super::dispatch::{Dispatch, request_head};
-use super::remote;
+use super::{flow_control, remote};
 use crate::commands::Args;
 use crate::commands::messages::{self, write_confirmation};
 use crate::commands::table::{Command, Gather, Row};
 use crate::node::audience::Kind;
 use crate::node::cluster_view::MemberView;
 use crate::node::coverage::Extent;
-use crate::node::metrics::Metric;
 use crate::node::slot;
 use crate::peers::core_inbox::PeerCore;
 
@@ -94,6 +95,8 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.reply(|out| writer::integer(out, 0));
         }
         self.route_every_core(row, Gather::Sum, cores.into_iter(), args);
+        self.routing.parts.windows.count_local(self.core, flow_control::cost_of(args));
+        self.routing.maybe_probe_locally(self.core);
     }
 
     /// Sends what is published to one core of every other node.
@@ -106,11 +109,11 @@ impl<D: Disk> Dispatch<'_, D> {
         let (flags, _) = request_head(&requester.client, 0);
         let mut message = Vec::new();
         remote::encode_command(&mut message, number, flags, args);
-        let view = &core.cluster.view;
+        let view = Arc::clone(&core.cluster.view);
+        let (own_core, message) = (core.number, Arc::new(message));
         let others = view.members.iter().filter(|member| member.node != view.own && member.is_up);
-        for peer in others.filter_map(|member| receiver(member, core.number)) {
-            let is_sent = links.send_message(core, peer, &message);
-            core.counts.add(Metric::MessagesDropped, u64::from(!is_sent));
+        for peer in others.filter_map(|member| receiver(member, own_core)) {
+            routing.parts.windows.send(core, links, peer, &message);
         }
     }
 
@@ -145,7 +148,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
 /// The core of another node that passes on what this core's clients publish: always the same, so that messages keep their order.
 /// `None` of a node that is no member any more, or does not know messages yet.
-fn receiver(member: &MemberView, own_core: u16) -> Option<PeerCore> {
+pub(super) fn receiver(member: &MemberView, own_core: u16) -> Option<PeerCore> {
     let announced = member.announced.as_ref().filter(|announced| announced.version >= MESSAGES_SINCE_VERSION)?;
     let core = own_core.checked_rem(announced.cores)?;
     (member.role != Role::Removed).then_some(PeerCore { node: member.node, core })

@@ -11,6 +11,7 @@
 use annulus_cluster::ids::NodeId;
 use annulus_net::resp::{Parser, writer};
 
+use super::flow_control::{self, Windows};
 use super::mesh::RequestFlags;
 use super::messages::Order;
 use super::remote::{self, Asked, Expected, Given};
@@ -35,6 +36,8 @@ pub struct PeerParts {
     parser: Parser,
     /// Of messages that nodes pass on to each other.
     pub order: Order,
+    /// Flow control of the messages that this core's clients publish.
+    pub(crate) windows: Windows,
     message: Vec<u8>,
 }
 
@@ -45,6 +48,7 @@ impl Default for PeerParts {
             served: Slab::default(),
             parser: remote::parser(),
             order: Order::default(),
+            windows: Windows::default(),
             message: Vec::new(),
         }
     }
@@ -115,6 +119,10 @@ impl PeerParts {
     /// late, or is no reply.
     pub fn end<'m>(&mut self, peer: PeerCore, message: &'m [u8]) -> Option<(ReplyTo, Result<&'m [u8], String>)> {
         let (token, reply) = remote::decode_reply(message)?;
+        if flow_control::is_probe_token(token) {
+            self.windows.on_reply(peer, token, reply);
+            return None;
+        }
         let given = self.asked.replied(peer, token)?;
         if given.expected.accepts(reply) {
             return Some((given.to, Ok(reply)));
@@ -155,6 +163,9 @@ impl PeerParts {
     /// A part that another node's core asked for is done.
     pub fn answer(&mut self, core: &Core, links: &mut Links, part: u32, reply: &[u8]) {
         let asker = self.served.remove(part);
+        if asker.0.node == core.cluster.view.own {
+            return self.windows.on_reply(asker.0, asker.1, reply);
+        }
         let (bytes, most) = (reply.len(), limits::REMOTE_REPLY_BYTES_MAX);
         if bytes <= most {
             return send_reply(core, links, asker, reply);
@@ -182,8 +193,7 @@ impl PeerParts {
         Some((given.to, format!("NOQUORUM node {node} core {core} did not answer within {waited_ms} ms")))
     }
 
-    /// As if a core of another node had asked for a part that is at work on; for [`PeerParts::answer`].
-    #[cfg(test)]
+    /// As if a core had asked for a part that is at work on; for [`PeerParts::answer`].
     pub fn serve(&mut self, peer: PeerCore, token: u64) -> u32 {
         self.served.insert((peer, token))
     }

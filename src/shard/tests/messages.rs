@@ -142,7 +142,9 @@ fn a_subscriber_that_does_not_read_is_closed_and_others_go_on() {
     while !cluster.clients[slow].closed {
         sent += 1;
         cluster.say(publisher, &format!("PUBLISH a {payload}"));
+        // Publishers wait for it until it has read nothing for a second.
         cluster.settle();
+        cluster.turns(0, if sent == 1 { 1000 } else { 0 });
         assert!(sent <= 33, "the limit is 32 MiB");
     }
     assert_eq!((sent, cluster.replies(good).len()), (32, 32));
@@ -152,6 +154,7 @@ fn a_subscriber_that_does_not_read_is_closed_and_others_go_on() {
     // Above the soft limit it has its time.
     let limit = ["CONFIG", "SET", "client-output-buffer-limit", "pubsub 32mb 1mb 2"];
     encode_command(&mut cluster.clients[publisher].wire, &limit);
+    cluster.settle();
     cluster.clients[good].reads = false;
     cluster.say(publisher, &format!("PUBLISH a {payload}"));
     cluster.turns(0, 1500);

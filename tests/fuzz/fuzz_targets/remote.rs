@@ -48,6 +48,7 @@ fn check_command(parser: &mut Parser, message: &[u8]) {
                 assert!(part.row.check_arity(part.args.len()));
                 match command {
                     Command::DbSize | Command::RandomKey | Command::Keys => {}
+                    Command::Publish | Command::SPublish | Command::Ping => {}
                     Command::Scan => assert!(step_end(flags.partition()).is_some_and(|end| end <= OWNED.end)),
                     Command::ClusterCountKeysInSlot | Command::ClusterGetKeysInSlot => {
                         assert!(OWNED.contains(&u32::from(flags.partition())));

@@ -56,3 +56,17 @@ fn a_full_queue_keeps_the_batch() {
     }
     assert_eq!(tokens, limits::MESH_QUEUE_MESSAGES as u64 + 3);
 }
+
+#[test]
+fn published_messages_that_a_core_has_not_taken_are_bounded() {
+    let mut meshes = Mesh::for_cores(2);
+    for _ in 0..2 {
+        assert!(meshes[0].admit_published(1, limits::MESSAGES_MESH_BYTES_MAX / 2));
+        meshes[0].requests_to(1).push_reply(0, |_| Reply::Ready);
+        meshes[0].flush(|_| {});
+    }
+    assert!(!meshes[0].admit_published(1, 1));
+    assert!(meshes[1].next_requests(0).is_some());
+    assert!(meshes[0].admit_published(1, limits::MESSAGES_MESH_BYTES_MAX / 2));
+    assert!(!meshes[0].admit_published(1, 1));
+}

@@ -1,0 +1,136 @@
+//! Published messages at the clients of one core: delivery to subscribers, and the clients' side of flow control.
+//!
+//! A subscriber *lags* while much waits for it. Its output leaves in parts, so that the end of each send shows that it reads.
+//!
+//! Invariant: publishers wait for a subscriber only until [`limits::SUBSCRIBER_SEND_TIMEOUT`] after its last send began.
+
+use super::session::{Blocked, Requester};
+use super::{Clients, output_limit};
+use crate::commands::messages::Message;
+use crate::commands::sentinel;
+use crate::limits;
+use crate::node::audience::Kind;
+use crate::node::cluster_view::MemberView;
+use crate::node::metrics::Metric;
+use crate::shard::core::Core;
+use crate::shard::execution::request::Reply;
+
+impl Clients {
+    /// Gives a message to all clients that subscribe to its channel; how many times.
+    pub fn deliver(&mut self, core: &mut Core, message: Message<'_>) -> usize {
+        let (mut given, mut slow) = (0, Vec::new());
+        for (kind, name, clients) in core.listeners.of(message) {
+            for &index in clients {
+                given += usize::from(self.push_message(core, index, message, (kind, name), &mut slow));
+            }
+        }
+        core.counts.add(Metric::MessagesDelivered, given as u64);
+        slow.into_iter().for_each(|index| self.close_slow(core, index));
+        given
+    }
+
+    /// Tells those who watch for it, as clients of Redis Sentinel do, that a member is lost and which node to use instead.
+    pub fn tell_of_lost(&mut self, core: &mut Core, lost: &MemberView) {
+        let mut slow = Vec::new();
+        let watched = Message { is_sharded: false, channel: sentinel::SWITCHED, payload: b"" };
+        for (kind, name, clients) in core.listeners.of(watched) {
+            for &index in clients {
+                let local = self.sessions.get_mut(index).requester.client.local;
+                for text in sentinel::switched(&core.node, &core.cluster.view, lost, local) {
+                    let message = Message { payload: text.as_bytes(), ..watched };
+                    self.push_message(core, index, message, (kind, name), &mut slow);
+                }
+            }
+        }
+        slow.into_iter().for_each(|index| self.close_slow(core, index));
+    }
+
+    /// Adds a message to what a client is sent, unless the client is about to go. It comes behind all replies that the client waits
+    /// for, so nobody gets a message before the confirmation of the subscription. A client that has too much to read now is `slow`.
+    fn push_message(
+        &mut self,
+        core: &Core,
+        index: u32,
+        message: Message<'_>,
+        subscribed: (Kind, &[u8]),
+        slow: &mut Vec<u32>,
+    ) -> bool {
+        let session = self.sessions.get_mut(index);
+        if session.is_over() {
+            return false;
+        }
+        let Requester { client, replies, .. } = &mut session.requester;
+        replies.answer(|_, out| {
+            message.write(out, client.protocol, subscribed);
+            Reply::Ready
+        });
+        if replies.unread_bytes() as u64 > output_limit(core, client).hard_bytes {
+            slow.push(index);
+        }
+        if replies.unread_bytes() > limits::SUBSCRIBER_BACKLOG_BYTES && !session.is_lagging {
+            session.is_lagging = true;
+            self.lagging.push(index);
+            if !session.sending {
+                session.send_began_ns = core.now.steady_ns;
+            }
+        }
+        self.mark_dirty(index);
+        true
+    }
+
+    /// Sends a subscriber its output, or the first part of it.
+    pub(super) fn send_to_subscriber(&mut self, core: &mut Core, index: u32, output: Vec<u8>) {
+        let parts = &mut self.sessions.get_mut(index).unsent_parts;
+        if output.len() <= limits::SUBSCRIBER_BACKLOG_BYTES {
+            parts.push_back(output);
+        } else {
+            parts.extend(output.chunks(limits::SUBSCRIBER_BACKLOG_BYTES).map(<[u8]>::to_vec));
+        }
+        self.send_next_part(core, index);
+    }
+
+    pub(super) fn send_next_part(&mut self, core: &mut Core, index: u32) {
+        let session = self.sessions.get_mut(index);
+        session.send_began_ns = core.now.steady_ns;
+        core.outbox.sends.extend(session.connection.zip(session.unsent_parts.pop_front()));
+        self.awaits_sends |= session.requester.replies.unread_bytes() > limits::SUBSCRIBER_BACKLOG_BYTES;
+    }
+
+    /// The sends of the last turn have been made.
+    #[inline]
+    pub(crate) fn begin_turn(&mut self) {
+        self.awaits_sends = false;
+    }
+
+    /// Whether work waits for the end of a send of this turn. The core must not sleep then: a send that the network takes at once
+    /// wakes nobody.
+    pub(crate) fn awaits_sends(&self) -> bool {
+        self.awaits_sends
+    }
+
+    /// Whether publishers have to wait for a subscriber that lags and still reads.
+    pub(crate) fn has_lagging_reader(&mut self, core: &Core) -> bool {
+        let mut any = false;
+        self.lagging.retain(|index| {
+            let session = self.sessions.get_mut(*index);
+            session.is_lagging = session.requester.replies.unread_bytes() > limits::SUBSCRIBER_BACKLOG_BYTES;
+            let sending_ns = u128::from(core.now.steady_ns - session.send_began_ns);
+            any |= session.is_lagging && !session.closed && sending_ns < limits::SUBSCRIBER_SEND_TIMEOUT.as_nanos();
+            session.is_lagging
+        });
+        any
+    }
+
+    /// Lets the publishers go on that waited for flow control. They take turns at being first, for the first may fill the window.
+    #[inline]
+    pub(crate) fn release_publishers(&mut self) {
+        if self.publishers.is_empty() {
+            return;
+        }
+        self.publishers.rotate_left(1);
+        for index in self.publishers.drain(..) {
+            self.sessions.get_mut(index).blocked = Blocked::No;
+            self.ready.push(index);
+        }
+    }
+}

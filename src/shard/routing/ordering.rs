@@ -1,0 +1,203 @@
+//! The order across keys of one connection's commands. The order on one key is kept by its key queue, in `execution`.
+//!
+//! | command | waits until these earlier commands of its connection have taken effect |
+//! |---|---|
+//! | PUBLISH, SPUBLISH, SCRIPT FLUSH, and an EXEC with one of them | all but PUBLISH and SPUBLISH |
+//! | a plain write, and an EXEC that writes | exact commands, deletes, and an EXEC that writes |
+//! | any, with strict order | all |
+//!
+//! A plain write does not wait here for exact commands on its own key: the key queue puts it behind them, and ends a CASPaxos round
+//! early that cannot succeed.
+//!
+//! A command that has to wait stays in the session's input, and so do those behind it. A command has taken effect when its reply has
+//! come. On a standalone node it also has when it ran on this core and only its reply waits for the log, so that a pipeline still
+//! shares one commit.
+//!
+//! Invariant: a command that has not taken effect has a reply slot, also under CLIENT REPLY OFF, and stands before the barriers of
+//! its class.
+
+use annulus_cluster::mutation::{Mutation, mutated};
+use annulus_engine::Disk;
+
+use super::dispatch::{Dispatch, Known};
+use crate::commands::Args;
+use crate::commands::client_state::ClientState;
+use crate::commands::table::{self, Access, Command, Route, Row, flag};
+use crate::config::runtime::CommandOrder;
+use crate::node::metrics::Metric;
+use crate::shard::clients::session::{Barriers, Blocked, Requester};
+
+/// The properties of a command that decide what it waits for.
+#[derive(Debug, Clone, Copy, Default)]
+struct Needs {
+    /// Room in the windows of flow control.
+    window: bool,
+    /// The barrier behind all commands but PUBLISH.
+    commands: bool,
+    /// The barrier behind exact commands.
+    exact: bool,
+}
+
+impl Needs {
+    fn of(row: &Row, args: Args<'_>, client: &ClientState) -> Self {
+        if row.command() != Some(Command::Exec) {
+            let is_plain_write = row.access_class(args) == Some(Access::Overwrite) || is_versioned_write(row);
+            return Self { window: publishes(row), commands: follows_all(row), exact: is_plain_write };
+        }
+        queued(client).fold(Self::default(), |needs, row| Self {
+            window: needs.window || publishes(row),
+            commands: needs.commands || follows_all(row),
+            exact: needs.exact || may_write(row),
+        })
+    }
+}
+
+fn publishes(row: &Row) -> bool {
+    matches!(row.command(), Some(Command::Publish | Command::SPublish))
+}
+
+fn follows_all(row: &Row) -> bool {
+    publishes(row) && !mutated(Mutation::PublishOvertakes) || row.command() == Some(Command::ScriptFlush)
+}
+
+fn is_versioned_write(row: &Row) -> bool {
+    matches!(row.command(), Some(Command::DynPut | Command::DynDel))
+}
+
+/// The row of EVAL has no WRITE flag, as in Redis.
+fn may_write(row: &Row) -> bool {
+    row.writes() || row.route == Route::Script && !row.has(flag::READONLY)
+}
+
+/// The key of a command that has exactly one, and goes straight to its key queue.
+fn only_key<'a>(row: &Row, args: Args<'a>) -> Option<&'a [u8]> {
+    let at = match row.route {
+        Route::OneKey | Route::Protocol | Route::Script => row.key_argument()?,
+        Route::Gather(_) if args.len() == usize::from(row.arity.unsigned_abs()) => usize::from(row.keys?.first),
+        _ => return None,
+    };
+    args.get(at).copied()
+}
+
+/// Whether the client's last exact command has this key and no other.
+fn is_exact_key(barriers: &Barriers, client: &ClientState, key: Option<&[u8]>) -> bool {
+    key.is_some_and(|key| barriers.exact_key.split_first() == Some((&client.database.number(), key)))
+}
+
+/// The commands of the client's open transaction.
+fn queued(client: &ClientState) -> impl Iterator<Item = &'static Row> {
+    client.transaction.iter().flat_map(|transaction| transaction.queued.iter().flatten()).map(|(row, _)| *row)
+}
+
+/// Counters from before a command, which show what it has done.
+#[derive(Clone, Copy)]
+struct Before {
+    outstanding: usize,
+    commit_waiters: usize,
+    mesh_sent: u64,
+}
+
+impl<D: Disk> Dispatch<'_, D> {
+    /// Runs the client's next command, unless it has to wait: then nothing has happened, and the result says why.
+    #[inline]
+    pub(crate) fn run_in_order(&mut self, args: Args<'_>, mut known: Known<'_>) -> Blocked {
+        known.row = known.row.or_else(|| table::resolve(args[0], args.get(1).copied()).ok());
+        let Some(row) = known.row else {
+            self.run(args, known);
+            return Blocked::No;
+        };
+        let Requester { client, replies, barriers, .. } = &*self.requester;
+        let mut is_writing_exec = false;
+        if replies.awaits_before(barriers.exact)
+            || matches!(row.route, Route::Messages | Route::Scripts | Route::Rounds)
+            || replies.awaits_before(barriers.any) && self.order() == CommandOrder::Strict
+        {
+            let needs = Needs::of(row, args, client);
+            let blocked = self.why_waiting(needs, only_key(row, args));
+            if blocked != Blocked::No {
+                return blocked;
+            }
+            is_writing_exec = needs.exact && row.command() == Some(Command::Exec);
+        }
+        let before = Before {
+            outstanding: self.requester.replies.outstanding(),
+            commit_waiters: self.execution.commits.len(),
+            mesh_sent: self.core.counts.get(Metric::MeshSent),
+        };
+        self.run(args, known);
+        if self.requester.replies.outstanding() > before.outstanding && !self.has_run_at_once(row, before) {
+            let is_exact = is_writing_exec || matches!(row.access_class(args), Some(Access::Exact | Access::Delete));
+            self.raise_barriers(row, before);
+            if is_exact {
+                self.raise_exact_barrier(only_key(row, args));
+            }
+        }
+        Blocked::No
+    }
+
+    fn order(&self) -> CommandOrder {
+        self.requester.client.order.unwrap_or(self.core.runtime.command_order)
+    }
+
+    /// Why a command with these needs may not run now. Notes the barrier at which it waits.
+    fn why_waiting(&mut self, needs: Needs, key: Option<&[u8]>) -> Blocked {
+        let Requester { client, replies, barriers, .. } = &*self.requester;
+        // Each of these barriers stands at or behind the next.
+        let barrier = match needs {
+            _ if self.order() == CommandOrder::Strict => Some(barriers.any),
+            Needs { commands: true, .. } => Some(barriers.command),
+            Needs { exact: true, .. } if is_exact_key(barriers, client, key) => Some(barriers.exact_on_other_keys),
+            Needs { exact: true, .. } => Some(barriers.exact),
+            _ => None,
+        };
+        if let Some(barrier) = barrier.filter(|barrier| replies.awaits_before(*barrier) && !self.only_log_is_awaited())
+        {
+            self.requester.barriers.awaited = barrier;
+            return Blocked::Outstanding;
+        }
+        if needs.window && self.routing.parts.windows.is_full() { Blocked::Window } else { Blocked::No }
+    }
+
+    /// Whether a command on one key has run on the engine, and only its reply waits.
+    #[inline]
+    fn has_run_at_once(&self, row: &Row, before: Before) -> bool {
+        matches!(row.route, Route::OneKey | Route::Script) && self.execution.commits.len() > before.commit_waiters
+    }
+
+    /// Whether all earlier commands of the client have run on this core's engine. This covers commands of several parts, which
+    /// [`Dispatch::has_run_at_once`] cannot judge; it errs towards waiting while any client's command is unfinished on this core.
+    fn only_log_is_awaited(&self) -> bool {
+        let Self { core, routing, execution, requester, .. } = self;
+        let is_quiet = execution.is_idle() && !execution.is_stalled() && execution.readings.is_empty();
+        let is_local = core.cluster.is_alone && !requester.replies.awaits_before(requester.barriers.elsewhere);
+        is_local && is_quiet && !routing.has_due()
+    }
+
+    /// Makes later commands wait for the one that was just dispatched.
+    #[inline]
+    fn raise_barriers(&mut self, row: &Row, before: Before) {
+        let Requester { replies, barriers, .. } = &mut *self.requester;
+        let behind = replies.next_slot();
+        barriers.any = behind;
+        if !publishes(row) {
+            barriers.command = behind;
+        }
+        let is_on_keys = matches!(row.route, Route::OneKey | Route::Script | Route::Gather(_) | Route::Rounds);
+        if !is_on_keys || self.core.counts.get(Metric::MeshSent) != before.mesh_sent {
+            barriers.elsewhere = behind;
+        }
+    }
+
+    fn raise_exact_barrier(&mut self, key: Option<&[u8]>) {
+        let Requester { client, replies, barriers, .. } = &mut *self.requester;
+        if !is_exact_key(barriers, client, key) {
+            barriers.exact_on_other_keys = barriers.exact;
+            barriers.exact_key.clear();
+            if let Some(key) = key {
+                barriers.exact_key.push(client.database.number());
+                barriers.exact_key.extend_from_slice(key);
+            }
+        }
+        barriers.exact = replies.next_slot();
+    }
+}
