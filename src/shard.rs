@@ -239,7 +239,7 @@ impl<D: Disk> Shard<D> {
         if is_kept {
             session.input.extend_from_slice(bytes);
         }
-        let mut start = 0;
+        let mut start = session.input_start;
         let stopped = loop {
             let Self { core, clients, routing, execution, links, .. } = self;
             let Session { requester, parser, passing, input, .. } = clients.session(index);

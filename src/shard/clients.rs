@@ -180,7 +180,10 @@ impl Clients {
         if session.requester.closing {
             session.input = Vec::new();
         } else {
-            session.consume_input(consumed);
+            // A session that waits again and again would else move its whole input for each command.
+            let keeps_place = blocked != Blocked::No && consumed < session.input.len() / 2;
+            session.input_start = if keeps_place { consumed } else { 0 };
+            session.consume_input(consumed - session.input_start);
             // Room for a long request is made when its rest is received.
             let is_long = session.input.len() + rest.len() + needed >= limits::LONG_REQUEST_BYTES;
             session.input.reserve(rest.len() + if is_long { 0 } else { needed });
@@ -198,10 +201,10 @@ impl Clients {
                 self.publishers.extend((blocked == Blocked::Window).then_some(index));
             }
             session.blocked = blocked;
-            if session.input.len() > BLOCKED_INPUT_BYTES && !session.paused {
-                session.paused = true;
-                core.outbox.receives.extend(session.connection.map(|connection| (connection, false)));
-            }
+        }
+        let pauses = blocked != Blocked::No && session.unparsed_bytes() > BLOCKED_INPUT_BYTES;
+        if std::mem::replace(&mut session.paused, pauses) != pauses {
+            core.outbox.receives.extend(session.connection.map(|connection| (connection, !pauses)));
         }
         self.mark_dirty(index);
     }
@@ -264,14 +267,15 @@ impl Clients {
         std::mem::take(&mut self.ready)
     }
 
-    /// Receives from a session again that goes on; false when its client has gone.
+    /// A session goes on; false when its client has gone. It is received from again when it has run most of what it has kept:
+    /// else its input would grow with each wait.
     pub fn resume(&mut self, core: &mut Core, index: u32) -> bool {
         let session = self.sessions.get_mut(index);
         if session.connection.is_none() || session.closed {
             self.maybe_forget(core, index);
             return false;
         }
-        if std::mem::take(&mut session.paused) {
+        if session.is_over() && std::mem::take(&mut session.paused) {
             core.outbox.receives.extend(session.connection.map(|connection| (connection, true)));
         }
         true

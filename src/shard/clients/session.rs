@@ -154,6 +154,8 @@ pub struct Session {
     pub passing: Option<Box<Passing>>,
     /// Bytes that are not a whole command yet.
     pub input: Vec<u8>,
+    /// Bytes at the start of `input` that were run already. Only a blocked session keeps any.
+    pub(crate) input_start: usize,
     /// Memory of these as it was last counted.
     pub counted_bytes: usize,
     /// Bytes that the unfinished command lacks at least.
@@ -201,6 +203,7 @@ impl Session {
             parser: Parser::new(limits),
             passing: None,
             input: Vec::new(),
+            input_start: 0,
             counted_bytes: 0,
             needed_bytes: 0,
             sending: false,
@@ -219,6 +222,11 @@ impl Session {
     /// True when no further command is run.
     pub fn is_over(&self) -> bool {
         self.requester.closing || self.closed
+    }
+
+    /// Bytes of the input that were not run. The input of a closing session is empty, wherever it had stopped.
+    pub(crate) fn unparsed_bytes(&self) -> usize {
+        self.input.len().saturating_sub(self.input_start)
     }
 
     /// Forgets the first `consumed` bytes of the input.
@@ -265,7 +273,7 @@ impl Session {
         let Requester { index, client, replies, closing, .. } = &self.requester;
         let buffers = Buffers {
             connection: self.connection.map(ConnectionId::index),
-            input_bytes: self.input.len(),
+            input_bytes: self.unparsed_bytes(),
             input_capacity: self.input.capacity(),
             output_bytes: replies.bytes(),
             is_closing: *closing,

@@ -60,7 +60,11 @@ impl Burst {
         while self.heard < self.count {
             self.turn(fleet);
             for Core { shard, .. } in fleet.nodes.iter().flat_map(|node| &node.cores) {
-                let unread = shard.clients.sessions.iter().map(|session| session.requester.replies.unread_bytes());
+                let unread = shard
+                    .clients
+                    .sessions
+                    .iter()
+                    .map(|session| session.requester.replies.unread_bytes().max(session.input.len() / 2));
                 most = shard.links.peers.links().map(|link| link.queued_bytes).chain(unread).fold(most, usize::max);
             }
         }

@@ -148,3 +148,17 @@ fn a_flush_waits_for_earlier_commands_that_get_no_reply() {
     fleet.settle();
     assert_eq!((fleet.nodes[0].operations.len(), dispatched(&mut fleet.nodes[0], client)), (1, 3));
 }
+
+#[test]
+fn a_pipeline_that_waits_again_and_again_is_received_no_faster_than_it_runs() {
+    let mut node = Cluster::new(2, 0);
+    let client = node.connect(0);
+    node.bytes_max = 16 << 10;
+    node.say(client, &format!("DYN.CONSISTENCY ORDER strict;{}", format!("GET {};", key_of(1, 0)).repeat(50_000)));
+    for _ in 0..200 {
+        node.turns(0, 1);
+        node.turns(1, 1);
+    }
+    assert!(node.replies(client).len() > 100);
+    assert!(node.cores[0].shard.clients.session(0).input.len() < 128 << 10);
+}
