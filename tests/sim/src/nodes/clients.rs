@@ -139,7 +139,8 @@ impl World {
         if let Some(connection) = &self.clients.all[client].connection {
             return Some(connection.recorded);
         }
-        let serving = self.serving_nodes();
+        let mut serving = self.serving_nodes();
+        serving.truncate(self.shape.client_nodes);
         let node = *(!serving.is_empty()).then(|| self.clients.random.pick(&serving))?;
         Some(self.connect(client, node))
     }

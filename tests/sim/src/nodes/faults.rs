@@ -77,7 +77,10 @@ impl World {
     }
 
     pub(super) fn inject(&mut self, kind: Kind) {
-        let serving = self.serving_nodes();
+        let mut serving = self.serving_nodes();
+        if self.faults.random.one_in(2) {
+            serving.truncate(self.shape.client_nodes);
+        }
         let remaining = self.clients.active.end.saturating_sub(self.now);
         if serving.is_empty() || remaining == 0 {
             return;
@@ -121,11 +124,12 @@ impl World {
                 return None;
             }
             (Kind::Split, _) => crossing.collect(),
-            (_, 0) => crossing.filter(|(_, to)| *to == node).collect(),
+            // With every inbound link late, a node acts on replies that others' writes have outdated.
+            (_, 0) | (Kind::Late, 2) => crossing.filter(|(_, to)| *to == node).collect(),
             (Kind::Late | Kind::Clog, 1) => vec![(node, other), (other, node)],
             _ => vec![(node, other)],
         };
-        let delay = self.faults.around(&[3, 20, 20, 80, 80, 300]);
+        let delay = self.faults.around(&[3, 10, 20, 40, 80, 300]);
         for (from, to) in &links {
             let link = &mut self.network.links[*from][*to];
             match kind {

@@ -61,6 +61,8 @@ pub(super) struct Shape {
     pub latency: Instant,
     /// A client's mean pause between two pipelines of a burst.
     pub think_time: Instant,
+    /// Clients connect to this many nodes, the first that serve. With few, their commands often meet at one coordinator.
+    pub client_nodes: usize,
     /// A client sends fewer pipelines than this in a burst.
     pub burst_pipelines: u64,
     /// Clients send each request only after the reply to the one before. That bounds its time of effect most tightly.
@@ -103,6 +105,7 @@ impl Shape {
             think_time: *random.pick(&[100, 1000, 5000]),
             burst_pipelines: *random.pick(&[4, 4, 8]),
             awaits_replies: random.one_in(4),
+            client_nodes: *random.pick(&[2, machines]),
         }
     }
 
