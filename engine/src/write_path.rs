@@ -359,12 +359,19 @@ impl<D: Disk> Engine<D> {
         }
         self.clock.observe(clock);
         let soon_ms = clock.unix_ms() + self.config.limits.clock_ceiling_ms / 2;
-        // The last blocks of a full disk are for deletes. Right behind a failed write, a second failure would make the core read-only.
-        let may_write = || self.takes_values() && !self.failures.awaits_incarnation && !self.closing;
+        // Right behind a failed write, a second failure would make the core read-only.
+        let may_write = || self.keeps_clocks() && !self.failures.awaits_incarnation && !self.closing;
         if self.kept_clock.unix_ms() < soon_ms && may_write() {
             self.logs[usize::from(SMALL)].append_nothing(self.now_us);
         }
         clock <= self.kept_clock
+    }
+
+    /// Whether [`Engine::keep_clock`] may write. On a full disk it may, because a delete in a cluster needs a promise. It
+    /// leaves the last half of the reserve to the deletes themselves.
+    pub fn keeps_clocks(&self) -> bool {
+        let has_reserve = || self.logs[usize::from(SMALL)].room(&self.segments) > self.config.segment_bytes(SMALL) / 8;
+        self.takes_values() || !self.failures.read_only && self.check_disk_room(true).is_ok() && has_reserve()
     }
 
     pub(crate) fn next_write(&mut self, instance: usize) -> Result<Write, Idle> {

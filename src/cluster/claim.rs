@@ -74,6 +74,8 @@ pub(crate) struct Claim {
     refused_by: Nodes,
     /// It has given up a guard that was silent. It does so once: over a slow network every guard seems silent.
     has_turned_away: bool,
+    /// Every guard has refused to coordinate it, so one with a full disk may. That one can delete, but write no value.
+    is_last_resort: bool,
     partition: u16,
     key: Vec<u8>,
     own_last: Option<Dot>,
@@ -107,8 +109,9 @@ pub(crate) struct Claim {
 
 impl Claim {
     /// Takes the claim on. With the quorum come as many guards as have to promise.
-    pub(crate) fn begin(&mut self, command: &GetCommand<'_>) {
+    pub(crate) fn begin(&mut self, command: &GetCommand<'_>, is_last_resort: bool) {
         let key = command.key;
+        self.is_last_resort = is_last_resort;
         (self.origin, self.partition, self.hash) = (command.origin, key.partition, key.hash);
         self.refused_by.clear();
         self.key.clear();
@@ -134,6 +137,14 @@ impl Claim {
             self.awaits_store = true;
             return;
         }
+        if !self.origin.is_forward()
+            && !self.is_last_resort
+            && turn.routes.knows_conflicts()
+            && self.first_guard(turn).is_none()
+        {
+            self.is_last_resort = true;
+            self.refused_by.clear();
+        }
         self.through =
             if self.origin.is_forward() { None } else { self.first_guard(turn).filter(|first| *first != node) };
         if let Some(first) = self.through {
@@ -145,7 +156,7 @@ impl Claim {
         self.waiting.clear();
         // What is so old and not here was replaced or deleted: nobody is asked for it.
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
-        let is_able = is_guard(turn, self.partition, self.mark) && turn.store.takes_writes();
+        let is_able = is_guard(turn, self.partition, self.mark) && self.has_disk(turn);
         if !is_able && self.origin.is_forward() {
             return self.fail(turn, Failure::NotCoordinating);
         }
@@ -177,10 +188,15 @@ impl Claim {
         self.proceed(turn, id);
     }
 
+    /// Whether this node's disk lets it coordinate the claim.
+    fn has_disk(&self, turn: &Turn<'_>) -> bool {
+        if self.is_last_resort { turn.store.takes_promises() } else { turn.store.takes_writes() }
+    }
+
     /// The first guard that answers, in an order on which all nodes agree, but for those that have refused.
     fn first_guard(&self, turn: &Turn<'_>) -> Option<NodeId> {
         let guards = guards(turn, self.partition, self.quorum.n);
-        let is_able = |guard: &NodeId| *guard != turn.common.node || turn.store.takes_writes();
+        let is_able = |guard: &NodeId| *guard != turn.common.node || self.has_disk(turn);
         let left = || guards.iter().copied().filter(|guard| !self.refused_by.contains(guard) && is_able(guard));
         left().find(|guard| !turn.common.silent_guards.contains(guard)).or_else(|| left().next())
     }
@@ -196,6 +212,7 @@ impl Claim {
             deadline_ms: deadline_ms(turn, self.deadline_us),
             own_last: self.own_last,
             claims: true,
+            is_last_resort: self.is_last_resort,
         };
         let message = turn.write_message(self.partition, id.request(), &claim);
         turn.wait_for(first, id.request());
@@ -376,7 +393,7 @@ impl Claim {
         }
         if self.awaits_clock() {
             self.awaits_store = !turn.store.keep_clock(self.ballot.expect("the guards were asked").clock);
-            if self.awaits_store && !turn.store.takes_writes() {
+            if self.awaits_store && !turn.store.takes_promises() {
                 // Another guard may take it on.
                 return self.begin_anew(Clock::ZERO);
             }
@@ -461,6 +478,7 @@ impl Claim {
     fn wait(&mut self) {
         (self.phase, self.awaits_store) = (Phase::Waiting, false);
         self.refused_by.clear();
+        self.is_last_resort &= self.origin.is_forward();
         self.wake_us = 0;
     }
 

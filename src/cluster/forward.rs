@@ -227,7 +227,7 @@ impl Forward {
             })
         } else {
             let (quorum, own_last) = (self.quorum, self.own_last);
-            Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims: false }
+            Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims: false, is_last_resort: false }
         };
         let span = turn.write_message(write.key.partition, id.request(), &message);
         turn.send(owner, write.key.partition, &span);

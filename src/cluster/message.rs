@@ -153,6 +153,8 @@ pub enum Message<'a> {
         own_last: Option<Dot>,
         /// Claim the key as well: see `promises`. Since version 5.
         claims: bool,
+        /// Coordinate the claim also with a full disk: all guards have refused it. Since version 7.
+        is_last_resort: bool,
     },
     /// What became of a forwarded command.
     ForwardReply(ForwardOutcome<'a>),
@@ -403,6 +405,7 @@ mod flag {
     pub(super) const OWN_IS_ALONE: u8 = 8;
     pub(super) const HAS_VALUE_DOT: u8 = 16;
     pub(super) const IS_FOR_CLAIM: u8 = 32;
+    pub(super) const IS_LAST_RESORT: u8 = 64;
     pub(super) const IS_ALONE: u8 = 1;
     /// Of the nodes that have told of a read some stand in for owners, or they are fewer than R. Never both.
     pub(super) const REACH_NODES: u8 = 1;

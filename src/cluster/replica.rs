@@ -257,7 +257,7 @@ impl Replica {
         self.encoded.clear();
         self.held.versions.encode(&mut self.encoded);
         let counts = is_guard && turn.store.keep_clock(ballot.clock);
-        let may_wait = turn.store.takes_writes() && self.has_room(turn);
+        let may_wait = turn.store.takes_promises() && self.has_room(turn);
         if is_guard && !counts && may_wait {
             self.untold.push(Untold { to: from, asked: *asked, clock: ballot.clock, versions: self.encoded.clone() });
         } else {
@@ -269,7 +269,7 @@ impl Replica {
     pub(crate) fn tell_promises(&mut self, turn: &mut Turn<'_>) {
         self.untold.retain(|Untold { to, asked, clock, versions }| {
             let is_kept = turn.store.keep_clock(*clock);
-            let waits = !is_kept && turn.store.takes_writes();
+            let waits = !is_kept && turn.store.takes_promises();
             if !waits {
                 let is_owner = is_kept && is_guard(turn, asked.partition, asked.fingerprint);
                 turn.reply(*to, asked, &Message::VersionReply { is_owner, versions });

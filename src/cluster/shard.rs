@@ -285,7 +285,7 @@ impl Parts {
         let quorum = Quorum { pr: promises_needed(get.quorum), ..get.quorum };
         let Get { client, key, own_last, deadline_us, .. } = *get;
         let origin = Origin::Client(client);
-        self.requests.on_claim(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes: 0 });
+        self.requests.on_claim(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes: 0 }, false);
     }
 
     /// Promises that wait for the store's clock ask for it again.
@@ -414,11 +414,11 @@ impl Parts {
                 self.replica.on_object_read(turn, from, &header, &Key { bytes: key, partition, hash });
             }
             Message::ForwardPut(put) => self.on_forward_put(turn, from, &header, &put),
-            Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims } => {
+            Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims, is_last_resort } => {
                 let key = Key { bytes: key, partition, hash };
                 let origin = origin(from, &header);
                 let command = GetCommand { origin, key, own_last, quorum, deadline_us: 0, writes: 0 };
-                self.on_forward_get(turn, command, (deadline_ms, claims));
+                self.on_forward_get(turn, command, deadline_ms, (claims, is_last_resort));
             }
             Message::Release { hash } => self.requests.on_release(turn, origin(from, &header), hash),
             Message::LowRead => {
@@ -519,12 +519,18 @@ impl Parts {
     }
 
     /// Another node's client reads, and this node is taken for an owner.
-    fn on_forward_get(&mut self, turn: &mut Turn<'_>, mut command: GetCommand<'_>, (deadline_ms, claims): (u64, bool)) {
+    fn on_forward_get(
+        &mut self,
+        turn: &mut Turn<'_>,
+        mut command: GetCommand<'_>,
+        deadline_ms: u64,
+        (claims, is_last_resort): (bool, bool),
+    ) {
         let (origin, partition) = (command.origin, command.key.partition);
         let Some(deadline_us) = self.deadline_us(turn, (origin, partition), deadline_ms) else { return };
         command.deadline_us = deadline_us;
         if claims {
-            return self.requests.on_claim(turn, &command);
+            return self.requests.on_claim(turn, &command, is_last_resort);
         }
         if !self.requests.has_room(turn, 0) {
             turn.answer_failed((origin, partition), Failure::Busy);

@@ -166,6 +166,11 @@ pub trait Store {
     /// Whether the store takes writes of values now; deletes and merges of others it may take longer.
     fn takes_writes(&self) -> bool;
 
+    /// Whether [`Store::keep_clock`] can succeed. A full disk still takes promises, or no key could be deleted from it.
+    fn takes_promises(&self) -> bool {
+        self.takes_writes()
+    }
+
     /// Whether what this store confirms of a key is then on stable storage: what DW counts. Not so where the key's durability
     /// promises less.
     fn is_stable(&self, key: &Key<'_>) -> bool;

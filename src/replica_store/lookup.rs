@@ -166,6 +166,10 @@ impl<D: Disk> Store for ReplicaStore<D> {
         self.engine.takes_values() && !self.waiting.is_crowded()
     }
 
+    fn takes_promises(&self) -> bool {
+        self.engine.keeps_clocks() && !self.waiting.is_crowded()
+    }
+
     fn is_stable(&self, _key: &Key<'_>) -> bool {
         self.is_stable
     }

@@ -220,7 +220,8 @@ impl<'a> Parts<'a> {
         let own_last = self.own()?;
         let quorum = self.quorum()?;
         let claims = self.flag(flag::IS_FOR_CLAIM);
-        Ok(Message::ForwardGet { hash, key: self.key()?, quorum, deadline_ms, own_last, claims })
+        let is_last_resort = self.flag(flag::IS_LAST_RESORT);
+        Ok(Message::ForwardGet { hash, key: self.key()?, quorum, deadline_ms, own_last, claims, is_last_resort })
     }
 
     fn forward_reply(&mut self) -> Result<Message<'a>, MessageError> {

@@ -96,8 +96,10 @@ impl Message<'_> {
                     | if_set(put.is_claimed, flag::IS_FOR_CLAIM);
                 (kind::FORWARD_PUT, flags, 0)
             }
-            Message::ForwardGet { own_last, claims, .. } => {
-                let flags = if_set(own_last.is_some(), flag::HAS_OWN) | if_set(*claims, flag::IS_FOR_CLAIM);
+            Message::ForwardGet { own_last, claims, is_last_resort, .. } => {
+                let flags = if_set(own_last.is_some(), flag::HAS_OWN)
+                    | if_set(*claims, flag::IS_FOR_CLAIM)
+                    | if_set(*is_last_resort, flag::IS_LAST_RESORT);
                 (kind::FORWARD_GET, flags, 0)
             }
             Message::ForwardReply(outcome) => {

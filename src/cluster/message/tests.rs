@@ -95,7 +95,7 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
             };
             visit(Message::ForwardPut(put));
             let claims = value.is_some();
-            visit(Message::ForwardGet { hash, key, quorum, deadline_ms: 5, own_last, claims });
+            visit(Message::ForwardGet { hash, key, quorum, deadline_ms: 5, own_last, claims, is_last_resort: claims });
         }
     }
     visit(Message::ForwardReply(ForwardOutcome::Written { dot: dot(6, 3), is_alone: true, context }));

@@ -20,8 +20,8 @@ fn line_of(hash: u128) -> u128 {
 }
 
 impl Requests {
-    /// A client claims a key.
-    pub(crate) fn on_claim(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>) {
+    /// A client claims a key. With `is_last_resort` this node coordinates the claim also if its disk is full.
+    pub(crate) fn on_claim(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>, is_last_resort: bool) {
         let asker = (command.origin, command.key.partition);
         let id = if self.has_room(turn, 0) { self.claims.claim() } else { None };
         let Some(id) = id else { return turn.answer_failed(asker, Failure::Busy) };
@@ -32,7 +32,7 @@ impl Requests {
         }
         let claim = self.claims.get(id).expect("claimed just now");
         assert!(claim.phase == Phase::Done, "a free place holds no claim that is under way");
-        claim.begin(command);
+        claim.begin(command, is_last_resort);
         if self.line.is_taken(line_of(hash)) {
             claim.queue();
             self.line.wait(line_of(hash), id);
@@ -65,6 +65,10 @@ impl Requests {
             claim.write_through(turn, id, command, self.number);
             return self.after_claim(turn, id);
         };
+        if command.write.wanted.value.is_some() && !turn.store.takes_writes() {
+            self.after_claim(turn, claim_id);
+            return turn.answer_failed(asker, Failure::NotCoordinating);
+        }
         let put_id = if self.has_room(turn, bytes) { self.puts.claim() } else { None };
         let Some(id) = put_id else {
             self.after_claim(turn, claim_id);
