@@ -78,6 +78,24 @@ pub fn dead_to(said: impl Iterator<Item = (NodeId, Flush)>) -> Clock {
     said.map(|(_, flush)| flush.dead).fold(Clock::ZERO, Clock::max)
 }
 
+/// The counter of a marker that removes values by birth: the last one of its millisecond, which no stamp reaches.
+const BY_BIRTH: u16 = (1 << 14) - 1;
+
+/// The next marker at or above a clock that removes values by their birth (rule S15a).
+///
+/// Before protocol version 7 a rewritten value outlived a FLUSHALL, and clients may have used it ever since. So only the
+/// markers that are decided while all members know the rule apply it, and their last digits say so.
+#[must_use]
+pub fn by_birth(clock: Clock) -> Clock {
+    Clock::from_unix_ms(clock.unix_ms(), BY_BIRTH)
+}
+
+/// Whether a marker was made by [`by_birth`].
+#[must_use]
+pub fn is_by_birth(marker: Clock) -> bool {
+    marker.logical() == BY_BIRTH
+}
+
 /// A FLUSHALL at the node that leads it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leading {
@@ -167,6 +185,7 @@ impl Leading {
             return Going::Ahead(node);
         }
         if self.step == Step::Finding && newest > self.question.clock {
+            let newest = if is_by_birth(self.question.clock) { by_birth(newest) } else { newest };
             (self.question.clock, self.step) = (newest, Step::Lifting);
             flush.asks = newest;
         } else {

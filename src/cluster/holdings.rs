@@ -461,8 +461,9 @@ impl Holdings {
         self.all_speak(CLAIMS_SINCE_VERSION)
     }
 
-    /// Whether every member understands an acknowledgement that reports a conflict.
-    pub(crate) fn knows_conflicts(&self) -> bool {
+    /// Whether every member follows the rules of protocol version 7 about conflicting writes.
+    #[must_use]
+    pub fn knows_conflicts(&self) -> bool {
         self.all_speak(CONFLICTS_SINCE_VERSION)
     }
 

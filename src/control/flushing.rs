@@ -12,7 +12,7 @@
 
 use std::collections::VecDeque;
 
-use annulus_cluster::flushing::{Flush, Going, Leading, above_all, dead_to, question};
+use annulus_cluster::flushing::{Flush, Going, Leading, above_all, by_birth, dead_to, question};
 use annulus_cluster::holdings::FLUSHES_SINCE_VERSION;
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::membership::{Entry, Stamp};
@@ -148,6 +148,7 @@ impl<H: Host> Control<H> {
     fn ask_flush(&mut self, flush: &mut Flush, only_alone: bool) -> Leading {
         let said = self.control.map().flushes().chain([(self.own, *flush)]);
         let clock = above_all(said).max(Clock::from_unix_ms(self.now().unix_ms, 0));
+        let clock = if self.control.holdings().knows_conflicts() { by_birth(clock) } else { clock };
         Leading::begin(self.own, clock, flush, only_alone)
     }
 

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use annulus_cluster::flushing::is_by_birth;
 use annulus_cluster::mutation::{Mutation, mutated};
 use annulus_object::{Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, shown};
 
@@ -92,7 +93,7 @@ pub(super) fn blind_write<'a>(change: &'a Change, args: Args<'a>) -> Write<'a> {
 /// version by its own dot, so it still has these; `purge` deletes them.
 #[inline]
 pub(super) fn without_flushed(bytes: &[u8], flushed_to: Clock) -> Cow<'_, [u8]> {
-    if flushed_to == Clock::ZERO || bytes.is_empty() || mutated(Mutation::FlushIgnoresBirth) {
+    if !is_by_birth(flushed_to) || bytes.is_empty() || mutated(Mutation::FlushIgnoresBirth) {
         return Cow::Borrowed(bytes);
     }
     let view = ObjectView::checked_before(bytes);
