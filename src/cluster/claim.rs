@@ -244,6 +244,10 @@ impl Claim {
                 self.phase = Phase::Done;
                 turn.answer_written(asker, dot, is_alone, context);
             }
+            (Phase::Writing, ForwardOutcome::WrittenBeside { dot, context, newest }) => {
+                self.phase = Phase::Done;
+                turn.answer_written_beside(asker, dot, context, newest);
+            }
             (Phase::Writing, ForwardOutcome::NotCarriedOut(_)) => self.fail(turn, Failure::NotCoordinating),
             (_, ForwardOutcome::Failed(failure)) => self.fail(turn, failure),
             _ => turn.common.counters.bad_messages += 1,

@@ -110,6 +110,8 @@ pub(crate) struct Composed {
     pub(crate) dot: Dot,
     /// Nothing stands beside it.
     pub(crate) is_alone: bool,
+    /// The newest version here that a claimed write has left out.
+    pub(crate) beside: Option<Dot>,
 }
 
 /// Why a write was not stamped. Nothing was changed.
@@ -152,6 +154,7 @@ pub(crate) fn compose(
         );
     }
     let mut stays = staying(&versions.siblings, write);
+    let beside = ballot.and(stays.last().copied());
     if let Some(ballot) = ballot.filter(|_| !stays.is_empty()) {
         // A plain write has come since the claim read the key. A delete, or a change of the older value, is ordered before
         // it and leaves it alone, as if it had not arrived yet. A new value would compete with it, and reads again.
@@ -232,7 +235,7 @@ pub(crate) fn compose(
         return Err(Obstacle::TooLarge);
     }
     common.counters.siblings_warned += u64::from(stays.len() >= common.limits.siblings_warn);
-    Ok(Composed { dot, is_alone: stays.is_empty() })
+    Ok(Composed { dot, is_alone: stays.is_empty(), beside })
 }
 
 /// The write, unless a deliberate bug makes another of it.

@@ -27,7 +27,7 @@ pub enum Answer {
         /// what the same actor stamped before; the dot travels beside it (see [`crate::token::Token`]).
         context: Span,
     },
-    /// A blind write is kept by as many nodes as asked, but one of them has versions that the write does not replace
+    /// A blind or claimed write of a value is kept by as many nodes as asked, but one of them has versions that the write does not replace
     /// (rule S16). A client that was promised a replacement resolves the conflict before it replies.
     WrittenBeside {
         /// The write's name.

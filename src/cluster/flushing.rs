@@ -210,6 +210,18 @@ mod tests {
         Clock::from_unix_ms(1_700_000_000_000 + ms, 0)
     }
 
+    #[test]
+    fn a_marker_by_birth_stays_one_when_it_is_lifted() {
+        let node = NodeId::new(1);
+        for (asked, expected) in [(by_birth(at(5)), by_birth(at(9))), (at(5), at(9))] {
+            let mut flush = Flush::default();
+            let mut leading = Leading::begin(node, asked, &mut flush, false);
+            let said = Flush { heard: Some(Stamp { clock: asked, author: node }), stamped: at(9), ..flush };
+            assert_eq!(leading.go_on(&mut flush, Clock::MAX, [node].into_iter(), |_| said), Going::Says);
+            assert_eq!((leading.clock(), is_by_birth(leading.clock())), (expected, is_by_birth(asked)));
+        }
+    }
+
     /// Members that hear each other at once, and stamp a millisecond apart.
     struct Members(Vec<(NodeId, Cell<Flush>, Cell<Clock>)>);
 

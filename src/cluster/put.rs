@@ -107,8 +107,8 @@ pub(crate) struct Put {
     loads: u8,
     copies: Copies,
     stamped: Option<Composed>,
-    /// It is a blind write of a value.
-    is_overwrite: bool,
+    is_blind: bool,
+    has_value: bool,
     /// The newest version that a replica has and this write does not cover (rule S16).
     beside: Option<Dot>,
     is_answered: bool,
@@ -146,8 +146,8 @@ impl Put {
         self.loaded.clear();
         (self.loads, self.stamped, self.is_answered, self.repetition) = (0, None, false, command.repetition);
         (self.retry_us, self.grant) = (NODES_RETRY_US, None);
-        (self.is_overwrite, self.beside) =
-            (command.write.context.is_none() && command.write.wanted.value.is_some(), None);
+        (self.is_blind, self.has_value) = (command.write.context.is_none(), command.write.wanted.value.is_some());
+        self.beside = None;
         turn.common.counters.puts += 1;
     }
 
@@ -362,7 +362,7 @@ impl Put {
         let (is_stored, is_durable) = match outcome {
             WriteOutcome::Stored { is_durable } => (true, is_durable),
             WriteOutcome::StoredBeside { is_durable, newest } => {
-                self.beside = self.beside.max(self.is_overwrite.then_some(newest));
+                self.beside = self.beside.max(Some(newest));
                 (true, is_durable)
             }
             WriteOutcome::Refused(_) => (false, false),
@@ -461,7 +461,7 @@ impl Put {
     fn answer_written(&mut self, turn: &mut Turn<'_>) {
         assert!(!self.is_answered, "a client is answered once");
         self.is_answered = true;
-        let Composed { dot, is_alone } = self.stamped.expect("what is kept was stamped");
+        let Composed { dot, is_alone, beside } = self.stamped.expect("what is kept was stamped");
         let asker = (self.origin, self.partition);
         if self.grant.is_some() {
             turn.common.promises.note_committed(self.hash, dot.clock);
@@ -469,7 +469,9 @@ impl Put {
         if is_alone {
             let object = ObjectView::check(&self.copies.object).expect("composed here");
             assert!(object.context().covers(dot), "the client's next write replaces this one");
-            match self.beside {
+            // A write with a client's context is meant to leave siblings, and a tombstone hides nothing.
+            let is_checked = self.has_value && (self.is_blind || self.grant.is_some()) && turn.routes.knows_conflicts();
+            match self.beside.max(beside).filter(|_| is_checked) {
                 None => turn.answer_written(asker, dot, true, object.context().bytes()),
                 Some(newest) => turn.answer_written_beside(asker, dot, object.context().bytes(), newest),
             }

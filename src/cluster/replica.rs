@@ -93,7 +93,7 @@ impl Replica {
             Some(_) => Left::Object(object),
             None => self.admit(turn, key, object, &mut rest),
         };
-        let is_checked = target.is_none() && !is_claimed && turn.routes.knows_conflicts();
+        let is_checked = target.is_none() && turn.routes.knows_conflicts();
         let beside = if is_checked { self.newest_beside(turn, key, object) } else { None };
         self.keep(turn, (from, asked), (target, beside), key, left);
         self.encoded = rest;

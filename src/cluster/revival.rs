@@ -1,11 +1,11 @@
 //! Keeps a rewrite from undoing a delete (rule S17).
 //!
-//! Without a majority, EXPIRE writes the value that it has read once more, under a new dot. A delete on the other side of
-//! a network partition does not cover that dot, so the merge of both sides would show the value again. But the rewrite
-//! names the write that created its value. A replica whose tombstone has replaced that write drops the rewrite too, as if
+//! EXPIRE writes the value that it has read once more, under a new dot. A delete on the other side of a network
+//! partition does not cover that dot, so the merge of both sides would show the value again. But the rewrite names the
+//! write that created its value. A replica whose tombstone has replaced that write drops the rewrite too, as if
 //! the delete had come after it. The merged context still covers the rewrite, so repair removes it everywhere.
 //!
-//! Writes of CASPaxos rounds need no such rule: a later ballot covers them.
+//! A value that a command has changed, as INCR does, is no mere rewrite. It stays, like any write that a delete has not seen.
 //!
 //! Invariant: a sibling is dropped only beside a tombstone that its writer had not seen.
 
@@ -13,13 +13,13 @@ use annulus_object::{Actor, Object, ObjectView, Sibling, SiblingRef, encode_obje
 
 use crate::versions::Versions;
 
-/// Whether a checked object, empty where there is none, has a value that was rewritten outside CASPaxos.
+/// Whether a checked object, empty where there is none, has a value that was written again unchanged.
 pub(crate) fn has_rewrite(object: &[u8]) -> bool {
     !object.is_empty() && ObjectView::checked_before(object).siblings().any(|sibling| is_rewrite(&sibling))
 }
 
 fn is_rewrite(sibling: &SiblingRef<'_>) -> bool {
-    sibling.value_dot.is_some() && sibling.dot.actor != Actor::CLAIMS
+    sibling.value_dot.is_some_and(|made| made.actor != Actor::CHANGED)
 }
 
 /// The merge of an object and a replica's versions, without the rewrites of a value that this replica has deleted.

@@ -267,7 +267,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// A blind write is kept as asked, beside versions of which `newest` is the newest.
+    /// A blind or claimed write is kept as asked, beside versions of which `newest` is the newest.
     pub(crate) fn answer_written_beside(
         &mut self,
         (origin, partition): (Origin, PartitionId),

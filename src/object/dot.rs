@@ -26,6 +26,9 @@ impl Actor {
     /// The actor of all writes that have claimed their key, whichever node coordinates them; no node has the id 0. A context has one
     /// clock for each actor, so such a write replaces every claimed write of its key with an older ballot, seen or not.
     pub const CLAIMS: Actor = Actor::new(0, 1);
+    /// The actor in the value dot of a value that a command has changed, as INCR does. Such a value is as old as the one
+    /// that it was made of, but it is more than a copy of it. No write has this actor.
+    pub const CHANGED: Actor = Actor::new(0, 2);
 
     /// The actor of `node` (below 2^48, asserted) in `incarnation`.
     #[must_use]

@@ -110,7 +110,7 @@ metrics! {
     Counter Claims "claims" "Keys that this core claimed for commands that change them by what they were";
     Counter ClaimsAgain "claims_again" "Claims that began anew because another node had claimed the key since";
     Counter ClaimsExpired "claims_expired" "Claims that ended before their command had written";
-    Counter WriteConflicts "write_conflicts" "Plain writes that a replica stored beside a version which their coordinator lacked";
+    Counter WriteConflicts "write_conflicts" "Writes that a replica stored beside a version which they were meant to replace";
     Counter Forwards "forwards" "Clients' commands that were passed to an owner";
     Counter ForwardsAgain "forwards_again" "Repeatable writes that were passed to another owner because the first did not say what became of them";
     Counter Forwarded "forwarded" "Commands of other nodes' clients that were coordinated here";

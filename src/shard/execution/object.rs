@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use annulus_cluster::flushing::is_by_birth;
 use annulus_cluster::mutation::{Mutation, mutated};
-use annulus_object::{Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, shown};
+use annulus_object::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, shown};
 
 use crate::commands::Args;
 use crate::commands::call::Stop;
@@ -27,7 +27,7 @@ impl<'a> ReadObject<'a> {
     #[inline]
     pub(super) fn new(bytes: &'a [u8], now_ms: u64) -> Self {
         let view = (!bytes.is_empty()).then(|| ObjectView::checked_before(bytes));
-        Self { view, shown: view.and_then(|view| shown(view.siblings(), now_ms)), now_ms }
+        Self { view, shown: view.and_then(|view| shown_of(view, now_ms)), now_ms }
     }
 
     fn siblings(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
@@ -53,6 +53,11 @@ impl<'a> ReadObject<'a> {
         self.view?.latest().map(|latest| latest.dot)
     }
 
+    /// Whether the key has a value that never expires.
+    pub(super) fn is_persistent(&self) -> bool {
+        self.shown.is_some_and(|shown| shown.expires_at_ms == 0)
+    }
+
     /// Whether a sibling has a value that is not shown: an older one, or one that has expired.
     pub(super) fn has_hidden_values(&self) -> bool {
         self.siblings().filter(|sibling| sibling.value.is_some()).count() > usize::from(self.shown.is_some())
@@ -72,11 +77,22 @@ impl<'a> ReadObject<'a> {
         match change {
             Change::None => None,
             Change::Expiry(expires_at_ms) => Some(Write { expires_at_ms: *expires_at_ms, ..self.rewrite() }),
-            Change::Set { .. } => Some(Write { value_dot: birth, ..blind_write(change, &[]) }),
+            Change::Set { .. } => Some(Write {
+                value_dot: birth.map(|birth| Dot::new(birth.clock, Actor::CHANGED)),
+                ..blind_write(change, &[])
+            }),
             // A value that has expired by this node's clock may be alive by another's.
             Change::Delete => self.siblings().any(|sibling| sibling.value.is_some()).then_some(Write::DELETE),
         }
     }
+}
+
+/// The sibling that holds a key's value. A rewrite of an older value does not take the place of a SET that has expired.
+#[inline]
+fn shown_of(view: ObjectView<'_>, now_ms: u64) -> Option<SiblingRef<'_>> {
+    let is_replaced =
+        |birth: Dot| view.siblings().any(|other| other.value.is_some() && other.made_by().clock > birth.clock);
+    shown(view.siblings(), now_ms).filter(|shown| !shown.value_dot.is_some_and(is_replaced))
 }
 
 /// The write for a change that a command with these arguments made without reading its key.

@@ -53,9 +53,14 @@ pub(super) struct Conflict {
 }
 
 impl Conflict {
-    /// Whether a value with this birth may be older than the write, and is shown in its place.
-    fn is_hidden_by(&self, birth: Dot) -> bool {
-        birth != self.own.dot && birth.clock <= self.newest.clock && !mutated(Mutation::HiddenSetStays)
+    /// Whether the write must be made again, given the birth of the key's value. That value may be older than the write. If
+    /// there is none, a command may have deleted the write while an older value hid it.
+    fn is_lost(&self, birth: Option<Dot>) -> bool {
+        let is_lost = match birth {
+            Some(birth) => birth != self.own.dot && birth.clock <= self.newest.clock,
+            None => self.own.dot.clock <= self.newest.clock,
+        };
+        is_lost && !mutated(Mutation::HiddenSetStays)
     }
 
     /// Whether no reader can ever be shown one of those versions instead of the write.
@@ -71,7 +76,7 @@ enum Job {
     Run(Access),
     /// Replace the siblings of a blind write, which has its reply already.
     Resolve(Conflict),
-    /// Delete a value that a FLUSHALL has removed. No client waits.
+    /// Delete hidden values: those that a FLUSHALL has removed, or a SET has replaced. No client waits.
     Purge,
 }
 
@@ -231,11 +236,18 @@ impl<D: Disk> Execution<D> {
         self.proposers.push(Task { command, job, is_solo: false, needs_majority: false, reply });
     }
 
-    /// Lets a round delete the values of a request's key that a FLUSHALL has removed.
+    /// Lets a round delete the hidden values of a request's key.
     pub(super) fn purge(&mut self, request: &Request<'_>) {
         let (command, reply) = (request.park(ReplyTo::Nobody), ReplyBytes::new());
         self.proposers.purges += 1;
         self.proposers.push(Task { command, job: Job::Purge, is_solo: false, needs_majority: false, reply });
+    }
+
+    /// A round's write has met a concurrent SET. If that one expires, the older value must not be left beside it.
+    pub(super) fn clean_after(&mut self, round: &Round) {
+        if !mutated(Mutation::ReplacedValueStays) {
+            round.tasks[0].command.with(|request| self.purge(request));
+        }
     }
 
     /// Begins the rounds that are due, as far as there is room.
@@ -311,10 +323,13 @@ impl<D: Disk> Execution<D> {
             round.tasks.extend(std::iter::from_fn(|| waiting.pop_front_if(|task| !task.is_solo)));
         }
         let (change, birth) = self.run_tasks(core, &mut round, object);
-        let is_cleanup = round.tasks.iter().any(|task| !matches!(task.job, Job::Run(_)));
+        let has = |is_job: fn(Job) -> bool| round.tasks.iter().any(|task| is_job(task.job));
+        let is_cleanup = has(|job| matches!(job, Job::Resolve(_)))
+            || has(|job| matches!(job, Job::Purge)) && !object.is_persistent();
         let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
         // Only a write of this round proves that the state which its commands saw is committed.
-        let must_commit = round.is_paxos && reach != Reach::Owners && object.latest().is_some();
+        let is_observed = has(|job| matches!(job, Job::Run(_)));
+        let must_commit = round.is_paxos && is_observed && reach != Reach::Owners && object.latest().is_some();
         let changed = object.write_of(&change, birth);
         let Some(write) = changed.or_else(|| (must_clean || must_commit).then(|| object.rewrite())) else {
             self.release(core, claim, &round);
@@ -347,12 +362,13 @@ impl<D: Disk> Execution<D> {
                 }
             }
             count += 1;
-            let is_hidden = |conflict: &Conflict, draft: &mut Draft<'_>| {
-                birth.is_some_and(|birth| conflict.is_hidden_by(birth)) && matches!(draft.metadata(), Ok(Some(_)))
-            };
             match &task.job {
                 Job::Run(_) => {}
-                Job::Resolve(conflict) if is_hidden(conflict, &mut draft) => birth = None,
+                Job::Resolve(conflict)
+                    if conflict.is_lost(birth.filter(|_| matches!(draft.metadata(), Ok(Some(_))))) =>
+                {
+                    birth = None
+                }
                 Job::Resolve(_) | Job::Purge => continue,
             }
             out.clear();

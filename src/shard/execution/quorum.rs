@@ -333,7 +333,7 @@ impl<D: Disk> Execution<D> {
         });
     }
 
-    /// `beside`: the newest version that a replica had and a blind write did not cover.
+    /// `beside`: the newest version that a replica had and the write did not cover.
     #[inline]
     fn on_written(
         &mut self,
@@ -346,7 +346,13 @@ impl<D: Disk> Execution<D> {
         let Operation { to, client, hash, purpose, .. } = operation;
         let blind = match purpose {
             Purpose::Write(blind) => blind,
-            Purpose::Round(round) => return self.end_round(core, answers, round.expect("it was kept"), Some(written)),
+            Purpose::Round(round) => {
+                let round = round.expect("it was kept");
+                if beside.is_some() {
+                    self.clean_after(&round);
+                }
+                return self.end_round(core, answers, round, Some(written));
+            }
             Purpose::Read(..) => unreachable!("a read is answered with an object"),
         };
         let (id, own) = (QueueId::new(client, hash), written.own);

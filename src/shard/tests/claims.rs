@@ -73,21 +73,51 @@ fn a_session_is_prolonged_where_most_copies_are_away() {
 }
 
 #[test]
-fn an_expire_without_a_majority_does_not_undo_a_delete_of_the_other_side() {
-    for reader in 0..3 {
+fn an_expire_does_not_undo_a_delete_on_the_other_side_of_a_split() {
+    for (reader, (deletes, expires)) in (0..3).flat_map(|reader| [(reader, (0, 1)), (reader, (1, 0))]) {
         let mut fleet = Fleet::configured(3, 1, |config| config.when_cut_off = crate::config::WhenCutOff::Serve);
         let clients: Vec<(usize, usize)> = (0..3).map(|node| (node, fleet.nodes[node].connect(0))).collect();
         assert_eq!(fleet.ask(clients[0], "SET session ann EX 100"), ["+OK|"]);
         fleet.cut_off(0);
         fleet.publish();
-        assert_eq!(fleet.ask(clients[1], "DEL session"), [":1|"]);
-        assert_eq!(fleet.ask(clients[0], "EXPIRE session 500"), [":1|"]);
+        assert_eq!(fleet.ask(clients[deletes], "DEL session"), [":1|"]);
+        assert_eq!(fleet.ask(clients[expires], "EXPIRE session 500"), [":1|"]);
         fleet.heal();
         for node in (0..6).map(|step| (reader + step) % 3) {
             let client = (node, fleet.nodes[node].connect(0));
             assert_eq!(fleet.ask(client, "DYN.CONSISTENCY R 3; GET session")[1], "$-1|", "node {node}");
         }
         assert_eq!(fleet.ask(clients[reader], "SET session bob NX"), ["+OK|"]);
+    }
+}
+
+#[test]
+fn an_increment_outlives_a_delete_on_the_other_side_of_a_split() {
+    let mut fleet = Fleet::configured(3, 1, |config| config.when_cut_off = crate::config::WhenCutOff::Serve);
+    let clients: Vec<(usize, usize)> = (0..3).map(|node| (node, fleet.nodes[node].connect(0))).collect();
+    assert_eq!(fleet.ask(clients[0], "SET n 1"), ["+OK|"]);
+    fleet.cut_off(0);
+    fleet.publish();
+    assert_eq!(fleet.ask(clients[0], "DEL n"), [":1|"]);
+    assert_eq!(fleet.ask(clients[1], "INCR n; EXPIRE n 500"), [":2|", ":1|"]);
+    fleet.heal();
+    assert_eq!(fleet.ask(clients[2], "DYN.CONSISTENCY R 3; GET n")[1], bulk("2"));
+}
+
+/// Sends the SET at every step of the other command.
+#[test]
+fn a_rewrite_leaves_no_older_value_beside_a_set_that_expires() {
+    let (mut fleet, clients) = fleet_of(3);
+    for round in 0..144 {
+        let (rewrites, sets) = (round % 3, round / 3 % 3);
+        let rewriter = fleet.nodes[rewrites].connect(0);
+        fleet.ask((sets, clients[sets]), "SET k 70000");
+        fleet.nodes[rewrites].say(rewriter, ["EXPIRE k 3600", "INCR k"][round / 9 % 2]);
+        (0..round / 18).for_each(|_| _ = fleet.turn());
+        assert_eq!(fleet.ask((sets, clients[sets]), "SET k 1 EX 50"), ["+OK|"]);
+        let versions = fleet.ask((sets, clients[sets]), "DYN.GET k R 3").remove(0);
+        assert!(versions.ends_with("|$1|1|") || versions.ends_with("|$1|2|"), "round {round}: {versions}");
+        assert!(!versions.contains("|7000"), "round {round}: {versions}");
     }
 }
 

@@ -71,6 +71,20 @@ fn a_promise_whose_clock_is_never_kept_is_given_up() {
     assert!(world.nodes.iter().all(|node| node.shard.as_ref().unwrap().in_flight() == (0, 0, 0)));
 }
 
+#[test]
+fn a_key_is_claimed_for_a_delete_while_all_disks_are_full() {
+    // Node 3 is no replica of the key.
+    for (through, has_reserve) in [(0, true), (2, true), (3, true), (0, false)] {
+        let mut world = World::new(4);
+        for node in &mut world.nodes {
+            (node.ring.knows_conflicts, node.store.takes_writes, node.store.has_reserve) = (true, false, has_reserve);
+        }
+        let claim = world.claim(through, b"k");
+        world.wait(1_100);
+        assert_eq!(matches!(world.told[&claim], Told::Found { .. }), has_reserve, "through node {through}");
+    }
+}
+
 #[cfg(feature = "mutations")]
 mod mutations {
     use annulus_cluster::mutation::{Mutation, switch};

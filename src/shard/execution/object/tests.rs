@@ -60,6 +60,18 @@ fn check(object: Option<&[u8]>, script: &str) {
 }
 
 #[test]
+fn a_rewrite_of_an_older_value_does_not_follow_a_set_that_has_expired() {
+    let dot = |clock| Dot::new(Clock::from_raw(clock).unwrap(), Actor::new(clock, 1));
+    let set = SiblingRef { value: Some(b"new"), expires_at_ms: NOW + 1, ..SiblingRef::tombstone(dot(2)) };
+    let rewrite = SiblingRef { value: Some(b"old"), value_dot: Some(dot(1)), ..SiblingRef::tombstone(dot(3)) };
+    let (mut context, mut bytes) = (Context::default(), Vec::new());
+    (1..=3).for_each(|clock| context.insert(dot(clock)));
+    encode_object(&context, [set, rewrite], &mut bytes);
+    assert_eq!(ReadObject::new(&bytes, NOW).shown(), Some(set));
+    assert_eq!(ReadObject::new(&bytes, NOW + 1).shown(), None);
+}
+
+#[test]
 fn a_first_run_asks_unless_it_needs_nothing() {
     check(
         None,

@@ -50,6 +50,8 @@ pub struct ModelStore {
     pub clock: HybridClock,
     pub keeps_clock: bool,
     pub takes_writes: bool,
+    /// It takes promises also while it takes no writes.
+    pub has_reserve: bool,
     pub is_stable: bool,
     /// Objects are given without a read of the disk.
     pub is_in_memory: bool,
@@ -82,6 +84,7 @@ impl ModelStore {
             clock: HybridClock::new(Clock::ZERO),
             keeps_clock: true,
             takes_writes: true,
+            has_reserve: false,
             is_stable: true,
             is_in_memory: false,
             is_of_other_core: false,
@@ -343,6 +346,10 @@ impl Store for ModelStore {
 
     fn keep_clock(&mut self, _clock: Clock) -> bool {
         self.keeps_clock
+    }
+
+    fn takes_promises(&self) -> bool {
+        self.takes_writes || self.has_reserve
     }
 
     fn takes_writes(&self) -> bool {
