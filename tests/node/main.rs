@@ -9,6 +9,7 @@ mod claims;
 mod clocks;
 mod cluster;
 mod commands;
+mod consistency;
 mod damaged_log;
 mod databases;
 mod dev;
