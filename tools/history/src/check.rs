@@ -136,7 +136,7 @@ pub fn check(history: &History, level: Level, clock_slack: Duration) -> Result<S
 
 fn check_key(operations: &[Operation], flushes: &[Flush], rules: Rules, steps: &mut u64) -> Verdict {
     let key = KeyHistory::new(operations, flushes, rules);
-    let flow = DataFlow::new(&key);
+    let Some(flow) = DataFlow::new(&key) else { return Verdict::Undecided };
     if let Some(culprit) = flow.first_unexplained() {
         return Verdict::Illegal { culprit };
     }

@@ -1,6 +1,6 @@
 //! The entries that each operation can have seen: a fixpoint over a reads-from relation, as in data-flow analysis.
 //!
-//! The result is a superset of what any legal order allows, and takes polynomial time. An operation that no entry
+//! The result is a superset of what any legal order allows. An operation that no entry
 //! explains is a violation. The search takes from here the reads that regular semantics explain without an order, the
 //! values that a WATCH can have read, and the stale bases that rules 4 and 6 allow.
 
@@ -12,6 +12,11 @@ use crate::key_history::{KeyHistory, Staleness};
 use crate::model::{Entry, Window};
 use crate::resp::Reply;
 use crate::value::Value;
+
+/// Results that are offered to readers at most, and so many more for each pair of operations. Many increments in doubt
+/// can make every sum of them a possible value.
+const BUDGET: usize = 2_000_000;
+const BUDGET_PER_PAIR: usize = 16;
 
 /// Entries with one value are merged into the most permissive one with an expiry, and one without.
 #[derive(Debug, Clone, Default)]
@@ -43,7 +48,8 @@ pub(crate) struct DataFlow<'a> {
 }
 
 impl<'a> DataFlow<'a> {
-    pub(crate) fn new(key: &'a KeyHistory<'a>) -> Self {
+    /// `None` if the fixpoint exceeds its budget.
+    pub(crate) fn new(key: &'a KeyHistory<'a>) -> Option<Self> {
         let relation = ReadsFrom::new(key);
         let readers_of = |writer| match key.is_read(writer) {
             true => Vec::new(),
@@ -58,14 +64,16 @@ impl<'a> DataFlow<'a> {
             .filter(|reader| relation.may_see_initial_state(*reader))
             .map(|r| (r, Entry::ABSENT))
             .collect();
+        let mut budget = BUDGET + BUDGET_PER_PAIR * key.operations.len().pow(2);
         while let Some((operation, base)) = work.pop() {
             let Some(result) = flow.run(operation, base) else { continue };
+            budget = budget.checked_sub(1 + flow.readers[operation].len())?;
             for &reader in &flow.readers[operation] {
                 let views = flow.views(reader, operation, result).filter_map(|view| tried[reader].insert(view));
                 work.extend(views.map(|view| (reader, view)));
             }
         }
-        flow
+        Some(flow)
     }
 
     /// Returns the operation's result on `base` if that is new.
