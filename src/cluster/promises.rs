@@ -78,6 +78,15 @@ pub fn can_claim(routes: &dyn Routes, own: NodeId, partition: PartitionId, quoru
     guards_by(routes, own, partition, quorum.n).len() >= usize::from(promises_needed(quorum))
 }
 
+/// Whether a read that R owners have answered shows that enough guards answer for a claim, whatever this node thinks of them.
+#[must_use]
+pub fn read_reaches_guards(routes: &dyn Routes, partition: PartitionId, quorum: Quorum) -> bool {
+    let (needed, whole) = (promises_needed(quorum), routes.standing(partition).whole);
+    let seats = routes.owners(partition).len().min(usize::from(quorum.n));
+    let guards = (0..seats).filter(|seat| whole >> seat & 1 == 1).count();
+    routes.knows_claims() && quorum.r >= needed && guards >= usize::from(needed)
+}
+
 /// Whether a checked object, empty where there is none, has a version that was written under a claim.
 #[must_use]
 pub fn has_claimed(object: &[u8]) -> bool {

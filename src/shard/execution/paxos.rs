@@ -21,7 +21,7 @@ use annulus_cluster::effect::{Failure, Reach};
 use annulus_cluster::event::{Event, Get, Put};
 use annulus_cluster::ids::ClientToken;
 use annulus_cluster::mutation::{Mutation, mutated};
-use annulus_cluster::promises::can_claim;
+use annulus_cluster::promises::{can_claim, read_reaches_guards};
 use annulus_cluster::route::Routes;
 use annulus_engine::Disk;
 use annulus_object::{Dot, KeyMap, Write};
@@ -99,6 +99,8 @@ struct Proposer {
     /// Rounds that the first task has tried, and until when it tries more.
     tries: u8,
     deadline_us: u64,
+    /// A majority has answered the first task's read through another node, although this node takes it for down.
+    has_heard_majority: bool,
 }
 
 /// A read and a write for some tasks of one key.
@@ -170,7 +172,7 @@ impl Proposers {
     /// A key's first tasks were answered.
     fn go_on(&mut self, hash: u128) {
         let proposer = self.of(hash);
-        proposer.tries = 0;
+        (proposer.tries, proposer.has_heard_majority) = (0, false);
         match proposer.waiting.is_empty() {
             true => drop(self.keys.remove(&hash)),
             false => self.due.push_back(hash),
@@ -261,7 +263,7 @@ impl<D: Disk> Execution<D> {
     fn begin_round(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128) {
         let proposer = self.proposers.of(hash);
         let first = proposer.waiting.front().expect("a key is due while a task waits");
-        let has_majority = has_majority(core, &first.command);
+        let has_majority = proposer.has_heard_majority || has_majority(core, &first.command);
         let in_the_way = || {
             let last_with_waiting =
                 || proposer.waiting.iter().rposition(|task| self.queues.has_waiting(task.command.queue()));
@@ -307,9 +309,15 @@ impl<D: Disk> Execution<D> {
         reach: Reach,
     ) {
         let (hash, first) = (round.hash, &round.tasks[0].command);
-        if !round.is_paxos && has_majority(core, first) && !mutated(Mutation::DeleteWithoutPaxos) {
-            // The majority is back, so other nodes may run Paxos rounds on the key.
-            return self.retry(round);
+        if !round.is_paxos && !mutated(Mutation::DeleteWithoutPaxos) {
+            let routes = &*core.cluster.view.routes;
+            let is_heard =
+                reach == Reach::Owners && read_reaches_guards(routes, first.partition, quorum(core, first.asker));
+            if is_heard || has_majority(core, first) {
+                // A majority answers after all, so other nodes may run Paxos rounds on the key.
+                self.proposers.of(hash).has_heard_majority = is_heard;
+                return self.retry(round);
+            }
         }
         let own = self.own_write(core, first.asker.client, hash);
         if own.is_some_and(|own| misses_own_write(core, &object, reach, own)) {
@@ -455,7 +463,8 @@ impl<D: Disk> Execution<D> {
     ) {
         let (hash, first) = (round.hash, &round.tasks[0]);
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy);
-        let is_relaxed = || !first.needs_majority && !has_majority(core, &first.command);
+        let is_heard = self.proposers.of(hash).has_heard_majority;
+        let is_relaxed = || !first.needs_majority && !is_heard && !has_majority(core, &first.command);
         if round.is_paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
             return self.retry(round);
         }
