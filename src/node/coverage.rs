@@ -60,22 +60,31 @@ pub fn reachable(member: &MemberView, partitions: u32) -> Option<&Announced> {
 
 /// The node that answers for a partition: see the module. This one always can, whatever the view says of it.
 pub fn first_up(view: &ClusterView, partitions: u32, partition: PartitionId) -> NodeId {
-    let routes = &view.routes;
-    let is_reachable = |node: NodeId| view.member(node).is_some_and(|member| reachable(member, partitions).is_some());
-    let answers = |node: &&NodeId| **node == view.own || (routes.is_up(**node) && is_reachable(**node));
-    let mut candidates = routes.owners(partition).iter().chain(routes.fallbacks(partition));
-    candidates.find(answers).copied().unwrap_or(view.own)
+    let mut candidates = view.routes.owners(partition).iter().chain(view.routes.fallbacks(partition)).copied();
+    candidates.find(|node| answers(view, partitions, *node)).unwrap_or(view.own)
+}
+
+fn answers(view: &ClusterView, partitions: u32, node: NodeId) -> bool {
+    let is_reachable = || view.member(node).is_some_and(|member| reachable(member, partitions).is_some());
+    node == view.own || (view.routes.is_up(node) && is_reachable())
 }
 
 /// The core of that node; `map` is this node's.
 pub fn first_up_core(view: &ClusterView, map: &CoreMap, partition: PartitionId) -> PeerCore {
-    let node = first_up(view, map.partitions(), partition);
+    core_at(view, map, first_up(view, map.partitions(), partition), partition)
+}
+
+fn core_at(view: &ClusterView, map: &CoreMap, node: NodeId, partition: PartitionId) -> PeerCore {
     let announced = view.member(node).filter(|_| node != view.own).and_then(|other| reachable(other, map.partitions()));
     let core = match announced {
         Some(announced) => CoreMap::core_among(partition, map.partitions(), announced.cores),
         None => map.core_of(partition),
     };
     PeerCore { node, core }
+}
+
+fn numbers(map: &CoreMap) -> impl Iterator<Item = PartitionId> {
+    (0..map.partitions()).map(|partition| u16::try_from(partition).expect("at most 16384 partitions"))
 }
 
 /// Who answers for every partition in one view.
@@ -89,9 +98,24 @@ pub struct Coverage {
 impl Coverage {
     /// In that view, of a node whose own cores have the partitions as `map` says.
     pub fn of(view: &ClusterView, map: &CoreMap) -> Self {
-        let numbers =
-            (0..map.partitions()).map(|partition| u16::try_from(partition).expect("at most 16384 partitions"));
-        let of_partition: Box<[PeerCore]> = numbers.map(|partition| first_up_core(view, map, partition)).collect();
+        Self::new(numbers(map).map(|partition| first_up_core(view, map, partition)).collect())
+    }
+
+    /// The owner in one seat of each partition, or else the node that answers for the partition. `None` if more than
+    /// `missing_max` owners of a partition are down.
+    pub(crate) fn of_seat(view: &ClusterView, map: &CoreMap, seat: usize, missing_max: usize) -> Option<Self> {
+        let is_up = |node: &NodeId| answers(view, map.partitions(), *node);
+        let of_partition = |partition| {
+            let owners = view.routes.owners(partition);
+            let node =
+                owners.get(seat).copied().filter(is_up).unwrap_or_else(|| first_up(view, map.partitions(), partition));
+            (owners.iter().filter(|owner| !is_up(owner)).count() <= missing_max)
+                .then(|| core_at(view, map, node, partition))
+        };
+        numbers(map).map(of_partition).collect::<Option<_>>().map(Self::new)
+    }
+
+    fn new(of_partition: Box<[PeerCore]>) -> Self {
         let mut cores = of_partition.to_vec();
         cores.sort_unstable();
         cores.dedup();

@@ -7,7 +7,7 @@
 //!
 //! Everything goes at once only from database 0, which is nearly always the only one. Each core that is alone decides that for itself, and
 //! the members of a cluster do so together ([`annulus_cluster::flushing`]). Otherwise each key is deleted as by a client, so that its other
-//! owners learn of it. What somebody writes meanwhile may stay.
+//! owners learn of it. One owner may lack a key, so the walk is made once for each seat. What somebody writes meanwhile may stay.
 //!
 //! Invariant: nothing else of the client runs beside it, so its earlier writes are deleted, and its later ones are not.
 
@@ -42,6 +42,10 @@ pub struct Emptying {
     asker: Asker,
     database: Database,
     step: Step,
+    /// Whose keys it walks over: the owners in this seat of their partitions.
+    seat: usize,
+    /// Those owners, and the number of the view that names them.
+    coverage: Option<(u64, Arc<Coverage>)>,
 }
 
 /// What it waits for.
@@ -57,6 +61,9 @@ enum Step {
     Deletes(Option<Position>),
 }
 
+const TOO_FEW_OWNERS: &[u8] =
+    b"-NOQUORUM too few owners of a partition answer; some keys may have been deleted: send it again\r\n";
+
 fn row(name: &[u8]) -> &'static Row {
     table::lookup(name).expect("it has a row")
 }
@@ -71,7 +78,8 @@ impl<D: Disk> Dispatch<'_, D> {
         let client = &self.requester.client;
         let (protocol, mut asker) = client.reply_as();
         asker.consistency.attributes = false;
-        let emptying = Emptying { to, protocol, asker, database: client.database, step: Step::Begins };
+        let emptying =
+            Emptying { to, protocol, asker, database: client.database, step: Step::Begins, seat: 0, coverage: None };
         let number = self.routing.emptyings.insert(emptying);
         self.requester.run_alone(Lone::Emptying(number));
         self.core.begin(self.requester.begin_alone());
@@ -109,7 +117,14 @@ impl Routing {
                 self.delete(core, links, number, &keys, next)
             }
             Step::Deletes(Some(next)) => self.find_next(core, links, number, next),
-            Step::Deletes(None) => Some(self.end_emptying(number, writer::OK)),
+            Step::Deletes(None) => {
+                let emptying = self.emptyings.get_mut(number);
+                (emptying.seat, emptying.coverage) = (emptying.seat + 1, None);
+                match emptying.seat < core.cluster.view.copies && !core.cluster.is_alone {
+                    true => self.find_next(core, links, number, Position::at(0)),
+                    false => Some(self.end_emptying(number, writer::OK)),
+                }
+            }
         }
     }
 
@@ -155,9 +170,15 @@ impl Routing {
         let emptying = self.emptyings.get_mut(number);
         emptying.step = Step::Finds;
         let (protocol, asker, database) = (emptying.protocol, emptying.asker, emptying.database);
-        let coverage = match &core.cluster.coverage {
-            Some(coverage) => Arc::clone(coverage.all()),
-            None => Arc::new(Coverage::of(&core.cluster.view, &core.map)),
+        let view = &core.cluster.view;
+        if emptying.coverage.as_ref().is_none_or(|(number, _)| *number != view.number) {
+            // With a majority of the owners, the walks meet every acknowledged write.
+            let missing_max = if core.cluster.is_cut_off { view.copies } else { view.copies.saturating_sub(1) / 2 };
+            let coverage = Coverage::of_seat(view, &core.map, emptying.seat, missing_max);
+            emptying.coverage = coverage.map(|coverage| (view.number, Arc::new(coverage)));
+        }
+        let Some((_, coverage)) = emptying.coverage.clone() else {
+            return Some(self.end_emptying(number, TOO_FEW_OWNERS));
         };
         let to = ReplyTo::Emptying { emptying: number };
         let walk = Walk::new(
