@@ -39,12 +39,13 @@ use crate::config::Config;
 use crate::node::audience::Audience;
 use crate::node::clock_skews::ClockSkews;
 use crate::node::cluster_view::SharedView;
-use crate::node::control_inbox::ControlSender;
+use crate::node::control_inbox::{ControlSender, ToControl};
 use crate::node::core_map::CoreMap;
 use crate::node::databases::Databases;
 use crate::node::flushes::Flushes;
 use crate::node::latency::Latency;
 use crate::node::metrics::NodeMetrics;
+use crate::node::operation::{NotDone, Operation};
 use crate::node::quorums::Quorums;
 use crate::node::refilling::Refilling;
 use crate::node::scripts::KnownScripts;
@@ -252,6 +253,14 @@ impl Node {
         let (seen, wanted) = founding.unwrap_or((0, 0));
         self.founding[0].store(seen, Ordering::Relaxed);
         self.founding[1].store(wanted, Ordering::Relaxed);
+    }
+
+    /// Hands a core's operation to the control plane. A node that drains takes none: its control plane may end first, and
+    /// the client would hold up the shutdown for ever.
+    pub fn operate(&self, core: u16, operation: Operation) -> Result<(), NotDone> {
+        let control = self.control.as_ref().ok_or(NotDone::NoCluster)?;
+        let is_sent = self.phase() != Phase::Draining && control.send(ToControl::Operate { core, operation }).is_ok();
+        if is_sent { Ok(()) } else { Err(NotDone::Busy) }
     }
 
     /// Where the node stands.

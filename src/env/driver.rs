@@ -22,7 +22,7 @@ use super::disk::{InFlight, RingDisk, completion};
 use crate::limits;
 use crate::node::control_inbox::ToControl;
 use crate::node::logging::LogHandle;
-use crate::node::operation::{NotDone, Operation};
+use crate::node::operation::Operation;
 use crate::node::{Node, Phase};
 use crate::peers::DialRequest;
 use crate::peers::core_inbox::{CoreEvent, CoreInbox};
@@ -437,12 +437,7 @@ impl Driver {
 
     fn operate(&mut self, operation: Operation) {
         let token = operation.token;
-        let wish = ToControl::Operate { core: self.core, operation };
-        let refused = match &self.node.control {
-            Some(control) => control.send(wish).is_err().then_some(NotDone::Busy),
-            None => Some(NotDone::NoCluster),
-        };
-        if let Some(why) = refused {
+        if let Err(why) = self.node.operate(self.core, operation) {
             self.shard.on_operated(token, Err(why));
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use annulus::limits::TICK;
 use annulus::node::control_inbox::ToControl;
-use annulus::node::operation::{NotDone, Operation};
+use annulus::node::operation::Operation;
 use annulus::node_meta;
 use annulus::peers::core_inbox::CoreEvent;
 use annulus::shard::{Now, Progress, Shard};
@@ -289,11 +289,8 @@ impl World {
 
     fn operate(&mut self, id: CoreId, shard: &mut SimulatedShard, operation: Operation) {
         let token = operation.token;
-        let refused = match &self.machines[id.node].process.as_ref().expect("the core runs").node.control {
-            Some(control) => control.send(ToControl::Operate { core: id.core, operation }).err().map(|_| NotDone::Busy),
-            None => Some(NotDone::NoCluster),
-        };
-        if let Some(why) = refused {
+        let node = &self.machines[id.node].process.as_ref().expect("the core runs").node;
+        if let Err(why) = node.operate(id.core, operation) {
             shard.on_operated(token, Err(why));
         }
     }
