@@ -42,6 +42,7 @@ use annulus_cluster::limits::ControlLimits;
 use annulus_cluster::membership::{Announced, Holdings, Membership};
 use annulus_cluster::node::{ControlNode, NodeEffects, NodeSetup};
 use annulus_cluster::ring::Ring;
+use annulus_cluster::route::Routes;
 use annulus_cluster::route_table::Routing;
 use annulus_cluster::safety::Safety;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -184,6 +185,8 @@ pub struct Control<H> {
     operations: Operations,
     flushing: Flushing,
     on_fatal: Box<dyn Fn(Fatal) + Send>,
+    /// This node was introduced to a cluster, and has begun without its map.
+    is_newcomer: bool,
     is_leaving: bool,
     /// Everybody who could be told that the node goes was told, or it cannot go on.
     is_over: bool,
@@ -203,9 +206,9 @@ impl<H: Host> Control<H> {
     fn new(start: ControlStart, mut host: H) -> io::Result<Self> {
         let ControlStart { node, secrets, meta, address, inbox, map, limits, on_fatal } = start;
         let own = NodeId::new(node.node_id);
-        let (generation, founding) = {
+        let (generation, founding, was_introduced) = {
             let guard = meta.lock().expect("a panic ends the process");
-            (guard.1.cluster.generation, guard.1.cluster.founding)
+            (guard.1.cluster.generation, guard.1.cluster.founding, guard.1.cluster.has_others)
         };
         let seed = host.random_seed()?;
         let config = &node.config;
@@ -224,6 +227,7 @@ impl<H: Host> Control<H> {
             NodeSetup { identity, announced: announced.clone(), holdings, secrets: secrets.gossip(), seed, limits };
         let cluster = config.cluster.as_ref().expect("a node with a control plane has a cluster");
         let wishes = Wishes::new(cluster, announced, host.now().steady_us);
+        let is_newcomer = was_introduced && !has_others && !cluster.seeds.is_empty();
         node.note_founding((founding > 0).then_some((1, founding)));
         Ok(Self {
             own,
@@ -243,6 +247,7 @@ impl<H: Host> Control<H> {
             operations: Operations::default(),
             flushing: Flushing::default(),
             on_fatal,
+            is_newcomer,
             is_leaving: false,
             is_over: false,
             node,
@@ -289,6 +294,11 @@ impl<H: Host> Control<H> {
     fn publish(&mut self) {
         let number = self.node.view.get().number + 1;
         let routes = Arc::clone(self.routing.table(self.control.holdings()));
+        // After the loss of its disk a node may hear of its own role first. It must not serve as a cluster of one.
+        let knows_only_itself = self.is_newcomer && self.control.map().stamps().all(|(node, _)| node == self.own);
+        if knows_only_itself && !routes.owners(0).is_empty() {
+            return;
+        }
         let heard = |node| self.control.detector().members().find(|member| member.node() == node);
         let address = |node| heard(node).map(|member| member.address()).or_else(|| self.wishes.address(node));
         let mut view = ClusterView::of(number, self.own, self.control.map(), routes, self.routing.ring(), address);
