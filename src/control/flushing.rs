@@ -94,6 +94,9 @@ impl<H: Host> Control<H> {
 
     /// Goes on with what clients of this node want.
     fn lead_flush(&mut self, flush: &mut Flush) {
+        if self.is_leaving {
+            return self.give_up_flushes();
+        }
         let now_us = self.now().steady_us;
         if self.flushing.led.is_none() && !self.flushing.waiting.is_empty() {
             let only_alone = self.flushing.waiting.iter().all(|(_, only_alone)| *only_alone);
@@ -114,7 +117,7 @@ impl<H: Host> Control<H> {
                 self.flushing.led = Some(led);
                 return;
             }
-            if now_us >= led.until_us || self.is_leaving {
+            if now_us >= led.until_us {
                 return self.end_flush(led, Err(Refusal::FlushBusy(other.author)));
             }
             (led.yields, led.leading) = (None, self.ask_flush(flush, led.only_alone));
@@ -137,12 +140,23 @@ impl<H: Host> Control<H> {
         };
         // Until it is decided, nobody has to wait for who does not answer.
         let is_vain = |node: &NodeId| !led.leading.is_decided() && !self.control.is_up(*node);
-        let is_late = now_us >= led.until_us || self.is_leaving;
+        let is_late = now_us >= led.until_us;
         if let Some(node) = late.filter(|node| is_late || is_vain(node)) {
             let refusal = if led.leading.is_decided() { Refusal::FlushUnderWay } else { Refusal::FlushUnheard };
             return self.end_flush(led, Err(refusal(node)));
         }
         self.flushing.led = Some(led);
+    }
+
+    /// This node stops. Its clients are answered now, because the control plane may end before the next turn.
+    fn give_up_flushes(&mut self) {
+        for (asker, _) in std::mem::take(&mut self.flushing.waiting) {
+            self.answer(asker, Err(Refusal::FlushUnheard(self.own)));
+        }
+        if let Some(led) = self.flushing.led.take() {
+            let refusal = if led.leading.is_decided() { Refusal::FlushUnderWay } else { Refusal::FlushUnheard };
+            self.end_flush(led, Err(refusal(self.own)));
+        }
     }
 
     fn ask_flush(&mut self, flush: &mut Flush, only_alone: bool) -> Leading {
