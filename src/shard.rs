@@ -104,6 +104,8 @@ pub struct Shard<D: Disk> {
     /// How far the store has come with FLUSHALLs of the cluster.
     flush: CoreFlush,
     drain: Drain,
+    /// The shutdown timeout has passed.
+    has_abandoned_clients: bool,
     /// The last turn has left work to the next one. What it saw coming may turn out to be nothing, and would then wake nobody.
     awaits_more: bool,
 }
@@ -124,6 +126,7 @@ impl<D: Disk> Shard<D> {
             last_slow_tick_ns: 0,
             flush: CoreFlush::default(),
             drain: Drain::No,
+            has_abandoned_clients: false,
             awaits_more: false,
             core,
         };

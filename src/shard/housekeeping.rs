@@ -108,7 +108,9 @@ impl<D: Disk> Shard<D> {
         match self.drain {
             Drain::Clients => {
                 let mesh = &self.routing.mesh;
-                let is_empty = self.clients.is_empty() && mesh.is_flushed() && mesh.is_quiet();
+                // A client that was given up may wait for ever: for a control plane that has ended with a full disk.
+                let are_gone = self.clients.is_empty() || self.has_abandoned_clients && self.execution.is_idle();
+                let is_empty = are_gone && mesh.is_flushed() && mesh.is_quiet();
                 // Other cores may still send what their clients asked for, until all of them have come this far.
                 if is_empty && self.core.node.core_has_drained(self.core.number) {
                     self.execution.engine_mut().begin_close();
@@ -123,6 +125,7 @@ impl<D: Disk> Shard<D> {
 
     /// Gives clients up that have not gone within the shutdown timeout.
     pub fn abandon_clients(&mut self) {
+        self.has_abandoned_clients = true;
         self.clients.abandon_all(&mut self.core);
     }
 
