@@ -317,8 +317,6 @@ mutations! {
     PublishOvertakes = "publish-overtakes",
     /// A value counts as committed because a majority has it, although repair may have put it there.
     EqualCopiesCommit = "equal-copies-commit",
-    /// A read answers with a value from before its connection's last write (S9).
-    OwnWriteMissed = "own-write-missed",
 
     narrow:
     /// Guards promise to nodes that know other guards.

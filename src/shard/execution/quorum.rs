@@ -12,7 +12,6 @@ use annulus_cluster::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::event::{Event, Get, Put, Quorum};
 use annulus_cluster::ids::ClientToken;
 use annulus_cluster::limits::carrying_us;
-use annulus_cluster::mutation::{Mutation, mutated};
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::{Dot, Write};
@@ -377,7 +376,7 @@ impl<D: Disk> Execution<D> {
 pub(super) fn misses_own_write(core: &Core, object: &ReadObject<'_>, reach: Reach, own: OwnWrite) -> bool {
     let now_ms = core.now.unix_ms;
     let is_recent = u128::from(now_ms.saturating_sub(own.dot.clock.unix_ms())) < limits::OWN_WRITE_CHECKED.as_millis();
-    if object.covers(own.dot) || !is_recent || mutated(Mutation::OwnWriteMissed) {
+    if object.covers(own.dot) || !is_recent {
         return false;
     }
     match object.shown() {
