@@ -68,7 +68,7 @@ impl Row {
         options.find_map(|(names, access)| Some((*names.iter().find(is_given)?, *access)))
     }
 
-    /// The options with which the command promises something else than [`Row::promise`], in words.
+    /// The options with which the command promises something else than it does without them, in words.
     pub fn promises_by_option(&self) -> impl Iterator<Item = (String, Promise)> {
         let derived = self.data.iter().flat_map(|command| command.options);
         let derived = derived.map(|(names, access)| (alternatives(names), access.promise()));
