@@ -158,8 +158,10 @@ pub(crate) fn compose(
     if let Some(ballot) = ballot.filter(|_| !stays.is_empty()) {
         // A plain write has come since the claim read the key. A delete, or a change of the older value, is ordered before
         // it and leaves it alone, as if it had not arrived yet. A new value would compete with it, and reads again.
+        // So does a claim whose read has missed an earlier round that this node was still storing.
         let is_new_value = write.wanted.value.is_some() && write.wanted.value_dot.is_none();
-        if is_new_value || versions.context.covers(Dot::new(ballot.clock, Actor::CLAIMS)) {
+        let has_missed_round = stays.iter().any(|dot| dot.actor == Actor::CLAIMS);
+        if is_new_value || has_missed_round || versions.context.covers(Dot::new(ballot.clock, Actor::CLAIMS)) {
             return Err(Obstacle::NotNow);
         }
         versions.clear();
