@@ -289,6 +289,11 @@ impl Claim {
         }
     }
 
+    /// The key's stored name.
+    pub(crate) fn key(&self) -> &[u8] {
+        &self.key
+    }
+
     /// So many guards have to promise.
     fn needed(&self) -> usize {
         usize::from(self.quorum.pr)

@@ -5,7 +5,7 @@
 //!
 //! Invariant: everything is bounded. Beyond its limits the shard refuses, and never forgets what it has acknowledged.
 
-use annulus_object::{Actor, Context, ContextView};
+use annulus_object::{Actor, Context, ContextView, Database};
 
 use crate::budget::Budget;
 use crate::clocks::MemberClocks;
@@ -212,6 +212,12 @@ impl Shard {
         let most = |max: usize| max - max / 8;
         self.parts.requests.len() < most(limits.requests_max)
             && self.common.request_bytes < most(limits.request_bytes_max)
+    }
+
+    /// Whether a key of another database than 0 is being claimed. Its write will bear the ballot, which may be stamped
+    /// already, so a FLUSHDB must count it like a stored key.
+    pub fn claims_other_databases(&self) -> bool {
+        self.parts.requests.has_claim(|name| Database::split(name).0 != Database::ZERO)
     }
 
     /// Whether reads wait for [`Event::TurnEnds`], so that their questions leave together.

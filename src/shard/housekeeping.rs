@@ -76,7 +76,7 @@ impl<D: Disk> Shard<D> {
             self.execution.on_flush_begun(&self.core);
             let store = &mut self.execution.store;
             (flush.heard, flush.stamped) = (question, store.engine_mut().stamp_above(newer.clock));
-            flush.has_databases = store.has_databases();
+            flush.has_databases = self.execution.has_databases();
         }
         if dead > flush.gone && self.execution.flush_to(&self.core, dead) {
             flush.gone = dead;

@@ -169,6 +169,11 @@ impl Requests {
         self.claims.release(id);
     }
 
+    /// Whether a claim is under way whose key passes a test.
+    pub(crate) fn has_claim(&self, is_meant: impl Fn(&[u8]) -> bool) -> bool {
+        self.claims.iter().any(|claim| is_meant(claim.key()))
+    }
+
     /// Claims that are due.
     pub(super) fn claims_on_time(&mut self, turn: &mut Turn<'_>) {
         while turn.effects.byte_count() < turn.common.limits.turn_bytes_max

@@ -81,6 +81,11 @@ impl<D: Disk> Execution<D> {
         (self.purge.watches_to, self.purge.since_us) = (Clock::MAX, core.now_us());
     }
 
+    /// Whether this core has a key of another database than 0, or has stamped a ballot for one.
+    pub(in crate::shard) fn has_databases(&mut self) -> bool {
+        self.store.has_databases() || self.replication.shard().claims_other_databases()
+    }
+
     /// Removes all values that were born up to a flush marker. Returns whether that is done; call it again until then.
     pub(in crate::shard) fn flush_to(&mut self, core: &Core, marker: Clock) -> bool {
         if marker > self.purge.flushed_to {

@@ -197,13 +197,16 @@ fn check_touched() {
 
 #[test]
 fn a_value_born_before_a_flush_is_absent_whatever_its_own_dot() {
-    let dot = |clock| Dot::new(Clock::from_raw(clock).unwrap(), Actor::new(1, 1));
+    use annulus_cluster::flushing::by_birth;
+    let dot = |ms: u64| Dot::new(Clock::from_unix_ms(NOW - 100 + ms, 0), Actor::new(1, 1));
     let sibling =
         SiblingRef { dot: dot(9), expires_at_ms: 0, value: Some(b"7"), value_dot: Some(dot(3)), ends_at_ms: 0 };
     let mut object = Vec::new();
     encode_object(&Context::with_floor(dot(9).clock), [sibling], &mut object);
-    check(Some(&without_flushed(&object, dot(2).clock)), "GET k > $1|7|");
-    let flushed = without_flushed(&object, dot(3).clock);
+    check(Some(&without_flushed(&object, by_birth(dot(2).clock))), "GET k > $1|7|");
+    // An older build has decided this marker, and clients may have used the value since.
+    check(Some(&without_flushed(&object, dot(3).clock)), "GET k > $1|7|");
+    let flushed = without_flushed(&object, by_birth(dot(3).clock));
     check(Some(&flushed), "GET k > $-1|\nEXPIRE k 9 > :0|\nINCR k > :1| <- 1 seen");
     assert!(ReadObject::new(&flushed, NOW).has_hidden_values());
 }

@@ -85,7 +85,11 @@ fn check_arguments(
                 Position::from_cursor(options.cursor, partitions, CursorForm::Peer).ok_or("ERR invalid cursor")?;
             let end = step_end(partition).ok_or("ERR another node sent a SCAN without an end")?;
             let is_here = owned.contains(&from.partition) && from.partition < end && end <= owned.end;
-            if is_here { Ok(()) } else { Err("ERR another node asked for partitions that this core does not have") }
+            if is_here {
+                Ok(())
+            } else {
+                Err("NOQUORUM another node asked for partitions that this core does not have: send it again")
+            }
         }
         Some(Command::ClusterCountKeysInSlot | Command::ClusterGetKeysInSlot) => {
             let of_slot = slot::partition(slot::parse(args[2])?, partitions);
