@@ -595,7 +595,7 @@ impl Get {
         let stale = self.evidence.stale(self.tally.told().filter(|node| owners.contains(node)));
         if !stale.is_empty() {
             let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
-            repair(turn, &key, self.evidence.object(), stale.into_iter());
+            repair(turn, &key, &self.evidence.answer(turn.routes), stale.into_iter());
         }
     }
 
