@@ -204,8 +204,10 @@ fn everything_deleted_at_once_stays_so() {
     (0..3).for_each(|_| clients[1].read_reply().expect("it answers").expect_ok());
     assert!(clients[0].words("GET before").is_null());
     assert_eq!(clients[0].words("GET behind").bytes(), b"y");
-    clients[0].words("DEL behind");
+    assert_eq!(clients[0].words("DEL behind").integer(), 1);
     write(&mut clients[2], 1);
+    // DBSIZE asks one replica, and the third one may get a write only as a hint.
+    cluster.wait_converged();
     cluster.kill(2);
     wait_until("a node to be missed", || {
         Figures::of_section(&mut clients[0], "cluster").get("cluster_members_up") == 2

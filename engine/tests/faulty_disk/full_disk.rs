@@ -99,15 +99,25 @@ impl History {
 }
 
 #[test]
-fn a_full_disk_spends_no_block_on_keeping_a_clock() {
+fn a_full_disk_keeps_clocks_with_half_of_its_reserve() {
     let disk = MemoryDisk::new(1);
     disk.set_total_bytes(4_000 << 10);
     let mut history = History { node: Node::new(disk, 1, Durability::Sync), random: Random(1), next: 0 };
     history.fill();
     let core = &mut history.node.cores[0];
     assert!(core.is_quiet() && !core.takes_values());
-    assert!(!core.keep_clock(Clock::from_unix_ms(history.node.now_ms + 1_000, 0)));
-    assert!(core.is_quiet(), "the last blocks are for deletes");
+    let mut kept = 0;
+    while history.node.cores[0].keeps_clocks() && kept < 10_000 {
+        history.node.now_ms += 10_000;
+        let clock = Clock::from_unix_ms(history.node.now_ms + 1_000, 0);
+        assert!(!history.node.cores[0].keep_clock(clock) && !history.node.cores[0].is_quiet());
+        history.node.settle();
+        assert!(history.node.cores[0].keep_clock(clock));
+        kept += 1;
+    }
+    assert!(kept > 0, "a delete in a cluster needs a promise");
+    let some: Vec<Vec<u8>> = history.node.expected_keys().into_iter().take(5).collect();
+    history.delete(some, "the last blocks are for deletes");
 }
 
 fn run(seed: u64) {
