@@ -111,7 +111,7 @@ fn a_full_disk_keeps_clocks_with_half_of_its_reserve() {
         history.node.now_ms += 10_000;
         let clock = Clock::from_unix_ms(history.node.now_ms + 1_000, 0);
         assert!(!history.node.cores[0].keep_clock(clock) && !history.node.cores[0].is_quiet());
-        history.node.settle();
+        history.node.settle_all();
         assert!(history.node.cores[0].keep_clock(clock));
         kept += 1;
     }
