@@ -289,8 +289,6 @@ mutations! {
     PromisesOfFewer = "promises-of-fewer",
     /// A guard promises a key to an older ballot than before.
     PromisesBroken = "promises-broken",
-    /// A start forgets promises, and older ballots are promised after it.
-    PromisesForgotten = "promises-forgotten",
     /// A claimed write is stamped anew: its dot is not the ballot that was promised.
     BallotIsNoDot = "ballot-is-no-dot",
     /// A claimed write replaces only what it has seen: one that ended in doubt comes back beside it.
@@ -315,10 +313,12 @@ mutations! {
     DeleteWithoutPaxos = "delete-without-paxos",
     /// PUBLISH does not wait for its connection's earlier writes.
     PublishOvertakes = "publish-overtakes",
-    /// A value counts as committed because a majority has it, although repair may have put it there.
-    EqualCopiesCommit = "equal-copies-commit",
 
     narrow:
+    /// A start forgets promises, and older ballots are promised after it.
+    PromisesForgotten = "promises-forgotten",
+    /// A value counts as committed because a majority has it, although repair may have put it there.
+    EqualCopiesCommit = "equal-copies-commit",
     /// Guards promise to nodes that know other guards.
     PromisesToOtherGuards = "promises-to-other-guards",
     /// A key is claimed while fewer than most guards have a plain value of it.

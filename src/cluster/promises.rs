@@ -217,6 +217,13 @@ mod tests {
         assert!(promises.give((&store, 0), 7, ballot(109, 1)).is_err(), "nobody knows the promise any more");
     }
 
+    #[cfg(feature = "mutations")]
+    #[test]
+    fn a_start_that_forgets_promises_grants_an_older_ballot() {
+        let _on = crate::mutation::switch(Some(Mutation::PromisesForgotten));
+        assert_eq!(Promises::default().give((&Stamps(Actor::new(1, 1), 100), 0), 7, ballot(100, 1)), Ok(()));
+    }
+
     #[test]
     fn a_promise_holds_while_newer_ballots_of_other_keys_are_forgotten() {
         let (store, mut promises) = (Stamps(Actor::new(1, 1), 100), Promises::default());

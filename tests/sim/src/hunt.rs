@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use annulus_cluster::mutation::Mutation;
 
 use crate::checkers::Violation;
+use crate::faults::{Kind, Kinds};
 use crate::{Options, StoreKind, run};
 
 /// So many seeds are looked at for a bug, unless told otherwise.
@@ -75,7 +76,10 @@ fn options_for(mutation: Mutation, options: &Options) -> Options {
         return options.clone();
     }
     if Mutation::OF_NODES.contains(&mutation) {
-        return Options { mutation: options.mutation, ..Options::whole_nodes() };
+        let whole = Options { mutation: options.mutation, ..Options::whole_nodes() };
+        // This one needs a read that is slow and succeeds. Other faults mostly end it with an error.
+        let kinds = if mutation == Mutation::LateCommandsShareRead { Kinds::of(&[Kind::Late]) } else { whole.kinds };
+        return Options { kinds, ..whole };
     }
     let moves = Mutation::OF_MOVES.contains(&mutation);
     let kinds = if moves { options.kinds.with_moves() } else { options.kinds };

@@ -33,6 +33,30 @@ fn holders_after_a_claim() -> usize {
     (0..3).filter(|node| values(&world.owned(*node, b"k")) == ["v"]).count()
 }
 
+/// Whether a claim takes a write for committed that all guards have, before and after its coordinator restarts.
+fn is_taken_for_committed() -> [bool; 2] {
+    let mut world = World::new(3);
+    let claim = world.claim(0, b"k");
+    world.wait(20);
+    let wish = Wish { value: Some(b"v"), context: Some(annulus_object::Context::default()), ..Wish::default() };
+    let write = world.write(0, b"k", &wish, Some(claim));
+    world.settle();
+    assert!(matches!(world.told[&write], Told::Written { .. }));
+    [(); 2].map(|()| {
+        let claim = world.claim(0, b"k");
+        world.wait(1_100);
+        let Told::Found { is_stale_possible, .. } = world.told[&claim] else { panic!("all guards answer") };
+        world.crash(0);
+        world.restart(0, true);
+        !is_stale_possible
+    })
+}
+
+#[test]
+fn only_its_coordinator_knows_that_a_write_is_committed() {
+    assert_eq!(is_taken_for_committed(), [true, false]);
+}
+
 #[test]
 fn only_promises_of_guards_that_know_the_same_guards_count() {
     assert!(is_granted_beside_other_rings(1));
@@ -88,6 +112,12 @@ fn a_key_is_claimed_for_a_delete_while_all_disks_are_full() {
 #[cfg(feature = "mutations")]
 mod mutations {
     use annulus_cluster::mutation::{Mutation, switch};
+
+    #[test]
+    fn equal_copies_commit() {
+        let _on = switch(Some(Mutation::EqualCopiesCommit));
+        assert_eq!(super::is_taken_for_committed(), [true, true]);
+    }
 
     #[test]
     fn promises_to_other_guards() {

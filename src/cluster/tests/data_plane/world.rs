@@ -269,6 +269,11 @@ impl World {
     }
 
     pub fn put(&mut self, index: usize, key_bytes: &[u8], wish: &Wish<'_>) -> u64 {
+        self.write(index, key_bytes, wish, None)
+    }
+
+    /// A write, for a claim or without one.
+    pub fn write(&mut self, index: usize, key_bytes: &[u8], wish: &Wish<'_>, claim: Option<u64>) -> u64 {
         self.next_client += 1;
         let client = self.next_client;
         let put = Put {
@@ -282,7 +287,7 @@ impl World {
             quorum: self.quorum,
             deadline_us: self.steady_us + DEADLINE_US,
         };
-        self.handle(index, Event::Put(put));
+        self.handle(index, claim.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim: ClientToken(claim), put }));
         client
     }
 
