@@ -74,13 +74,13 @@ pub(crate) fn promises_needed(Quorum { n, r, pr, w, pw, .. }: Quorum) -> u8 {
 
 /// Whether as many guards answer as must promise a key for a request with this quorum.
 #[must_use]
-pub fn can_claim(routes: &dyn Routes, own: NodeId, partition: PartitionId, quorum: Quorum) -> bool {
+pub fn can_prepare(routes: &dyn Routes, own: NodeId, partition: PartitionId, quorum: Quorum) -> bool {
     guards_by(routes, own, partition, quorum.n).len() >= usize::from(promises_needed(quorum))
 }
 
 /// Whether a read that R owners have answered shows that enough guards answer for a claim, whatever this node thinks of them.
 #[must_use]
-pub fn read_reaches_guards(routes: &dyn Routes, partition: PartitionId, quorum: Quorum) -> bool {
+pub fn read_reaches_acceptors(routes: &dyn Routes, partition: PartitionId, quorum: Quorum) -> bool {
     let (needed, whole) = (promises_needed(quorum), routes.standing(partition).whole);
     let seats = routes.owners(partition).len().min(usize::from(quorum.n));
     let guards = (0..seats).filter(|seat| whole >> seat & 1 == 1).count();

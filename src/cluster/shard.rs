@@ -216,8 +216,8 @@ impl Shard {
 
     /// Whether a key of another database than 0 is being claimed. Its write will bear the ballot, which may be stamped
     /// already, so a FLUSHDB must count it like a stored key.
-    pub fn claims_other_databases(&self) -> bool {
-        self.parts.requests.has_claim(|name| Database::split(name).0 != Database::ZERO)
+    pub fn has_round_in_other_database(&self) -> bool {
+        self.parts.requests.has_round(|name| Database::split(name).0 != Database::ZERO)
     }
 
     /// Whether reads wait for [`Event::TurnEnds`], so that their questions leave together.

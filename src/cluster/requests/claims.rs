@@ -170,7 +170,7 @@ impl Requests {
     }
 
     /// Whether a claim is under way whose key passes a test.
-    pub(crate) fn has_claim(&self, is_meant: impl Fn(&[u8]) -> bool) -> bool {
+    pub(crate) fn has_round(&self, is_meant: impl Fn(&[u8]) -> bool) -> bool {
         self.claims.iter().any(|claim| is_meant(claim.key()))
     }
 

@@ -21,7 +21,7 @@ use annulus_cluster::effect::{Failure, Reach};
 use annulus_cluster::event::{Event, Get, Put};
 use annulus_cluster::ids::ClientToken;
 use annulus_cluster::mutation::{Mutation, mutated};
-use annulus_cluster::promises::{can_claim, read_reaches_guards};
+use annulus_cluster::promises::{can_prepare, read_reaches_acceptors};
 use annulus_cluster::route::Routes;
 use annulus_engine::Disk;
 use annulus_object::{Dot, KeyMap, Write};
@@ -183,7 +183,7 @@ impl Proposers {
 /// Whether a majority of the acceptors of a command's key answers, and as many as its R and W ask for.
 fn has_majority(core: &Core, command: &Parked) -> bool {
     let view = &core.cluster.view;
-    view.routes.knows_claims() && can_claim(&*view.routes, view.own, command.partition, quorum(core, command.asker))
+    view.routes.knows_claims() && can_prepare(&*view.routes, view.own, command.partition, quorum(core, command.asker))
 }
 
 /// Whether a command replies with the value that it replaces.
@@ -312,7 +312,7 @@ impl<D: Disk> Execution<D> {
         if !round.is_paxos && !mutated(Mutation::DeleteWithoutPaxos) {
             let routes = &*core.cluster.view.routes;
             let is_heard =
-                reach == Reach::Owners && read_reaches_guards(routes, first.partition, quorum(core, first.asker));
+                reach == Reach::Owners && read_reaches_acceptors(routes, first.partition, quorum(core, first.asker));
             if is_heard || has_majority(core, first) {
                 // A majority answers after all, so other nodes may run Paxos rounds on the key.
                 self.proposers.of(hash).has_heard_majority = is_heard;

@@ -83,7 +83,7 @@ impl<D: Disk> Execution<D> {
 
     /// Whether this core has a key of another database than 0, or has stamped a ballot for one.
     pub(in crate::shard) fn has_databases(&mut self) -> bool {
-        self.store.has_databases() || self.replication.shard().claims_other_databases()
+        self.store.has_databases() || self.replication.shard().has_round_in_other_database()
     }
 
     /// Removes all values that were born up to a flush marker. Returns whether that is done; call it again until then.

@@ -5,15 +5,15 @@ use annulus_cluster::event::{Event, StoreFailure};
 use annulus_cluster::limits::Limits;
 use annulus_object::{Comparison, Context};
 
-use crate::data_plane::world::{Told, Wish, World, node, quiet_limits, values};
+use crate::data_plane::world::{ClientReply, World, WriteOptions, node, quiet_limits, values};
 
-fn set(value: &str) -> Wish<'_> {
-    Wish { value: Some(value.as_bytes()), ..Wish::default() }
+fn set(value: &str) -> WriteOptions<'_> {
+    WriteOptions { value: Some(value.as_bytes()), ..WriteOptions::default() }
 }
 
 fn found(world: &World, client: u64) -> Vec<String> {
     match &world.told[&client] {
-        Told::Found { object, .. } => values(object),
+        ClientReply::Found { object, .. } => values(object),
         told => panic!("{told:?}"),
     }
 }
@@ -23,7 +23,7 @@ fn a_write_is_read_at_every_owner_and_through_every_other_node() {
     let mut world = World::new(5);
     let put = world.put(0, b"k", &set("v"));
     world.settle();
-    assert!(matches!(world.told[&put], Told::Written { is_alone: true, .. }));
+    assert!(matches!(world.told[&put], ClientReply::Written { is_alone: true, .. }));
     for index in 0..5 {
         let get = world.get(index, b"k", None);
         world.settle();
@@ -31,7 +31,7 @@ fn a_write_is_read_at_every_owner_and_through_every_other_node() {
     }
     let put = world.put(4, b"k", &set("w"));
     world.settle();
-    assert!(matches!(world.told[&put], Told::Written { is_alone: true, .. }));
+    assert!(matches!(world.told[&put], ClientReply::Written { is_alone: true, .. }));
     for index in 0..3 {
         assert_eq!(values(&world.owned(index, b"k")), ["w"]);
     }
@@ -58,9 +58,9 @@ fn nothing_is_found_of_a_key_that_was_never_written_and_a_deleted_one_is_a_tombs
     assert_eq!(found(&world, get), Vec::<String>::new());
     world.put(0, b"k", &set("v"));
     world.settle();
-    let del = world.put(2, b"k", &Wish::default());
+    let del = world.put(2, b"k", &WriteOptions::default());
     world.settle();
-    assert!(matches!(world.told[&del], Told::Written { .. }));
+    assert!(matches!(world.told[&del], ClientReply::Written { .. }));
     let get = world.get(1, b"k", None);
     world.settle();
     assert_eq!(found(&world, get), ["(del)"]);
@@ -75,7 +75,7 @@ fn writes_go_on_while_the_third_owner_is_silent() {
     for key in &keys {
         let put = world.put(0, key.as_bytes(), &set("v"));
         world.wait_in_steps(20, 20);
-        assert!(matches!(world.told[&put], Told::Written { .. }), "{key}: {:?}", world.told[&put]);
+        assert!(matches!(world.told[&put], ClientReply::Written { .. }), "{key}: {:?}", world.told[&put]);
     }
     assert!(
         world.nodes[0].shard.as_ref().unwrap().counters().hints_own >= 50,
@@ -96,7 +96,7 @@ fn an_owner_that_is_down_gets_its_copy_from_a_fallback_when_it_is_back() {
     world.set_up(2, false);
     let put = world.put(0, b"k", &set("v"));
     world.settle();
-    assert!(matches!(world.told[&put], Told::Written { .. }));
+    assert!(matches!(world.told[&put], ClientReply::Written { .. }));
     assert_eq!(world.nodes[3].store.homes(crate::data_plane::world::hash(b"k")).len(), 1, "a hint");
     world.restart(2, false);
     world.set_up(2, true);
@@ -114,7 +114,7 @@ fn a_silent_owner_is_replaced_in_time_for_the_deadline() {
     world.settle();
     assert!(!world.told.contains_key(&put));
     world.wait(200);
-    assert!(matches!(world.told[&put], Told::Written { .. }), "fallbacks have it");
+    assert!(matches!(world.told[&put], ClientReply::Written { .. }), "fallbacks have it");
 }
 
 /// Three nodes, and nobody else may keep a copy: the connections to both others break at once, and come back.
@@ -128,7 +128,7 @@ fn copies_that_were_lost_with_their_connections_are_sent_again() {
     }
     assert!(!world.told.contains_key(&put), "both are up: {:?}", world.told.get(&put));
     world.wait_in_steps(200, 20);
-    assert!(matches!(world.told[&put], Told::Written { .. }), "{:?}", world.told[&put]);
+    assert!(matches!(world.told[&put], ClientReply::Written { .. }), "{:?}", world.told[&put]);
     assert!((1..3).all(|index| values(&world.owned(index, b"k")) == ["v"]));
     let counters = world.nodes[0].shard.as_ref().unwrap().counters();
     assert_eq!((counters.copies_again, counters.in_doubt), (2, 0), "each once");
@@ -145,9 +145,9 @@ fn copies_for_which_there_was_no_room_are_sent_again() {
     assert!(!world.told.contains_key(&put) && world.packets.is_empty(), "not at once");
     let next = world.put(0, b"l", &set("w"));
     world.settle();
-    assert!(matches!(world.told[&next], Told::Written { .. }), "others are not disturbed");
+    assert!(matches!(world.told[&next], ClientReply::Written { .. }), "others are not disturbed");
     world.wait_in_steps(200, 20);
-    assert!(matches!(world.told[&put], Told::Written { .. }), "{:?}", world.told.get(&put));
+    assert!(matches!(world.told[&put], ClientReply::Written { .. }), "{:?}", world.told.get(&put));
     assert!((1..3).all(|index| values(&world.owned(index, b"k")) == ["v"]));
 }
 
@@ -160,7 +160,7 @@ fn a_blind_write_that_was_not_passed_on_goes_to_the_next_owner() {
     world.handle(3, Event::Unsent { to: node(packet.to), message: &packet.bytes });
     assert_ne!(world.packets[0].to, packet.to);
     world.settle();
-    assert!(matches!(world.told[&put], Told::Written { .. }), "{:?}", world.told.get(&put));
+    assert!(matches!(world.told[&put], ClientReply::Written { .. }), "{:?}", world.told.get(&put));
 }
 
 /// As before, but they do not come back: it is tried at intervals until the deadline, or until both count as down.
@@ -185,7 +185,7 @@ fn copies_are_not_sent_again_for_ever() {
         } else {
             world.wait_in_steps(1000, 20);
         }
-        assert_eq!(world.told[&put], Told::Failed(Failure::InDoubt));
+        assert_eq!(world.told[&put], ClientReply::Failed(Failure::InDoubt));
         world.wait_in_steps(2000, 20);
         assert_eq!(world.nodes[0].shard.as_ref().unwrap().in_flight().0, 0, "nothing is left of it");
     }
@@ -200,13 +200,13 @@ fn too_few_nodes_are_told_before_anything_is_sent_and_doubt_after() {
     world.wait_in_steps(900, 90);
     assert!(!world.told.contains_key(&put), "others may answer again in time");
     world.wait_in_steps(200, 20);
-    assert_eq!(world.told[&put], Told::Failed(Failure::NoReplicas));
+    assert_eq!(world.told[&put], ClientReply::Failed(Failure::NoReplicas));
     assert!(world.packets.is_empty() && world.nodes[0].store.writes.is_empty());
     world.set_up(1, true);
     let put = world.put(0, b"k", &set("v"));
     world.packets.clear();
     world.wait(1200);
-    assert_eq!(world.told[&put], Told::Failed(Failure::InDoubt));
+    assert_eq!(world.told[&put], ClientReply::Failed(Failure::InDoubt));
     assert_eq!(world.nodes[0].store.homes(crate::data_plane::world::hash(b"k")).len(), 3, "its own copy and two hints");
 }
 
@@ -214,13 +214,14 @@ fn too_few_nodes_are_told_before_anything_is_sent_and_doubt_after() {
 fn a_context_decides_what_is_replaced() {
     let mut world = World::new(3);
     let context = Some(Context::default());
-    let first = world.put(0, b"k", &Wish { value: Some(b"a"), context: context.clone(), ..Wish::default() });
+    let first =
+        world.put(0, b"k", &WriteOptions { value: Some(b"a"), context: context.clone(), ..WriteOptions::default() });
     world.settle();
-    let Told::Written { context: seen_a, is_alone: true, .. } = world.told[&first].clone() else { panic!() };
-    let second = world.put(1, b"k", &Wish { value: Some(b"b"), context, ..Wish::default() });
+    let ClientReply::Written { context: seen_a, is_alone: true, .. } = world.told[&first].clone() else { panic!() };
+    let second = world.put(1, b"k", &WriteOptions { value: Some(b"b"), context, ..WriteOptions::default() });
     world.settle();
-    assert!(matches!(world.told[&second], Told::Written { is_alone: false, .. }));
-    world.put(2, b"k", &Wish { value: Some(b"c"), context: Some(seen_a), ..Wish::default() });
+    assert!(matches!(world.told[&second], ClientReply::Written { is_alone: false, .. }));
+    world.put(2, b"k", &WriteOptions { value: Some(b"c"), context: Some(seen_a), ..WriteOptions::default() });
     world.settle();
     let get = world.get(0, b"k", None);
     world.settle();
@@ -239,12 +240,12 @@ fn a_failed_own_copy_asks_for_an_incarnation_and_stops_stamping_until_it_has_one
     // Other owners are there: the write goes to one of them.
     let put = world.put(0, b"k", &set("v2"));
     world.settle();
-    let Told::Written { dot, .. } = world.told[&put] else { panic!("{:?}", world.told[&put]) };
+    let ClientReply::Written { dot, .. } = world.told[&put] else { panic!("{:?}", world.told[&put]) };
     assert_eq!(dot.actor.node(), node(1).raw());
     world.renew(0);
     let put = world.put(0, b"k", &set("v3"));
     world.settle();
-    let Told::Written { dot, .. } = world.told[&put] else { panic!("{:?}", world.told[&put]) };
+    let ClientReply::Written { dot, .. } = world.told[&put] else { panic!("{:?}", world.told[&put]) };
     assert_eq!((dot.actor.node(), dot.actor.incarnation()), (node(0).raw(), 2));
 }
 
@@ -262,5 +263,5 @@ fn who_was_silent_is_asked_when_nobody_else_is_left() {
     world.cuts.clear();
     let second = world.put(0, b"k", &set("2"));
     world.settle();
-    assert!(matches!(world.told[&second], Told::Written { .. }), "{:?}", world.told[&second]);
+    assert!(matches!(world.told[&second], ClientReply::Written { .. }), "{:?}", world.told[&second]);
 }

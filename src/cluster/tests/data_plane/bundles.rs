@@ -3,7 +3,7 @@
 use annulus_cluster::event::Event;
 use annulus_cluster::message::{Message, QUESTIONS_MAX, Unverified};
 
-use crate::data_plane::world::{Told, Wish, World, node, values};
+use crate::data_plane::world::{ClientReply, World, WriteOptions, node, values};
 
 /// Three owners that have the keys `0`, `1` and so on, with the value "old".
 fn world_with(keys: usize) -> World {
@@ -17,12 +17,12 @@ fn world_with(keys: usize) -> World {
 }
 
 fn set(world: &mut World, index: usize, key: &str, value: &str) {
-    world.put(index, key.as_bytes(), &Wish { value: Some(value.as_bytes()), ..Wish::default() });
+    world.put(index, key.as_bytes(), &WriteOptions { value: Some(value.as_bytes()), ..WriteOptions::default() });
 }
 
 fn found(world: &World, client: u64) -> Vec<String> {
     match &world.told[&client] {
-        Told::Found { object, is_stale_possible: false } => values(object),
+        ClientReply::Found { object, is_stale_possible: false } => values(object),
         other => panic!("{other:?}"),
     }
 }

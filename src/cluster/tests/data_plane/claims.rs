@@ -3,12 +3,12 @@
 use annulus_cluster::event::Event;
 use annulus_cluster::limits::Limits;
 
-use crate::data_plane::world::{Told, Wish, World, quiet_limits, values};
+use crate::data_plane::world::{ClientReply, World, WriteOptions, quiet_limits, values};
 
 fn is_granted(world: &mut World) -> bool {
     let claim = world.claim(0, b"k");
     world.wait(1_100);
-    matches!(world.told[&claim], Told::Found { .. })
+    matches!(world.told[&claim], ClientReply::Found { .. })
 }
 
 /// Whether node 0 gets a key while so many of the other two guards go by another ring.
@@ -23,7 +23,7 @@ fn holders_after_a_claim() -> usize {
     // Reads may have used up all repairs.
     let mut world = World::with_limits(3, Limits { read_repairs_per_second: 0, ..quiet_limits() });
     world.cuts.extend([(0, 1), (0, 2)]);
-    world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+    world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
     world.settle();
     // Nobody remembers that the others lack it.
     world.crash(0);
@@ -38,14 +38,18 @@ fn is_taken_for_committed() -> [bool; 2] {
     let mut world = World::new(3);
     let claim = world.claim(0, b"k");
     world.wait(20);
-    let wish = Wish { value: Some(b"v"), context: Some(annulus_object::Context::default()), ..Wish::default() };
-    let write = world.write(0, b"k", &wish, Some(claim));
+    let options = WriteOptions {
+        value: Some(b"v"),
+        context: Some(annulus_object::Context::default()),
+        ..WriteOptions::default()
+    };
+    let write = world.write(0, b"k", &options, Some(claim));
     world.settle();
-    assert!(matches!(world.told[&write], Told::Written { .. }));
+    assert!(matches!(world.told[&write], ClientReply::Written { .. }));
     [(); 2].map(|()| {
         let claim = world.claim(0, b"k");
         world.wait(1_100);
-        let Told::Found { is_stale_possible, .. } = world.told[&claim] else { panic!("all guards answer") };
+        let ClientReply::Found { is_stale_possible, .. } = world.told[&claim] else { panic!("all guards answer") };
         world.crash(0);
         world.restart(0, true);
         !is_stale_possible
@@ -81,7 +85,7 @@ fn a_promise_counts_when_a_start_could_not_forget_it() {
         world.nodes[slow.start].store.keeps_clock = true;
         world.handle(slow.start, Event::ClockKept);
         world.settle();
-        assert!(matches!(world.told[&claim], Told::Found { .. }), "without waiting for a tick");
+        assert!(matches!(world.told[&claim], ClientReply::Found { .. }), "without waiting for a tick");
     }
 }
 
@@ -105,7 +109,7 @@ fn a_key_is_claimed_for_a_delete_while_all_disks_are_full() {
         }
         let claim = world.claim(through, b"k");
         world.wait(1_100);
-        assert_eq!(matches!(world.told[&claim], Told::Found { .. }), has_reserve, "through node {through}");
+        assert_eq!(matches!(world.told[&claim], ClientReply::Found { .. }), has_reserve, "through node {through}");
     }
 }
 

@@ -2,20 +2,20 @@
 
 use annulus_object::Dot;
 
-use crate::data_plane::world::{Told, Wish, World};
+use crate::data_plane::world::{ClientReply, World, WriteOptions};
 
 /// Node 0 misses a write; then a client of node `through` overwrites the key. Returns the dot of the first write and
 /// the conflicts that were reported.
 fn overwrite_after_missed_write(mut world: World, through: usize, knows_conflicts: bool) -> (Dot, Vec<Dot>) {
     world.nodes.iter_mut().for_each(|node| node.ring.knows_conflicts = knows_conflicts);
     world.cuts.extend([(1, 0), (2, 0)]);
-    let first = world.put(1, b"k", &Wish { value: Some(b"old"), ..Wish::default() });
+    let first = world.put(1, b"k", &WriteOptions { value: Some(b"old"), ..WriteOptions::default() });
     world.settle();
-    let Told::Written { dot, .. } = world.told[&first] else { panic!("two replicas are enough") };
+    let ClientReply::Written { dot, .. } = world.told[&first] else { panic!("two replicas are enough") };
     world.cuts.clear();
-    let second = world.put(through, b"k", &Wish { value: Some(b"new"), ..Wish::default() });
+    let second = world.put(through, b"k", &WriteOptions { value: Some(b"new"), ..WriteOptions::default() });
     world.settle();
-    assert!(matches!(world.told[&second], Told::Written { .. }));
+    assert!(matches!(world.told[&second], ClientReply::Written { .. }));
     (dot, world.conflicts.iter().map(|(_, newest)| *newest).collect())
 }
 

@@ -7,7 +7,7 @@ use annulus_cluster::ids::{Home, StoreToken};
 use annulus_cluster::limits::Limits;
 use annulus_object::{Actor, Clock, Context, Dot, Object};
 
-use crate::data_plane::world::{BEGIN_MS, PARTITION, Wish, World, hash, node, values};
+use crate::data_plane::world::{BEGIN_MS, PARTITION, World, WriteOptions, hash, node, values};
 
 mod any_stores;
 mod failures;
@@ -119,7 +119,11 @@ pub fn healthy_under_load() -> World {
     world.wait(ROUND_MS);
     for step in 0..300_u64 {
         let key = format!("k{}", step % 5);
-        let client = world.put(step as usize % 2, key.as_bytes(), &Wish { value: Some(b"v"), ..Wish::default() });
+        let client = world.put(
+            step as usize % 2,
+            key.as_bytes(),
+            &WriteOptions { value: Some(b"v"), ..WriteOptions::default() },
+        );
         // What goes to the third owner, or comes from it, waits up to 40 ms.
         while world.packets.iter().any(|packet| packet.to != 2) || !stores_rest(&world) {
             if let Some(index) = world.packets.iter().position(|packet| packet.to != 2) {
@@ -159,7 +163,7 @@ pub fn a_copy_that_nobody_keeps() -> World {
     world.wait(ROUND_MS);
     world.crash(0);
     world.set_up(0, false);
-    world.put(1, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+    world.put(1, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
     world.settle();
     assert_eq!(world.nodes[1].dirty, [node(0)]);
     world.restart(0, false);

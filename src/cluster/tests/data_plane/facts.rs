@@ -6,7 +6,7 @@ use annulus_object::Context;
 use crate::data_plane::exchanges::{
     ROUND_MS, counters, everybody_lacks_something, healthy_under_load, keep, limits, single,
 };
-use crate::data_plane::world::{PARTITION, Wish, World, node};
+use crate::data_plane::world::{PARTITION, World, WriteOptions, node};
 
 fn facts(world: &World, index: usize) -> Vec<PairFact> {
     world.nodes[index].shard.as_ref().expect("it runs").pair_facts().copied().collect()
@@ -67,8 +67,8 @@ fn a_target_is_told_of_while_hints_for_it_are_kept() {
     let mut world = World::with_limits(3, limits());
     world.set_up(2, false);
     for number in 0..20_u8 {
-        let wish = Wish { value: Some(b"v"), context: Some(Context::default()), ..Wish::default() };
-        world.put(0, &[b'a' + number], &wish);
+        let options = WriteOptions { value: Some(b"v"), context: Some(Context::default()), ..WriteOptions::default() };
+        world.put(0, &[b'a' + number], &options);
         world.settle();
     }
     let targets = |world: &World| -> Vec<_> { world.nodes[0].shard.as_ref().unwrap().hint_targets().collect() };

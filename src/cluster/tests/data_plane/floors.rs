@@ -4,7 +4,7 @@ use annulus_cluster::ids::Home;
 use annulus_object::Clock;
 
 use crate::data_plane::exchanges::{keep, single};
-use crate::data_plane::world::{BEGIN_MS, PARTITION, Wish, World, hash, node};
+use crate::data_plane::world::{BEGIN_MS, PARTITION, World, WriteOptions, hash, node};
 
 /// One owner has forgotten everything up to a clock. Another one still has something older, and a read repairs the others with it.
 /// Whether the forgetful one has it then.
@@ -23,7 +23,7 @@ fn takes_an_old_hint() -> bool {
     let mut world = World::new(4);
     world.nodes[3].store.low = Clock::MAX;
     world.set_up(2, false);
-    world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+    world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
     world.settle();
     assert!(!world.owned(1, b"k").is_empty(), "the owners that answer have it");
     let hinted = Home::Hinted { partition: PARTITION, target: node(2) };

@@ -4,7 +4,7 @@ use annulus_cluster::effect::Failure;
 use annulus_cluster::event::Quorum;
 
 use crate::data_plane::exchanges::{keep, single};
-use crate::data_plane::world::{Told, World, values};
+use crate::data_plane::world::{ClientReply, World, values};
 
 /// A and B each have a write that the other lacks, C has neither; read at C, which asks all.
 fn read_at_the_third() -> Vec<String> {
@@ -16,7 +16,7 @@ fn read_at_the_third() -> Vec<String> {
     world.settle();
     // A read that lacks something waits for it until its deadline.
     world.wait(1100);
-    let Told::Found { object, .. } = &world.told[&get] else { panic!("{:?}", world.told[&get]) };
+    let ClientReply::Found { object, .. } = &world.told[&get] else { panic!("{:?}", world.told[&get]) };
     values(object)
 }
 
@@ -33,7 +33,7 @@ fn a_read_that_does_not_merge_loses_one() {
 }
 
 /// B tells C of a write and is cut off before it can give it. A never answers, so C alone counts for PR = 2.
-fn read_of_what_does_not_come() -> Told {
+fn read_of_what_does_not_come() -> ClientReply {
     let mut world = World::new(3);
     world.quorum = Quorum { n: 3, r: 2, w: 2, pr: 2, pw: 0, dw: 0 };
     keep(&mut world, 1, b"k", &single(20, 2, Some(b"b")));
@@ -51,12 +51,12 @@ fn read_of_what_does_not_come() -> Told {
 
 #[test]
 fn who_tells_of_what_does_not_come_does_not_count() {
-    assert_eq!(read_of_what_does_not_come(), Told::Failed(Failure::ReadTimeout));
+    assert_eq!(read_of_what_does_not_come(), ClientReply::Failed(Failure::ReadTimeout));
 }
 
 #[cfg(feature = "mutations")]
 #[test]
 fn a_read_that_counts_what_did_not_come_is_answered() {
     let _on = annulus_cluster::mutation::switch(Some(annulus_cluster::mutation::Mutation::ReadAnswersWithoutTold));
-    assert!(matches!(read_of_what_does_not_come(), Told::Found { .. }));
+    assert!(matches!(read_of_what_does_not_come(), ClientReply::Found { .. }));
 }

@@ -8,7 +8,7 @@ use annulus_cluster::event::StoreFailure;
 use annulus_object::{Context, Dot};
 
 use crate::data_plane::orders::{Choices, explore};
-use crate::data_plane::world::{Told, Wish, World, values};
+use crate::data_plane::world::{ClientReply, World, WriteOptions, values};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -81,18 +81,18 @@ fn a_write_that_is_passed_on_is_executed_once_in_every_order() {
         let walks = explore(|choices| {
             let mut world = World::new(4);
             world.nodes[0].skew_ms = skew_ms;
-            let put = world.put(3, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+            let put = world.put(3, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
             walk(&mut world, choices, (mishaps, true));
             world.wait_in_steps(1100, 110);
             assert!(dots(&world).len() <= 1, "executed more than once: {:?}", dots(&world));
             match &world.told[&put] {
-                Told::Written { dot, .. } => {
+                ClientReply::Written { dot, .. } => {
                     written += 1;
                     assert_eq!(dots(&world), BTreeSet::from([*dot]));
                 }
                 told => {
                     in_doubt += 1;
-                    assert_eq!(*told, Told::Failed(Failure::InDoubt));
+                    assert_eq!(*told, ClientReply::Failed(Failure::InDoubt));
                 }
             }
             assert!((0..4).all(|index| world.nodes[index].shard.as_ref().unwrap().in_flight().0 == 0));
@@ -107,10 +107,14 @@ fn a_repeatable_write_that_is_passed_on_is_acknowledged_in_every_order() {
     let walks = explore(|choices| {
         let mut world = World::new(4);
         let context = Some(Context::default());
-        let put = world.put(3, b"k", &Wish { value: Some(b"v"), context, is_repeatable: true, ..Wish::default() });
+        let put = world.put(
+            3,
+            b"k",
+            &WriteOptions { value: Some(b"v"), context, is_repeatable: true, ..WriteOptions::default() },
+        );
         walk(&mut world, choices, (2, true));
         world.wait_in_steps(1100, 110);
-        let Told::Written { dot, .. } = world.told[&put] else { panic!("{:?}", world.told[&put]) };
+        let ClientReply::Written { dot, .. } = world.told[&put] else { panic!("{:?}", world.told[&put]) };
         let there = dots(&world);
         assert!(there.contains(&dot), "{dot:?} was acknowledged: {there:?}");
         counts[there.len()] += 1;
@@ -126,25 +130,25 @@ fn a_plain_delete_replaces_what_other_owners_have_in_every_order() {
         let mut world = World::new(3);
         // The owner that is to delete misses it.
         world.cuts.insert((1, 0));
-        let put = world.put(1, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+        let put = world.put(1, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
         world.settle();
-        assert!(matches!(world.told[&put], Told::Written { .. }) && world.owned(0, b"k").is_empty());
+        assert!(matches!(world.told[&put], ClientReply::Written { .. }) && world.owned(0, b"k").is_empty());
         world.cuts.clear();
-        let delete = world.put(0, b"k", &Wish::default());
+        let delete = world.put(0, b"k", &WriteOptions::default());
         walk(&mut world, choices, (2, false));
         world.wait_in_steps(1100, 110);
         match &world.told[&delete] {
-            Told::Written { .. } => {
+            ClientReply::Written { .. } => {
                 written += 1;
                 world.wait_in_steps(8000, 250);
                 let left: Vec<Vec<String>> = (0..3).map(|owner| values(&world.owned(owner, b"k"))).collect();
                 assert!(!left.iter().flatten().any(|value| value == "v"), "what was deleted is there: {left:?}");
             }
-            Told::Failed(Failure::NoReplicas) => {
+            ClientReply::Failed(Failure::NoReplicas) => {
                 refused += 1;
                 assert_eq!(values(&world.owned(1, b"k")), ["v"]);
             }
-            told => assert_eq!(*told, Told::Failed(Failure::InDoubt)),
+            told => assert_eq!(*told, ClientReply::Failed(Failure::InDoubt)),
         }
     });
     assert!(walks > 200 && written > 100 && refused > 0, "{walks} walks, {written} deleted, {refused} refused");

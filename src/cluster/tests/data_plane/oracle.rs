@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_cluster::ids::{Home, NodeId};
 use annulus_object::{Dot, Object};
 
-use crate::data_plane::world::{Heard, PARTITION, Told, World, hash, node};
+use crate::data_plane::world::{ClientReply, Heard, PARTITION, World, hash, node};
 
 /// What a client had seen when it wrote a value.
 #[derive(Debug, Clone, Default)]
@@ -58,12 +58,12 @@ impl Oracle {
                     self.check_object(object);
                     self.had[*node].extend(live(object));
                 }
-                Heard::Told { client, told: Told::Written { dot, .. } } if clients[client] == self.key => {
+                Heard::Told { client, told: ClientReply::Written { dot, .. } } if clients[client] == self.key => {
                     assert!(self.known.contains(dot), "{dot:?} was acknowledged and never stored");
                     self.acknowledged.insert(*dot);
                     self.check_copies(world, *dot);
                 }
-                Heard::Told { client, told: Told::Found { object, .. } } if clients[client] == self.key => {
+                Heard::Told { client, told: ClientReply::Found { object, .. } } if clients[client] == self.key => {
                     self.check_object(object);
                 }
                 _ => {}

@@ -7,7 +7,7 @@ use annulus_cluster::event::StoreFailure;
 use annulus_cluster::ids::{Home, StoreToken};
 use annulus_object::{Context, Object};
 
-use crate::data_plane::world::{PARTITION, Told, Wish, World, hash, node, values};
+use crate::data_plane::world::{ClientReply, PARTITION, World, WriteOptions, hash, node, values};
 
 /// A walk through a tree of choices, and the next one after it.
 #[derive(Default)]
@@ -119,22 +119,22 @@ fn a_put_of_three_copies_in_every_order_with_every_loss() {
     let (mut written, mut in_doubt) = (0, 0);
     let walks = explore(|choices| {
         let mut world = World::new(3);
-        let put = world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+        let put = world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
         let mut was_told = false;
         walk(&mut world, choices, true, |world| {
             if !was_told && let Some(told) = world.told.get(&put) {
                 was_told = true;
                 let has_w = keepers(world) >= 2;
-                assert!(!matches!(told, Told::Written { .. }) || has_w, "acknowledged before two nodes had it");
+                assert!(!matches!(told, ClientReply::Written { .. }) || has_w, "acknowledged before two nodes had it");
             }
         });
-        let is_written = matches!(world.told.get(&put), Some(Told::Written { .. }));
+        let is_written = matches!(world.told.get(&put), Some(ClientReply::Written { .. }));
         world.wait_in_steps(1100, 110);
         match &world.told[&put] {
-            Told::Written { .. } => written += 1,
+            ClientReply::Written { .. } => written += 1,
             told => {
                 assert!(!is_written);
-                assert_eq!(*told, Told::Failed(Failure::InDoubt));
+                assert_eq!(*told, ClientReply::Failed(Failure::InDoubt));
                 in_doubt += 1;
             }
         }
@@ -154,7 +154,7 @@ fn a_put_whose_owners_are_silent_goes_to_fallbacks_in_every_order() {
     for lost in 0..4 {
         let walks = explore(|choices| {
             let mut world = World::new(5);
-            let put = world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+            let put = world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
             world.packets.retain(|packet| lost >> (packet.to - 1) & 1 == 0);
             world.finish_store(0, 0, Ok(()));
             world.tick(120);
@@ -165,7 +165,7 @@ fn a_put_whose_owners_are_silent_goes_to_fallbacks_in_every_order() {
                     assert!(keepers(world) >= 2, "acknowledged before two nodes had it");
                 }
             });
-            assert!(matches!(world.told[&put], Told::Written { .. }));
+            assert!(matches!(world.told[&put], ClientReply::Written { .. }));
             world.wait_in_steps(4000, 250);
             for index in 0..3 {
                 assert_eq!(values(&world.owned(index, b"k")), ["v"], "owner {index}");
@@ -183,7 +183,7 @@ fn states() -> [Object; 4] {
     world.quorum = annulus_cluster::event::Quorum { n: 3, r: 1, w: 1, pr: 0, pw: 0, dw: 1 };
     let mut all = vec![Object::default()];
     for value in ["v1", "v2"] {
-        world.put(0, b"k", &Wish { value: Some(value.as_bytes()), ..Wish::default() });
+        world.put(0, b"k", &WriteOptions { value: Some(value.as_bytes()), ..WriteOptions::default() });
         world.settle();
         all.push(world.owned(0, b"k"));
     }
@@ -240,7 +240,7 @@ fn a_get_of_three_copies_in_every_order_with_every_loss() {
             }
             world.wait_in_steps(1100, 110);
             match &world.told[&get] {
-                Told::Found { object, is_stale_possible } => {
+                ClientReply::Found { object, is_stale_possible } => {
                     stale += usize::from(*is_stale_possible);
                     let r = if *is_stale_possible { 1 } else { 2 };
                     let is_union = |set: usize| merged((0..3).filter(|owner| set >> owner & 1 == 1).map(of)) == *object;
@@ -248,7 +248,7 @@ fn a_get_of_three_copies_in_every_order_with_every_loss() {
                     assert!(sets.into_iter().any(is_union), "{:?} of no {r} owners", values(object));
                 }
                 told => {
-                    assert_eq!(*told, Told::Failed(Failure::ReadTimeout));
+                    assert_eq!(*told, ClientReply::Failed(Failure::ReadTimeout));
                     assert!(losses > 0);
                 }
             }

@@ -5,17 +5,22 @@ use annulus_cluster::effect::Failure;
 use annulus_cluster::event::Event;
 use annulus_object::Context;
 
-use crate::data_plane::world::{Packet, Told, Wish, World, node, values};
+use crate::data_plane::world::{ClientReply, Packet, World, WriteOptions, node, values};
 
 /// The node that the client asked, of four.
 const ASKED: usize = 3;
 
-fn repeatable() -> Wish<'static> {
-    Wish { value: Some(b"v"), context: Some(Context::default()), is_repeatable: true, ..Wish::default() }
+fn repeatable() -> WriteOptions<'static> {
+    WriteOptions {
+        value: Some(b"v"),
+        context: Some(Context::default()),
+        is_repeatable: true,
+        ..WriteOptions::default()
+    }
 }
 
-fn blind() -> Wish<'static> {
-    Wish { value: Some(b"v"), ..Wish::default() }
+fn blind() -> WriteOptions<'static> {
+    WriteOptions { value: Some(b"v"), ..WriteOptions::default() }
 }
 
 fn counters(world: &World, index: usize) -> Counters {
@@ -25,7 +30,7 @@ fn counters(world: &World, index: usize) -> Counters {
 /// The node whose dot the client was told.
 fn coordinator(world: &World, put: u64) -> Option<u64> {
     match world.told.get(&put)? {
-        Told::Written { dot, .. } => Some(dot.actor.node()),
+        ClientReply::Written { dot, .. } => Some(dot.actor.node()),
         told => panic!("{told:?}"),
     }
 }
@@ -45,11 +50,11 @@ fn a_repeatable_write_goes_to_the_next_owner_when_the_first_is_gone() {
 
 #[test]
 fn others_do_not() {
-    for wish in [blind(), Wish { is_repeatable: false, ..repeatable() }, Wish::default()] {
+    for options in [blind(), WriteOptions { is_repeatable: false, ..repeatable() }, WriteOptions::default()] {
         let mut world = World::new(4);
-        let put = world.put(ASKED, b"k", &wish);
+        let put = world.put(ASKED, b"k", &options);
         world.handle(ASKED, Event::Unreachable { peer: node(0) });
-        assert_eq!(world.told[&put], Told::Failed(Failure::InDoubt));
+        assert_eq!(world.told[&put], ClientReply::Failed(Failure::InDoubt));
         assert_eq!((counters(&world, ASKED).forwards_again, world.packets.len()), (0, 1), "nothing more was sent");
     }
 }
@@ -57,10 +62,10 @@ fn others_do_not() {
 #[test]
 fn a_delete_with_a_context_is_repeatable() {
     let mut world = World::new(4);
-    let put = world.put(ASKED, b"k", &Wish { context: Some(Context::default()), ..Wish::default() });
+    let put = world.put(ASKED, b"k", &WriteOptions { context: Some(Context::default()), ..WriteOptions::default() });
     world.handle(ASKED, Event::Unreachable { peer: node(0) });
     world.settle();
-    assert!(matches!(world.told[&put], Told::Written { .. }), "{:?}", world.told[&put]);
+    assert!(matches!(world.told[&put], ClientReply::Written { .. }), "{:?}", world.told[&put]);
     assert_eq!(counters(&world, ASKED).forwards_again, 1);
 }
 
@@ -91,23 +96,23 @@ fn what_two_owners_have_carried_out_stands_beside_itself_until_it_is_replaced() 
     world.settle();
     assert_eq!(coordinator(&world, put), Some(node(1).raw()));
     assert!((0..3).all(|owner| values(&world.owned(owner, b"k")) == ["v", "v"]));
-    let Told::Written { context, .. } = world.told[&put].clone() else { panic!() };
+    let ClientReply::Written { context, .. } = world.told[&put].clone() else { panic!() };
     world.cuts.clear();
-    world.put(1, b"k", &Wish { value: Some(b"w"), context: Some(context), ..Wish::default() });
+    world.put(1, b"k", &WriteOptions { value: Some(b"w"), context: Some(context), ..WriteOptions::default() });
     world.settle();
     let get = world.get(2, b"k", None);
     world.settle();
-    let Told::Found { object, .. } = world.told[&get].clone() else { panic!() };
+    let ClientReply::Found { object, .. } = world.told[&get].clone() else { panic!() };
     let newest = object.siblings().iter().max_by_key(|sibling| sibling.dot);
     assert_eq!(newest.and_then(|sibling| sibling.value.as_deref()), Some(&b"w"[..]), "the newest is shown");
 }
 
 #[test]
 fn an_owner_that_is_cut_off_from_the_others_is_followed_by_the_next() {
-    for wish in [blind(), repeatable()] {
+    for options in [blind(), repeatable()] {
         let mut world = World::new(4);
         world.nodes[0].ring.down.extend([1, 2, 3].map(node));
-        let put = world.put(ASKED, b"k", &wish);
+        let put = world.put(ASKED, b"k", &options);
         world.settle();
         assert_eq!(coordinator(&world, put), Some(node(1).raw()));
         let counters = [counters(&world, 0).no_replicas, counters(&world, ASKED).forwards_again];
@@ -153,7 +158,11 @@ fn once_an_owner_may_have_carried_it_out_it_is_not_refused() {
     world.nodes[ASKED].ring.down.extend([0, 1, 2].map(node));
     world.handle(ASKED, Event::Unreachable { peer: node(0) });
     world.wait_in_steps(1100, 110);
-    assert_eq!(world.told[&put], Told::Failed(Failure::InDoubt), "too few answer, and the first owner may have it");
+    assert_eq!(
+        world.told[&put],
+        ClientReply::Failed(Failure::InDoubt),
+        "too few answer, and the first owner may have it"
+    );
 }
 
 #[test]
@@ -162,7 +171,7 @@ fn a_write_that_cannot_be_repeated_keeps_away_from_an_owner_that_was_silent_unti
     world.cuts.insert((0, ASKED));
     let get = world.get(ASKED, b"k", None);
     world.wait(120);
-    assert!(matches!(world.told[&get], Told::Found { .. }), "the next owner has told it");
+    assert!(matches!(world.told[&get], ClientReply::Found { .. }), "the next owner has told it");
     world.cuts.clear();
     world.wait(2000);
     let put = world.put(ASKED, b"k", &blind());
@@ -170,7 +179,7 @@ fn a_write_that_cannot_be_repeated_keeps_away_from_an_owner_that_was_silent_unti
     assert_eq!(coordinator(&world, put), Some(node(1).raw()), "whether the first one answers again is not known");
     let get = world.get(ASKED, b"k", None);
     world.settle();
-    assert!(matches!(world.told[&get], Told::Found { .. }));
+    assert!(matches!(world.told[&get], ClientReply::Found { .. }));
     let put = world.put(ASKED, b"k", &blind());
     world.settle();
     assert_eq!(coordinator(&world, put), Some(node(0).raw()), "it has answered the read");
@@ -193,7 +202,7 @@ fn who_hears_nobody_in_time_waits_for_those_that_were_asked() {
         while world.packets.iter().all(|packet| packet.from != ASKED && packet.to != ASKED) && world.step() {}
         world.tick(20);
     }
-    assert!(matches!(world.told[&put], Told::Written { .. }), "{:?}", world.told[&put]);
+    assert!(matches!(world.told[&put], ClientReply::Written { .. }), "{:?}", world.told[&put]);
 }
 
 #[test]

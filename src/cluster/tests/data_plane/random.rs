@@ -8,7 +8,7 @@ use annulus_object::{Context, Dot};
 use proptest::prelude::*;
 
 use crate::data_plane::oracle::{Oracle, Seen, live};
-use crate::data_plane::world::{Told, Wish, World};
+use crate::data_plane::world::{ClientReply, World, WriteOptions};
 
 const KEYS: [&[u8]; 2] = [b"k", b"l"];
 
@@ -77,7 +77,7 @@ impl Run {
             {
                 let memory = self.memory.entry(place).or_default();
                 match told {
-                    Told::Written { dot, is_alone, context } => {
+                    ClientReply::Written { dot, is_alone, context } => {
                         memory.own = Some((*dot, *is_alone));
                         if *is_alone {
                             memory.context.clone_from(context);
@@ -85,12 +85,12 @@ impl Run {
                         }
                         memory.token = (!is_alone).then_some(*dot);
                     }
-                    Told::Found { object, .. } => {
+                    ClientReply::Found { object, .. } => {
                         memory.context.clone_from(object.context());
                         memory.seen = live(object);
                         memory.token = None;
                     }
-                    Told::Failed(_) => {}
+                    ClientReply::Failed(_) => {}
                 }
             }
         }
@@ -181,42 +181,42 @@ impl Run {
         let memory = self.memory.get(&(client, key)).cloned().unwrap_or_default();
         self.values += 1;
         let value = format!("v{}", self.values).into_bytes();
-        let (wish, seen) = match kind % 8 {
+        let (options, seen) = match kind % 8 {
             // A client that has seen nothing.
             0 => {
-                let wish = Wish {
+                let options = WriteOptions {
                     value: Some(&value),
                     context: Some(Context::default()),
                     is_repeatable: true,
-                    ..Wish::default()
+                    ..WriteOptions::default()
                 };
-                (wish, Seen { context: Some([].into()), own: None })
+                (options, Seen { context: Some([].into()), own: None })
             }
             // With what was read, or what an earlier write gave.
             1..=3 => {
                 let own = memory.token.map(|dot| (dot, false)).or(memory.own);
-                let wish = Wish {
+                let options = WriteOptions {
                     value: Some(&value),
                     context: Some(memory.context.clone()),
                     own_last: own,
                     is_repeatable: true,
-                    ..Wish::default()
+                    ..WriteOptions::default()
                 };
-                (wish, Seen { context: Some(memory.seen), own: own.map(|own| own.0) })
+                (options, Seen { context: Some(memory.seen), own: own.map(|own| own.0) })
             }
-            4 => (Wish::default(), Seen::default()),
+            4 => (WriteOptions::default(), Seen::default()),
             // A plain SET of a connection that remembers its last write.
             _ => {
-                let wish = Wish { value: Some(&value), own_last: memory.own, ..Wish::default() };
-                (wish, Seen { context: None, own: memory.own.map(|own| own.0) })
+                let options = WriteOptions { value: Some(&value), own_last: memory.own, ..WriteOptions::default() };
+                (options, Seen { context: None, own: memory.own.map(|own| own.0) })
             }
         };
         if self.world.is_loud {
-            eprintln!("client {client} writes {wish:?}");
+            eprintln!("client {client} writes {options:?}");
         }
         self.oracles[key].will_write(&value, seen);
         self.note(client, key);
-        self.world.put(at, KEYS[key], &wish);
+        self.world.put(at, KEYS[key], &options);
     }
 
     fn read(&mut self, at: usize, client: usize, key: usize) {

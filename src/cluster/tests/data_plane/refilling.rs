@@ -10,7 +10,7 @@ use annulus_cluster::message::{ExchangeMessage, Message, Unverified};
 use annulus_object::Object;
 
 use crate::data_plane::exchanges::{ROUND_MS, counters, keep, limits, single};
-use crate::data_plane::world::{Heard, Node, PARTITION, Told, Wish, World, quiet_limits, values};
+use crate::data_plane::world::{ClientReply, Heard, Node, PARTITION, World, WriteOptions, quiet_limits, values};
 
 /// Time in which an owner that can be compared with all others is whole again.
 const REFILL_MS: u64 = 2 * ROUND_MS;
@@ -28,7 +28,7 @@ fn replaced_and_cut_off_from_the_last_copy() -> World {
     // What was changed before the first tick is not known.
     world.wait(ROUND_MS);
     world.cuts.extend([(0, 2), (1, 2)]);
-    world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+    world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
     world.settle();
     world.cuts = [(0, 1), (1, 0), (0, 2), (2, 0)].into();
     world.replace_disk(1);
@@ -36,7 +36,7 @@ fn replaced_and_cut_off_from_the_last_copy() -> World {
     world
 }
 
-fn answer(world: &mut World, at: usize) -> Told {
+fn answer(world: &mut World, at: usize) -> ClientReply {
     let client = world.get(at, b"k", None);
     world.settle();
     world.wait(1100);
@@ -44,15 +44,15 @@ fn answer(world: &mut World, at: usize) -> Told {
 }
 
 /// A strict read at C of what only A has: it fails, or the write is missed.
-fn strict_read_after(wait_ms: u64) -> Told {
+fn strict_read_after(wait_ms: u64) -> ClientReply {
     let mut world = replaced_and_cut_off_from_the_last_copy();
     world.wait(wait_ms);
     answer(&mut world, 2)
 }
 
 /// What B is told of as absent has failed, as it must: A does not answer.
-fn is_refused(told: &Told) -> bool {
-    matches!(told, Told::Failed(Failure::ReadTimeout | Failure::NoReplicas))
+fn is_refused(told: &ClientReply) -> bool {
+    matches!(told, ClientReply::Failed(Failure::ReadTimeout | Failure::NoReplicas))
 }
 
 #[test]
@@ -76,9 +76,9 @@ fn who_hands_its_copy_over_between_versions_and_object_does_not_count() {
 }
 
 /// A strict write at C while A does not answer.
-fn strict_write_beside_an_owner_that_lost_its_disk() -> Told {
+fn strict_write_beside_an_owner_that_lost_its_disk() -> ClientReply {
     let mut world = replaced_and_cut_off_from_the_last_copy();
-    let put = world.put(2, b"n", &Wish { value: Some(b"v"), ..Wish::default() });
+    let put = world.put(2, b"n", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
     world.settle();
     world.wait(1100);
     world.told.remove(&put).expect("a command is answered")
@@ -87,7 +87,7 @@ fn strict_write_beside_an_owner_that_lost_its_disk() -> Told {
 #[test]
 fn an_owner_that_lost_its_disk_is_no_second_one_for_a_strict_write() {
     let told = strict_write_beside_an_owner_that_lost_its_disk();
-    assert!(matches!(told, Told::Failed(_)), "readers ask A, who counts, and not B: {told:?}");
+    assert!(matches!(told, ClientReply::Failed(_)), "readers ask A, who counts, and not B: {told:?}");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn once_it_is_refilled_it_counts_again() {
     world.set_up(0, false);
     for at in [1, 2] {
         let told = answer(&mut world, at);
-        let Told::Found { object, is_stale_possible: false } = told else { panic!("{told:?}") };
+        let ClientReply::Found { object, is_stale_possible: false } = told else { panic!("{told:?}") };
         assert_eq!(values(&object), ["v"]);
     }
     assert_eq!(counters(&world, 1).words_uncounted, uncounted);
@@ -121,7 +121,7 @@ fn started_with_a_clock_that_is_behind() -> Object {
     let mut world = world(Limits { exchange_interval_us: 20_000, ..limits() });
     world.wait(ROUND_MS);
     world.cuts.extend([(0, 2), (1, 2), (2, 0)]);
-    world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+    world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
     world.settle();
     world.nodes[1].skew_ms = -3_600_000;
     world.replace_disk(1);
@@ -153,7 +153,7 @@ fn what_only_it_owns_counts_at_once() {
     keep(&mut world, 0, b"k", &single(10, 1, Some(b"v")));
     world.replace_disk(0);
     assert!(world.is_whole(0), "there is nobody to be compared with");
-    assert!(matches!(answer(&mut world, 0), Told::Found { is_stale_possible: false, .. }));
+    assert!(matches!(answer(&mut world, 0), ClientReply::Found { is_stale_possible: false, .. }));
 }
 
 /// As after a restart of a whole cluster that keeps everything in memory.
@@ -168,7 +168,7 @@ fn owners_that_have_all_lost_everything_say_so_together() {
         }
         answer(&mut world, 0)
     };
-    assert!(matches!(told(true), Told::Found { is_stale_possible: false, .. }), "nobody is left who could know");
+    assert!(matches!(told(true), ClientReply::Found { is_stale_possible: false, .. }), "nobody is left who could know");
     assert!(is_refused(&told(false)), "C might");
 }
 
@@ -186,7 +186,7 @@ fn a_new_owner_does_not_count_before_it_is_filled() {
     world.set_up(0, false);
     assert!(is_refused(&answer(&mut world, 2)), "B and C would say that there is nothing");
     let mut world = owned_since_now();
-    let Told::Found { object, .. } = answer(&mut world, 1) else { panic!("A tells") };
+    let ClientReply::Found { object, .. } = answer(&mut world, 1) else { panic!("A tells") };
     assert_eq!(values(&object), ["v"]);
     world.wait(REFILL_MS);
     assert!((0..3).all(|index| world.is_whole(index)));
@@ -305,13 +305,13 @@ fn a_partition_is_handed_over_as_soon_as_its_heirs_are_whole() {
 }
 
 /// A writes with PW 2 while C is down. B goes by other routes, by which it has a seat after so many milliseconds.
-fn strict_write_among_other_routes(seated_ms: u64) -> Told {
+fn strict_write_among_other_routes(seated_ms: u64) -> ClientReply {
     let mut world = World::new(3);
     world.quorum.pw = 2;
     world.set_up(2, false);
     let ring = &mut world.nodes[1].ring;
     (ring.fingerprint, ring.guests) = (2, vec![ring.owners.remove(1)]);
-    let client = world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+    let client = world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
     world.wait(seated_ms);
     assert!(seated_ms >= 1_000 || !world.told.contains_key(&client), "B has no seat");
     let ring = &mut world.nodes[1].ring;
@@ -323,9 +323,9 @@ fn strict_write_among_other_routes(seated_ms: u64) -> Told {
 
 #[test]
 fn an_owner_counts_for_a_strict_write_once_it_knows_of_its_seat() {
-    assert_eq!(strict_write_among_other_routes(1_100), Told::Failed(Failure::InDoubt));
+    assert_eq!(strict_write_among_other_routes(1_100), ClientReply::Failed(Failure::InDoubt));
     for seated_ms in [0, 300] {
-        assert!(matches!(strict_write_among_other_routes(seated_ms), Told::Written { .. }), "{seated_ms}");
+        assert!(matches!(strict_write_among_other_routes(seated_ms), ClientReply::Written { .. }), "{seated_ms}");
     }
 }
 
@@ -356,13 +356,13 @@ fn left_by_a_delete_that_waited() -> Vec<String> {
     let value = single(10, 2, Some(b"v"));
     keep(&mut world, 0, b"k", &value);
     let actor = world.nodes[0].store.actor.take();
-    let client = world.put(0, b"k", &Wish::default());
+    let client = world.put(0, b"k", &WriteOptions::default());
     world.settle();
     world.nodes[0].store.wipe();
     (1..3).for_each(|index| keep(&mut world, index, b"k", &value));
     world.nodes[0].store.actor = actor;
     world.wait(100);
-    assert!(matches!(world.told[&client], Told::Written { .. }));
+    assert!(matches!(world.told[&client], ClientReply::Written { .. }));
     values(&world.owned(1, b"k"))
 }
 
@@ -380,7 +380,7 @@ mod mutations {
     /// Whether a bug makes a strict read miss what was acknowledged before.
     fn misses(mutation: Mutation, wait_ms: u64) -> bool {
         let _on = switch(Some(mutation));
-        matches!(strict_read_after(wait_ms), Told::Found { .. })
+        matches!(strict_read_after(wait_ms), ClientReply::Found { .. })
     }
 
     #[test]
@@ -397,13 +397,13 @@ mod mutations {
     #[test]
     fn it_counts_for_strict_writes() {
         let _on = switch(Some(Mutation::PartOwnerCountsForPw));
-        assert!(matches!(strict_write_beside_an_owner_that_lost_its_disk(), Told::Written { .. }));
+        assert!(matches!(strict_write_beside_an_owner_that_lost_its_disk(), ClientReply::Written { .. }));
     }
 
     #[test]
     fn an_owner_by_other_routes_counts_for_strict_writes() {
         let _on = switch(Some(Mutation::UnseatedCountsForPw));
-        assert!(matches!(strict_write_among_other_routes(1_100), Told::Written { .. }));
+        assert!(matches!(strict_write_among_other_routes(1_100), ClientReply::Written { .. }));
     }
 
     #[test]

@@ -46,7 +46,7 @@ use annulus_cluster::limits::Limits;
 use annulus_object::{Context, Dot, Sibling};
 
 use crate::data_plane::story;
-use crate::data_plane::world::{Told, Wish, World, hash, node, quiet_limits};
+use crate::data_plane::world::{ClientReply, World, WriteOptions, hash, node, quiet_limits};
 
 #[derive(Default)]
 struct Memory {
@@ -188,23 +188,23 @@ impl Script {
         self.commands.insert(self.world.next_client(), place);
         let value = value.map(str::as_bytes);
         let own = memory.token.map(|dot| (dot, false));
-        let wish = match what {
-            "set" => Wish { value, own_last: memory.own, ..Wish::default() },
-            "del" => Wish { own_last: memory.own, ..Wish::default() },
-            "put" => Wish {
+        let options = match what {
+            "set" => WriteOptions { value, own_last: memory.own, ..WriteOptions::default() },
+            "del" => WriteOptions { own_last: memory.own, ..WriteOptions::default() },
+            "put" => WriteOptions {
                 value,
                 context: Some(memory.context.clone().expect("it has read")),
                 own_last: own,
-                ..Wish::default()
+                ..WriteOptions::default()
             },
-            "new" => Wish { value, context: Some(Context::default()), ..Wish::default() },
+            "new" => WriteOptions { value, context: Some(Context::default()), ..WriteOptions::default() },
             "touch" => {
                 let (value, made_by) = memory.shown.as_ref().expect("it has read");
-                Wish {
+                WriteOptions {
                     value: Some(value),
                     value_dot: Some(*made_by),
                     context: memory.context.clone(),
-                    ..Wish::default()
+                    ..WriteOptions::default()
                 }
             }
             _ => {
@@ -213,7 +213,7 @@ impl Script {
                 return;
             }
         };
-        self.world.put(at, key.as_bytes(), &wish);
+        self.world.put(at, key.as_bytes(), &options);
     }
 
     /// The client's name instead of the command's number.
@@ -231,18 +231,18 @@ impl Script {
             let Some(place) = self.commands.remove(&command) else { continue };
             let memory = self.memory.entry(place).or_default();
             match told {
-                Told::Written { dot, is_alone, context } => {
+                ClientReply::Written { dot, is_alone, context } => {
                     memory.own = Some((dot, is_alone));
                     memory.token = (!is_alone).then_some(dot);
                     memory.context = Some(context);
                 }
-                Told::Found { object, .. } => {
+                ClientReply::Found { object, .. } => {
                     let shown = annulus_object::shown(object.siblings().iter().map(Sibling::borrowed), 0);
                     memory.shown = shown.and_then(|shown| Some((shown.value?.to_vec(), shown.made_by())));
                     memory.context = Some(object.context().clone());
                     memory.token = None;
                 }
-                Told::Failed(_) => {}
+                ClientReply::Failed(_) => {}
             }
         }
     }

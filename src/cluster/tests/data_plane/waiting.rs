@@ -4,12 +4,12 @@ use annulus_cluster::effect::Failure;
 use annulus_cluster::event::{Event, Quorum};
 use annulus_cluster::limits::Limits;
 
-use crate::data_plane::world::{Told, Wish, World, node, quiet_limits, values};
+use crate::data_plane::world::{ClientReply, World, WriteOptions, node, quiet_limits, values};
 
 const ONE: Quorum = Quorum { n: 3, r: 1, w: 1, pr: 0, pw: 0, dw: 1 };
 
-fn set(value: &str) -> Wish<'_> {
-    Wish { value: Some(value.as_bytes()), ..Wish::default() }
+fn set(value: &str) -> WriteOptions<'_> {
+    WriteOptions { value: Some(value.as_bytes()), ..WriteOptions::default() }
 }
 
 /// Nobody answers but the first node.
@@ -25,19 +25,19 @@ fn a_command_is_carried_out_when_others_answer_in_time() {
     let mut world = World::new(3);
     let written = world.put(0, b"old", &set("v"));
     world.settle();
-    assert!(matches!(world.told[&written], Told::Written { .. }));
+    assert!(matches!(world.told[&written], ClientReply::Written { .. }));
     world.set_up(1, false);
     world.set_up(2, false);
     let put = world.put(0, b"k", &set("v"));
-    let delete = world.put(0, b"old", &Wish::default());
+    let delete = world.put(0, b"old", &WriteOptions::default());
     let get = world.get(0, b"other", None);
     world.wait_in_steps(500, 50);
     assert!([put, delete, get].iter().all(|command| !world.told.contains_key(command)));
     world.set_up(2, true);
     world.settle();
     let told = [put, delete].map(|command| world.told.get(&command));
-    assert!(told.iter().all(|told| matches!(told, Some(Told::Written { .. }))), "{told:?}");
-    assert!(matches!(world.told[&get], Told::Found { is_stale_possible: false, .. }));
+    assert!(told.iter().all(|told| matches!(told, Some(ClientReply::Written { .. }))), "{told:?}");
+    assert!(matches!(world.told[&get], ClientReply::Found { is_stale_possible: false, .. }));
 }
 
 /// Members move, and with them who counts: clients do not feel that.
@@ -53,7 +53,7 @@ fn a_command_goes_on_as_soon_as_others_count() {
     world.nodes.iter_mut().for_each(|other| _ = other.ring.lacking.remove(&node(1)));
     world.follow_all();
     world.wait_in_steps(10, 5);
-    assert!(matches!(world.told.get(&get), Some(Told::Found { .. })), "{:?}", world.told);
+    assert!(matches!(world.told.get(&get), Some(ClientReply::Found { .. })), "{:?}", world.told);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_read_through_a_node_that_is_no_owner_waits_too() {
     assert!(!world.told.contains_key(&get), "{:?}", world.told);
     world.set_up(1, true);
     world.wait_in_steps(300, 50);
-    assert!(matches!(world.told[&get], Told::Found { is_stale_possible: false, .. }), "{:?}", world.told[&get]);
+    assert!(matches!(world.told[&get], ClientReply::Found { is_stale_possible: false, .. }), "{:?}", world.told[&get]);
 }
 
 #[test]
@@ -79,10 +79,10 @@ fn a_read_that_waits_does_not_see_what_was_written_behind_it() {
         world.quorum = ONE;
         let put = world.put(asked, b"k", &set("later"));
         world.settle();
-        assert!(matches!(world.told[&put], Told::Written { .. }));
+        assert!(matches!(world.told[&put], ClientReply::Written { .. }));
         world.set_up(1, true);
         world.wait_in_steps(1100, 50);
-        if let Told::Found { object, .. } = &world.told[&get] {
+        if let ClientReply::Found { object, .. } = &world.told[&get] {
             assert_eq!(values(object), [""; 0], "{asked}");
         }
     }
@@ -98,8 +98,8 @@ fn a_write_that_waits_holds_up_nobody() {
     world.quorum = ONE;
     let get = world.get(0, b"k", None);
     world.settle();
-    assert_eq!(world.told[&waiting], Told::Failed(Failure::NoReplicas));
-    assert!(matches!(world.told[&get], Told::Found { .. }));
+    assert_eq!(world.told[&waiting], ClientReply::Failed(Failure::NoReplicas));
+    assert!(matches!(world.told[&get], ClientReply::Found { .. }));
     assert!(!world.told.contains_key(&other), "nobody wants its key");
 }
 
@@ -111,8 +111,8 @@ fn a_read_that_was_passed_on_does_not_see_what_was_written_behind_it() {
     world.quorum = ONE;
     let put = world.put(3, b"k", &set("later"));
     world.wait_in_steps(1100, 50);
-    assert!(matches!(world.told[&put], Told::Written { .. }));
-    if let Told::Found { object, .. } = &world.told[&get] {
+    assert!(matches!(world.told[&put], ClientReply::Written { .. }));
+    if let ClientReply::Found { object, .. } = &world.told[&get] {
         assert_eq!(values(object), [""; 0]);
     }
 }
@@ -127,8 +127,8 @@ fn a_write_that_was_refused_elsewhere_does_not_replace_what_was_written_behind_i
     world.wait_in_steps(300, 50);
     world.set_up(1, true);
     world.wait_in_steps(1100, 50);
-    assert_eq!(world.told[&first], Told::Failed(Failure::NoReplicas));
-    assert!(matches!(world.told[&second], Told::Written { .. }));
+    assert_eq!(world.told[&first], ClientReply::Failed(Failure::NoReplicas));
+    assert!(matches!(world.told[&second], ClientReply::Written { .. }));
     assert_eq!(values(&world.owned(0, b"k")), ["second"]);
 }
 
@@ -136,7 +136,7 @@ fn a_write_that_was_refused_elsewhere_does_not_replace_what_was_written_behind_i
 #[test]
 fn a_delete_whose_owners_are_gone_holds_up_nobody() {
     let mut world = World::new(3);
-    let delete = world.put(0, b"k", &Wish::default());
+    let delete = world.put(0, b"k", &WriteOptions::default());
     world.quorum = ONE;
     let get = world.get(0, b"k", None);
     world.packets.clear();
@@ -144,8 +144,8 @@ fn a_delete_whose_owners_are_gone_holds_up_nobody() {
     (1..3).for_each(|owner| world.set_up(owner, false));
     (1..3).for_each(|owner| world.handle(0, Event::Unreachable { peer: node(owner) }));
     world.wait_in_steps(100, 50);
-    assert_eq!(world.told[&delete], Told::Failed(Failure::NoReplicas));
-    assert!(matches!(world.told[&get], Told::Found { .. }));
+    assert_eq!(world.told[&delete], ClientReply::Failed(Failure::NoReplicas));
+    assert!(matches!(world.told[&get], ClientReply::Found { .. }));
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn few_commands_wait() {
     let limits = Limits { waiting_max: 2, waiting_bytes_max: 100, ..quiet_limits() };
     let mut world = alone(limits, 3);
     let long = world.put(0, b"long", &set(&"v".repeat(100)));
-    assert_eq!(world.told[&long], Told::Failed(Failure::NoReplicas));
+    assert_eq!(world.told[&long], ClientReply::Failed(Failure::NoReplicas));
     let waiting = [world.put(0, b"a", &set("v")), world.get(0, b"b", None)];
     let refused = [world.put(0, b"c", &set("v")), world.get(0, b"d", None)];
     world.settle();
@@ -171,10 +171,10 @@ fn a_fallback_is_asked_though_another_answer_comes_just_before_the_timer() {
     let mut world = World::new(4);
     world.quorum.w = 3;
     world.cuts.insert((0, 2));
-    let client = world.put(0, b"k", &Wish { value: Some(b"v"), ..Wish::default() });
+    let client = world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
     // C is overdue, and its timer has not passed yet.
     world.steady_us += world.limits.reroute_after_us + 1;
     world.settle();
     world.wait(40);
-    assert!(matches!(world.told.get(&client), Some(Told::Written { .. })), "{:?}", world.told);
+    assert!(matches!(world.told.get(&client), Some(ClientReply::Written { .. })), "{:?}", world.told);
 }

@@ -80,7 +80,7 @@ pub struct Packet {
 
 /// What a client was told, with the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
+pub enum ClientReply {
     Written { dot: Dot, is_alone: bool, context: Context },
     Found { object: Object, is_stale_possible: bool },
     Failed(Failure),
@@ -92,7 +92,7 @@ pub enum Heard {
     Sent { from: usize, to: usize, bytes: Vec<u8> },
     Stores { node: usize, home: Home, key: Vec<u8>, object: Object },
     Forgets { node: usize, home: Home },
-    Told { client: u64, told: Told },
+    Told { client: u64, told: ClientReply },
     NeedsIncarnation { node: usize },
     Dirty { node: usize, target: NodeId },
 }
@@ -103,7 +103,7 @@ pub struct World {
     /// From whom nothing comes to whom.
     pub cuts: BTreeSet<(usize, usize)>,
     pub steady_us: u64,
-    pub told: BTreeMap<u64, Told>,
+    pub told: BTreeMap<u64, ClientReply>,
     /// Clients whose write met a conflict, and the newest version that it did not cover.
     pub conflicts: Vec<(u64, Dot)>,
     pub heard: Vec<Heard>,
@@ -117,9 +117,9 @@ pub struct World {
     pub story: Option<Vec<String>>,
 }
 
-/// What a client asks to be written.
+/// The value and the options of a client's write.
 #[derive(Debug, Clone, Default)]
-pub struct Wish<'a> {
+pub struct WriteOptions<'a> {
     pub value: Option<&'a [u8]>,
     pub value_dot: Option<Dot>,
     pub context: Option<Context>,
@@ -268,22 +268,22 @@ impl World {
         }
     }
 
-    pub fn put(&mut self, index: usize, key_bytes: &[u8], wish: &Wish<'_>) -> u64 {
-        self.write(index, key_bytes, wish, None)
+    pub fn put(&mut self, index: usize, key_bytes: &[u8], options: &WriteOptions<'_>) -> u64 {
+        self.write(index, key_bytes, options, None)
     }
 
     /// A write, for a claim or without one.
-    pub fn write(&mut self, index: usize, key_bytes: &[u8], wish: &Wish<'_>, claim: Option<u64>) -> u64 {
+    pub fn write(&mut self, index: usize, key_bytes: &[u8], options: &WriteOptions<'_>, claim: Option<u64>) -> u64 {
         self.next_client += 1;
         let client = self.next_client;
         let put = Put {
             client: ClientToken(client),
             key: key(key_bytes),
-            write: Write { value: wish.value, expires_at_ms: 0, value_dot: wish.value_dot },
-            context: wish.context.as_ref(),
-            own_last: wish.own_last.map(|own| own.0),
-            own_is_alone: wish.own_last.is_some_and(|own| own.1),
-            is_repeatable: wish.is_repeatable,
+            write: Write { value: options.value, expires_at_ms: 0, value_dot: options.value_dot },
+            context: options.context.as_ref(),
+            own_last: options.own_last.map(|own| own.0),
+            own_is_alone: options.own_last.is_some_and(|own| own.1),
+            is_repeatable: options.is_repeatable,
             quorum: self.quorum,
             deadline_us: self.steady_us + DEADLINE_US,
         };
@@ -469,19 +469,22 @@ impl World {
                 let told = match answer {
                     Answer::Written { dot, is_alone, context } => {
                         let context = ContextView::check(effects.bytes(context)).expect("a context").to_context();
-                        Told::Written { dot: *dot, is_alone: *is_alone, context }
+                        ClientReply::Written { dot: *dot, is_alone: *is_alone, context }
                     }
                     Answer::WrittenBeside { dot, context, newest } => {
                         self.conflicts.push((client.0, *newest));
                         let context = ContextView::check(effects.bytes(context)).expect("a context").to_context();
-                        Told::Written { dot: *dot, is_alone: true, context }
+                        ClientReply::Written { dot: *dot, is_alone: true, context }
                     }
                     Answer::Found { object, reach } => {
                         let bytes = effects.bytes(object);
                         let object = if bytes.is_empty() { Ok(Object::default()) } else { Object::decode(bytes) };
-                        Told::Found { object: object.expect("an object"), is_stale_possible: reach.is_stale_possible() }
+                        ClientReply::Found {
+                            object: object.expect("an object"),
+                            is_stale_possible: reach.is_stale_possible(),
+                        }
                     }
-                    Answer::Failed(failure) => Told::Failed(*failure),
+                    Answer::Failed(failure) => ClientReply::Failed(*failure),
                 };
                 let before = self.told.insert(client.0, told.clone());
                 assert!(before.is_none(), "client {} is answered twice: {before:?}, {told:?}", client.0);

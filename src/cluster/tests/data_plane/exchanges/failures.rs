@@ -104,7 +104,7 @@ fn a_copy_that_nobody_keeps_is_not_forgotten_when_the_first_exchange_fails() {
     world.wait(ROUND_MS);
     world.crash(0);
     world.set_up(0, false);
-    world.put(1, b"k", &crate::data_plane::world::Wish { value: Some(b"v"), ..Default::default() });
+    world.put(1, b"k", &crate::data_plane::world::WriteOptions { value: Some(b"v"), ..Default::default() });
     world.settle();
     world.restart(0, false);
     world.set_up(0, true);
