@@ -162,6 +162,13 @@ impl RingDisk {
     }
 }
 
+/// Opens a file for direct I/O. The executor looks at the path again after it has opened the file, and panics if the
+/// name was removed in between. So it gets the path of a descriptor, which lasts as long as the descriptor is open.
+async fn open_direct(options: &OpenOptions, path: &Path) -> glommio::Result<DmaFile, ()> {
+    let pinned = options.buffered_open(path).await?;
+    options.dma_open(format!("/proc/self/fd/{}", pinned.as_raw_fd())).await
+}
+
 fn is_of_snapshot(path: &str) -> bool {
     path.starts_with('/')
 }
@@ -303,7 +310,7 @@ impl Disk for RingDisk {
                 options.write(true).custom_flags(libc::O_DSYNC);
             }
         }
-        let file = options.dma_open(self.path(path)).await.map_err(|error| executor_error("open", &error))?;
+        let file = open_direct(&options, &self.path(path)).await.map_err(|error| executor_error("open", &error))?;
         if mode == OpenMode::Prepare {
             self.made.borrow_mut().insert(path.to_owned());
         }

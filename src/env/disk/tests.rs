@@ -1,4 +1,5 @@
-//! A snapshot's file system that hangs. A named pipe without a reader stands for it: opening the pipe blocks.
+//! Files that vanish, and a snapshot's file system that hangs. A named pipe without a reader stands for that: opening
+//! the pipe blocks.
 
 use std::time::Duration;
 
@@ -36,4 +37,35 @@ fn a_call_that_hangs_fails_alone() {
     });
     // A reader lets the threads end.
     std::fs::OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path("pipe")).unwrap();
+}
+
+#[test]
+fn a_file_that_is_removed_while_it_is_opened_aborts_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("file");
+    glommio::LocalExecutor::default().run(async {
+        let disk = RingDisk::new(directory.path(), None);
+        for mode in [OpenMode::Read, OpenMode::Prepare, OpenMode::Log] {
+            // Each round removes the file at a later one of the points at which the call waits.
+            for removed_at in 0.. {
+                std::fs::write(&path, [7; 4096]).unwrap();
+                let (mut opening, mut polls) = (std::pin::pin!(disk.open("file", mode)), 0);
+                let opened = std::future::poll_fn(|context| {
+                    if polls == removed_at {
+                        std::fs::remove_file(&path).unwrap();
+                    }
+                    polls += 1;
+                    opening.as_mut().poll(context)
+                });
+                match opened.await {
+                    Ok(file) => assert!(file.read_at(0, 4096).await.is_ok()),
+                    Err(error) => assert_eq!(error, DiskError::NotFound),
+                }
+                if polls <= removed_at {
+                    assert!(removed_at > 1, "the call has waited");
+                    break;
+                }
+            }
+        }
+    });
 }
