@@ -22,6 +22,7 @@ mod input;
 mod leftovers;
 mod moving;
 mod output;
+mod placeholders;
 mod received;
 mod search;
 mod start;
@@ -105,6 +106,8 @@ pub(crate) struct Compaction<F> {
     mark_carried: bool,
     /// The first reader holds records that no turn has had time for yet.
     has_unjudged: bool,
+    /// It goes on with a kept drain, whose runs count only when the tail passes all its segments at once.
+    is_resumed: bool,
     /// A step is under way.
     busy: bool,
     /// Records of other nodes cannot be taken: known while a step was under way.
@@ -328,6 +331,9 @@ impl<D: Disk> Engine<D> {
             // The runs are durable and only removing old files has failed. The next start removes them.
             self.pacing.stopped = true;
             return;
+        }
+        if job.is_resumed {
+            (self.pacing.stopped, self.pacing.kept_drain) = (true, Some(job.input.clone()));
         }
         self.tidy_up(job);
     }

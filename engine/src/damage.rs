@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
+use crate::frame::BLOCK_BYTES;
+use crate::hot_log::{LARGE, SMALL};
 use crate::index::{Entry, Flags, IndexHash, Place};
 
 /// Damaged records that a core lists at a time.
@@ -34,11 +36,6 @@ pub(crate) struct Damage {
 impl Damage {
     pub(crate) fn has_room(&self) -> bool {
         self.records.len() < RECORDS_MAX
-    }
-
-    /// Whether a listed record lies in a segment of the log.
-    pub(crate) fn is_in_segment(&self, file: u16) -> bool {
-        self.records.values().any(|(place, _)| place.file == file)
     }
 
     /// Whether a listed record is of a partition.
@@ -110,9 +107,31 @@ impl<D: Disk> Engine<D> {
         if place.is_cold() {
             let set = self.partition_files.set_mut(partition);
             (set.damaged, set.is_repaired) = (true, false);
-        } else {
-            self.segments.get_mut(place.file).damaged = true;
+        } else if !std::mem::replace(&mut self.segments.get_mut(place.file).damaged, true) {
+            self.append_behind_damage(place.file);
         }
+    }
+
+    /// A start takes a damaged last frame for a torn write, and reports nothing. So another frame has to follow.
+    fn append_behind_damage(&mut self, segment: u16) {
+        let may_write = !self.failures.read_only && !self.failures.awaits_incarnation && !self.closing;
+        let log = self.logs.iter_mut().find(|log| log.active_file().or(log.sealed.back().copied()) == Some(segment));
+        if let Some(log) =
+            log.filter(|log| may_write && log.is_quiet() && log.room(&self.segments) >= BLOCK_BYTES as u64)
+        {
+            log.append_empty(self.now_us);
+        }
+    }
+
+    /// The partitions and entries of the listed records in a segment of the log.
+    pub(crate) fn damaged_in_segment(&self, segment: u16) -> impl Iterator<Item = (u16, Entry)> {
+        let listed = self.damage.records.iter().filter(move |(_, (place, _))| place.file == segment);
+        listed.filter_map(|((partition, hash), _)| Some((*partition, self.damaged_entry(*partition, *hash)?)))
+    }
+
+    /// Whether a segment has a listed record that another replica can repair. No replica has a purged key.
+    pub(crate) fn waits_for_repair(&self, segment: u16) -> bool {
+        self.damaged_in_segment(segment).any(|(_, entry)| !entry.is_gone())
     }
 
     /// Lists the records of a partition that lie at bad places; returns how many there are.
@@ -141,8 +160,19 @@ impl<D: Disk> Engine<D> {
         }
         self.damage.next_review_us = self.now_us + REVIEW_US;
         let listed: Vec<(u16, IndexHash)> = self.damage.records.keys().copied().collect();
+        // Damage that waits for its repair may hold the drains back.
+        let drains_all = |instance| self.drainable(instance).count() == self.logs[usize::from(instance)].sealed.len();
+        let may_empty_log = !listed.is_empty() && self.may_drain() && drains_all(SMALL) && drains_all(LARGE);
         for &(partition, hash) in &listed {
             match self.damaged_entry(partition, hash) {
+                // The log is emptied of the record, or of older ones that it hides: see `compaction::placeholders`.
+                Some(entry)
+                    if entry.is_gone() && (!entry.place.is_cold() || entry.clock >= self.replayed_from(&[])) =>
+                {
+                    if may_empty_log && self.pacing.leftovers.is_none() {
+                        self.note_leftovers(partition);
+                    }
+                }
                 Some(entry) if entry.is_gone() => self.drop_damaged_purged(partition, &entry),
                 Some(_) => {}
                 None => self.damage.remove(partition, hash),
@@ -157,17 +187,10 @@ impl<D: Disk> Engine<D> {
         self.resume_kept_drain();
     }
 
-    /// No replica has a key any more that was purged, so its record cannot be repaired. The record only hides older ones of the key:
-    /// these are taken off the disk as those of a partition that was given up are.
+    /// No replica has a key any more that was purged, so its record cannot be repaired. It hides only older records in
+    /// its partition's files, and their footers tell a start of it until a compaction replaces all of them at once.
     fn drop_damaged_purged(&mut self, partition: u16, entry: &Entry) {
-        // A partition's files tell a start of the record until a compaction replaces them, together with the older records in them.
-        let hides_log = entry.place.is_cold() && entry.clock >= self.replayed_from(&[]);
-        if !entry.place.is_cold() || hides_log && self.pacing.leftovers.is_none() {
-            self.note_leftovers(partition);
-        }
-        if hides_log {
-            return;
-        }
+        assert!(entry.place.is_cold(), "a start would not know of a damaged record in the log");
         self.pacing.tidies_gone = true;
         self.damage.remove(partition, entry.hash);
         self.index.remove(partition, entry.hash);

@@ -100,6 +100,9 @@ impl<D: Disk> Engine<D> {
         {
             return;
         }
+        let is_in_damaged_segment = !entry.place.is_cold() && self.segments.get(entry.place.file).damaged;
+        let is_placeholder =
+            entry.is_gone() && is_in_damaged_segment && self.damaged_entry(partition, moved.hash).is_some();
         self.lost(partition, &entry);
         let place = Place { file: sealed.place_file, block: moved.place.block };
         let updated = self.index.update(partition, moved.hash, |entry| {
@@ -111,6 +114,11 @@ impl<D: Disk> Engine<D> {
         });
         let entry = updated.expect("it is there");
         self.gained(partition, &entry);
+        if is_placeholder {
+            self.damage.remove(partition, moved.hash);
+            self.list_damaged(partition, moved.hash, place);
+            self.mark_file_damaged(partition, place);
+        }
         if entry.flags.contains(Flags::EXTRA) && !entry.has_siblings() {
             self.adopt_context(partition, &entry, || sealed.footer.describe(&moved));
         }
@@ -197,15 +205,10 @@ impl<D: Disk> Engine<D> {
             tracing::error!(core = self.config.core, segment = %path, live,
                 "damage in the log: records of it cannot be read; it is kept, and nothing is compacted until they are repaired");
         }
-        self.list_undrained(segments);
-        Step::default()
-    }
-
-    /// Lists the records that a drain has left in its segments as damaged.
-    pub(super) fn list_undrained(&mut self, segments: &[u16]) {
         for partition in self.partitions.all() {
             self.list_damaged_at(partition, |place| segments.contains(&place.file));
         }
+        Step::default()
     }
 
     /// Removes the tombstones that were left out from the index.
@@ -288,7 +291,7 @@ impl<D: Disk> Engine<D> {
         }
         match &job.input {
             Input::Drain { segments, .. } => {
-                segments.iter().for_each(|file| self.segments.get_mut(*file).held = false);
+                segments.iter().for_each(|file| self.segments.get_mut(*file).held = job.is_resumed);
             }
             Input::Sets { partitions } => {
                 for partition in partitions {
@@ -308,7 +311,7 @@ impl<D: Disk> Engine<D> {
         if let Err(error) = done.result {
             tracing::error!(core = self.config.core, %error,
                 "the files of a failed compaction cannot be removed: nothing is compacted until the next start");
-            self.pacing.stopped = true;
+            (self.pacing.stopped, self.pacing.kept_drain) = (true, None);
         }
     }
 }

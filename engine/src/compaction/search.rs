@@ -93,7 +93,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Gives a drain its readers, in the order of the log, if the search is over; whether it is.
-    pub(super) fn maybe_end_search(&self, job: &mut Compaction<D::File>) -> bool {
+    pub(super) fn maybe_end_search(&mut self, job: &mut Compaction<D::File>) -> bool {
         let Input::Drain { segments: drained, .. } = &job.input else { unreachable!("only a drain searches") };
         if !job.search.partitions.is_empty() {
             return false;
@@ -101,7 +101,9 @@ impl<D: Disk> Engine<D> {
         let Search { segments: searched, mut found, .. } = std::mem::take(&mut job.search);
         found.sort_unstable();
         // A segment without live records is not read.
-        for (file, segment) in drained.iter().map(|file| (*file, self.segments.get(*file))).filter(|it| it.1.live > 0) {
+        let drained: Vec<u16> = drained.iter().copied().filter(|file| self.segments.get(*file).live > 0).collect();
+        for file in drained {
+            let segment = self.segments.get(file);
             if !searched.contains(&file) {
                 let (layout, all) = (Layout::Frames { sequence: segment.sequence }, SEGMENT_HEADER_BYTES as u64);
                 job.readers.push_back(Reader::new(segment.file.clone(), (file, 0), layout, (all, segment.written)));
@@ -111,8 +113,13 @@ impl<D: Disk> Engine<D> {
             let counting = segment.live - u32::from(segment.has_mark);
             assert!(to - from >= counting as usize, "the search has found every record that counts");
             if segment.damaged {
-                let records = found[from..to].iter().map(|(place, _, hash)| (place.offset(), *hash)).collect();
-                job.readers.push_back(Reader::of_listed(segment.file.clone(), (file, 0), records, segment.written));
+                let (handle, end) = (segment.file.clone(), segment.written);
+                let purged = self.drain_purged(job, file);
+                let records = found[from..to].iter().filter(|(place, ..)| purged.binary_search(place).is_err());
+                let records: VecDeque<_> = records.map(|(place, _, hash)| (place.offset(), *hash)).collect();
+                if !records.is_empty() {
+                    job.readers.push_back(Reader::of_listed(handle, (file, 0), records, end));
+                }
                 continue;
             }
             job.readers.extend(found[from..to].iter().map(|(place, class, _)| {

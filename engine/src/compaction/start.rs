@@ -257,16 +257,16 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether drains go on, sooner or later.
-    pub(super) fn may_drain(&self) -> bool {
+    pub(crate) fn may_drain(&self) -> bool {
         !self.pacing.stopped && !self.pacing.paused && !self.failures.read_only && !self.closing
     }
 
     /// The oldest segments of an instance, up to the first one with a record that waits for its repair: a drain could not let go of it.
-    pub(super) fn drainable(&self, instance: u8) -> impl Iterator<Item = u16> {
+    pub(crate) fn drainable(&self, instance: u8) -> impl Iterator<Item = u16> {
         let sealed = self.logs[usize::from(instance)].sealed.iter().copied();
         sealed.take_while(|file| {
             let segment = self.segments.get(*file);
-            !segment.damaged || segment.live == 0 || !self.damage.is_in_segment(*file)
+            !segment.damaged || segment.live == 0 || !self.waits_for_repair(*file)
         })
     }
 
@@ -320,22 +320,21 @@ impl<D: Disk> Engine<D> {
         records.into()
     }
 
-    /// Ends a drain that has kept its segments, once the records that it could not read are repaired. Compactions then go on.
+    /// Goes on with a drain that has kept its segments, once none of their records waits for its repair. The drain reads
+    /// the records that are left, and lists again those that it cannot read.
     pub(crate) fn resume_kept_drain(&mut self) {
-        let Some(Input::Drain { segments, .. }) = self.pacing.kept_drain.clone() else { return };
-        if segments.iter().any(|file| self.segments.get(*file).live > 0) {
-            // The list of damaged records may have had no room for all.
-            if self.damage.has_room() && !segments.iter().any(|file| self.damage.is_in_segment(*file)) {
-                self.list_undrained(&segments);
-            }
-            return;
-        }
-        let may_begin = self.compaction.is_none() && !self.failures.read_only && !self.closing;
+        let Some(Input::Drain { segments, .. }) = &self.pacing.kept_drain else { return };
+        let left: Vec<u16> = segments.iter().copied().filter(|file| self.segments.get(*file).live > 0).collect();
+        // The list of damaged records may have had no room for all.
+        let waits = left.iter().any(|file| !self.damage.has_room() || self.waits_for_repair(*file));
+        let is_busy = self.compaction.is_some() || self.pacing.tidying || self.now_us < self.pacing.not_before_us;
+        let may_begin = !waits && !is_busy && !self.failures.read_only && !self.closing;
         let Some(input) = self.pacing.kept_drain.take_if(|_| may_begin) else { return };
-        tracing::info!(core = self.config.core, "the damage in the log is repaired: compactions go on");
+        tracing::info!(core = self.config.core, "no record in the log waits for its repair: compactions go on");
+        left.into_iter().for_each(|file| self.segments.get_mut(file).damaged = true);
         self.pacing.stopped = false;
         self.begin(input, VecDeque::new());
-        self.compaction.iter_mut().for_each(|job| job.stage = Stage::Releasing);
+        self.compaction.iter_mut().for_each(|job| job.is_resumed = true);
     }
 
     fn begin(&mut self, input: Input, readers: VecDeque<Reader<D::File>>) {
@@ -367,6 +366,7 @@ impl<D: Disk> Engine<D> {
             sealed_before: (0, 0),
             mark_carried: false,
             has_unjudged: false,
+            is_resumed: false,
             busy: false,
             refused: None,
             read_bytes: 0,

@@ -26,6 +26,8 @@ pub(crate) struct Step<F> {
     pub(crate) read: Option<(F, u64, usize)>,
     /// The file is known to be damaged: blocks that the disk refuses are read as zeros.
     pub(crate) reads_damaged: bool,
+    /// Another file. If the read fails and this file can be read, the disk works and the input has bad blocks.
+    pub(crate) probe: Option<F>,
     pub(crate) writes: Vec<WriteOp<F>>,
     pub(crate) truncates: Vec<(F, u64)>,
     pub(crate) syncs: Vec<F>,
@@ -57,6 +59,7 @@ impl<F> Default for Step<F> {
         Self {
             read: None,
             reads_damaged: false,
+            probe: None,
             writes: Vec::new(),
             truncates: Vec::new(),
             syncs: Vec::new(),
@@ -70,7 +73,7 @@ impl<F: File> Step<F> {
     /// Does it.
     pub(crate) async fn run<D: Disk<File = F>>(mut self, disk: &D) -> StepDone<F> {
         let mut opened = Vec::new();
-        let reads_damaged = self.reads_damaged;
+        let (reads_damaged, probe) = (self.reads_damaged, self.probe.take());
         let Self { read, writes, .. } = &mut self;
         let (read, writes) = (read.take(), std::mem::take(writes));
         let reading = async {
@@ -79,7 +82,9 @@ impl<F: File> Step<F> {
                 Some((file, offset, bytes)) if reads_damaged => {
                     Ok(Some(Fetch { file, offset, bytes }.run().await.bytes))
                 }
-                Some((file, offset, bytes)) => file.read_at(offset, bytes).await.map(Some),
+                Some((file, offset, bytes)) => {
+                    read_past_bad_blocks(Fetch { file, offset, bytes }, probe).await.map(Some)
+                }
             }
         };
         let (read, written) = both(reading, write(disk, writes, &mut opened)).await;
@@ -88,6 +93,18 @@ impl<F: File> Step<F> {
             (Ok(read), Ok(())) => (read, finish(disk, self).await),
         };
         StepDone { read, opened, result }
+    }
+}
+
+/// Reads bad blocks as zeros, which the compaction then finds as damage. A disk that refuses `probe` too is failing as
+/// a whole, perhaps for a short time: that is an error, and says nothing about the records.
+async fn read_past_bad_blocks<F: File>(fetch: Fetch<F>, probe: Option<F>) -> Result<AlignedBuffer, DiskError> {
+    match (fetch.file.read_at(fetch.offset, fetch.bytes).await, probe) {
+        (Err(_), Some(probe)) => {
+            probe.read_at(0, BLOCK_BYTES).await?;
+            Ok(fetch.run().await.bytes)
+        }
+        (result, _) => result,
     }
 }
 

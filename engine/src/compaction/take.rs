@@ -56,6 +56,8 @@ impl<D: Disk> Engine<D> {
             if bytes > 0 {
                 step.read = Some((reader.file.clone(), offset, bytes));
                 step.reads_damaged = reader.is_listed();
+                let other = self.segments.iter().find(|(file, _)| *file != reader.place_file);
+                step.probe = other.map(|(_, segment)| segment.file.clone());
             }
             self.pacing.tokens = self.pacing.tokens.saturating_sub(bytes as u64);
             job.read_bytes += bytes as u64;
@@ -153,7 +155,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Tombstones below this clock hide nothing that a crash could bring back from the log.
-    fn hidden_from(&self, job: &Compaction<D::File>) -> Clock {
+    pub(super) fn hidden_from(&self, job: &Compaction<D::File>) -> Clock {
         if self.pacing.keeps_tombstones {
             return Clock::ZERO;
         }

@@ -1,7 +1,8 @@
 //! A disk in memory, with the faults that real ones have, for tests: everything is a function of the seed.
 //!
 //! What a crash keeps: log writes that have ended; of the one in flight some first sectors; of other writes and of names
-//! that were not synced, any. What can be injected: the n-th call fails, the disk is full, bits flip, files are cut.
+//! that were not synced, any. What can be injected: the n-th call fails, the disk is full, bits flip, files are cut,
+//! blocks cannot be read.
 //!
 //! It can record what is done to it ([`MemoryDisk::record`]); from a recording every image is built that a crash may leave
 //! ([`Replay`]).
@@ -62,6 +63,8 @@ struct Content {
     bytes: Vec<u8>,
     /// What unsynced writes replaced, oldest first: where, what was there, and the length before.
     unsynced: Vec<(usize, Vec<u8>, usize)>,
+    /// Offsets of bytes that cannot be read until they are written again.
+    unreadable: Vec<usize>,
 }
 
 type Shared = Rc<RefCell<Content>>;
@@ -145,7 +148,7 @@ impl State {
     fn new_file(&mut self, bytes: Vec<u8>) -> Shared {
         let id = self.next_file;
         self.next_file += 1;
-        Rc::new(RefCell::new(Content { id, bytes, unsynced: Vec::new() }))
+        Rc::new(RefCell::new(Content { id, bytes, unsynced: Vec::new(), unreadable: Vec::new() }))
     }
 
     fn used(&self) -> u64 {
@@ -175,6 +178,12 @@ impl Content {
             self.bytes.resize(end, 0);
         }
         self.bytes[offset..end].copy_from_slice(bytes);
+        self.unreadable.retain(|at| !(offset..end).contains(at));
+    }
+
+    fn check_readable(&self, offset: usize, bytes: usize) -> Result<(), DiskError> {
+        let is_bad = self.unreadable.iter().any(|at| (offset..offset + bytes).contains(at));
+        if is_bad { Err(DiskError::Io { errno: EIO, what: "read" }) } else { Ok(()) }
     }
 }
 
@@ -307,6 +316,16 @@ impl MemoryDisk {
     pub fn flip_bit(&self, path: &str, offset: usize, bit: u32) {
         self.file(path).borrow_mut().bytes[offset] ^= 1 << (bit % 8);
         self.state.borrow_mut().injected.flipped_bits += 1;
+    }
+
+    /// Lets every read of the block with this byte fail until the block is written again, as with a bad sector.
+    pub fn make_unreadable(&self, path: &str, offset: usize) {
+        self.file(path).borrow_mut().unreadable.push(offset);
+    }
+
+    /// Lets all blocks be read again.
+    pub fn make_readable(&self) {
+        self.state.borrow().names.values().for_each(|file| file.borrow_mut().unreadable.clear());
     }
 
     /// Cuts a file off.

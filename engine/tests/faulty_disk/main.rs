@@ -22,6 +22,7 @@ mod object_crash_images;
 mod objects;
 mod partition_damage;
 mod portions;
+mod repair;
 mod resident;
 mod rules;
 mod scripts;

@@ -65,7 +65,7 @@ impl State {
                 let there = &there[..there.len().min(wanted)];
                 operation.buffer.as_mut_slice()[..there.len()].copy_from_slice(there);
                 let short = DiskError::Short { what: "read", bytes: there.len() as u64, expected: wanted as u64 };
-                if there.len() == wanted { Ok(()) } else { Err(short) }
+                if there.len() == wanted { content.check_readable(operation.offset, wanted) } else { Err(short) }
             }
         };
         Completion { operation: operation.id, result, buffer: operation.buffer }

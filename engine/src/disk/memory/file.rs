@@ -80,7 +80,9 @@ impl File for MemoryFile {
         self.disk.call_waiting("read").await?;
         assert!(offset.is_multiple_of(ALIGNMENT as u64) && bytes.is_multiple_of(ALIGNMENT), "direct I/O is aligned");
         let content = self.content.borrow();
-        let there = content.bytes.get(usize::try_from(offset).expect("small")..).unwrap_or_default();
+        let offset = usize::try_from(offset).expect("small");
+        content.check_readable(offset, bytes)?;
+        let there = content.bytes.get(offset..).unwrap_or_default();
         let mut buffer = AlignedBuffer::with_capacity(bytes);
         buffer.extend_from_slice(&there[..there.len().min(bytes)]);
         Ok(buffer)

@@ -1,0 +1,61 @@
+//! Drains the damaged records of purged keys, which no replica can repair.
+//!
+//! Such a record may hide older records of its key. If it just left the log, a start would take an older one for the
+//! key's value and report nothing. So the drain writes a *placeholder*: a tombstone with the versions that the index
+//! has. The footer of its run tells a start of it, as of any damaged record in a partition's files.
+//!
+//! Invariant: a placeholder lacks its key, so its checksum is wrong and no read gives it out.
+
+use annulus_object::Dot;
+
+use super::Compaction;
+use crate::disk::Disk;
+use crate::engine::Engine;
+use crate::index::{Entry, Place};
+use crate::record::{self, Kind, RecordFields, RecordRef};
+use crate::trees::version_of;
+
+impl<D: Disk> Engine<D> {
+    /// Drains the listed records of purged keys in a segment without reading them. Returns their places, ascending.
+    pub(super) fn drain_purged(&mut self, job: &mut Compaction<D::File>, segment: u16) -> Vec<Place> {
+        let hidden_from = self.hidden_from(job);
+        let purged: Vec<(u16, Entry)> = self.damaged_in_segment(segment).filter(|(_, entry)| entry.is_gone()).collect();
+        for (partition, entry) in &purged {
+            let hides_run = self.partition_files.set(*partition).min_clock().is_some_and(|min| min <= entry.clock);
+            if entry.clock < hidden_from && !hides_run {
+                job.dropped.push((*partition, entry.hash, entry.clock));
+            } else if self.copy(job, &RecordRef::checked_before(&self.placeholder(*partition, entry))).is_err() {
+                // The drain keeps the segment, and is tried again.
+                self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
+            }
+        }
+        let mut places: Vec<Place> = purged.iter().map(|(_, entry)| entry.place).collect();
+        places.sort_unstable();
+        places
+    }
+
+    fn placeholder(&self, partition: u16, entry: &Entry) -> Vec<u8> {
+        let (actor, floor) = version_of(&self.actors, &self.side, partition, entry);
+        // A version above the GC horizon has ended by itself. After a start it must end again: no replica has it.
+        let ends_at_ms = if entry.clock > self.floor(partition) { self.passed_ms } else { 0 };
+        let fields = RecordFields {
+            dot: Dot::new(entry.clock, actor),
+            hash: u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << 56,
+            partition,
+            partition_incarnation: 0,
+            kind: Kind::Tombstone,
+            floor,
+            expires_at_ms: 0,
+            context: self.extra_of(partition, entry).map_or(&[], |extra| extra.context),
+            value_dot: None,
+            ends_at_ms,
+            key: &[],
+            value: &[],
+        };
+        let mut bytes = vec![0; record::encoded_bytes(&fields)];
+        record::encode(&fields, &mut bytes);
+        // A record begins with its checksum.
+        bytes[0] ^= 1;
+        bytes
+    }
+}
