@@ -91,7 +91,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn partitions_damaged(&self) -> u64 {
         let next = |partition: &u16| self.damage.first_partition_from(partition.checked_add(1)?);
         let listed = std::iter::successors(self.damage.first_partition_from(0), next);
-        let in_log_only = listed.filter(|partition| !self.partition_files.set(*partition).damaged).count();
+        let in_log_only = listed.filter(|partition| !self.partition_files.set(*partition).has_bad_bytes()).count();
         self.partition_files.totals().damaged + in_log_only as u64
     }
 
@@ -107,9 +107,34 @@ impl<D: Disk> Engine<D> {
         if place.is_cold() {
             let set = self.partition_files.set_mut(partition);
             (set.damaged, set.is_repaired) = (true, false);
-        } else if !std::mem::replace(&mut self.segments.get_mut(place.file).damaged, true) {
-            self.append_behind_damage(place.file);
+        } else {
+            self.mark_segment_damaged(place.file);
         }
+    }
+
+    fn mark_segment_damaged(&mut self, segment: u16) {
+        if !std::mem::replace(&mut self.segments.get_mut(segment).damaged, true) {
+            self.append_behind_damage(segment);
+        }
+    }
+
+    /// Has a file with bad bytes replaced as soon as none of its records waits for a repair. The index still knows where
+    /// every record lies; a start would have to find them through the damaged headers, footers and lengths.
+    pub(crate) fn schedule_rewrite(&mut self, partition: u16, file: u16) {
+        if file < Place::LOG_FILES {
+            self.mark_segment_damaged(file);
+            self.pacing.empties_through = self.pacing.empties_through.max(self.segments.get(file).sequence);
+        } else {
+            self.partition_files.set_mut(partition).needs_rewrite = true;
+        }
+    }
+
+    /// A segment other than `failing`. If the disk reads it, the disk works and `failing` has bad blocks. Each attempt
+    /// takes the next segment, because a probe may hit a bad block too.
+    pub(crate) fn probe_file(&self, failing: u16, attempt: u64) -> Option<D::File> {
+        let others = || self.segments.iter().filter(|(file, _)| *file != failing);
+        let chosen = usize::try_from(attempt).ok()?.checked_rem(others().count())?;
+        others().nth(chosen).map(|(_, segment)| segment.file.clone())
     }
 
     /// A start takes a damaged last frame for a torn write, and reports nothing. So another frame has to follow.
@@ -183,6 +208,8 @@ impl<D: Disk> Engine<D> {
         }
         if self.partition_files.totals().damaged > 0 {
             self.partitions.hints().for_each(|partition| self.discard_damaged_files(partition));
+            self.pacing.tidies_gone |=
+                self.partition_files.iter().any(|(_, set)| set.needs_rewrite && set.may_compact());
         }
         self.resume_kept_drain();
     }

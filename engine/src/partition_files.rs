@@ -129,6 +129,8 @@ pub(crate) struct Set<F> {
     pub(crate) damaged: bool,
     /// No record that counts is known to be damaged any more: a compaction may replace the files.
     pub(crate) is_repaired: bool,
+    /// The scrub found damage that affects no current record. A start could lose records by it, so a compaction is due.
+    pub(crate) needs_rewrite: bool,
     /// Of the last compaction.
     pub(crate) trail: Trail,
 }
@@ -159,7 +161,7 @@ pub(crate) struct Totals {
 impl Totals {
     fn of<F>(set: &Set<F>) -> Self {
         let (files, runs) = (set.files().count() as u64, set.runs.len() as u64);
-        Self { files, runs, damaged: set.damaged.into(), bytes: set.bytes(), live_bytes: set.live_bytes() }
+        Self { files, runs, damaged: set.has_bad_bytes().into(), bytes: set.bytes(), live_bytes: set.live_bytes() }
     }
 
     fn and(self, other: Self) -> Self {
@@ -191,6 +193,7 @@ impl<F> Default for Set<F> {
             had_to_compact: false,
             damaged: false,
             is_repaired: false,
+            needs_rewrite: false,
             trail: Trail::default(),
         }
     }
@@ -343,6 +346,11 @@ impl<F> Set<F> {
     /// Whether a compaction may take its files. Damaged ones are kept, unless they are repaired, or were given up and need not be read.
     pub(crate) fn may_compact(&self) -> bool {
         !self.is_empty() && (!self.damaged || self.is_repaired || self.must_compact && self.live() == 0)
+    }
+
+    /// Whether a file is known to have damage, in a current record or elsewhere.
+    pub(crate) fn has_bad_bytes(&self) -> bool {
+        self.damaged || self.needs_rewrite
     }
 
     /// The smallest clock of its records.

@@ -7,8 +7,8 @@
 //! One read is under way at a time, in the background; what it brings is checked in a turn. Where a cycle begins follows from
 //! the time of the start, so that a node that restarts often does not read the same part again and again.
 //!
-//! It lists damaged records for their repair (`damage`), and keeps nothing over a restart. A file that is compacted is left to the compaction,
-//! which checks every record itself.
+//! It lists damaged records for their repair and has damaged files replaced (`damage`), and keeps nothing over a restart. A file that is
+//! compacted is left to the compaction, which checks every record itself.
 //!
 //! Invariant: nothing is called damaged that was replaced, or written again, while it was read.
 
@@ -30,7 +30,8 @@ use crate::work::Work;
 pub use self::judge::DamagedPlace;
 pub(crate) use self::walk::{Fetch, Fetched};
 
-/// A read that fails as a whole is tried so many times before its bytes count as lost.
+/// A read that fails as a whole is tried so many times before its bytes count as lost, and for as long as the disk
+/// refuses another file too.
 const TRIES: u32 = 3;
 /// Partitions without files that are passed over in one turn.
 const SLOTS_PER_TURN: usize = 256;
@@ -259,17 +260,22 @@ impl<D: Disk> Engine<D> {
 
     fn fetch(&mut self, fetch: Fetch<D::File>) {
         self.scrub.busy = true;
-        self.work.push_back(Work::scrub(self.disk.clone(), fetch));
+        let tries = self.scrub.tries;
+        let last_try = self.scrub.walk.as_ref().filter(|_| tries >= TRIES - 1);
+        let probe = last_try.and_then(|walk| self.probe_file(walk.target.file, tries.into()));
+        self.work.push_back(Work::scrub(self.disk.clone(), fetch, probe));
     }
 
     /// A read has ended.
     pub(crate) fn on_scrubbed(&mut self, fetched: Fetched) {
-        let Fetched { bytes, error } = fetched;
+        let Fetched { bytes, error, probe_failed } = fetched;
         let scrub = &mut self.scrub;
         scrub.busy = false;
-        scrub.tries = if error.is_some() { scrub.tries + 1 } else { 0 };
-        if let Some(error) = error.filter(|_| scrub.tries < TRIES) {
-            tracing::warn!(core = self.config.core, %error, "the scrub cannot read; it tries again");
+        scrub.tries = if error.is_some() { scrub.tries.saturating_add(1) } else { 0 };
+        if let Some(error) = error.filter(|_| scrub.tries < TRIES || probe_failed) {
+            if scrub.tries.is_power_of_two() {
+                tracing::warn!(core = self.config.core, %error, "the scrub cannot read; it tries again");
+            }
             scrub.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
             return;
         }
@@ -340,6 +346,7 @@ impl<D: Disk> Engine<D> {
             self.list_damaged(suspect.partition, suspect.hash, suspect.place);
             self.mark_file_damaged(suspect.partition, suspect.place);
         }
+        self.schedule_rewrite(target.partition, target.file);
         if self.scrub.findings.note(target, &place) {
             self.counts.scrub_damage += 1;
             tell(self.config.core, &place);
@@ -352,7 +359,7 @@ fn tell(core: u16, place: &DamagedPlace) {
     let (first_partition, last_partition) = place.partitions.unzip();
     let Some((first, last)) = place.hashes else {
         tracing::error!(core, file = %path, offset, bytes, what, first_partition, last_partition,
-            "damage on the disk: no current record is affected, and nothing is lost");
+            "damage on the disk: no current record is affected, and the node replaces the file");
         return;
     };
     let (first_hash, last_hash) = (format!("{first:016x}"), format!("{last:016x}"));

@@ -190,7 +190,7 @@ impl<D: Disk> Engine<D> {
             runs: set.runs().len() as u64,
             file_bytes: set.bytes(),
             live_bytes: set.live_bytes(),
-            damaged: set.damaged || self.damage.is_in_partition(partition),
+            damaged: set.has_bad_bytes() || self.damage.is_in_partition(partition),
         }
     }
 }

@@ -174,7 +174,9 @@ impl<D: Disk> Engine<D> {
     /// The reads of a request have ended.
     pub(crate) fn on_transfer_read(&mut self, mut transfer: Box<Transfer<D::File>>, fetched: Vec<Fetched>) {
         if transfer.reader.is_some() {
-            let Some(Fetched { bytes, error }) = fetched.into_iter().next() else { unreachable!("a piece was read") };
+            let Some(Fetched { bytes, error, .. }) = fetched.into_iter().next() else {
+                unreachable!("a piece was read")
+            };
             if let Some(error) = error {
                 let result = Err(ReadError::Disk(error));
                 return self.events.push_back(Event::Records { token: transfer.token, result });

@@ -19,7 +19,7 @@ enum Kind<D: Disk> {
     Prepare { instance: u8, path: String, bytes: u64 },
     Remove { path: String },
     Compact(Step<D::File>),
-    Scrub(Fetch<D::File>),
+    Scrub { fetch: Fetch<D::File>, probe: Option<D::File> },
     Transfer(Box<Transfer<D::File>>, Vec<Fetch<D::File>>),
     Snapshot { id: u64, step: snapshot::Step<D::File> },
     Low { directory: String, low: StoredLow },
@@ -62,8 +62,8 @@ impl<D: Disk> Work<D> {
         Self { disk, kind: Kind::Compact(step) }
     }
 
-    pub(crate) fn scrub(disk: D, fetch: Fetch<D::File>) -> Self {
-        Self { disk, kind: Kind::Scrub(fetch) }
+    pub(crate) fn scrub(disk: D, fetch: Fetch<D::File>, probe: Option<D::File>) -> Self {
+        Self { disk, kind: Kind::Scrub { fetch, probe } }
     }
 
     /// Reads for a transfer, side by side.
@@ -92,7 +92,7 @@ impl<D: Disk> Work<D> {
                 Done::Removed { path, result }
             }
             Kind::Compact(step) => Done::Compacted(step.run(&disk).await),
-            Kind::Scrub(fetch) => Done::Scrubbed(fetch.run().await),
+            Kind::Scrub { fetch, probe } => Done::Scrubbed(fetch.run_after_probe(probe).await),
             Kind::Transfer(transfer, reads) => {
                 Done::Transferred(transfer, join::all(reads.into_iter().map(Fetch::run).collect()).await)
             }

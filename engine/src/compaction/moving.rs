@@ -171,8 +171,9 @@ impl<D: Disk> Engine<D> {
                     assert!(first > 0, "the newest run of a set replaces all others");
                     step.removes.extend(set.remove_below(first).into_iter().map(|file| file.path));
                     // Every record that counts was read: the damage goes with the old files.
-                    set.is_repaired = false;
-                    if std::mem::take(&mut set.damaged) {
+                    let had_bad_bytes = set.has_bad_bytes();
+                    (set.damaged, set.is_repaired, set.needs_rewrite) = (false, false, false);
+                    if had_bad_bytes {
                         tracing::info!(
                             core = self.config.core,
                             partition,

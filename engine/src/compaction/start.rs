@@ -221,7 +221,9 @@ impl<D: Disk> Engine<D> {
             file_bytes: set.bytes(),
             garbage_bytes: set.garbage_bytes(replayed_from),
             is_gone: tidies_gone
-                && (set.must_compact || has_enough_gone(partition, set) && !set.is_held(replayed_from)),
+                && (set.must_compact
+                    || set.needs_rewrite
+                    || has_enough_gone(partition, set) && !set.is_held(replayed_from)),
             // A record of siblings stays for those that came later, with the older ones in it: once is enough.
             is_flushed: mark
                 .is_some_and(|mark| set.flushed_to < mark && set.min_clock().is_some_and(|min| min <= mark)),
@@ -298,7 +300,7 @@ impl<D: Disk> Engine<D> {
                 let ranges: VecDeque<_> = runs.map(|run| (run.trailer.run_start, run.trailer.footer_start())).collect();
                 if let (Some((from, _)), Some((_, end))) = (ranges.front().copied(), ranges.back().copied()) {
                     let (file, place) = (file.file.clone(), (place_file, *partition));
-                    readers.push_back(match set.damaged {
+                    readers.push_back(match set.has_bad_bytes() {
                         true => Reader::of_listed(file, place, self.records_in(*partition, place_file), end),
                         false => Reader::new(file, place, Layout::Records { ranges }, (from, end)),
                     });

@@ -24,8 +24,6 @@ pub(crate) struct WriteOp<F> {
 /// The operations of a step, in the order of the fields. The read runs beside the writes.
 pub(crate) struct Step<F> {
     pub(crate) read: Option<(F, u64, usize)>,
-    /// The file is known to be damaged: blocks that the disk refuses are read as zeros.
-    pub(crate) reads_damaged: bool,
     /// Another file. If the read fails and this file can be read, the disk works and the input has bad blocks.
     pub(crate) probe: Option<F>,
     pub(crate) writes: Vec<WriteOp<F>>,
@@ -58,7 +56,6 @@ impl<F> Default for Step<F> {
     fn default() -> Self {
         Self {
             read: None,
-            reads_damaged: false,
             probe: None,
             writes: Vec::new(),
             truncates: Vec::new(),
@@ -73,15 +70,12 @@ impl<F: File> Step<F> {
     /// Does it.
     pub(crate) async fn run<D: Disk<File = F>>(mut self, disk: &D) -> StepDone<F> {
         let mut opened = Vec::new();
-        let (reads_damaged, probe) = (self.reads_damaged, self.probe.take());
+        let probe = self.probe.take();
         let Self { read, writes, .. } = &mut self;
         let (read, writes) = (read.take(), std::mem::take(writes));
         let reading = async {
             match read {
                 None => Ok(None),
-                Some((file, offset, bytes)) if reads_damaged => {
-                    Ok(Some(Fetch { file, offset, bytes }.run().await.bytes))
-                }
                 Some((file, offset, bytes)) => {
                     read_past_bad_blocks(Fetch { file, offset, bytes }, probe).await.map(Some)
                 }

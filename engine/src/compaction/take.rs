@@ -55,9 +55,7 @@ impl<D: Disk> Engine<D> {
             let (offset, bytes) = reader.wanted(self.read_portion());
             if bytes > 0 {
                 step.read = Some((reader.file.clone(), offset, bytes));
-                step.reads_damaged = reader.is_listed();
-                let other = self.segments.iter().find(|(file, _)| *file != reader.place_file);
-                step.probe = other.map(|(_, segment)| segment.file.clone());
+                step.probe = self.probe_file(reader.place_file, self.counts.compactions_failed);
             }
             self.pacing.tokens = self.pacing.tokens.saturating_sub(bytes as u64);
             job.read_bytes += bytes as u64;
@@ -262,7 +260,7 @@ impl<D: Disk> Engine<D> {
         let limit = self.config.limits.partition_file_bytes_max;
         let (cluster_id, node) = (self.config.cluster_id, self.actor.node());
         let set = self.partition_files.set_mut(partition);
-        let appends = !matches!(job.input, Input::Sets { .. }) && !is_second && !set.damaged;
+        let appends = !matches!(job.input, Input::Sets { .. }) && !is_second && !set.has_bad_bytes();
         if let Some((place_file, newest)) = set.newest_file().filter(|(_, newest)| appends && newest.bytes < limit) {
             let last = set.runs().last().map(|run| run.trailer.end());
             assert_eq!(last, Some(newest.bytes), "the next run is written behind the newest one");

@@ -226,9 +226,21 @@ pub(crate) struct Fetched {
     pub(crate) bytes: AlignedBuffer,
     /// Nothing at all could be read: that says more of the disk than of the bytes.
     pub(crate) error: Option<DiskError>,
+    /// The disk refused another file, so nothing was read: it fails as a whole, perhaps for a short time.
+    pub(crate) probe_failed: bool,
 }
 
 impl<F: File> Fetch<F> {
+    /// Reads only if the disk gives the first block of `probe`.
+    pub(crate) async fn run_after_probe(self, probe: Option<F>) -> Fetched {
+        if let Some(probe) = probe
+            && let Err(error) = probe.read_at(0, BLOCK_BYTES).await
+        {
+            return Fetched { bytes: AlignedBuffer::default(), error: Some(error), probe_failed: true };
+        }
+        self.run().await
+    }
+
     /// Reads; where that fails, block by block, because a disk that has lost a sector refuses all that was asked for with it.
     pub(crate) async fn run(self) -> Fetched {
         let Self { file, offset, bytes } = self;
@@ -250,6 +262,6 @@ impl<F: File> Fetch<F> {
         };
         // A file may have been cut.
         out.resize_zeroed(bytes);
-        Fetched { bytes: out, error }
+        Fetched { bytes: out, error, probe_failed: false }
     }
 }

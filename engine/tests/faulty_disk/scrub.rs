@@ -80,6 +80,15 @@ fn unreadable(node: &mut Node) -> Vec<(u64, u16)> {
     failing
 }
 
+/// The node gets rid of the damage by itself: a start reports nothing, and has every key.
+fn expect_clean_start(node: &mut Node) {
+    turns(node, 200);
+    assert_eq!(node.cores[0].statistics().partitions_damaged, 0);
+    node.kill_and_start();
+    assert_eq!(node.cores[0].recovery().corruption, []);
+    node.known_keys().iter().for_each(|key| node.check(key));
+}
+
 fn only_place(status: &ScrubStatus) -> &DamagedPlace {
     assert_eq!((status.damage, status.places.len()), (1, 1), "{status:?}");
     &status.places[0]
@@ -116,10 +125,12 @@ fn every_flip_of_a_record_is_found_and_tells_what_is_lost() {
         let place = only_place(&status).clone();
         assert_eq!((&place.path, place.offset, place.what), (&path, offset, "a record"));
         assert_eq!(place.partitions, Some((partition, partition)));
+        turns(&mut node, 200);
         let is_damaged = node.cores[0].partition_status(partition).damaged;
         if place.keys == 0 {
             garbage += 1;
             assert!(place.hashes.is_none() && !is_damaged);
+            expect_clean_start(&mut node);
         } else {
             counted += 1;
             assert!(is_damaged && (place.keys, place.hashes) == (1, Some((hash, hash))));
@@ -129,7 +140,7 @@ fn every_flip_of_a_record_is_found_and_tells_what_is_lost() {
             assert_eq!((of, place.hashes), (partition, Some((hash, hash))));
         }
         let again = scrub(&mut node);
-        assert_eq!(again.damage, 1, "one place, however often it is met");
+        assert_eq!(again.damage, place.keys, "one place, however often it is met; none once the file is replaced");
     }
     assert!(counted > 3 && garbage > 3, "{counted} counted, {garbage} were garbage");
 }
@@ -152,15 +163,15 @@ fn flips_beside_the_records_are_found_and_cost_no_key() {
             assert_eq!((&place.path, place.what, place.keys), (&path, what, 0));
             assert!((place.offset..place.offset + place.bytes).contains(&offset));
             assert_eq!(place.partitions, Some((partition, partition)));
-            assert!(!node.cores[0].partition_status(partition).damaged, "a compaction writes it anew");
-            assert!(unreadable(&mut node).is_empty());
+            expect_clean_start(&mut node);
+            assert!(!node.disk.paths().contains(&path), "a compaction replaces the file");
         }
     }
 }
 
 #[test]
 fn every_flip_of_a_sealed_segment_is_found() {
-    let (mut found, mut lost) = (0, 0);
+    let (mut found, mut lost, mut harmless) = (0, 0, std::collections::BTreeSet::new());
     for seed in 0..40 {
         let mut node = filled(seed % 2);
         let mut random = Random(seed);
@@ -180,8 +191,34 @@ fn every_flip_of_a_sealed_segment_is_found() {
         found += 1;
         lost += place.keys;
         assert_eq!(place.keys == 0, place.hashes.is_none());
+        if place.keys == 0 {
+            harmless.insert(place.what);
+            expect_clean_start(&mut node);
+        }
     }
-    assert!(found > 5 && lost > 0, "{found} found, {lost} keys");
+    assert!(found > 5 && lost > 0 && harmless.len() == 2, "{found} found, {lost} keys, {harmless:?}");
+}
+
+#[test]
+fn a_rewrite_counts_as_damage_until_it_is_done() {
+    let mut node = filled(0);
+    let (path, _) = partition_paths(&node)[0].clone();
+    node.disk.make_unreadable(&path, 0);
+    node.cores[0].let_compaction_run(false);
+    assert_eq!(only_place(&scrub(&mut node)).keys, 0);
+    assert_eq!(node.cores[0].statistics().partitions_damaged, 1);
+    node.cores[0].let_compaction_run(true);
+    expect_clean_start(&mut node);
+}
+
+#[test]
+fn a_disk_that_fails_for_a_while_is_no_damage() {
+    let mut node = filled(0);
+    node.disk.fail_call(Some(node.disk.calls()), true);
+    node.cores[0].scrub_now();
+    turns(&mut node, 2000);
+    node.disk.fail_call(None, false);
+    assert_eq!((scrub(&mut node).damage, node.cores[0].statistics().partitions_damaged), (0, 0));
 }
 
 #[test]
