@@ -197,3 +197,11 @@ fn an_endpoint_where_nobody_is_or_somebody_else() {
     assert!(code == 1 && said.contains("it closed the connection"), "{said}");
     other.join().expect("it served both");
 }
+
+#[test]
+fn a_check_gives_up_on_a_frozen_node() {
+    // As with a frozen process, the kernel accepts the connection and nothing is ever sent.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let (code, said) = failed(admin(listener.local_addr().expect("it is bound").port(), "status --check"));
+    assert!(code == 1 && said.contains("nothing came for 4 s"), "{said}");
+}

@@ -14,8 +14,10 @@ use super::value::Value;
 /// How long connecting may take, for each address of the host.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
 /// How long the node may be silent before it has answered.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(60);
-/// And when it does something that takes as long as its disk needs to copy the log.
+pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(60);
+/// The same for `status --check`: a monitor has to learn soon that the node is frozen.
+pub(super) const CHECK_PATIENCE: Duration = Duration::from_secs(4);
+/// The same when the node does something that takes as long as its disk needs to copy the log.
 const LONG_PATIENCE: Duration = Duration::from_secs(6 * 3600);
 /// Between two looks at how far that has come.
 const WATCH_EVERY: Duration = Duration::from_secs(5);
@@ -31,11 +33,11 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Connects to `HOST:PORT`, by whichever of the host's addresses answers.
-    pub fn connect(endpoint: &str) -> Result<Self, AdminError> {
-        let stream = connect(endpoint);
+    /// Connects to `HOST:PORT`, by whichever of the host's addresses answers. The node may be silent for `patience`.
+    pub fn connect(endpoint: &str, patience: Duration) -> Result<Self, AdminError> {
+        let stream = connect(endpoint, patience);
         let stream = stream.map_err(|error| AdminError::Connect { endpoint: endpoint.to_owned(), error })?;
-        Ok(Self { endpoint: endpoint.to_owned(), stream, patience: ANSWER_PATIENCE, received: Vec::new() })
+        Ok(Self { endpoint: endpoint.to_owned(), stream, patience, received: Vec::new() })
     }
 
     /// Lets what is asked next take long.
@@ -107,13 +109,13 @@ impl Client {
     }
 }
 
-fn connect(endpoint: &str) -> io::Result<TcpStream> {
+fn connect(endpoint: &str, patience: Duration) -> io::Result<TcpStream> {
     let mut last = io::Error::other("the host has no address");
     for address in endpoint.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, CONNECT_PATIENCE) {
+        match TcpStream::connect_timeout(&address, CONNECT_PATIENCE.min(patience)) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(ANSWER_PATIENCE))?;
-                stream.set_write_timeout(Some(ANSWER_PATIENCE))?;
+                stream.set_read_timeout(Some(patience))?;
+                stream.set_write_timeout(Some(patience))?;
                 return Ok(stream);
             }
             Err(error) => last = error,
