@@ -135,7 +135,7 @@ impl Running {
         let silent = || node.view.get().active().filter(|member| !member.is_up).count();
         while silent() > 0 && node.phase() == Phase::Loading {
             if Instant::now() >= deadline {
-                tracing::warn!(silent = silent(), "the node serves, although not every member answers");
+                tracing::info!(silent = silent(), "the node serves; not every member has answered yet");
                 return;
             }
             std::thread::sleep(HEARING_LOOK);

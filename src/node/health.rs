@@ -39,7 +39,7 @@ impl Fault {
     /// What follows the member's name in a sentence.
     pub(crate) fn predicate(self) -> &'static str {
         match self {
-            Self::Unresponsive => "answers gossip but no requests: check that TCP passes between the nodes",
+            Self::Unresponsive => "answers no requests: check that it runs, and that TCP passes between the nodes",
             Self::CoreHangs => "has a core that hangs: read its log, and restart it",
             Self::RefusesWrites => "refuses writes: its disk or memory is full, or its disk fails",
             Self::Damaged => "has damaged data that is not repaired yet",

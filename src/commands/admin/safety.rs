@@ -156,6 +156,10 @@ fn awaits_restore(member: &MemberView) -> bool {
     member.announced.as_ref().is_some_and(Announced::awaits_restore)
 }
 
+fn how_to_bring_back(member: &MemberView) -> &'static str {
+    if awaits_restore(member) { "restore it" } else { "start it" }
+}
+
 /// The members of a restored cluster whose snapshots are neither in nor given up.
 fn not_restored(view: &ClusterView) -> Option<String> {
     let missing: Vec<NodeId> =
@@ -190,12 +194,11 @@ fn what_is_remembered(view: &ClusterView, (now_ms, deleted): (u64, u64)) -> Opti
     let missed = forgetting_waits_for(view);
     let first = missed.first().filter(|_| deleted > 0)?;
     let megabytes = (deleted * DELETED_KEY_BYTES).div_ceil(1_000_000);
+    let (name, bring_back) = (name_of(view, first.node), how_to_bring_back(first));
     let way_out = match first.role {
-        Role::Removed => format!("start it, or: annulus admin forget {}", name_of(view, first.node)),
-        Role::Leaving => {
-            format!("start it, or once it shows as removed: annulus admin forget {}", name_of(view, first.node))
-        }
-        _ => "start it".to_owned(),
+        Role::Removed => format!("{bring_back}, or: annulus admin forget {name}"),
+        Role::Leaving => format!("{bring_back}, or once it shows as removed: annulus admin forget {name}"),
+        _ => bring_back.to_owned(),
     };
     Some(format!(
         "{deleted} deleted keys (about {megabytes} MB on this node) are remembered because {}: {way_out}.",
@@ -219,15 +222,17 @@ fn what_helps(view: &ClusterView) -> Option<String> {
 fn what_completes(view: &ClusterView) -> String {
     // Nobody is whole before it was compared with whoever may have what others lack.
     let is_gone = |member: &&MemberView| member.role == Role::Removed && member.silent_since_ms.is_some();
-    if let Some(gone) = view.members.iter().find(is_gone).map(|member| name_of(view, member.node)) {
+    if let Some(member) = view.members.iter().find(is_gone) {
+        let (gone, bring_back) = (name_of(view, member.node), how_to_bring_back(member));
         return format!(
-            "{gone} was removed and may have what others lack: start it, or give that up: annulus admin forget {gone}."
+            "{gone} was removed and may have what others lack: {bring_back}, or give that up: annulus admin forget {gone}."
         );
     }
     let wait = "The nodes that answer complete each other: wait.";
-    match view.members.iter().find(|member| is_missed(member)).map(|member| name_of(view, member.node)) {
-        Some(away) => {
-            format!("{wait} What that does not mend waits for {away}: start it, or: annulus admin remove {away}.")
+    match view.members.iter().find(|member| is_missed(member)) {
+        Some(member) => {
+            let (away, bring_back) = (name_of(view, member.node), how_to_bring_back(member));
+            format!("{wait} What that does not mend waits for {away}: {bring_back}, or: annulus admin remove {away}.")
         }
         None => wait.to_owned(),
     }
@@ -353,6 +358,9 @@ mod tests {
         let expected = "50000 deleted keys (about 7 MB on this node) are remembered because 10.0.0.4:7379 has not answered for 12 min: \
                         start it.";
         assert!(line(&view).contains(expected), "{}", line(&view));
+        let mut restored = view.clone();
+        restored.members[3].announced = view.members[3].announced.as_ref().map(Announced::awaiting_restore);
+        assert!(line(&restored).contains("has not answered for 12 min: restore it."), "{}", line(&restored));
         view.members[3].role = Role::Removed;
         assert!(line(&view).contains("start it, or: annulus admin forget 10.0.0.4:7379."), "{}", line(&view));
         let left = example::view(1, 1, 64, 3, &view.members);
