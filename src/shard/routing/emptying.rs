@@ -8,6 +8,7 @@
 //! Everything goes at once only from database 0, which is nearly always the only one. Each core that is alone decides that for itself, and
 //! the members of a cluster do so together ([`annulus_cluster::flushing`]). Otherwise each key is deleted as by a client, so that its other
 //! owners learn of it. One owner may lack a key, so the walk is made once for each seat. What somebody writes meanwhile may stay.
+//! Deletes that end in doubt are repeated: during a rebalance a long walk nearly always meets a change of acceptors.
 //!
 //! Invariant: nothing else of the client runs beside it, so its earlier writes are deleted, and its later ones are not.
 
@@ -35,7 +36,10 @@ use crate::shard::core::{Core, Lone};
 use crate::shard::execution::request::{ReplyTo, Request};
 use crate::shard::links::Links;
 
-/// See the module.
+/// How often the deletes of one step are repeated while they end in doubt.
+const REPEATS_MAX: u8 = 3;
+
+/// A FLUSHDB in progress.
 pub struct Emptying {
     to: ReplyTo,
     protocol: Protocol,
@@ -46,6 +50,9 @@ pub struct Emptying {
     seat: usize,
     /// Those owners, and the number of the view that names them.
     coverage: Option<(u64, Arc<Coverage>)>,
+    /// The last SCAN reply, and how often its keys were deleted again.
+    found: Vec<u8>,
+    repeats: u8,
 }
 
 /// What it waits for.
@@ -78,8 +85,8 @@ impl<D: Disk> Dispatch<'_, D> {
         let client = &self.requester.client;
         let (protocol, mut asker) = client.reply_as();
         asker.consistency.attributes = false;
-        let emptying =
-            Emptying { to, protocol, asker, database: client.database, step: Step::Begins, seat: 0, coverage: None };
+        let (database, step, found) = (client.database, Step::Begins, Vec::new());
+        let emptying = Emptying { to, protocol, asker, database, step, seat: 0, coverage: None, found, repeats: 0 };
         let number = self.routing.emptyings.insert(emptying);
         self.requester.run_alone(Lone::Emptying(number));
         self.core.begin(self.requester.begin_alone());
@@ -95,7 +102,12 @@ impl Routing {
         number: u32,
         reply: &[u8],
     ) -> Option<(ReplyTo, Vec<u8>)> {
-        let Emptying { database, step, .. } = *self.emptyings.get_mut(number);
+        let emptying = self.emptyings.get_mut(number);
+        let Emptying { database, step, .. } = *emptying;
+        if reply.starts_with(b"-INDOUBT ") && matches!(step, Step::Deletes(_)) && emptying.repeats < REPEATS_MAX {
+            emptying.repeats += 1;
+            return self.delete_found(core, links, number);
+        }
         if reply.first() == Some(&b'-') {
             return Some(self.end_emptying(number, reply));
         }
@@ -104,17 +116,8 @@ impl Routing {
             Step::AtOnce if reply == b":0\r\n" || reply == writer::OK => Some(self.end_emptying(number, writer::OK)),
             Step::Begins | Step::AtOnce => self.find_next(core, links, number, Position::at(0)),
             Step::Finds => {
-                let mut parts = array_items(reply).into_iter().flatten();
-                let cursor =
-                    parts.next().and_then(read_bulk).and_then(|cursor| str::from_utf8(cursor).ok()?.parse().ok());
-                let cursor: u64 = cursor.expect("a walk ends with a cursor");
-                let keys: Vec<&[u8]> =
-                    parts.next().and_then(array_items).into_iter().flatten().filter_map(read_bulk).collect();
-                let next = (cursor != 0).then(|| {
-                    let position = Position::from_cursor(cursor, core.map.partitions(), CursorForm::Client);
-                    position.expect("a walk goes on at a partition that there is")
-                });
-                self.delete(core, links, number, &keys, next)
+                (emptying.found, emptying.repeats) = (reply.to_vec(), 0);
+                self.delete_found(core, links, number)
             }
             Step::Deletes(Some(next)) => self.find_next(core, links, number, next),
             Step::Deletes(None) => {
@@ -192,16 +195,18 @@ impl Routing {
         self.begin_walk(core, links, walk)
     }
 
-    /// Deletes keys, and goes on.
-    fn delete(
-        &mut self,
-        core: &mut Core,
-        links: &mut Links,
-        number: u32,
-        keys: &[&[u8]],
-        next: Option<Position>,
-    ) -> Option<(ReplyTo, Vec<u8>)> {
+    /// Deletes the keys of the last SCAN reply.
+    fn delete_found(&mut self, core: &mut Core, links: &mut Links, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
         let emptying = self.emptyings.get_mut(number);
+        let found = emptying.found.clone();
+        let mut parts = array_items(&found).into_iter().flatten();
+        let cursor = parts.next().and_then(read_bulk).and_then(|cursor| str::from_utf8(cursor).ok()?.parse().ok());
+        let cursor: u64 = cursor.expect("a walk ends with a cursor");
+        let keys: Vec<&[u8]> = parts.next().and_then(array_items).into_iter().flatten().filter_map(read_bulk).collect();
+        let next = (cursor != 0).then(|| {
+            let position = Position::from_cursor(cursor, core.map.partitions(), CursorForm::Client);
+            position.expect("a walk goes on at a partition that there is")
+        });
         emptying.step = Step::Deletes(next);
         let (protocol, asker, database) = (emptying.protocol, emptying.asker, emptying.database);
         if keys.is_empty() {

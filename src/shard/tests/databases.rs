@@ -201,6 +201,25 @@ fn every_node_of_a_cluster_serves_every_database() {
     assert!(said[0].starts_with("-ERR FLUSHALL needs every member") && said[1] == "+PONG|", "{said:?}");
 }
 
+#[test]
+fn flushdb_repeats_deletes_that_end_in_doubt() {
+    let counters = |fleet: &Fleet, node: usize| fleet.nodes[node].cores[0].shard.execution.protocol_counters();
+    let accepts = |fleet: &Fleet| (0..3).map(|node| counters(fleet, node).puts).sum::<u64>();
+    let run_until = |fleet: &mut Fleet, holds: &dyn Fn(&Fleet) -> bool| {
+        assert!((0..10_000).any(|_| (fleet.turn(), holds(fleet)).1));
+    };
+    let mut fleet = Fleet::new(3, 1);
+    let at = (0, fleet.nodes[0].connect(0));
+    assert_eq!(fleet.ask(at, "SELECT 5; INCR a"), ["+OK|", ":1|"]);
+    let before = accepts(&fleet);
+    fleet.nodes[0].say(at.1, "FLUSHDB");
+    run_until(&mut fleet, &|fleet| accepts(fleet) > before);
+    fleet.silent.extend([1, 2]);
+    run_until(&mut fleet, &|fleet| counters(fleet, 0).in_doubt > 0);
+    fleet.silent.clear();
+    assert_eq!(fleet.ask(at, "DBSIZE"), ["+OK|", ":0|"]);
+}
+
 /// Many programs send SELECT and do not look at the answer.
 #[test]
 fn a_member_that_is_not_upgraded_keeps_everybody_in_database_0() {
