@@ -91,6 +91,8 @@ impl Lookup {
 pub(super) struct Names {
     asks: SyncSender<Question>,
     answers: Receiver<Answer>,
+    /// A name whose lookups time out must not fill the queue.
+    pending: Vec<Wanted>,
 }
 
 impl Names {
@@ -106,17 +108,21 @@ impl Names {
                 control.ring();
             }
         })?;
-        Ok(Self { asks, answers })
+        Ok(Self { asks, answers, pending: Vec::new() })
     }
 
-    /// Asks, unless too many questions wait.
-    pub(super) fn ask(&self, wanted: Wanted, host: &str, port: u16) {
-        let _ = self.asks.try_send(Question { wanted, host: host.to_owned(), port });
+    /// Asks, unless the same question or too many others wait.
+    pub(super) fn ask(&mut self, wanted: Wanted, host: &str, port: u16) {
+        if !self.pending.contains(&wanted)
+            && self.asks.try_send(Question { wanted, host: host.to_owned(), port }).is_ok()
+        {
+            self.pending.push(wanted);
+        }
     }
 
     /// The next answer.
-    pub(super) fn next(&self) -> Option<Answer> {
-        self.answers.try_recv().ok()
+    pub(super) fn next(&mut self) -> Option<Answer> {
+        self.answers.try_recv().ok().inspect(|(answered, _)| self.pending.retain(|wanted| wanted != answered))
     }
 }
 
@@ -149,11 +155,13 @@ mod tests {
         assert_eq!(resolve("127.0.0.1", 7, true), Ok("127.0.0.1:7".parse().unwrap()));
         assert_eq!(resolve("127.0.0.1", 7, false), Err("127.0.0.1 has no IPv6 address".to_owned()));
         let (sender, inbox) = crate::node::control_inbox::channel().unwrap();
-        let names = Names::start(sender, true).unwrap();
-        names.ask(Wanted::Seed(3), "localhost", 9);
+        let mut names = Names::start(sender, true).unwrap();
+        (0..2 * ASKED_MAX).for_each(|_| names.ask(Wanted::Seed(3), "localhost", 9));
+        assert_eq!(names.pending, [Wanted::Seed(3)]);
         let mut polled = [rustix::event::PollFd::from_borrowed_fd(inbox.bell(), rustix::event::PollFlags::IN)];
         rustix::event::poll(&mut polled, None).unwrap();
         assert_eq!(names.next(), Some((Wanted::Seed(3), Ok(vec!["127.0.0.1:9".parse().unwrap()]))));
+        assert!(names.pending.is_empty());
     }
 
     #[test]

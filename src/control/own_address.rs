@@ -5,8 +5,8 @@
 //!
 //! 1. An address at which datagrams arrive is kept.
 //! 2. While none arrive, the name is looked up again and again, and the node follows it.
-//! 3. If that address has never worked, the node takes the one at which another member's knock has reached it. A newcomer, at which
-//!    nobody knocks, tries its local address in turns.
+//! 3. If that address has never worked, or not for a long time, the node takes the one at which another member's join probe has
+//!    reached it. A newcomer, which no member probes, tries its local address in turns.
 //!
 //! Invariant: the address is never a wildcard.
 
@@ -23,6 +23,8 @@ use crate::node::announced::announced;
 
 /// A member receives about two datagrams a second. After so long without one, its address is in doubt.
 const SILENCE_US: u64 = 3_000_000;
+/// An address that has worked is given up when members have reached the node only at another one for so long.
+const DEAD_US: u64 = 30_000_000;
 /// A newcomer that nobody has reached tries each address for so long.
 const TRIAL_US: u64 = 10_000_000;
 
@@ -116,7 +118,9 @@ impl OwnAddress {
             self.proven = Some(current);
         }
         let addresses = self.lookup.addresses();
-        let is_good = works(now_us, arrivals) || (self.proven == Some(current) && addresses.contains(&current));
+        let is_dead = arrivals.knock.is_some_and(|(_, at_us)| now_us >= at_us + DEAD_US);
+        let is_proven = self.proven == Some(current) && addresses.contains(&current) && !is_dead;
+        let is_good = works(now_us, arrivals) || is_proven;
         // The lookup of the start stands until one of the running node succeeds.
         let is_unjudged =
             addresses.is_empty() && (self.is_translated && self.lookup.is_pending() || self.is_usable(current));
@@ -244,14 +248,14 @@ mod tests {
     }
 
     #[test]
-    fn a_knock_replaces_only_an_address_that_has_never_worked() {
+    fn the_address_of_a_join_probe_replaces_one_that_has_worked_only_after_a_long_time() {
         let (wrong, right) = (at("10.0.0.99"), at("192.0.2.7"));
         let knocked = Arrivals { last_us: None, knock: Some((right, SECOND)) };
         let mut own = named("10.0.0.3", &["10.0.0.99"]);
         assert_eq!([2, 5].map(|second| own.choose(second * SECOND, wrong, knocked, false)), [wrong, right]);
         assert_eq!(own.choose(60 * SECOND, right, SILENT, false), right);
         let (mut own, knocked) = (named("10.0.0.3", &["10.0.0.99"]), Arrivals { last_us: Some(0), ..knocked });
-        assert_eq!([2, 60].map(|second| own.choose(second * SECOND, wrong, knocked, false)), [wrong; 2]);
+        assert_eq!([2, 30, 31].map(|second| own.choose(second * SECOND, wrong, knocked, false)), [wrong, wrong, right]);
     }
 
     #[test]
