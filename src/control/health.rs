@@ -3,18 +3,23 @@
 //! A report takes the TCP links of the data plane, so its arrival shows more than gossip over UDP can. It also carries the
 //! watermarks of `rollback`. Members below protocol version 7 send none, and count while requests reach them.
 //!
-//! Invariant: no request goes to a member until both nodes have checked each other's watermarks.
+//! Invariant: no request goes to a member until both nodes have checked each other's watermarks, and this node knows of
+//! every FLUSHALL that the member has reported. A restored node would otherwise serve flushed keys until gossip reaches it.
 
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use annulus_cluster::control_message::write_health;
+use annulus_cluster::flushing::dead_to;
 use annulus_cluster::holdings::HEALTH_SINCE_VERSION;
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::membership::Role;
 use annulus_cluster::mutation::{Mutation, mutated};
 use annulus_cluster::node::NodeEffect;
+use annulus_cluster::route::Routes;
+use annulus_object::Clock;
 
 use super::rollback::{Watermark, Watermarks};
 use super::{Control, Host};
@@ -38,13 +43,17 @@ struct Peer {
     condition: Option<Condition>,
     /// This node's mark as that member has told it last.
     told: Watermark,
+    /// The last FLUSHALL that it has reported.
+    flushed: Clock,
     /// Both nodes have checked each other since requests last avoided it.
     is_checked: bool,
-    /// Its generation in gossip, which changes when it restarts.
-    generation: Option<u32>,
+    /// Its generation and address in gossip. One of them changes when another process takes over.
+    process: Option<(u32, SocketAddr)>,
     /// The routes have it as up.
     is_routed: bool,
     is_report_due: bool,
+    /// Its present process has sent a report, so it reads one, even if the map still has its older version.
+    has_reported: bool,
 }
 
 /// The state of the reports.
@@ -61,7 +70,8 @@ pub(super) struct Reports {
     /// As it was reported last.
     own: Condition,
     /// The members for which this node had hints a period ago. A hint that is handed over sooner is no fault.
-    had_hints_for: Vec<NodeId>,
+    /// `None` until the cores have counted the hints that they have found at the start, which may be old.
+    had_hints_for: Option<Vec<NodeId>>,
     pub(super) health: Health,
 }
 
@@ -109,6 +119,7 @@ impl<H: Host> Control<H> {
             *seen = report.own;
         }
         peer.is_report_due |= report.wants_reply || !passes;
+        (peer.has_reported, peer.flushed) = (true, report.flushed);
         (peer.reported_us, peer.told, peer.condition) = (now_us, report.seen, Some(report.condition));
     }
 
@@ -150,18 +161,22 @@ impl<H: Host> Control<H> {
     fn sends_reports(&self, node: NodeId) -> bool {
         let announced = self.control.map().get(node).and_then(|entry| entry.announced());
         announced.is_some_and(|announced| announced.version >= HEALTH_SINCE_VERSION)
+            || self.reports.peers.get(&node).is_some_and(|peer| peer.has_reported)
     }
 
     fn route_to_checked_members(&mut self) {
         let mut peers = std::mem::take(&mut self.reports.peers);
         for member in self.control.detector().members() {
             let Some(peer) = peers.get_mut(&member.node()) else { continue };
-            if peer.generation.replace(member.generation()).is_some_and(|before| before != member.generation()) {
-                (peer.is_checked, peer.is_report_due) = (false, true);
+            let process = (member.generation(), member.address());
+            if peer.process.replace(process).is_some_and(|before| before != process) {
+                (peer.is_checked, peer.is_report_due, peer.has_reported) = (false, true, false);
             }
         }
         for (&node, peer) in &mut peers {
-            let up = self.control.is_up(node) && (peer.is_checked || !self.sends_reports(node));
+            // A FLUSHALL in progress interrupts no route: it is answered only when every member knows of it.
+            let is_ready = peer.is_checked && (peer.is_routed || dead_to(self.control.map().flushes()) >= peer.flushed);
+            let up = self.control.is_up(node) && (is_ready || !peer.has_reported && !self.sends_reports(node));
             if std::mem::replace(&mut peer.is_routed, up) != up {
                 self.routing.on_effect(&NodeEffect::Liveness { node, up }, self.control.map());
                 self.outgoing.view_is_old();
@@ -202,6 +217,7 @@ impl<H: Host> Control<H> {
     }
 
     fn own_condition(&mut self, is_new_period: bool) -> Condition {
+        let has_counted = self.node.have_cores_looked();
         let cores = self.node.health.condition();
         let faults = [
             (self.host.has_hanging_core(), Fault::CoreHangs),
@@ -210,10 +226,14 @@ impl<H: Host> Control<H> {
         ];
         let fault = faults.into_iter().find(|(applies, _)| *applies).map(|(_, fault)| fault);
         let reports = &mut self.reports;
-        let known = if is_new_period { &reports.had_hints_for } else { &reports.own.hints_for };
+        let known = match &reports.had_hints_for {
+            None => &cores.hints_for,
+            Some(before) if is_new_period => before,
+            Some(_) => &reports.own.hints_for,
+        };
         let hints_for = cores.hints_for.iter().copied().filter(|node| known.contains(node)).collect();
-        if is_new_period {
-            reports.had_hints_for = cores.hints_for;
+        if is_new_period && has_counted {
+            reports.had_hints_for = Some(cores.hints_for);
         }
         let is_reached =
             |node| reports.peers.get(&node).is_some_and(|peer| peer.is_routed) && reports.health.answers(node);
@@ -231,6 +251,7 @@ impl<H: Host> Control<H> {
         if !to_all && !self.reports.peers.values().any(|peer| peer.is_report_due) {
             return;
         }
+        let flushed = dead_to(self.control.map().flushes());
         let members = self.control.detector().members().filter(|member| self.sends_reports(member.node()));
         for member in members.collect::<Vec<_>>() {
             let Reports { peers, marks, stored, own, .. } = &mut self.reports;
@@ -239,7 +260,8 @@ impl<H: Host> Control<H> {
                 let seen = marks.members.get(&member.node()).copied().unwrap_or_default();
                 let (wants_reply, condition) = (!peer.is_checked, own.clone());
                 let incarnation = self.control.map().get(member.node()).map_or(0, |entry| entry.incarnation_most());
-                let report = Report { wants_reply, own: *stored, seen, checked: peer.told, incarnation, condition };
+                let report =
+                    Report { wants_reply, own: *stored, seen, checked: peer.told, incarnation, flushed, condition };
                 let mut bytes = Vec::new();
                 write_health(&mut bytes, |out| report.write(out));
                 self.outgoing.message(member.node(), Some(member.address()), &bytes);
@@ -290,8 +312,21 @@ impl<H: Host> Control<H> {
         let holds = |node: &&NodeId| {
             self.control.map().get(**node).is_some_and(|entry| matches!(entry.role(), Role::Active | Role::Leaving))
         };
-        let needed = if config.when_cut_off == WhenCutOff::Serve { 1 } else { quorums.read.max(quorums.write) };
-        reached.iter().filter(holds).count() >= usize::from(needed)
+        let holders = reached.iter().filter(holds).count();
+        if config.when_cut_off == WhenCutOff::Serve {
+            return holders > 0;
+        }
+        holders >= usize::from(quorums.read.max(quorums.write)) && self.can_read_any_partition(reached)
+    }
+
+    /// Without a complete replica, as during the restore of a cluster, a read needs all replicas of its partition.
+    fn can_read_any_partition(&self, reached: &BTreeSet<NodeId>) -> bool {
+        let view = self.node.view.get();
+        (0..self.routing.ring().partitions()).any(|partition| {
+            let (owners, complete) = (view.routes.owners(partition), view.routes.standing(partition).whole);
+            owners.iter().all(|owner| reached.contains(owner))
+                || owners.iter().enumerate().any(|(place, owner)| complete >> place & 1 == 1 && reached.contains(owner))
+        })
     }
 
     /// Logs the changes that an operator has to act on.

@@ -229,7 +229,7 @@ impl Topology {
         let in_force = style.wanted.in_force(view);
         let up = view.active().filter(|member| view.routes.is_up(member.node)).count();
         let is_enough = up >= usize::from(in_force.read.max(in_force.write));
-        self.health.is_ok = view.has_owners() && is_enough;
+        self.health.is_ok = view.cannot_serve().is_none() && is_enough;
     }
 
     fn assert_covering(&self) {

@@ -117,6 +117,9 @@ fn a_drill_waits_for_the_last_snapshot_and_leaves_the_running_cluster_alone() {
     let restore = |number: usize| restore_apart(&cluster, &places, &snapshots, number);
     let early = [restore(1), restore(0)];
     wait_for_two_of_three(&early);
+    wait_until("the drill to say that it cannot serve", || {
+        early[0].client().words("CLUSTER INFO").to_string().contains("cluster_state:fail")
+    });
     let slots = early[0].client().words("CLUSTER NODES").to_string();
     let old_address = |place: &Place| format!("{}:", place.peers.front.ip());
     assert!(!cluster.places.iter().any(|place| slots.contains(&old_address(place))), "{slots}");

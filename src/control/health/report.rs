@@ -4,6 +4,7 @@
 //!  1  flags: 1 wants a reply, 2 a core hangs, 4 refuses writes, 8 has damaged data
 //! 48  three watermarks: the sender's, the receiver's as the sender knows it, the last one that the receiver has told
 //!  2  the greatest incarnation of the receiver that the sender knows
+//!  8  the clock of the last FLUSHALL that the sender knows
 //!  2  count, then the members for which the sender keeps hints (6 each)
 //!  2  count, then the members that the sender does not reach (6 each)
 //! ```
@@ -12,6 +13,7 @@
 
 use annulus_cluster::checked_bytes::{CheckedBytes, write_node};
 use annulus_cluster::ids::NodeId;
+use annulus_object::Clock;
 
 use crate::control::rollback::Watermark;
 use crate::node::health::Fault;
@@ -37,6 +39,8 @@ pub(super) struct Report {
     pub(super) checked: Watermark,
     /// The greatest one that the receiver has announced. A receiver that went back in time takes a greater one.
     pub(super) incarnation: u16,
+    /// A FLUSHALL has deleted everything up to this clock.
+    pub(super) flushed: Clock,
     pub(super) condition: Condition,
 }
 
@@ -46,6 +50,7 @@ impl Report {
         out.push(fault.map_or(0, |(flag, _)| *flag) | if self.wants_reply { WANTS_REPLY } else { 0 });
         [self.own, self.seen, self.checked].into_iter().for_each(|mark| mark.write(out));
         out.extend(self.incarnation.to_le_bytes());
+        out.extend(self.flushed.raw().to_le_bytes());
         for nodes in [&self.condition.hints_for, &self.condition.unreached] {
             out.extend(u16::try_from(nodes.len()).expect("members are bounded").to_le_bytes());
             nodes.iter().for_each(|node| write_node(*node, out));
@@ -56,11 +61,11 @@ impl Report {
         let bytes = &mut CheckedBytes::new(bytes);
         let flags = bytes.u8()?;
         let (own, seen, checked) = (Watermark::read(bytes)?, Watermark::read(bytes)?, Watermark::read(bytes)?);
-        let incarnation = bytes.u16()?;
+        let (incarnation, flushed) = (bytes.u16()?, Clock::from_raw(bytes.u64()?)?);
         let mut nodes = || (0..bytes.u16()?).map(|_| bytes.node()).collect::<Option<Vec<NodeId>>>();
         let fault = FAULTS.iter().find(|(flag, _)| flags & flag != 0).map(|(_, fault)| *fault);
         let condition = Condition { fault, hints_for: nodes()?, unreached: nodes()? };
-        Some(Self { wants_reply: flags & WANTS_REPLY != 0, own, seen, checked, incarnation, condition })
+        Some(Self { wants_reply: flags & WANTS_REPLY != 0, own, seen, checked, incarnation, flushed, condition })
     }
 }
 
@@ -72,8 +77,9 @@ mod tests {
     fn a_report_is_read_as_written_and_a_cut_one_not_at_all() {
         let nodes = |numbers: &[u64]| numbers.iter().map(|number| NodeId::new(*number)).collect();
         let condition = Condition { fault: Some(Fault::Damaged), hints_for: nodes(&[3]), unreached: nodes(&[4, 9]) };
+        let flushed = Clock::from_unix_ms(7, 0);
         let (report, mut bytes) =
-            (Report { wants_reply: true, incarnation: 5, condition, ..Report::default() }, Vec::new());
+            (Report { wants_reply: true, incarnation: 5, flushed, condition, ..Report::default() }, Vec::new());
         report.write(&mut bytes);
         assert!((0..bytes.len()).all(|length| Report::read(&bytes[..length]).is_none()));
         bytes.push(7);
