@@ -116,7 +116,7 @@ pub enum Fatal {
     Forgotten,
     /// Another process has its number.
     #[error(
-        "another process is this node, too: node {0} is said again and again to be another one. Was this data directory copied? \
+        "another process is this node, too: the members hear node {0} at another address. Was this data directory copied? \
          Keep one of both, and start the other with an empty directory"
     )]
     Twice(NodeId),

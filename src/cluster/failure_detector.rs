@@ -9,13 +9,15 @@
 //! * what happens when we were late ourselves: nothing fires at first, so that what came in meanwhile is read before anybody
 //!   is judged, and suspects get twice the time;
 //! * coming back: from solitude through seeds (`failure_detector/contacts.rs`), from being taken for dead under a new session,
-//!   at most once a second, so that two nodes that disagree do not do so at the speed of the network.
+//!   at most once a second, so that two nodes that disagree do not do so at the speed of the network;
+//! * a second process with a member's id is not heard (`failure_detector/duplicate.rs`).
 //!
 //! Invariant: whoever drives it reads all datagrams that have arrived before it tells the time; the same calls and the same
 //! seed give the same output.
 
 mod codec;
 mod contacts;
+mod duplicate;
 mod identity;
 mod output;
 mod pace;
@@ -34,6 +36,7 @@ use crate::limits::ControlLimits;
 use crate::random::Random;
 use codec::{Codec, Glance, Kind};
 use contacts::Contacts;
+pub use duplicate::Twin;
 pub use identity::Identity;
 pub use output::{Notice, Output, Sending};
 use pace::Pace;
@@ -46,7 +49,7 @@ pub enum Refused {
     /// No member writes it. What stands before the damage may have been taken.
     #[error("malformed")]
     Malformed,
-    /// It says that it is from us: a seed's address is our own, or two nodes have one number.
+    /// A seed's address is our own, or two processes have one node id.
     #[error("from a node with our own number")]
     OurOwn,
     /// We were told that we are dead a moment ago.
@@ -78,6 +81,7 @@ pub struct FailureDetector {
     random: Random,
     has_left: bool,
     arrivals: Arrivals,
+    twin: Option<Twin>,
     /// Used again.
     due: Vec<Timer<Identity>>,
 }
@@ -97,6 +101,7 @@ impl FailureDetector {
             random,
             has_left: false,
             arrivals: Arrivals::default(),
+            twin: None,
             due: Vec::new(),
         }
     }
@@ -189,7 +194,13 @@ impl FailureDetector {
         if self.has_left {
             return Err(Refused::Left);
         }
+        if self.on_duplicate_notice(bytes, output) {
+            return Err(Refused::OurOwn);
+        }
         let glance = Glance::at(bytes).ok_or(Refused::Malformed)?;
+        if self.fence(glance.sender, bytes, output) {
+            return Err(Refused::OurOwn);
+        }
         if glance.kind == Kind::TurnUndead && now_us < self.surroundings.renewed_until_us {
             return Err(Refused::Throttled);
         }
@@ -217,6 +228,10 @@ impl FailureDetector {
         if receiver.address() == self.identity().address() {
             self.arrivals = Arrivals { last_us: Some(now_us), knock: None };
         } else if receiver.is_anybody() {
+            // Members on other machines cannot use a loopback address.
+            self.arrivals
+                .knock
+                .take_if(|(first, _)| first.ip().is_loopback() && !receiver.address().ip().is_loopback());
             self.arrivals.knock.get_or_insert((receiver.address(), now_us));
         }
     }

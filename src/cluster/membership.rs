@@ -135,6 +135,17 @@ impl Membership {
         self.merge_one(node, &Entry { announced, incarnation_most, ..Entry::default() })
     }
 
+    /// Keeps a cluster that is restored from snapshots, and its clients, away from the machines of the old one. Every restored
+    /// node makes the same entry of the same announcement, and each replaces its own when it starts.
+    pub fn forget_addresses(&mut self) {
+        let announcements = self.iter().filter_map(|(node, entry)| {
+            Some((node, entry.announced_at()?.clock.next(), entry.announced()?.awaiting_restore()))
+        });
+        for (node, clock, announced) in announcements.collect::<Vec<_>>() {
+            self.announce(node, clock, announced).expect("the map has this node already");
+        }
+    }
+
     /// An operator gives a node a role, at the node `author`. True when that is news, false when the register was written
     /// at a later clock; who stamps above [`Membership::epoch`] always makes news, unless the node was forgotten.
     pub fn set_role(&mut self, node: NodeId, clock: Clock, author: NodeId, role: Role) -> Result<bool, TooManyMembers> {

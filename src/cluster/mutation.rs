@@ -323,6 +323,10 @@ mutations! {
     RollbackUnnoticed = "rollback-unnoticed",
     /// The status line counts a replica whose disk is full.
     FullReplicaCounts = "full-replica-counts",
+    /// Members hear a second process with the id of a living member.
+    CloneIsHeard = "clone-is-heard",
+    /// The replicas of a restored node count as complete.
+    RestoredReplicaCounts = "restored-replica-counts",
 
     narrow:
     /// A node with a new disk hears of its own role before any other member's, and takes its empty partitions for complete.

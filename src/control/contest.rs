@@ -1,11 +1,14 @@
 //! Noticing that another process has this node's number: its data directory was copied, or it was given one that was in use.
 //!
-//! Others hear only the one with the greater generation. The other one is told again and again that it is dead, however often it
+//! Members ignore a second process while they hear the first ([`Twin`]). In a network partition each side may hear another one.
+//! Afterwards, members hear only the one with the greater generation. The other one is told again and again that it is dead, however often it
 //! comes back in another session; it takes a greater generation, is heard, and finds that the map has an announcement of this
 //! node that it never made. So does the first one after that, and so on: which happens to nobody who is alone, but once after
 //! its disk was lost or put back.
 //!
 //! Invariant: a node that nobody else claims to be never gives up, however bad the network is.
+
+use annulus_cluster::failure_detector::Twin;
 
 /// Told so often within so long that it is dead, a node takes another generation.
 const DEATHS_MAX: usize = 4;
@@ -21,12 +24,18 @@ pub(super) struct Contest {
     life: (u32, u16),
     deaths_us: Vec<u64>,
     claims_us: Vec<u64>,
+    twin: Option<Twin>,
 }
 
 impl Contest {
     /// A node of that generation begins.
     pub(super) fn new(generation: u32) -> Self {
-        Self { life: (generation, 0), deaths_us: Vec::new(), claims_us: Vec::new() }
+        Self { life: (generation, 0), deaths_us: Vec::new(), claims_us: Vec::new(), twin: None }
+    }
+
+    /// Returns each twin once.
+    pub(super) fn new_twin(&mut self, twin: Option<Twin>) -> Option<Twin> {
+        twin.filter(|twin| self.twin.replace(*twin) != Some(*twin))
     }
 
     /// Looks at the generation and session under which this node is heard. True when it is to take another

@@ -9,6 +9,7 @@
 use annulus_cluster::holdings::{Clocks, Holdings};
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::membership::Membership;
+use annulus_cluster::mutation::{Mutation, mutated};
 use annulus_cluster::node::NodeEvent;
 use annulus_cluster::ring::Ring;
 use annulus_object::{Actor, HybridClock};
@@ -53,7 +54,7 @@ pub(super) fn stored(
         holdings.begin(!cluster.has_others || (is_same && !is_refilling), clocks);
     }
     holdings.resume(map, ring, clocks);
-    if is_refilling {
+    if is_refilling && !mutated(Mutation::RestoredReplicaCounts) {
         holdings.on_loss(clocks);
     }
     holdings

@@ -204,19 +204,15 @@ fn strangers_and_garbage_are_counted_and_change_nothing() {
 }
 
 #[test]
-fn of_two_processes_with_one_number_one_ends_and_the_others_do_not_notice() {
+fn a_second_process_with_a_members_id_ends_and_the_member_stays() {
     let mut world = founded();
     world.copy_directory(2, 5);
     world.start(5, &Options::NONE);
     assert_eq!(world.id(2), world.id(5));
     world.until("one of both gives up", |world| world.fatal(2).is_some() || world.fatal(5).is_some());
-    let (ended, stays) = if world.fatal(5).is_some() { (5, 2) } else { (2, 5) };
-    assert_eq!(world.fatal(ended), Some(Fatal::Twice(world.id(2))));
     let id = world.id(2);
-    world.until("the other one is heard", |world| {
-        world.is_up(0, id) && world.is_up(1, id) && world.is_up(stays, world.id(0))
-    });
-    assert!(world.fatal(stays).is_none());
+    assert_eq!((world.fatal(2), world.fatal(5)), (None, Some(Fatal::Twice(id))));
+    world.until("the member is heard", |world| world.is_up(0, id) && world.is_up(1, id) && world.is_up(2, world.id(0)));
     assert_eq!(world.roles(0), [Role::Active; 3]);
 }
 

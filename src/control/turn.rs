@@ -5,6 +5,7 @@
 use std::io::ErrorKind;
 
 use annulus_cluster::control_message::health_report;
+use annulus_cluster::failure_detector::Twin;
 use annulus_cluster::ids::NodeId;
 use annulus_cluster::membership::Announced;
 use annulus_cluster::node::{NodeEffect, NodeEvent};
@@ -57,6 +58,7 @@ impl<H: Host> Control<H> {
         }
         self.go_on_operating();
         self.go_on_flushing();
+        self.look_for_twin();
         let identity = self.control.detector().identity();
         if self.contest.is_deaf(self.now().steady_us, (identity.generation(), identity.session())) {
             self.take_generation(identity.generation());
@@ -68,6 +70,21 @@ impl<H: Host> Control<H> {
         self.deliver();
         self.counts.node = self.control.counts();
         self.inbox.status().note(&self.counts);
+    }
+
+    /// Logs a second process with this node's id, and ends this process if the members hear the other one.
+    fn look_for_twin(&mut self) {
+        match self.contest.new_twin(self.control.detector().twin()) {
+            Some(Twin::Duplicate(other)) => tracing::warn!(
+                address = %other.address(),
+                "another process runs on a copied data directory of this node; the members ignore it"
+            ),
+            Some(Twin::Original(other)) => {
+                tracing::error!(address = %other.address(), "the members hear another process with this node id");
+                self.fail(Fatal::Twice(self.own));
+            }
+            None => {}
+        }
     }
 
     /// Whether the view is right in what changes without an effect. A member that requests avoid already has none when it falls silent.

@@ -143,11 +143,18 @@ pub(super) fn receiver(bytes: &[u8], glance: &Glance) -> Option<Identity> {
 }
 
 /// Whether the sender of a message says that it is down itself, as a process does that ends in order.
-pub(super) fn is_shutdown(mut bytes: &[u8], own: NodeId) -> bool {
-    let Ok(header) = foca::Codec::decode_header(&mut Codec { own }, &mut bytes) else { return false };
+pub(super) fn is_shutdown(bytes: &[u8], own: NodeId) -> bool {
+    Glance::at(bytes).is_some_and(|glance| says_down(bytes, own, glance.sender))
+}
+
+/// Whether a message says that an identity is down.
+pub(super) fn says_down(mut bytes: &[u8], own: NodeId, identity: Identity) -> bool {
+    if foca::Codec::decode_header(&mut Codec { own }, &mut bytes).is_err() {
+        return false;
+    }
     let count = bytes.try_get_u16().unwrap_or(0);
     let mut members = (0..count).map_while(|_| decode_member(&mut bytes).ok());
-    members.any(|member| *member.id() == header.src && member.state() == State::Down)
+    members.any(|member| *member.id() == identity && member.state() == State::Down)
 }
 
 /// A message of gossip to a member about itself alone.

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{FailureDetector, Identity, Notice, Output, Refused};
+use super::{FailureDetector, Identity, Notice, Output, Refused, Twin};
 use crate::ids::NodeId;
 use crate::limits::ControlLimits;
 
@@ -117,6 +117,36 @@ fn a_node_is_heard_at_the_address_that_it_adopts() {
     cluster.run_until(cluster.now_us + 3 * SECOND);
     assert!(cluster.detectors[..2].iter().all(|detector| detector.members().any(|member| member.address() == address)));
     assert!(cluster.detectors[2].arrivals().last_us.is_some() && cluster.detectors[2].member_count() == 2);
+}
+
+/// Starts node 3 a second time at another address, as detector 3.
+fn start_again(cluster: &mut Cluster, generation: u32) -> Identity {
+    let second = Identity::new(NodeId::new(3), generation, identity(9).address());
+    cluster.detectors.push(FailureDetector::new(second, &ControlLimits::default(), 9));
+    cluster.act(3, |detector, now_us, output| detector.join(now_us, vec![identity(1).address()], output));
+    cluster.run_until(cluster.now_us + 30 * SECOND);
+    second
+}
+
+#[test]
+fn a_second_process_of_a_living_member_is_not_heard_and_both_are_told() {
+    for generation in [1, 2] {
+        let mut cluster = Cluster::new(3);
+        let second = start_again(&mut cluster, generation);
+        assert!(cluster.detectors[..2].iter().all(|detector| detector.members().any(|member| member == identity(3))));
+        assert_eq!(cluster.detectors[2].twin(), Some(Twin::Duplicate(second)));
+        assert_eq!(cluster.detectors[3].twin(), Some(Twin::Original(identity(3))));
+        assert_eq!(cluster.detectors[3].member_count(), 0);
+    }
+}
+
+#[test]
+fn a_member_that_was_killed_is_heard_at_its_new_address() {
+    let mut cluster = Cluster::new(3);
+    cluster.cut_off.push(2);
+    let moved = start_again(&mut cluster, 2);
+    assert!(cluster.detectors[..2].iter().all(|detector| detector.members().any(|member| member == moved)));
+    assert_eq!(cluster.detectors[3].twin(), None);
 }
 
 #[test]

@@ -41,7 +41,7 @@ impl Member {
             )));
         }
         meta.cluster.name_hash = name_hash(name);
-        forget_addresses(map);
+        map.forget_addresses();
         Ok(Self { meta, map: Some(map.clone()) })
     }
 
@@ -71,16 +71,5 @@ impl Member {
             )),
             _ => None,
         }
-    }
-}
-
-/// Keeps the new cluster, and its clients, away from the machines of the old one. Every restored node makes the same entry
-/// of the same announcement, and each replaces its own when it starts.
-fn forget_addresses(map: &mut Membership) {
-    let announcements = map.iter().filter_map(|(node, entry)| {
-        Some((node, entry.announced_at()?.clock.next(), entry.announced()?.awaiting_restore()))
-    });
-    for (node, clock, announced) in announcements.collect::<Vec<_>>() {
-        map.announce(node, clock, announced).expect("the map has this node already");
     }
 }
