@@ -106,6 +106,10 @@ kinds! {
     Rollback = "machines rolled back",
     /// A node is restored from a snapshot that was taken while clients wrote. Only whole nodes meet this.
     Restore = "snapshots restored",
+    /// An image of a running member starts on another machine. Only whole nodes meet this.
+    Clone = "members cloned",
+    /// All nodes are restored from snapshots, one after the other. Only whole nodes meet this.
+    ClusterRestore = "clusters restored",
 }
 
 /// Kinds, one bit each.
@@ -118,7 +122,9 @@ impl Kinds {
         .without(Kind::Reset)
         .without(Kind::AimedCut)
         .without(Kind::Rollback)
-        .without(Kind::Restore);
+        .without(Kind::Restore)
+        .without(Kind::Clone)
+        .without(Kind::ClusterRestore);
     /// Changes of who the members are.
     pub const MOVES: Kinds = Kinds(
         1 << Kind::Join as u32
@@ -338,7 +344,7 @@ impl Faults {
             }
             Kind::Split => self.split(length),
             Kind::OneWay => Action::Cut(vec![(node, other)], self.cut(), length),
-            Kind::Reset | Kind::AimedCut | Kind::Rollback | Kind::Restore => {
+            Kind::Reset | Kind::AimedCut | Kind::Rollback | Kind::Restore | Kind::Clone | Kind::ClusterRestore => {
                 unreachable!("the protocol alone has no connections")
             }
             Kind::Clog => Action::Clog(node, other, length),

@@ -84,6 +84,8 @@ fn options_for(mutation: Mutation, options: &Options) -> Options {
             Mutation::EqualCopiesCommit => Kinds::of(&[Kind::AimedCut]),
             Mutation::ReplicasDemoteEachOther => Kinds::of(&[Kind::Join, Kind::Weigh]),
             Mutation::RollbackUnnoticed => Kinds::of(&[Kind::Rollback, Kind::Split]),
+            Mutation::CloneIsHeard => Kinds::of(&[Kind::Clone]),
+            Mutation::RestoredReplicaCounts => Kinds::of(&[Kind::ClusterRestore]),
             _ => whole.kinds,
         };
         return Options { kinds, ..whole };

@@ -19,6 +19,7 @@ mod host;
 mod machine;
 mod network;
 mod phases;
+mod recovery;
 mod shape;
 mod status_check;
 mod tally;
@@ -80,6 +81,10 @@ enum Event {
 struct World {
     seed: u64,
     shape: Shape,
+    /// A restored cluster has a new one.
+    cluster_name: &'static str,
+    /// Clients have written while a restored cluster lacked snapshots.
+    has_written_without_majority: bool,
     now: Instant,
     agenda: Agenda<Event>,
     machines: Vec<Machine>,
@@ -122,6 +127,8 @@ impl World {
         let shape = Shape::draw(seed, options.kinds);
         Self {
             seed,
+            cluster_name: "simulated",
+            has_written_without_majority: false,
             now: 0,
             agenda: Agenda::default(),
             machines: (0..shape.machines).map(|node| Machine::new(seed, node)).collect(),

@@ -184,9 +184,9 @@ impl World {
         }
     }
 
-    /// Schedules the bursts of the phase with faults.
-    pub(super) fn start_clients(&mut self) {
-        self.clients.active = self.now..self.now + self.shape.duration;
+    /// Schedules the bursts of a phase.
+    pub(super) fn start_clients(&mut self, duration: Instant) {
+        self.clients.active = self.now..self.now + duration;
         let mut at = self.now;
         while at < self.clients.active.end {
             self.agenda.add(at, Event::Burst);
@@ -273,6 +273,16 @@ impl World {
         let requests = self.clients.workload.final_reads(&self.clients.history, connection);
         self.send_requests(client, requests, Purpose::History);
         client
+    }
+
+    /// A new client deletes about a third of the keys through a node.
+    pub(super) fn delete_some_keys(&mut self, node: usize) {
+        let (client, connection) = self.add_visitor(node);
+        let mut requests = self.clients.workload.final_reads(&self.clients.history, connection);
+        requests.retain(|request| request.commands[0][0] != b"GET" || self.clients.random.one_in(3));
+        let names = requests.iter_mut().map(|request| &mut request.commands[0][0]);
+        names.filter(|name| *name == b"GET").for_each(|name| *name = b"DEL".to_vec());
+        self.send_requests(client, requests, Purpose::History);
     }
 
     /// A new client writes keys that no other client uses, enough to reach most partitions. Returns that client.

@@ -37,6 +37,8 @@ pub const KINDS: Kinds = Kinds::of(&[
     Kind::Join,
     Kind::Leave,
     Kind::Weigh,
+    Kind::Clone,
+    Kind::ClusterRestore,
 ]);
 
 pub(super) struct Faults {

@@ -80,7 +80,7 @@ impl Host for SimulatedHost {
     }
 
     fn resolve(&mut self, _wanted: Wanted, name: &str, _port: u16) {
-        unreachable!("simulated nodes have addresses and no names, such as {name}")
+        assert!(name.ends_with(".invalid"), "only members that await their restore have a name, not {name}");
     }
 
     fn next_resolved(&mut self) -> Option<Answer> {
@@ -190,6 +190,10 @@ impl World {
         }
         self.wake_control(node, sleep);
         if self.machines[node].control().is_some_and(|control| control.is_over()) {
+            if self.machines[node].is_clone() {
+                self.tell(|| format!("n{node} ends: the members hear its original"));
+                return self.halt(node);
+            }
             self.machines[node].end_control();
         }
         self.advance_process(node);

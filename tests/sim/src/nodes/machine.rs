@@ -1,6 +1,6 @@
 //! A machine and the process on it: start, clean stop and crash, by the steps of the server's `boot`.
 //!
-//! Node `n` has the node id `n + 1` and the address `127.0.0.(n + 1)`. No socket is bound to that address.
+//! Node `n` has the node id `n + 1` and the address `127.0.0.(n + 1)`; a clone has the id of its original. No socket is bound to that address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
@@ -29,7 +29,6 @@ use crate::clock::{Instant, MILLISECOND, NodeClock};
 use crate::engine_store::{Sizes, flip_bits, remove_layouts_but};
 use crate::seeds::{Consumer, Random, mix};
 
-const CLUSTER_NAME: &str = "simulated";
 const BASE_PORT: u16 = 7379;
 /// More than any run fills.
 pub(super) const AMPLE_BYTES: u64 = 1 << 40;
@@ -56,6 +55,7 @@ pub(super) fn node_id(node: usize) -> NodeId {
 /// The state that outlives a process.
 pub(super) struct Machine {
     index: usize,
+    pub id: NodeId,
     random: Random,
     pub clock: NodeClock,
     pub disk: MemoryDisk,
@@ -103,6 +103,7 @@ impl Machine {
         let mut random = Random::new(seed, Consumer::Disk, index as u64);
         Self {
             index,
+            id: node_id(index),
             clock: NodeClock::new(0),
             disk: MemoryDisk::new(random.bits()),
             sizes: engine_sizes(&mut random),
@@ -121,6 +122,19 @@ impl Machine {
             has_no_space: false,
             random,
         }
+    }
+
+    /// A machine with the image of another one.
+    pub fn clone_of(original: &mut Self, seed: u64, index: usize) -> Self {
+        let Self { id, is_rotten, .. } = *original;
+        let (sizes, image) = (original.sizes.clone(), original.image.take());
+        let mut clone = Self { id, is_rotten, sizes, image, ..Self::new(seed, index) };
+        clone.roll_back();
+        clone
+    }
+
+    pub fn is_clone(&self) -> bool {
+        self.id != node_id(self.index)
     }
 
     /// The clocks as the process reads them. Its steady clock begins at its start.
@@ -194,6 +208,13 @@ impl Machine {
         self.roll_back();
         self.files.watermarks = None;
         self.meta.iter_mut().for_each(|meta| meta.note_loss(node_meta::Loss::Restored));
+    }
+
+    /// The same with `--cluster`.
+    pub fn restore_into(&mut self, cluster_name: &str) {
+        self.restore();
+        self.files.members.forget_addresses();
+        self.meta.iter_mut().for_each(|meta| meta.cluster.name_hash = name_hash(cluster_name));
     }
 
     /// Recovers every core's engine. Moves the data into a new layout when the number of cores has changed.
@@ -272,11 +293,11 @@ fn engine_sizes(random: &mut Random) -> Sizes {
     sizes
 }
 
-fn config(shape: &Shape, node: usize, cores: u16) -> Config {
+fn config(shape: &Shape, cluster_name: &str, node: usize, cores: u16) -> Config {
     let mut flags = vec![("listen", client_address(node).to_string()), ("partitions", shape.partitions.to_string())];
     if !shape.is_standalone() {
         let seeds: Vec<String> = (0..shape.founders).map(|seed| client_address(seed).to_string()).collect();
-        flags.extend([("cluster", CLUSTER_NAME.to_owned()), ("secret-file", "unread".to_owned())]);
+        flags.extend([("cluster", cluster_name.to_owned()), ("secret-file", "unread".to_owned())]);
         flags.push(("seeds", seeds.join(",")));
     }
     let mut sources = Sources::none();
@@ -304,23 +325,25 @@ impl World {
         }
         self.trace.tell(self.now, None, || format!("n{index} starts: {cores} cores, incarnation {}", meta.incarnation));
 
-        let (config, identity) = (config(&self.shape, index, cores), (meta.cluster_id, meta.node_id, meta.incarnation));
+        let (config, identity) =
+            (config(&self.shape, self.cluster_name, index, cores), (meta.cluster_id, meta.node_id, meta.incarnation));
         let (map, listen) = (CoreMap::new(meta.partitions, cores), config.listen);
         let mut node = Node::new(config, identity, "0".repeat(40), map, listen, now.unix_ms, NodeMetrics::new(cores));
         node.refilling.note(meta.cluster.is_refilling);
         let (sender, inbox) = (!self.shape.is_standalone()).then(control_inbox::polled_channel).unzip();
         node.control = sender;
         let (node, meta) = (Arc::new(node), Arc::new(Mutex::new((MetaFile::detached(), meta))));
+        let is_clone = machine.is_clone();
         let control = inbox.map(|inbox| {
             let start = ControlStart {
                 node: Arc::clone(&node),
-                secrets: ClusterSecrets::new(&[b"the secret of the simulator"], CLUSTER_NAME),
+                secrets: ClusterSecrets::new(&[b"the secret of the simulator"], self.cluster_name),
                 meta: Arc::clone(&meta),
                 address: SocketAddr::new(listen.ip(), BASE_PORT + PEERS_PORT_OFFSET),
                 inbox,
                 map: machine.files.members.clone(),
                 limits: control_limits(),
-                on_fatal: Box::new(move |fatal| panic!("n{index} gives up: {fatal}")),
+                on_fatal: Box::new(move |fatal| assert!(is_clone, "n{index} gives up: {fatal}")),
             };
             let host = SimulatedHost::new(now, machine.random.bits(), machine.files.clone());
             Control::start(start, host).expect("the simulated host has a seed")
@@ -366,7 +389,7 @@ impl World {
         if self.shape.is_standalone() {
             return Some(meta);
         }
-        (meta.cluster.copies, meta.cluster.name_hash) = (COPIES as u8, name_hash(CLUSTER_NAME));
+        (meta.cluster.copies, meta.cluster.name_hash) = (COPIES as u8, name_hash(self.cluster_name));
         let is_new = machine.life == 0;
         if is_new && index < self.shape.founders {
             meta.cluster.founding = u8::try_from(self.shape.founders).expect("nodes are few");
@@ -448,9 +471,7 @@ impl World {
         stored.expect("a detached file takes every save");
         let downtime = process.downtime;
         self.tell(|| format!("n{index} has stopped"));
-        self.machines[index].end_process();
-        self.machines[index].disk.stop();
-        self.close_sockets_of(index, Ending::Orderly);
+        self.halt(index);
         self.after(downtime, Event::Start(index));
     }
 
@@ -466,6 +487,13 @@ impl World {
             self.close_sockets_of(index, Ending::Orderly);
         }
         self.after(downtime, Event::Start(index));
+    }
+
+    /// Ends the process, and schedules no start.
+    pub(super) fn halt(&mut self, index: usize) {
+        self.machines[index].end_process();
+        self.machines[index].disk.stop();
+        self.close_sockets_of(index, Ending::Orderly);
     }
 
     pub(super) fn free_disk(&mut self, index: usize) {

@@ -15,7 +15,7 @@ use annulus::peers::{DialRequest, Offered};
 use annulus_net::ring::ConnectionId;
 
 use super::cores::{CoreId, Input, micros};
-use super::machine::{node_at, node_id};
+use super::machine::node_at;
 use super::shape::Shape;
 use super::{Event, World};
 use crate::clock::{Instant, MILLISECOND};
@@ -280,7 +280,7 @@ impl World {
         for (socket, own, other) in [(near, dialler, acceptor), (near.other_end(), acceptor, dialler)] {
             let error_ms = |core: CoreId| self.machines[core.node].clock.error_ms(self.now);
             let connected = Connected {
-                peer: PeerCore { node: node_id(other.node), core: other.core },
+                peer: PeerCore { node: self.machines[other.node].id, core: other.core },
                 version: *self.network.offered.versions.end(),
                 capabilities: self.network.offered.capabilities,
                 is_dialled: own == dialler,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use annulus::node::metrics::Metric;
 use annulus_cluster::membership::Role;
 use annulus_cluster::route::Routes;
-use annulus_history::Level;
+use annulus_history::{Level, Statistics};
 
 use super::World;
 use crate::checkers::{Promise, Violation};
@@ -17,7 +17,7 @@ const POLL: Instant = 10 * MILLISECOND;
 /// The time within which each such condition must hold.
 const PATIENCE: Instant = 90 * SECOND;
 /// The other members have stored a later watermark of a node this long after its image was taken.
-const WITNESSED: Instant = 2_200 * MILLISECOND;
+pub(super) const WITNESSED: Instant = 2_200 * MILLISECOND;
 /// The final reads through a node are tried this often. A node avoids a peer for a while after that peer has recovered.
 const READ_ATTEMPTS: usize = 20;
 const READ_RETRY: Instant = 500 * MILLISECOND;
@@ -31,7 +31,7 @@ impl World {
             self.machines.iter_mut().for_each(super::Machine::take_image);
             self.run_until(self.now + WITNESSED)?;
         }
-        self.start_clients();
+        self.start_clients(shape.duration);
         self.schedule_faults();
         self.run_until(self.clients.active.end)?;
         // A wrong answer says more than a cluster that does not heal, so the history is checked in any case.
@@ -39,9 +39,16 @@ impl World {
         if shape.checks_status {
             healed = healed.and_then(|()| self.check_status()).and_then(|()| self.heal());
         }
+        healed = match shape.last_fault {
+            Some(Kind::Clone) => healed.and_then(|()| self.run_clone()).and_then(|()| self.heal()),
+            Some(_) => healed.and_then(|()| self.run_cluster_restore()).and_then(|()| self.heal()),
+            None => healed,
+        };
         let healed = healed.and_then(|()| self.read_everywhere());
         self.tally.virtual_ms = self.now / MILLISECOND;
-        self.check_history().and(healed)
+        self.tally.count_run(&shape, self.level());
+        self.tally.count_history(&self.check_history()?);
+        healed
     }
 
     pub(super) fn serving_nodes(&self) -> Vec<usize> {
@@ -109,12 +116,12 @@ impl World {
         None
     }
 
-    fn heal(&mut self) -> Result<(), Violation> {
+    pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.tell(|| "the faults are over".to_owned());
         self.machines.iter_mut().for_each(|machine| machine.fails_next_write = false);
         self.wait(Promise::Answers, |world| Some(format!("no reply to {}", world.clients.unanswered()?)))?;
         self.restart_read_only_nodes()?;
-        self.wait(Promise::Convergence, |world| world.unsettled(world.machines.len()))
+        self.wait(Promise::Convergence, |world| world.unsettled(world.shape.machines))
     }
 
     /// An engine whose log writes have failed too often takes no writes until an operator restarts its node.
@@ -139,7 +146,7 @@ impl World {
     /// Reads every key through every node. Afterwards no core may have anything in flight.
     fn read_everywhere(&mut self) -> Result<(), Violation> {
         self.tell(|| "the cluster has healed".to_owned());
-        (0..self.machines.len()).try_for_each(|node| self.read_through(node))?;
+        (0..self.shape.machines).try_for_each(|node| self.read_through(node))?;
         let since = self.now;
         self.wait(Promise::Bounded, |world| {
             let is_busy = |machine: &super::Machine| {
@@ -161,16 +168,17 @@ impl World {
         Err(Violation::new(Promise::Convergence, None, format!("reads through n{node} still fail after healing")))
     }
 
-    fn check_history(&mut self) -> Result<(), Violation> {
-        let level = if self.wiretap.has_seen_fallback { Level::Sloppy } else { Level::Strict };
-        self.tally.count_run(&self.shape, level);
-        let (least_ms, most_ms) = self.faults.clock_errors_ms;
+    /// The contract that the run has to keep.
+    fn level(&self) -> Level {
+        if self.wiretap.has_seen_fallback || self.has_written_without_majority { Level::Sloppy } else { Level::Strict }
+    }
+
+    pub(super) fn check_history(&self) -> Result<Statistics, Violation> {
+        let (level, (least_ms, most_ms)) = (self.level(), self.faults.clock_errors_ms);
         let clock_slack = Duration::from_millis(most_ms.abs_diff(least_ms));
-        let statistics = annulus_history::check(&self.clients.history, level, clock_slack).map_err(|violation| {
+        annulus_history::check(&self.clients.history, level, clock_slack).map_err(|violation| {
             let key = self.wiretap.key_named_in(&violation.key);
             Violation::new(Promise::History, key, format!("{level:?}, {} nodes, {violation}", self.shape.machines))
-        })?;
-        self.tally.count_history(&statistics);
-        Ok(())
+        })
     }
 }

@@ -25,6 +25,9 @@ const STANDALONE: Kinds = Kinds::of(&[
     Kind::Jump,
 ]);
 
+/// A run may end with one of these, after the cluster has healed from the others.
+const LAST: [Kind; 2] = [Kind::Clone, Kind::ClusterRestore];
+
 /// A mild run has one or two of these. Most ordering bugs need no more than a delay, and errors would hide them.
 const MILD: [Kind; 14] = [
     Kind::Late,
@@ -69,6 +72,8 @@ pub(super) struct Shape {
     pub awaits_replies: bool,
     /// After healing, the status line is held against a lasting fault. That takes three times as long as the rest of a run.
     pub checks_status: bool,
+    /// One of [`LAST`].
+    pub last_fault: Option<Kind>,
 }
 
 impl Shape {
@@ -76,7 +81,7 @@ impl Shape {
         let mut random = Random::new(seed, Consumer::Shape, 0);
         let founders = [1, 3, 4, 5][random.weighted(&[2, 11, 4, 3])];
         let is_possible = |kind: &Kind| match (founders, kind) {
-            _ if !allowed.has(*kind) => false,
+            _ if !allowed.has(*kind) || LAST.contains(kind) => false,
             (1, _) => STANDALONE.has(*kind),
             (5, Kind::Join) => false,
             _ => true,
@@ -94,6 +99,7 @@ impl Shape {
         if kinds.is_empty() {
             kinds = possible;
         }
+        let has_only_last = kinds.is_empty();
         let machines = founders + usize::from(kinds.contains(&Kind::Join));
         Self {
             founders,
@@ -109,6 +115,9 @@ impl Shape {
             awaits_replies: random.one_in(4),
             client_nodes: *random.pick(&[2, machines]),
             checks_status: founders > 1 && random.one_in(10),
+            last_fault: LAST
+                .into_iter()
+                .find(|kind| founders > 1 && allowed.has(*kind) && (has_only_last || random.one_in(16))),
         }
     }
 

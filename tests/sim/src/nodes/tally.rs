@@ -33,7 +33,7 @@ tally! {
     standalone_runs = "of these on a standalone node",
     primary_quorum_runs = "of these on more than three nodes with PR 2 and PW 2",
     default_quorum_runs = "of these on more than three nodes at the default quorums",
-    sloppy_runs = "runs checked as sloppy, because a fallback stood in",
+    sloppy_runs = "runs checked as sloppy, because a fallback stood in or a restore was incomplete",
     virtual_ms = "milliseconds of virtual time",
     events = "events",
     turns = "turns of cores",

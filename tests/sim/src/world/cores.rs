@@ -335,7 +335,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
     fn forget(&mut self, place: Place, home: Home, key: &Key<'_>, dot: Dot) -> Result<(), Violation> {
         let (node, core) = place;
         let machine = &mut self.machines[node];
-        if machine.is_rotten && machine.cores[core].store.is_damaged(home, key) {
+        if machine.is_rotten && key.bytes.is_empty() && machine.cores[core].store.is_damaged(home, key) {
             // A hint that cannot be read has no name any more, and has not counted as a copy since its bits flipped.
             machine.cores[core].store.inner.forget(home, key, dot);
             return Ok(());
