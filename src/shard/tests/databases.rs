@@ -214,9 +214,8 @@ fn flushdb_repeats_deletes_that_end_in_doubt() {
     let before = accepts(&fleet);
     fleet.nodes[0].say(at.1, "FLUSHDB");
     run_until(&mut fleet, &|fleet| accepts(fleet) > before);
-    fleet.silent.extend([1, 2]);
+    fleet.nodes.iter().for_each(|node| super::failures::fail_next(node, 0));
     run_until(&mut fleet, &|fleet| counters(fleet, 0).in_doubt > 0);
-    fleet.silent.clear();
     assert_eq!(fleet.ask(at, "DBSIZE"), ["+OK|", ":0|"]);
 }
 

@@ -8,7 +8,7 @@ fn tiny() -> Limits {
 }
 
 /// Lets the next operation of the disk fail.
-fn fail_next(cluster: &Cluster, core: usize) {
+pub(super) fn fail_next(cluster: &Cluster, core: usize) {
     let disk = &cluster.cores[core].disk;
     disk.fail_call(Some(disk.calls()), false);
 }
