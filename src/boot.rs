@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use annulus_cluster::membership::Membership;
+use annulus_cluster::control_plane::membership::Membership;
 use annulus_net::listener;
 use annulus_object::Clock;
 

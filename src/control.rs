@@ -1,4 +1,4 @@
-//! The thread that drives a node's control plane ([`annulus_cluster::node::ControlNode`]): its clock, its datagrams, its disk.
+//! The thread that drives a node's control plane ([`annulus_cluster::control_plane::node::ControlNode`]): its clock, its datagrams, its disk.
 //!
 //! ```text
 //!  datagrams ──▶ socket ─┐                      ┌─▶ datagrams
@@ -39,15 +39,15 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use annulus_cluster::failure_detector::Identity;
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::limits::ControlLimits;
-use annulus_cluster::membership::{Announced, Holdings, Membership};
-use annulus_cluster::node::{ControlNode, NodeEffects, NodeSetup};
-use annulus_cluster::ring::Ring;
-use annulus_cluster::route::Routes;
-use annulus_cluster::route_table::Routing;
-use annulus_cluster::safety::Safety;
+use annulus_cluster::control_plane::failure_detector::Identity;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::base::limits::ControlLimits;
+use annulus_cluster::control_plane::membership::{Announced, Holdings, Membership};
+use annulus_cluster::control_plane::node::{ControlNode, NodeEffects, NodeSetup};
+use annulus_cluster::placement::ring::Ring;
+use annulus_cluster::placement::route::Routes;
+use annulus_cluster::control_plane::route_table::Routing;
+use annulus_cluster::rebalance::safety::Safety;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::node::announced::announced;
@@ -293,7 +293,7 @@ impl<H: Host> Control<H> {
         &mut self.host
     }
 
-    fn now(&self) -> annulus_cluster::event::Now {
+    fn now(&self) -> annulus_cluster::data_plane::event::Now {
         self.host.now()
     }
 

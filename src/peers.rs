@@ -30,8 +30,8 @@ mod tests;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::random::Random;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::base::random::Random;
 use annulus_net::link::{Link, LinkCounts, Standing};
 use annulus_net::ring::ConnectionId;
 
@@ -293,7 +293,7 @@ impl Peers {
         self.dials.pop_front()
     }
 
-    /// The next node to which a message may have been lost: [`annulus_cluster::event::Event::Unreachable`].
+    /// The next node to which a message may have been lost: [`annulus_cluster::data_plane::event::Event::Unreachable`].
     pub fn next_lost(&mut self) -> Option<NodeId> {
         self.lost.pop_front()
     }

@@ -36,9 +36,9 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_cluster::event::Event;
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::Role;
+use annulus_cluster::data_plane::event::Event;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::Role;
 use annulus_engine::{Completion, Disk, Engine, Work, WorkDone};
 use annulus_net::resp::{Parser, Passing, writer};
 use annulus_net::ring::ConnectionId;

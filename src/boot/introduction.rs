@@ -15,8 +15,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::Endpoint;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::Endpoint;
 use annulus_object::Clock;
 
 use super::awaited::Awaited;

@@ -8,9 +8,9 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::limits::ControlLimits;
-use annulus_cluster::membership::Membership;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::base::limits::ControlLimits;
+use annulus_cluster::control_plane::membership::Membership;
 
 use super::loading::Loading;
 use super::{BootError, leave_loading};
@@ -151,7 +151,7 @@ impl Running {
 
 #[cfg(test)]
 mod tests {
-    use annulus_cluster::membership::Role;
+    use annulus_cluster::control_plane::membership::Role;
     use annulus_object::Clock;
 
     use super::*;

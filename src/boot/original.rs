@@ -2,13 +2,13 @@
 //!
 //! The directory says where its node last announced itself. A process that answers there under the same node number is
 //! the original, and its refusal of the handshake puts a line into its log too. If the original is down, the copy cannot
-//! be told from a node that has moved. If it is only out of reach, the members refuse the copy: see [`annulus_cluster::failure_detector::Twin`].
+//! be told from a node that has moved. If it is only out of reach, the members refuse the copy: see [`annulus_cluster::control_plane::failure_detector::Twin`].
 //!
 //! Invariant: this runs before the node binds its own ports, and writes nothing.
 
 use std::net::ToSocketAddrs;
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 use annulus_net::handshake::RefusalCode;
 
 use super::BootError;

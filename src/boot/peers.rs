@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 use annulus_net::handshake::{self, Gate, Keys};
 
 use super::BootError;
@@ -130,7 +130,7 @@ impl Links {
 /// Who of the cluster was at that place and does not answer: a newcomer from there is that node without its disk.
 fn known_at(node: &Node, host: &str, port: u16) -> Option<handshake::KnownNode> {
     let view = node.view.get();
-    let is_there = |peers: &annulus_cluster::membership::Endpoint| &*peers.host == host && peers.port == port;
+    let is_there = |peers: &annulus_cluster::control_plane::membership::Endpoint| &*peers.host == host && peers.port == port;
     let mut gone = view.members.iter().filter(|member| member.node != view.own && !member.is_up);
     let member = gone.find(|member| member.announced.as_ref().is_some_and(|announced| is_there(&announced.peers)))?;
     let incarnation = member.announced.as_ref().map_or(0, |announced| announced.incarnation);

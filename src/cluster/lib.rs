@@ -1,74 +1,30 @@
-//! The Dynamo protocol of a node, as pure code: events in, effects out.
+//! The Dynamo protocol of a node (DeCandia et al., 2007), as pure code: events in, effects out.
 //!
-//! It is driven by whoever has sockets and a disk (production: the shard loop; tests: the simulator, and a model of three
-//! nodes in one function). It reads no clock, draws no random number, starts no thread, and iterates nothing in an order that
-//! differs between two runs: the same events give the same effects.
+//! Its driver has the sockets and the disk: the shard loop in production, the simulator in tests. This crate reads no clock,
+//! draws no random number, starts no thread, and iterates in a fixed order: the same events give the same effects.
 //!
-//! * Data plane, one per core: an [`event::Event`] goes into the [`shard::Shard`], which answers with [`effect::Effects`].
-//!   `put`, `get` and `forward` are clients' commands, `replica` what other coordinators ask, `hints` what is kept for others,
-//!   `exchange` compares owners, `promises` keep claims of a key apart.
-//!   [`quorum`] counts; `compose` stamps; `copies` finds nodes that keep what was stamped; [`message`] is what nodes say.
-//!   [`token`] is what clients hold of a key's past.
-//! * Control plane, one per node: a [`node::NodeEvent`] goes into the [`node::ControlNode`], which knows who exists
-//!   ([`membership`]), who answers ([`failure_detector`], [`reachability`]) and has it told ([`gossip`]). [`ring`] says who owns what
-//!   then; the data plane sees all that as [`route::Routes`], made by [`route_table`].
+//! * The data plane runs on each core. An [`data_plane::event::Event`] goes into the [`shard::Shard`], which answers with
+//!   [`data_plane::effect::Effects`]. `coordinator` runs clients' reads and writes, `replica` answers other coordinators and
+//!   keeps hints, [`paxos`] orders read-modify-write commands, [`anti_entropy`] compares replicas, `gc` purges tombstones, and
+//!   [`rebalance`] moves partitions.
+//! * The [`control_plane`] runs once on each node. It gossips the membership map and detects failures. [`placement`] derives the
+//!   ring from that map, and the data plane sees the result as [`placement::route::Routes`].
 //!
-//! Rules S1 to S14 and invariants I1 to I8, which the comments name, are explained in the README of this directory.
+//! The README of this directory states the rules and invariants that comments name by letter and number.
 #![forbid(unsafe_code)]
 
-mod budget;
-pub mod checked_bytes;
-mod claim;
-mod clocks;
-mod compose;
-pub mod control_message;
-mod copies;
-pub mod counters;
-mod custody;
-pub mod datagram;
-pub mod effect;
-pub mod event;
-mod evidence;
-mod exchange;
-pub mod failure_detector;
-mod floors;
-pub mod flushing;
-mod forward;
-mod get;
-pub mod gossip;
-mod held;
-mod hints;
-pub mod holdings;
-pub mod ids;
-pub mod limits;
-mod line;
-pub mod membership;
-pub mod message;
-pub mod mutation;
-pub mod node;
-pub mod pair_facts;
-mod patience;
+pub mod anti_entropy;
+pub mod base;
+mod compat;
+pub mod control_plane;
+mod coordinator;
+pub mod data_plane;
+mod gc;
+pub mod paxos;
 pub mod placement;
-pub mod promises;
-mod put;
-pub mod quorum;
-pub mod random;
-pub mod reachability;
-mod read_repair;
+pub mod rebalance;
 mod replica;
-mod requests;
-mod revival;
-pub mod ring;
-pub mod route;
-pub mod route_table;
-pub mod safety;
 pub mod shard;
-mod silent;
-mod slab;
-mod stamping;
-pub mod store;
-mod strays;
-mod timers;
-pub mod token;
-mod turn;
-mod versions;
+
+#[doc(hidden)]
+pub use compat::*;

@@ -14,6 +14,8 @@
 //! always kept, because shares are cut so that they can be.
 
 mod logarithm;
+pub mod ring;
+pub mod route;
 mod score;
 mod seating;
 mod share;
@@ -23,8 +25,8 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
-use crate::ids::{NodeId, PartitionId};
-use crate::membership::{Weight, Zone};
+use crate::base::ids::{NodeId, PartitionId};
+use crate::control_plane::membership::{Weight, Zone};
 use score::Score;
 use seating::Seating;
 use share::Share;

@@ -6,21 +6,26 @@
 //!
 //! Invariant: this node keeps a hint only where its answer will count, and says so only once it has it.
 
+pub(crate) mod hinted_handoff;
+pub(crate) mod revival;
+
 use annulus_object::{Clock, Dot, ObjectView, encode_object};
 use smallvec::SmallVec;
 
-use crate::event::{Key, StoreFailure};
-use crate::held::Held;
-use crate::ids::{Home, NodeId, StoreToken};
-use crate::message::{Header, Message, Question, QuestionList, Refusal, Telling, TellingList, WriteOutcome};
-use crate::mutation::{Mutation, mutated};
-use crate::promises::is_guard;
-use crate::put::merge_into;
-use crate::revival::{has_rewrite, without_revived};
-use crate::slab::{Handle, Kind, Slab};
-use crate::strays::{Left, without_strays};
-use crate::turn::Turn;
-use crate::versions::{Versions, VersionsView};
+use crate::base::ids::{Home, NodeId, StoreToken};
+use crate::base::mutation::{Mutation, mutated};
+use crate::base::slab::{Handle, Kind, Slab};
+use crate::coordinator::put::merge_into;
+use crate::data_plane::event::{Key, StoreFailure};
+use crate::data_plane::event_context::Turn;
+use crate::data_plane::local_versions::Held;
+use crate::data_plane::message::{
+    Header, Message, Question, QuestionList, Refusal, Telling, TellingList, WriteOutcome,
+};
+use crate::data_plane::versions::{Versions, VersionsView};
+use crate::gc::purged_versions::{Left, without_strays};
+use crate::paxos::acceptor::is_guard;
+use crate::replica::revival::{has_rewrite, without_revived};
 
 /// An operation of the store that a coordinator waits for.
 #[derive(Debug, Default)]
@@ -35,7 +40,7 @@ struct Operation {
     object: Option<Vec<u8>>,
 }
 
-/// A promise that is told when the store has kept its clock: see [`crate::promises`].
+/// A promise that is told when the store has kept its clock: see [`crate::paxos::acceptor`].
 struct Untold {
     to: NodeId,
     asked: Header,
@@ -347,7 +352,7 @@ impl Replica {
         let from = operation.from.expect("every operation was asked for");
         let is_owner = counts_as_owner(turn, operation.asked.partition);
         turn.reply(from, &operation.asked, &Message::ObjectReply { is_owner, object: operation.object.as_deref() });
-        operation.object.iter_mut().for_each(|object| crate::compose::shrink(object, keep));
+        operation.object.iter_mut().for_each(|object| crate::coordinator::compose::shrink(object, keep));
         self.operations.release(handle);
     }
 }

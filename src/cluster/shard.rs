@@ -7,39 +7,39 @@
 
 use annulus_object::{Actor, Context, ContextView, Database};
 
-use crate::budget::Budget;
-use crate::clocks::MemberClocks;
-use crate::compose::WriteRef;
-use crate::counters::Counters;
-use crate::custody::Custody;
-use crate::effect::{Effect, Effects, Failure};
-use crate::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
-use crate::evidence::Nodes;
-use crate::exchange::{DirtyPairs, Exchanges, Taking};
-use crate::floors::{Floors, mark_of};
-use crate::forward::once::Once;
-use crate::get::GetCommand;
-use crate::held::Held;
-use crate::hints::Hints;
-use crate::ids::{NodeId, RequestId, Session, StoreToken};
-use crate::limits::{CLOCK_LAST, Limits};
-use crate::message::{
+use crate::anti_entropy::exchange::{DirtyPairs, Exchanges, Taking};
+use crate::anti_entropy::pair_status::{PairFact, PairFacts};
+use crate::base::budget::Budget;
+use crate::base::counters::Counters;
+use crate::base::ids::{NodeId, RequestId, Session, StoreToken};
+use crate::base::limits::{CLOCK_LAST, Limits};
+use crate::base::mutation::{Mutation, mutated};
+use crate::base::slab::{Handle, Kind};
+use crate::coordinator::compose::WriteRef;
+use crate::coordinator::forward::once::Once;
+use crate::coordinator::get::GetCommand;
+use crate::coordinator::put::{PutCommand, Repetition};
+use crate::coordinator::read_resolver::Nodes;
+use crate::coordinator::requests::Requests;
+use crate::data_plane::avoided_nodes::SilentNodes;
+use crate::data_plane::dot_assignment::Stamping;
+use crate::data_plane::effect::{Effect, Effects, Failure};
+use crate::data_plane::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
+use crate::data_plane::event_context::{Common, HybridTime, Origin, Turn};
+use crate::data_plane::local_versions::Held;
+use crate::data_plane::message::{
     ForwardOutcome, ForwardPut, Header, Message, NotCarriedOut, Refusal, Unverified, WriteOutcome, asked_by,
 };
-use crate::mutation::{Mutation, mutated};
-use crate::pair_facts::{PairFact, PairFacts};
-use crate::patience::Patience;
-use crate::promises::{Promises, most_of, promises_needed};
-use crate::put::{PutCommand, Repetition};
+use crate::data_plane::retry_budget::Patience;
+use crate::data_plane::store::Store;
+use crate::data_plane::versions::VersionsView;
+use crate::gc::clocks::MemberClocks;
+use crate::gc::horizon::{Floors, mark_of};
+use crate::paxos::acceptor::{Promises, most_of, promises_needed};
+use crate::placement::route::Routes;
+use crate::rebalance::handoff::Custody;
+use crate::replica::hinted_handoff::Hints;
 use crate::replica::{Replica, is_owner};
-use crate::requests::Requests;
-use crate::route::Routes;
-use crate::silent::SilentNodes;
-use crate::slab::{Handle, Kind};
-use crate::stamping::Stamping;
-use crate::store::Store;
-use crate::turn::{Common, HybridTime, Origin, Turn};
-use crate::versions::VersionsView;
 
 /// A client's command is given no longer than this by another node's word, in milliseconds.
 const FORWARD_MS_MAX: u64 = 600_000;

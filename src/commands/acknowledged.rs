@@ -5,7 +5,7 @@
 //! means that W nodes have it, so there is nothing to wait for but the replies themselves. What more nodes have by now is not
 //! asked for. A write in doubt was promised nothing: see [`crate::shard::clients::promises`].
 
-use annulus_cluster::event::Quorum;
+use annulus_cluster::data_plane::event::Quorum;
 use annulus_net::resp::{Protocol, writer};
 
 use super::data::parse_integer;

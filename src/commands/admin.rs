@@ -22,7 +22,7 @@ mod safety;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-use annulus_cluster::route::Routes;
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::{DamagedPlace, Disk, DiskLevel, PartitionStatus, ScrubStatus, SnapshotReport};
 use annulus_net::resp::{Protocol, writer};
 

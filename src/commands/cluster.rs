@@ -80,7 +80,7 @@ pub fn links_part(cluster_id: &[u8; 16], links: &[LinkFact], protocol: Protocol,
 mod tests {
     use super::*;
     use crate::peers::core_inbox::PeerCore;
-    use annulus_cluster::ids::NodeId;
+    use annulus_cluster::base::ids::NodeId;
 
     #[test]
     fn keys_of_redis_documentation() {

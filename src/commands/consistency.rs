@@ -3,12 +3,12 @@
 //!
 //! Invariant: what is in force is never more than the ring has members for, and R and W are never 0.
 
-use annulus_cluster::event::Quorum;
+use annulus_cluster::data_plane::event::Quorum;
 
 use crate::commands::data::parse_integer;
 use crate::config::{Config, Durability, QuorumConfig};
 
-/// Says nothing. Counts are at most [`annulus_cluster::limits::COPIES_MAX`].
+/// Says nothing. Counts are at most [`annulus_cluster::base::limits::COPIES_MAX`].
 const UNSAID: u8 = u8::MAX;
 
 /// One of the counts.

@@ -12,7 +12,7 @@
 
 mod options;
 
-use annulus_cluster::token::Token;
+use annulus_cluster::data_plane::token::Token;
 use annulus_net::resp::writer;
 use annulus_object::{Context, Dot, ObjectView, Write};
 use smallvec::SmallVec;

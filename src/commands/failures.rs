@@ -4,7 +4,7 @@
 //! `CLUSTERDOWN`, `LOADING` or `NOREPLICAS`. What is behind it in the pipeline would be carried out twice. So these words are only for
 //! a node that carries out no command at all; for one key the node itself has tried until the deadline (`cluster::put`, `get`).
 
-use annulus_cluster::effect::Failure;
+use annulus_cluster::data_plane::effect::Failure;
 use annulus_net::resp::writer;
 
 /// Appends the error of a command that failed so.

@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use annulus_cluster::route::Routes;
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::DatabaseKeys;
 use annulus_net::resp::writer;
 

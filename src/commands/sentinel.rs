@@ -13,7 +13,7 @@
 
 use std::net::SocketAddr;
 
-use annulus_cluster::membership::Role;
+use annulus_cluster::control_plane::membership::Role;
 use annulus_net::resp::{Protocol, writer};
 
 use super::Args;

@@ -13,8 +13,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use annulus_cluster::limits::COPIES_MAX;
-use annulus_cluster::membership::{Endpoint, ZONE_BYTES_MAX, Zone};
+use annulus_cluster::base::limits::COPIES_MAX;
+use annulus_cluster::control_plane::membership::{Endpoint, ZONE_BYTES_MAX, Zone};
 
 use super::limits::ConfigLimits as Limits;
 use super::source::{ConfigError, Raw, Sources};

@@ -8,7 +8,7 @@
 //!
 //! Invariant: a node that nobody else claims to be never gives up, however bad the network is.
 
-use annulus_cluster::failure_detector::Twin;
+use annulus_cluster::control_plane::failure_detector::Twin;
 
 /// Told so often within so long that it is dead, a node takes another generation.
 const DEATHS_MAX: usize = 4;

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 
 use super::{Control, Host, STORE_RETRY, TELL_RETRY};
 use crate::node_meta;

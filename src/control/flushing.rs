@@ -1,4 +1,4 @@
-//! FLUSHALL: this node's part in those of others, and those that its own clients want ([`annulus_cluster::flushing`]).
+//! FLUSHALL: this node's part in those of others, and those that its own clients want ([`annulus_cluster::control_plane::flushall`]).
 //!
 //! ```text
 //!  map: a question, or what is dead ──▶ view ──▶ cores ──▶ Flushes ──▶ stored in node.meta ──▶ map: heard, gone
@@ -12,11 +12,11 @@
 
 use std::collections::VecDeque;
 
-use annulus_cluster::flushing::{Flush, Going, Leading, above_all, by_birth, dead_to, question};
-use annulus_cluster::holdings::FLUSHES_SINCE_VERSION;
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Entry, Stamp};
-use annulus_cluster::node::{NodeEvent, Refusal};
+use annulus_cluster::control_plane::flushall::{Flush, Going, Leading, above_all, by_birth, dead_to, question};
+use annulus_cluster::rebalance::replica_states::FLUSHES_SINCE_VERSION;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Entry, Stamp};
+use annulus_cluster::control_plane::node::{NodeEvent, Refusal};
 use annulus_object::Clock;
 
 use super::operations::Asker;

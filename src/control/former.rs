@@ -7,9 +7,9 @@
 //! Invariant: only a node that nobody ever gave a role gives up its number, and only for that of a member that has been silent
 //! for [`SILENCE_US`] while others were heard.
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Entry, Membership, Role};
-use annulus_cluster::node::{MapChange, NodeEvent};
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Entry, Membership, Role};
+use annulus_cluster::control_plane::node::{MapChange, NodeEvent};
 
 use super::{Control, Fatal, Host};
 use crate::node_meta::{self, NodeMeta};
@@ -84,7 +84,7 @@ impl<H: Host> Control<H> {
 
 #[cfg(test)]
 mod tests {
-    use annulus_cluster::membership::{Announced, Endpoint, Holdings};
+    use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings};
     use annulus_object::Clock;
 
     use super::*;

@@ -16,8 +16,8 @@
 //!
 //! Invariant: a node that does not found never makes itself Active here.
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Entry, Membership, Role};
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Entry, Membership, Role};
 
 /// What a founder is to do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub(super) fn step(map: &Membership, own: NodeId, wanted: u8, is_up: impl Fn(Nod
 
 #[cfg(test)]
 mod tests {
-    use annulus_cluster::membership::{Announced, Endpoint, Holdings};
+    use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings};
     use annulus_object::Clock;
 
     use super::*;

@@ -5,7 +5,7 @@
 //!
 //! Invariant: news are bounded in number, keep their order, and wait no longer than [`GATHER_US`].
 
-use annulus_cluster::control_message::likely_tells_holdings;
+use annulus_cluster::control_plane::control_message::likely_tells_holdings;
 
 use super::ToControl;
 
@@ -62,8 +62,8 @@ impl Gathering {
 
 #[cfg(test)]
 mod tests {
-    use annulus_cluster::control_message::{write_ask_holdings, write_holdings};
-    use annulus_cluster::ids::NodeId;
+    use annulus_cluster::control_plane::control_message::{write_ask_holdings, write_holdings};
+    use annulus_cluster::base::ids::NodeId;
     use annulus_object::Clock;
 
     use super::*;

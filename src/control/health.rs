@@ -11,14 +11,14 @@ mod report;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use annulus_cluster::control_message::write_health;
-use annulus_cluster::flushing::dead_to;
-use annulus_cluster::holdings::HEALTH_SINCE_VERSION;
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::Role;
-use annulus_cluster::mutation::{Mutation, mutated};
-use annulus_cluster::node::NodeEffect;
-use annulus_cluster::route::Routes;
+use annulus_cluster::control_plane::control_message::write_health;
+use annulus_cluster::control_plane::flushall::dead_to;
+use annulus_cluster::rebalance::replica_states::HEALTH_SINCE_VERSION;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::Role;
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::control_plane::node::NodeEffect;
+use annulus_cluster::placement::route::Routes;
 use annulus_object::Clock;
 
 use super::rollback::{Watermark, Watermarks};

@@ -1,4 +1,4 @@
-//! What this node holds, as it was stored and as it turns out at a start; and what cores find out of it ([`annulus_cluster::holdings`]).
+//! What this node holds, as it was stored and as it turns out at a start; and what cores find out of it ([`annulus_cluster::rebalance::replica_states`]).
 //!
 //! A directory of version 1 has no such file. What it holds then follows from `node.meta`, which names the ring in force: everything
 //! that this ring gives it, unless something may be lacking. What else is on its disk its cores find, and it is handed over. Once there
@@ -6,12 +6,12 @@
 //!
 //! Invariant: what may be lacking is stored here before `node.meta` forgets it.
 
-use annulus_cluster::holdings::{Clocks, Holdings};
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::Membership;
-use annulus_cluster::mutation::{Mutation, mutated};
-use annulus_cluster::node::NodeEvent;
-use annulus_cluster::ring::Ring;
+use annulus_cluster::rebalance::replica_states::{Clocks, Holdings};
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::Membership;
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::control_plane::node::NodeEvent;
+use annulus_cluster::placement::ring::Ring;
 use annulus_object::{Actor, HybridClock};
 
 use super::{Control, Host};

@@ -6,10 +6,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use annulus_cluster::event::Now;
-use annulus_cluster::holdings::Holdings;
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::Membership;
+use annulus_cluster::data_plane::event::Now;
+use annulus_cluster::rebalance::replica_states::Holdings;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::Membership;
 
 use super::names::{self, Answer, Names, Wanted};
 use crate::env::driver;

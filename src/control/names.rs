@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 
 use crate::node::control_inbox::ControlSender;
 

@@ -10,8 +10,8 @@
 
 use std::collections::VecDeque;
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::node::{Heard, MapChange, NodeEvent, Refusal, Removal};
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::node::{Heard, MapChange, NodeEvent, Refusal, Removal};
 
 use super::{Control, Host, plan};
 use crate::node::operation::{Fulfilled, Manner, Wish};

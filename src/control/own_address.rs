@@ -12,9 +12,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use annulus_cluster::failure_detector::Arrivals;
-use annulus_cluster::membership::Endpoint;
-use annulus_cluster::node::NodeEvent;
+use annulus_cluster::control_plane::failure_detector::Arrivals;
+use annulus_cluster::control_plane::membership::Endpoint;
+use annulus_cluster::control_plane::node::NodeEvent;
 
 use super::names::{self, LOOKUP_EVERY_US, Lookup, Wanted};
 use super::{Control, Host};

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::hash::Hasher;
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Membership, Role, TooManyMembers};
-use annulus_cluster::node::MapChange;
-use annulus_cluster::ring::Ring;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Membership, Role, TooManyMembers};
+use annulus_cluster::control_plane::node::MapChange;
+use annulus_cluster::placement::ring::Ring;
 use annulus_object::{Clock, HybridClock};
 use siphasher::sip::SipHasher13;
 
@@ -18,7 +18,7 @@ use crate::node::metrics::Metric;
 use crate::node::operation::Plan;
 
 impl<H: Host> Control<H> {
-    /// What these changes would mean. They may be made: see [`annulus_cluster::node::ControlNode::may_change`].
+    /// What these changes would mean. They may be made: see [`annulus_cluster::control_plane::node::ControlNode::may_change`].
     pub(super) fn plan(&self, changes: &[(NodeId, MapChange)]) -> Result<Plan, TooManyMembers> {
         let (map, ring) = (self.control.map(), self.routing.ring());
         let wanted = u8::try_from(ring.wanted()).expect("it was a byte");

@@ -18,8 +18,8 @@
 
 use std::collections::BTreeMap;
 
-use annulus_cluster::checked_bytes::{CheckedBytes, write_node};
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::checked_bytes::{CheckedBytes, write_node};
+use annulus_cluster::base::ids::NodeId;
 
 /// Runs that a node remembers. Older ones count as accounted for.
 const RUNS_MAX: usize = 256;

@@ -8,9 +8,9 @@ mod world;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
-use annulus_cluster::membership::{Membership, Role, Weight, Zone};
-use annulus_cluster::node::{MapChange, Refusal};
-use annulus_cluster::route::Routes;
+use annulus_cluster::control_plane::membership::{Membership, Role, Weight, Zone};
+use annulus_cluster::control_plane::node::{MapChange, Refusal};
+use annulus_cluster::placement::route::Routes;
 use annulus_object::{Actor, Clock};
 
 use super::{Fatal, ToControl};
@@ -68,7 +68,7 @@ fn three_founders_become_a_cluster_and_a_fourth_joins_when_told() {
     let next = world.operate_on(1, world.id(0), MapChange::Weight(Weight::new(50).unwrap()));
     assert_eq!(next, Ok(()), "members may be changed together");
     world.until("four are Active", |world| (0..4).all(|at| world.roles(at) == [Role::Active; 4]));
-    let unknown = world.operate_on(1, annulus_cluster::ids::NodeId::new(77), MapChange::Join);
+    let unknown = world.operate_on(1, annulus_cluster::base::ids::NodeId::new(77), MapChange::Join);
     assert_eq!(unknown, Err(Refusal::Unknown));
     assert!((0..4).all(|at| world.meta(at).cluster.has_others));
 }

@@ -4,11 +4,11 @@
 
 use std::io::ErrorKind;
 
-use annulus_cluster::control_message::health_report;
-use annulus_cluster::failure_detector::Twin;
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::Announced;
-use annulus_cluster::node::{NodeEffect, NodeEvent};
+use annulus_cluster::control_plane::control_message::health_report;
+use annulus_cluster::control_plane::failure_detector::Twin;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::Announced;
+use annulus_cluster::control_plane::node::{NodeEffect, NodeEvent};
 use annulus_object::Actor;
 
 use super::names::Wanted;

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Announced, Role, Zone};
-use annulus_cluster::node::{MapChange, NodeEvent};
-use annulus_cluster::ring::Ring;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Announced, Role, Zone};
+use annulus_cluster::control_plane::node::{MapChange, NodeEvent};
+use annulus_cluster::placement::ring::Ring;
 
 use super::founding::{self, Step};
 use super::names::{LOOKUP_EVERY_US, Lookup, Wanted};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 use annulus_net::handshake::{self, Accepted, HandshakeError, Introduction, KnownNode, RefusalCode};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 

@@ -7,8 +7,8 @@ use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::node::Refusal;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::node::Refusal;
 use annulus_net::ring::Bell;
 use annulus_object::Actor;
 

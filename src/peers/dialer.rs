@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 use annulus_net::handshake::{Dialled, Dialler, Established, HandshakeError, Introduced, Wish};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

@@ -24,8 +24,8 @@ mod waiting;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use annulus_cluster::event::{Key, Now, StoreFailure};
-use annulus_cluster::ids::{Home, PartitionId, StoreToken};
+use annulus_cluster::data_plane::event::{Key, Now, StoreFailure};
+use annulus_cluster::base::ids::{Home, PartitionId, StoreToken};
 use annulus_engine as engine;
 use annulus_engine::{
     Completion, Disk, Durability, Engine, Merge, MergeTicket, ObjectFound, ReadError, ReadPlan, Record, Refusal, Work,
@@ -94,7 +94,7 @@ impl<D: Disk> ReplicaStore<D> {
         self.engine.has_databases() || self.waiting.has_databases()
     }
 
-    /// Carries out [`annulus_cluster::effect::Effect::Store`].
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Store`].
     pub fn store(&mut self, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8], now: Now) {
         let view = ObjectView::check(object).expect("the protocol stores what it has checked");
         let merged = self.key_to_write(home, key).map(|key| self.engine.merge(&key, &view, now.unix_ms));
@@ -107,14 +107,14 @@ impl<D: Disk> ReplicaStore<D> {
         }
     }
 
-    /// Carries out [`annulus_cluster::effect::Effect::Load`].
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Load`].
     pub fn load(&mut self, token: StoreToken, home: Home, key: &Key<'_>) {
         let mut bytes = self.ended.buffer();
         bytes.extend_from_slice(key.bytes);
         self.look(Loading { token, home, hash: key.hash, key: bytes }, None);
     }
 
-    /// Carries out [`annulus_cluster::effect::Effect::Forget`]; returns whether the hint is gone. A hint stays while a part of it
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Forget`]; returns whether the hint is gone. A hint stays while a part of it
     /// is still on its way to the disk. It is then handed over once more.
     pub fn forget(&mut self, home: Home, key: &Key<'_>, dot: Dot) -> bool {
         assert!(matches!(home, Home::Hinted { .. }), "an owner forgets nothing");
@@ -125,9 +125,9 @@ impl<D: Disk> ReplicaStore<D> {
         hint.is_some_and(|hint| self.engine.forget(&hint, dot))
     }
 
-    /// Carries out [`annulus_cluster::effect::Effect::Drop`]. What arrives just now stays, and is found here later.
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Drop`]. What arrives just now stays, and is found here later.
     pub fn drop_partition(&mut self, partition: PartitionId) {
-        use annulus_cluster::store::Store;
+        use annulus_cluster::data_plane::store::Store;
         if !self.is_arriving(partition) {
             self.engine.drop_partition(partition);
         }

@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it does not hold")]
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::store::{Store, Targets, Versions};
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::data_plane::store::{Store, Targets, Versions};
 use annulus_engine::disk::memory::{MemoryDisk, block_on};
 use annulus_engine::{Config, Limits, OperationId, keyed_hash};
 use annulus_object::{Actor, Clock, Context, Sibling};
@@ -137,7 +137,7 @@ impl Bench {
             told.push(match ended {
                 Ended::Stored { token, result } => Told::Stored(token.0, result),
                 Ended::Loaded { token, hash, is_told, .. } => {
-                    let Some(annulus_cluster::event::Event::Loaded { key, object, .. }) = event else { panic!() };
+                    let Some(annulus_cluster::data_plane::event::Event::Loaded { key, object, .. }) = event else { panic!() };
                     let decode = |bytes: &[u8]| if bytes.is_empty() { Object::default() } else { decoded(bytes) };
                     assert_eq!(object.is_some(), is_told);
                     Told::Loaded(token.0, key.to_vec(), hash, object.map(decode))
@@ -392,7 +392,7 @@ fn a_full_disk_refuses_and_nothing_of_it_is_shown() {
 
 #[test]
 fn the_store_has_room_for_all_batches_that_are_asked_for() {
-    let asked = annulus_cluster::limits::Limits::default().batch_bytes_max;
+    let asked = annulus_cluster::base::limits::Limits::default().batch_bytes_max;
     assert!(asked < Limits::PRODUCTION.received_bytes_max, "what finds no room has travelled in vain");
 }
 

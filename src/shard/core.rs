@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
-use annulus_cluster::event::Now as ProtocolNow;
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::data_plane::event::Now as ProtocolNow;
+use annulus_cluster::base::ids::NodeId;
 use annulus_net::ring::ConnectionId;
 
 use crate::commands::Args;

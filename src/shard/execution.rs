@@ -31,7 +31,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use annulus_cluster::event::Now as ProtocolNow;
+use annulus_cluster::data_plane::event::Now as ProtocolNow;
 use annulus_engine as engine;
 use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadError, Record};
 use annulus_net::resp::writer;

@@ -1,6 +1,6 @@
 //! A core's figures, as metrics.
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 use annulus_engine::{Disk, DiskLevel};
 
 use super::core::Core;

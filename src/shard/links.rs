@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use annulus_cluster::message::{may_wait, partition_of};
+use annulus_cluster::data_plane::message::{may_wait, partition_of};
 
 use super::core::Core;
 use crate::limits;

@@ -13,7 +13,7 @@ use std::hash::Hasher;
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 use super::logarithm::negative_ln;
-use crate::ids::{NodeId, PartitionId};
+use crate::base::ids::{NodeId, PartitionId};
 
 /// "annulus: " and "placement"; a different key is a different ring.
 const KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x706c_6163_656d_656e);

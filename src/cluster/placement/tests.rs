@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::membership::WEIGHT_MAX;
+use crate::control_plane::membership::WEIGHT_MAX;
 use proptest::prelude::*;
 
 /// Ids as nodes draw them: 48 bits, scattered.

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use annulus_cluster::membership::Membership;
+use annulus_cluster::control_plane::membership::Membership;
 
 use super::source::Source;
 use super::{RestoreError, at, copy, target};

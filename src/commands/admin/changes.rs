@@ -5,9 +5,9 @@
 //!
 //! Invariant: a word that is not understood is refused by name, and nothing is changed.
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Announced, Endpoint, Role, WEIGHT_MAX, Weight};
-use annulus_cluster::node::MapChange;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Announced, Endpoint, Role, WEIGHT_MAX, Weight};
+use annulus_cluster::control_plane::node::MapChange;
 use annulus_net::resp::{Protocol, writer};
 
 use super::Fields;

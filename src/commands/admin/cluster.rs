@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Announced, Endpoint, Role};
-use annulus_cluster::pair_facts::PairFact;
-use annulus_cluster::route::Routes;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Announced, Endpoint, Role};
+use annulus_cluster::anti_entropy::pair_status::PairFact;
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 

@@ -2,10 +2,10 @@
 //!
 //! Invariant: what the line allows, no brake refuses: both go by [`Safety`].
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Announced, Role};
-use annulus_cluster::route::Routes;
-use annulus_cluster::safety::Safety;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Announced, Role};
+use annulus_cluster::placement::route::Routes;
+use annulus_cluster::rebalance::safety::Safety;
 
 use super::Fields;
 use super::changes::name_of;
@@ -273,7 +273,7 @@ fn duration(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use annulus_cluster::node::Brake;
+    use annulus_cluster::control_plane::node::Brake;
 
     use super::*;
     use crate::node::cluster_view::{Progress, example};
@@ -320,7 +320,7 @@ mod tests {
         view.members[1].role = Role::Leaving;
         for (draining, is_doubted) in [(1, true), (0, false)] {
             let announced = view.members[1].announced.as_mut().unwrap();
-            announced.holdings = annulus_cluster::membership::Holdings { draining, ..Default::default() };
+            announced.holdings = annulus_cluster::control_plane::membership::Holdings { draining, ..Default::default() };
             assert_eq!(view.doubted_member().is_some(), is_doubted);
         }
     }

@@ -11,8 +11,8 @@
 //!
 //! A reader ignores unknown flags and further bytes, so that later versions can add to a report.
 
-use annulus_cluster::checked_bytes::{CheckedBytes, write_node};
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::checked_bytes::{CheckedBytes, write_node};
+use annulus_cluster::base::ids::NodeId;
 use annulus_object::Clock;
 
 use crate::control::rollback::Watermark;

@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use annulus_cluster::ids::{Fingerprint, NodeId};
-use annulus_cluster::limits::ControlLimits;
-use annulus_cluster::membership::Role;
-use annulus_cluster::node::{MapChange, Refusal};
-use annulus_cluster::route::Routes;
+use annulus_cluster::base::ids::{Fingerprint, NodeId};
+use annulus_cluster::base::limits::ControlLimits;
+use annulus_cluster::control_plane::membership::Role;
+use annulus_cluster::control_plane::node::{MapChange, Refusal};
+use annulus_cluster::placement::route::Routes;
 use annulus_net::ring::{Ring, RingLimits};
 use annulus_object::{Actor, Clock};
 

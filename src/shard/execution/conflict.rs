@@ -1,6 +1,6 @@
 //! A blind write that has met versions which its coordinator lacked (rule S16), and what its second round has to do.
 
-use annulus_cluster::mutation::{Mutation, mutated};
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::Dot;
 
 use super::object::ReadObject;

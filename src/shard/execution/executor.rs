@@ -8,7 +8,7 @@
 //!
 //! Every back end loads the key, runs the command's handler, writes its change and then replies.
 
-use annulus_cluster::effect::Failure;
+use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 

@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 
-use annulus_cluster::mutation::{Mutation, mutated};
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::KeyMap;
 
 use super::request::{Parked, ReplyTo};

@@ -1,5 +1,5 @@
 //! The CASPaxos back end (Rystsov, "CASPaxos: Replicated State Machines without logs", 2018): the commands of a round.
-//! The protocol's side, with ballots and acceptors, is [`annulus_cluster::promises`].
+//! The protocol's side, with ballots and acceptors, is [`annulus_cluster::paxos::acceptor`].
 //!
 //! ```text
 //! wait ─▶ prepare: a majority returns the key ─▶ run the commands ─▶ accept: a majority stores the result ─▶ reply
@@ -17,12 +17,12 @@
 
 use std::collections::VecDeque;
 
-use annulus_cluster::effect::{Failure, Reach};
-use annulus_cluster::event::{Event, Get, Put};
-use annulus_cluster::ids::ClientToken;
-use annulus_cluster::mutation::{Mutation, mutated};
-use annulus_cluster::promises::{can_prepare, read_reaches_acceptors};
-use annulus_cluster::route::Routes;
+use annulus_cluster::data_plane::effect::{Failure, Reach};
+use annulus_cluster::data_plane::event::{Event, Get, Put};
+use annulus_cluster::base::ids::ClientToken;
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::paxos::acceptor::{can_prepare, read_reaches_acceptors};
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_object::{Dot, Write};
 

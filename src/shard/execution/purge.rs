@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_cluster::route::Routes;
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::Protocol;
 use annulus_object::{Clock, ObjectView};

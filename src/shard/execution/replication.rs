@@ -9,11 +9,11 @@
 //! Invariant: of every effect its store's part was carried out before the next event goes in, and all of it before the core
 //! sleeps.
 
-use annulus_cluster::counters::Counters;
-use annulus_cluster::effect::{Effect, Effects};
-use annulus_cluster::event::{Event, Key, Now};
-use annulus_cluster::ids::{Home, NodeId, Session};
-use annulus_cluster::limits::Limits;
+use annulus_cluster::base::counters::Counters;
+use annulus_cluster::data_plane::effect::{Effect, Effects};
+use annulus_cluster::data_plane::event::{Event, Key, Now};
+use annulus_cluster::base::ids::{Home, NodeId, Session};
+use annulus_cluster::base::limits::Limits;
 use annulus_cluster::shard::{Shard, Start};
 use annulus_engine::Disk;
 use annulus_object::Actor;

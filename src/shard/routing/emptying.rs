@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Everything goes at once only from database 0, which is nearly always the only one. Each core that is alone decides that for itself, and
-//! the members of a cluster do so together ([`annulus_cluster::flushing`]). Otherwise each key is deleted as by a client, so that its other
+//! the members of a cluster do so together ([`annulus_cluster::control_plane::flushall`]). Otherwise each key is deleted as by a client, so that its other
 //! owners learn of it. One owner may lack a key, so the walk is made once for each seat. What somebody writes meanwhile may stay.
 //! Deletes that end in doubt are repeated: during a rebalance a long walk nearly always meets a change of acceptors.
 //!

@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use annulus_cluster::holdings::MESSAGES_SINCE_VERSION;
-use annulus_cluster::membership::Role;
+use annulus_cluster::rebalance::replica_states::MESSAGES_SINCE_VERSION;
+use annulus_cluster::control_plane::membership::Role;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use smallvec::SmallVec;
@@ -156,7 +156,7 @@ pub(super) fn receiver(member: &MemberView, own_core: u16) -> Option<PeerCore> {
 
 #[cfg(test)]
 mod tests {
-    use annulus_cluster::ids::NodeId;
+    use annulus_cluster::base::ids::NodeId;
 
     use super::*;
     use crate::node::cluster_view::example::member;

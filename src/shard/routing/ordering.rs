@@ -16,7 +16,7 @@
 //! Invariant: a command that has not taken effect has a reply slot, also under CLIENT REPLY OFF, and stands before the barriers of
 //! its class.
 
-use annulus_cluster::mutation::{Mutation, mutated};
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Disk;
 
 use super::dispatch::{Dispatch, Known};

@@ -8,7 +8,7 @@
 //!
 //! Invariant: whoever waits for a part gets it, or an error when its deadline has come or its node is lost.
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::{Parser, writer};
 
 use super::flow_control::{self, Windows};

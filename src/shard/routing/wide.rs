@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;

@@ -1,8 +1,8 @@
 //! What clients and operators are told of a cluster, and what operators can do in it.
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::Role;
-use annulus_cluster::node::{MapChange, Refusal};
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::Role;
+use annulus_cluster::control_plane::node::{MapChange, Refusal};
 
 use super::*;
 use crate::limits;

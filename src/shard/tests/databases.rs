@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use annulus_cluster::node::Refusal;
+use annulus_cluster::control_plane::node::Refusal;
 use annulus_object::Database;
 
 use super::nodes::{Fleet, node_id};

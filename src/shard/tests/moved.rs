@@ -1,6 +1,6 @@
 //! Who is sent elsewhere by MOVED, where to, and how often.
 
-use annulus_cluster::route::Routes;
+use annulus_cluster::placement::route::Routes;
 
 use super::bulk;
 use super::nodes::{Fleet, node_id};

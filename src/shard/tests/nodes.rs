@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use annulus_cluster::event::Event;
-use annulus_cluster::holdings::DATABASES_SINCE_VERSION;
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Membership, Role};
-use annulus_cluster::message::{Header, Message};
-use annulus_cluster::ring::Ring;
-use annulus_cluster::route_table::RouteTable;
+use annulus_cluster::data_plane::event::Event;
+use annulus_cluster::rebalance::replica_states::DATABASES_SINCE_VERSION;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Membership, Role};
+use annulus_cluster::data_plane::message::{Header, Message};
+use annulus_cluster::placement::ring::Ring;
+use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_engine::disk::memory::MemoryDisk;
 use annulus_object::{Actor, Clock, Context, Dot, Object, Sibling};
 

@@ -1,7 +1,7 @@
 //! Any bytes as a message between cores: never a panic, and what is accepted encodes to the same bytes again.
 #![no_main]
 
-use annulus_cluster::message::Unverified;
+use annulus_cluster::data_plane::message::Unverified;
 use libfuzzer_sys::fuzz_target;
 
 const BYTES_MAX: usize = 1 << 16;

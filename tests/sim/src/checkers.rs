@@ -21,9 +21,9 @@ pub mod strict_reads;
 #[cfg(test)]
 mod tests;
 
-use annulus_cluster::effect::Failure;
-use annulus_cluster::ids::Home;
-use annulus_cluster::store::Versions;
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::base::ids::Home;
+use annulus_cluster::data_plane::store::Versions;
 use annulus_object::{Context, Dot, Object};
 
 use crate::bits::Bits;

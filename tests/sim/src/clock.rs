@@ -2,7 +2,7 @@
 //!
 //! Invariant: the steady clock never goes backward while the node's process lives.
 
-use annulus_cluster::event::Now;
+use annulus_cluster::data_plane::event::Now;
 
 /// Virtual time in microseconds since the run began: what no node can read.
 pub type Instant = u64;

@@ -9,7 +9,7 @@ mod tests;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use annulus_cluster::mutation::Mutation;
+use annulus_cluster::base::mutation::Mutation;
 
 use crate::checkers::Violation;
 use crate::faults::{Kind, Kinds};

@@ -56,7 +56,7 @@ use world::World;
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Report {
     #[cfg(feature = "mutations")]
-    let _switched = annulus_cluster::mutation::switch(options.mutation);
+    let _switched = annulus_cluster::base::mutation::switch(options.mutation);
     if options.whole_nodes {
         return nodes::run(seed, options);
     }

@@ -219,7 +219,7 @@ fn many(arguments: &Arguments, options: &Options) -> ExitCode {
 
 #[cfg(feature = "mutations")]
 fn hunt(arguments: &Arguments, options: &Options) -> ExitCode {
-    use annulus_cluster::mutation::Mutation;
+    use annulus_cluster::base::mutation::Mutation;
     use sim::hunt::known;
     if cfg!(panic = "abort") {
         println!("in this build a panic ends everything: hunt with --profile sim instead of --release");

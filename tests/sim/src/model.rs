@@ -16,8 +16,8 @@ mod learn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use annulus_cluster::effect::Failure;
-use annulus_cluster::event::Quorum;
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::data_plane::event::Quorum;
 use annulus_object::{Clock, Context, Dot, Object};
 
 use crate::bits::Bits;

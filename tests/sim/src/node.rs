@@ -8,12 +8,12 @@
 
 use std::rc::Rc;
 
-use annulus_cluster::effect::Effects;
-use annulus_cluster::event::{Event, Key, Now, StoreFailure};
-use annulus_cluster::holdings::Holdings;
-use annulus_cluster::ids::{Home, NodeId, PartitionId, StoreToken};
-use annulus_cluster::limits::Limits;
-use annulus_cluster::store::Store;
+use annulus_cluster::data_plane::effect::Effects;
+use annulus_cluster::data_plane::event::{Event, Key, Now, StoreFailure};
+use annulus_cluster::rebalance::replica_states::Holdings;
+use annulus_cluster::base::ids::{Home, NodeId, PartitionId, StoreToken};
+use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::store::Store;
 use annulus_object::{Actor, Clock, Dot, Object};
 
 use crate::clock::Instant;
@@ -181,17 +181,17 @@ pub trait Disk {
 
 /// The store of one core.
 pub trait CoreStore: Store {
-    /// Carries out [`annulus_cluster::effect::Effect::Store`].
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Store`].
     fn start_store(&mut self, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8], now: Now);
-    /// Carries out [`annulus_cluster::effect::Effect::Load`].
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Load`].
     fn start_load(&mut self, token: StoreToken, home: Home, key: &Key<'_>, now: Now);
-    /// Carries out [`annulus_cluster::effect::Effect::ReadRecords`].
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::ReadRecords`].
     fn start_batch_read(&mut self, token: StoreToken, partition: PartitionId, from: u64);
-    /// Carries out [`annulus_cluster::effect::Effect::TakeRecords`].
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::TakeRecords`].
     fn start_batch(&mut self, token: StoreToken, partition: PartitionId, records: &[u8]);
-    /// Carries out [`annulus_cluster::effect::Effect::Forget`].
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Forget`].
     fn forget(&mut self, home: Home, key: &Key<'_>, dot: Dot);
-    /// Carries out [`annulus_cluster::effect::Effect::Drop`].
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Drop`].
     fn drop_partition(&mut self, partition: PartitionId);
     /// Stamps above a clock from now on; the newest stamp so far.
     fn stamp_above(&mut self, clock: Clock) -> Clock;

@@ -1,6 +1,6 @@
 //! What a run is asked to be.
 
-use annulus_cluster::mutation::Mutation;
+use annulus_cluster::base::mutation::Mutation;
 
 use crate::faults::{Kind, Kinds};
 use crate::shape::Work;

@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use annulus_cluster::effect::Effects;
-use annulus_cluster::event::{Event, Now};
-use annulus_cluster::ids::{NodeId, Session};
-use annulus_cluster::message::{ExchangeMessage, Message, Telling, Unverified};
-use annulus_cluster::route_table::RouteTable;
+use annulus_cluster::data_plane::effect::Effects;
+use annulus_cluster::data_plane::event::{Event, Now};
+use annulus_cluster::base::ids::{NodeId, Session};
+use annulus_cluster::data_plane::message::{ExchangeMessage, Message, Telling, Unverified};
+use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::shard::{Shard, Start};
-use annulus_cluster::store::{Store, Versions, VersionsView};
+use annulus_cluster::data_plane::store::{Store, Versions, VersionsView};
 use annulus_object::{Dot, Object};
 
 use crate::node::{Described, ExchangeCounts, Known, Load, Protocol, RefillCounts, Setup};
@@ -223,8 +223,8 @@ fn exchange_text(message: &ExchangeMessage<'_>) -> String {
     }
 }
 
-fn outcome_text(outcome: &annulus_cluster::message::ForwardOutcome<'_>) -> String {
-    use annulus_cluster::message::ForwardOutcome as Outcome;
+fn outcome_text(outcome: &annulus_cluster::data_plane::message::ForwardOutcome<'_>) -> String {
+    use annulus_cluster::data_plane::message::ForwardOutcome as Outcome;
     match outcome {
         Outcome::Written { dot, .. } => format!("written as {dot:?}"),
         Outcome::WrittenBeside { dot, newest, .. } => format!("written as {dot:?} beside {newest:?}"),

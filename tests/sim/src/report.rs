@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use annulus_cluster::effect::Failure;
+use annulus_cluster::data_plane::effect::Failure;
 
 use crate::checkers::{Compared, Promise, Violation};
 use crate::faults::{Injected, Kind, Kinds};

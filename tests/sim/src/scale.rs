@@ -1,7 +1,7 @@
 //! How the control plane grows with the cluster: up to a thousand nodes of the production failure detector, gossip and
 //! membership exchange under virtual time.
 //!
-//! Every node is a [`annulus_cluster::node::ControlNode`] with its own map, in which everybody is Active. The network delays and loses by seed ([`world`]). Of each size are measured ([`measure`]): bytes per
+//! Every node is a [`annulus_cluster::control_plane::node::ControlNode`] with its own map, in which everybody is Active. The network delays and loses by seed ([`world`]). Of each size are measured ([`measure`]): bytes per
 //! node and second while nothing happens, the time until a death is noticed, and the time until all maps agree after a node
 //! has come and after an entry has changed.
 //!

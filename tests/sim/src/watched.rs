@@ -2,9 +2,9 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use annulus_cluster::event::Key;
-use annulus_cluster::ids::{Home, NodeId, PartitionId};
-use annulus_cluster::store::{HintCursor, Store, Targets, Versions};
+use annulus_cluster::data_plane::event::Key;
+use annulus_cluster::base::ids::{Home, NodeId, PartitionId};
+use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_object::{Clock, Dot};
 
 /// A store, and the stamps that it gave since anybody looked.

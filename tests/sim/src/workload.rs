@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use annulus_cluster::event::Quorum;
+use annulus_cluster::data_plane::event::Quorum;
 use annulus_object::{Context, Dot};
 
 use crate::model::{KeyIndex, Kind, OpId, Seen, WriteIndex};

@@ -1,9 +1,9 @@
 //! Owners that stay away are replaced by themselves after a time that an operator has set; and what holds that back.
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Announced, Role, Zone};
-use annulus_cluster::node::{Brake, MapChange, NodeEvent, Refusal};
-use annulus_cluster::safety::Safety;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Announced, Role, Zone};
+use annulus_cluster::control_plane::node::{Brake, MapChange, NodeEvent, Refusal};
+use annulus_cluster::rebalance::safety::Safety;
 
 use super::world::{Data, World};
 

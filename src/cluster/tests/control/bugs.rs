@@ -1,4 +1,4 @@
-//! Which story finds which deliberate bug of the map (`src/cluster/mutation.rs`, `Mutation::MAP`): each story ends as it should,
+//! Which story finds which deliberate bug of the map (`src/cluster/base/mutation.rs`, `Mutation::MAP`): each story ends as it should,
 //! and does not with its bug. Run with `--features mutations`.
 
 use super::stories::{self, Story};
@@ -20,7 +20,7 @@ pub const STORIES: &[(&str, Story)] = &[
 
 #[cfg(feature = "mutations")]
 mod found {
-    use annulus_cluster::mutation::{Mutation, switch};
+    use annulus_cluster::base::mutation::{Mutation, switch};
 
     use super::STORIES;
 

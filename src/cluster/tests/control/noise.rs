@@ -4,13 +4,13 @@
 use std::sync::OnceLock;
 
 use super::world::{World, address, setup};
-use annulus_cluster::datagram::{self, Datagram, Secrets};
-use annulus_cluster::event::Now;
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::limits::ControlLimits;
-use annulus_cluster::membership::{MapDigest, Membership, UnverifiedMembership};
-use annulus_cluster::node::{ControlNode, MapChange, NodeEffect, NodeEffects, NodeEvent, NodeSetup};
-use annulus_cluster::reachability::Outcome;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::base::limits::ControlLimits;
+use annulus_cluster::control_plane::datagram::{self, Datagram, Secrets};
+use annulus_cluster::control_plane::membership::{MapDigest, Membership, UnverifiedMembership};
+use annulus_cluster::control_plane::node::{ControlNode, MapChange, NodeEffect, NodeEffects, NodeEvent, NodeSetup};
+use annulus_cluster::control_plane::reachability::Outcome;
+use annulus_cluster::data_plane::event::Now;
 use proptest::prelude::*;
 
 /// Failure detector's parts, messages.

@@ -28,10 +28,10 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use super::world::{Disk, World, address};
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Weight, Zone};
-use annulus_cluster::node::{MapChange, NodeEvent};
-use annulus_cluster::reachability::Outcome;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Weight, Zone};
+use annulus_cluster::control_plane::node::{MapChange, NodeEvent};
+use annulus_cluster::control_plane::reachability::Outcome;
 
 struct Story {
     world: World,

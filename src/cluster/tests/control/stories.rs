@@ -1,11 +1,11 @@
 //! Stories of the membership map, short enough to be checked in a line, each of which a deliberate bug breaks: see `bugs`.
 
-use annulus_cluster::event::Now;
-use annulus_cluster::holdings::{Clocks, Holdings};
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Announced, Membership, Role, Weight, Zone};
-use annulus_cluster::node::{ControlNode, Heard, MapChange, NodeEffects, NodeEvent, Refusal};
-use annulus_cluster::ring::Ring;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Announced, Membership, Role, Weight, Zone};
+use annulus_cluster::control_plane::node::{ControlNode, Heard, MapChange, NodeEffects, NodeEvent, Refusal};
+use annulus_cluster::data_plane::event::Now;
+use annulus_cluster::placement::ring::Ring;
+use annulus_cluster::rebalance::replica_states::{Clocks, Holdings};
 use annulus_object::{Clock, HybridClock};
 
 use super::world::{World, setup};
@@ -286,7 +286,7 @@ fn whoever_was_told_of_itself_is_not_alone() {
     assert_eq!(lacking(false, &map, &mut new()), 0, "nobody else could have anything");
     #[cfg(feature = "mutations")]
     {
-        use annulus_cluster::mutation::{Mutation, switch};
+        use annulus_cluster::base::mutation::{Mutation, switch};
         let _on = switch(Some(Mutation::EmptyNodeIsOnlyReplica));
         assert_eq!(lacking(true, &map, &mut new()), 0, "the deliberate bug shows");
     }

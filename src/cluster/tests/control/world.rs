@@ -7,16 +7,16 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::net::SocketAddr;
 
-use annulus_cluster::datagram::Secrets;
-use annulus_cluster::event::Now;
-use annulus_cluster::failure_detector::Identity;
-use annulus_cluster::holdings::{Finding, State};
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::limits::ControlLimits;
-use annulus_cluster::membership::{Announced, Endpoint, Holdings, Membership, UnverifiedMembership};
-use annulus_cluster::node::{ControlNode, MapChange, NodeEffect, NodeEffects, NodeEvent, NodeSetup};
-use annulus_cluster::random::Random;
-use annulus_cluster::ring::Ring;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::base::limits::ControlLimits;
+use annulus_cluster::base::random::Random;
+use annulus_cluster::control_plane::datagram::Secrets;
+use annulus_cluster::control_plane::failure_detector::Identity;
+use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings, Membership, UnverifiedMembership};
+use annulus_cluster::control_plane::node::{ControlNode, MapChange, NodeEffect, NodeEffects, NodeEvent, NodeSetup};
+use annulus_cluster::data_plane::event::Now;
+use annulus_cluster::placement::ring::Ring;
+use annulus_cluster::rebalance::replica_states::{Finding, State};
 
 const MS: u64 = 1_000;
 /// Wall clock of the beginning.
@@ -44,7 +44,7 @@ pub fn announced(node: NodeId, incarnation: u16) -> Announced {
 
 pub fn setup(node: NodeId, generation: u32, incarnation: u16, seed: u64) -> NodeSetup {
     NodeSetup {
-        holdings: annulus_cluster::holdings::Holdings::new(node, 0, 3),
+        holdings: annulus_cluster::rebalance::replica_states::Holdings::new(node, 0, 3),
         identity: Identity::new(node, generation, address(node)),
         announced: announced(node, incarnation),
         secrets: Secrets::new(&[[7; 16]]),
@@ -170,7 +170,7 @@ impl World {
             setup.limits.replace_after_us = data.replace_after_us;
             if node.raw() < data.old_from {
                 setup.announced.version = 2;
-                setup.holdings = annulus_cluster::holdings::Holdings::new(node, PARTITIONS, 3);
+                setup.holdings = annulus_cluster::rebalance::replica_states::Holdings::new(node, PARTITIONS, 3);
             }
         }
         let announced = setup.announced.clone();

@@ -1,8 +1,8 @@
 //! What a client sees when nothing goes wrong, or one thing.
 
-use annulus_cluster::effect::Failure;
-use annulus_cluster::event::{Event, StoreFailure};
-use annulus_cluster::limits::Limits;
+use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::data_plane::event::{Event, StoreFailure};
 use annulus_object::{Comparison, Context};
 
 use crate::data_plane::world::{ClientReply, World, WriteOptions, node, quiet_limits, values};

@@ -2,8 +2,8 @@
 //!
 //! Each case is a function, so that the deliberate bugs can be caught by the same ones.
 
-use annulus_cluster::limits::Limits;
-use annulus_cluster::message::{ExchangeMessage, Message, Unverified};
+use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::message::{ExchangeMessage, Message, Unverified};
 use annulus_object::Clock;
 
 use crate::data_plane::exchanges::{ROUND_MS, counters, keep, limits, single};
@@ -236,7 +236,7 @@ fn nothing_counts_before_it_is_on_the_disk() {
 
 #[cfg(feature = "mutations")]
 mod mutations {
-    use annulus_cluster::mutation::{Mutation, switch};
+    use annulus_cluster::base::mutation::{Mutation, switch};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Reads that go the short way: their questions share a message, and whatever is unusual goes on as a read by itself.
 
-use annulus_cluster::event::Event;
-use annulus_cluster::message::{Message, QUESTIONS_MAX, Unverified};
+use annulus_cluster::data_plane::event::Event;
+use annulus_cluster::data_plane::message::{Message, QUESTIONS_MAX, Unverified};
 
 use crate::data_plane::world::{ClientReply, World, WriteOptions, node, values};
 
@@ -155,7 +155,7 @@ fn an_older_node_is_asked_one_by_one() {
 #[cfg(feature = "mutations")]
 #[test]
 fn a_write_that_overtakes_a_question_is_seen() {
-    use annulus_cluster::mutation::{Mutation, switch};
+    use annulus_cluster::base::mutation::{Mutation, switch};
 
     let _on = switch(Some(Mutation::WriteOvertakesQuestion));
     assert_eq!(read_before_a_write(true), ["new"]);

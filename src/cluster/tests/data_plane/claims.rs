@@ -1,7 +1,7 @@
 //! What has to be so before a key is claimed.
 
-use annulus_cluster::event::Event;
-use annulus_cluster::limits::Limits;
+use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::event::Event;
 
 use crate::data_plane::world::{ClientReply, World, WriteOptions, quiet_limits, values};
 
@@ -116,7 +116,7 @@ fn a_key_is_claimed_for_a_delete_while_all_disks_are_full() {
 
 #[cfg(feature = "mutations")]
 mod mutations {
-    use annulus_cluster::mutation::{Mutation, switch};
+    use annulus_cluster::base::mutation::{Mutation, switch};
 
     #[test]
     fn equal_copies_commit() {

@@ -1,6 +1,6 @@
 //! Records that a replica cannot read are repaired from the others, though all Merkle trees are equal.
 
-use annulus_cluster::ids::Home;
+use annulus_cluster::base::ids::Home;
 use annulus_object::Clock;
 
 use crate::data_plane::exchanges::{keep, limits, single};
@@ -72,7 +72,7 @@ fn damaged_files_stay_until_the_replica_is_complete() {
 #[cfg(feature = "mutations")]
 #[test]
 fn damaged_files_that_go_too_early() {
-    use annulus_cluster::mutation::{Mutation, switch};
+    use annulus_cluster::base::mutation::{Mutation, switch};
     let _on = switch(Some(Mutation::DamageDiscardedEarly));
     assert!(!partial_replica_keeps_its_files());
 }

@@ -2,9 +2,9 @@
 //!
 //! Each case is a function of its limits, so that the deliberate bugs can be caught by the same ones.
 
-use annulus_cluster::counters::Counters;
-use annulus_cluster::ids::{Home, StoreToken};
-use annulus_cluster::limits::Limits;
+use annulus_cluster::base::counters::Counters;
+use annulus_cluster::base::ids::{Home, StoreToken};
+use annulus_cluster::base::limits::Limits;
 use annulus_object::{Actor, Clock, Context, Dot, Object};
 
 use crate::data_plane::world::{BEGIN_MS, PARTITION, World, WriteOptions, hash, node, values};

@@ -1,6 +1,6 @@
 //! What a core tells of comparing and of handing over, for whoever runs it: it agrees with what happened, on both sides.
 
-use annulus_cluster::pair_facts::PairFact;
+use annulus_cluster::anti_entropy::pair_status::PairFact;
 use annulus_object::Context;
 
 use crate::data_plane::exchanges::{

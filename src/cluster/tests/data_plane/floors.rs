@@ -1,7 +1,7 @@
 //! What comes too late: after others were told that it is nowhere any more.
 
-use annulus_cluster::ids::Home;
-use annulus_cluster::limits::Limits;
+use annulus_cluster::base::ids::Home;
+use annulus_cluster::base::limits::Limits;
 use annulus_object::Clock;
 
 use crate::data_plane::exchanges::{ROUND_MS, keep, limits, single};
@@ -69,7 +69,7 @@ fn no_hint_is_taken_of_which_others_were_told_that_there_is_none() {
 
 #[cfg(feature = "mutations")]
 mod mutations {
-    use annulus_cluster::mutation::{Mutation, switch};
+    use annulus_cluster::base::mutation::{Mutation, switch};
 
     #[test]
     fn strays_that_are_kept() {

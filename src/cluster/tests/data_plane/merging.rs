@@ -1,7 +1,7 @@
 //! Writes that no owner has together: a read gives them together.
 
-use annulus_cluster::effect::Failure;
-use annulus_cluster::event::Quorum;
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::data_plane::event::Quorum;
 
 use crate::data_plane::exchanges::{keep, single};
 use crate::data_plane::world::{ClientReply, World, values};
@@ -28,7 +28,8 @@ fn a_read_merges_what_owners_have() {
 #[cfg(feature = "mutations")]
 #[test]
 fn a_read_that_does_not_merge_loses_one() {
-    let _on = annulus_cluster::mutation::switch(Some(annulus_cluster::mutation::Mutation::ReadDoesNotMerge));
+    let _on =
+        annulus_cluster::base::mutation::switch(Some(annulus_cluster::base::mutation::Mutation::ReadDoesNotMerge));
     assert_eq!(read_at_the_third(), ["b"]);
 }
 
@@ -57,6 +58,8 @@ fn who_tells_of_what_does_not_come_does_not_count() {
 #[cfg(feature = "mutations")]
 #[test]
 fn a_read_that_counts_what_did_not_come_is_answered() {
-    let _on = annulus_cluster::mutation::switch(Some(annulus_cluster::mutation::Mutation::ReadAnswersWithoutTold));
+    let _on = annulus_cluster::base::mutation::switch(Some(
+        annulus_cluster::base::mutation::Mutation::ReadAnswersWithoutTold,
+    ));
     assert!(matches!(read_of_what_does_not_come(), ClientReply::Found { .. }));
 }

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use annulus_cluster::effect::Failure;
-use annulus_cluster::event::StoreFailure;
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::data_plane::event::StoreFailure;
 use annulus_object::{Context, Dot};
 
 use crate::data_plane::orders::{Choices, explore};

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_cluster::ids::{Home, NodeId};
+use annulus_cluster::base::ids::{Home, NodeId};
 use annulus_object::{Dot, Object};
 
 use crate::data_plane::world::{ClientReply, Heard, PARTITION, World, hash, node};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use annulus_cluster::effect::Failure;
-use annulus_cluster::event::StoreFailure;
-use annulus_cluster::ids::{Home, StoreToken};
+use annulus_cluster::base::ids::{Home, StoreToken};
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::data_plane::event::StoreFailure;
 use annulus_object::{Context, Object};
 
 use crate::data_plane::world::{ClientReply, PARTITION, World, WriteOptions, hash, node, values};
@@ -180,7 +180,7 @@ fn a_put_whose_owners_are_silent_goes_to_fallbacks_in_every_order() {
 /// States of a key that an owner can have: nothing, v1, v2 which has seen v1, and w which has seen nothing.
 fn states() -> [Object; 4] {
     let mut world = World::new(1);
-    world.quorum = annulus_cluster::event::Quorum { n: 3, r: 1, w: 1, pr: 0, pw: 0, dw: 1 };
+    world.quorum = annulus_cluster::data_plane::event::Quorum { n: 3, r: 1, w: 1, pr: 0, pw: 0, dw: 1 };
     let mut all = vec![Object::default()];
     for value in ["v1", "v2"] {
         world.put(0, b"k", &WriteOptions { value: Some(value.as_bytes()), ..WriteOptions::default() });

@@ -1,8 +1,8 @@
 //! Writes that a node which is no owner passes on, to an owner that fails: who is asked next, and what the client is told.
 
-use annulus_cluster::counters::Counters;
-use annulus_cluster::effect::Failure;
-use annulus_cluster::event::Event;
+use annulus_cluster::base::counters::Counters;
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::data_plane::event::Event;
 use annulus_object::Context;
 
 use crate::data_plane::world::{ClientReply, Packet, World, WriteOptions, node, values};

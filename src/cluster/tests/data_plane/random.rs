@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_cluster::event::{Event, StoreFailure};
+use annulus_cluster::data_plane::event::{Event, StoreFailure};
 use annulus_object::{Context, Dot};
 use proptest::prelude::*;
 
@@ -258,7 +258,12 @@ impl Run {
         }
         for (index, node) in self.world.nodes.iter().enumerate() {
             let hints: usize = (0..5)
-                .map(|to| annulus_cluster::store::Store::hint_count(&node.store, crate::data_plane::world::node(to)))
+                .map(|to| {
+                    annulus_cluster::data_plane::store::Store::hint_count(
+                        &node.store,
+                        crate::data_plane::world::node(to),
+                    )
+                })
                 .sum();
             assert_eq!(hints, 0, "node {index} still has hints");
             assert_eq!(node.shard.as_ref().unwrap().in_flight(), (0, 0, 0), "node {index} is not done");
@@ -294,7 +299,7 @@ fn random_runs_do_acknowledge_and_do_fail() {
         (state >> 32) as u32
     };
     let mut acknowledged = 0;
-    let mut counters = annulus_cluster::counters::Counters::default();
+    let mut counters = annulus_cluster::base::counters::Counters::default();
     for _ in 0..40 {
         let steps: Vec<Step> = (0..400)
             .map(|_| {

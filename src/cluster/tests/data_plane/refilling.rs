@@ -2,11 +2,11 @@
 //!
 //! Each case is a function, so that the deliberate bugs can be caught by the same ones.
 
-use annulus_cluster::effect::{Effect, Effects, Failure};
-use annulus_cluster::event::Quorum;
-use annulus_cluster::holdings::Finding;
-use annulus_cluster::limits::Limits;
-use annulus_cluster::message::{ExchangeMessage, Message, Unverified};
+use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::effect::{Effect, Effects, Failure};
+use annulus_cluster::data_plane::event::Quorum;
+use annulus_cluster::data_plane::message::{ExchangeMessage, Message, Unverified};
+use annulus_cluster::rebalance::replica_states::Finding;
 use annulus_object::Object;
 
 use crate::data_plane::exchanges::{ROUND_MS, counters, keep, limits, single};
@@ -397,7 +397,7 @@ fn a_delete_that_waited_replaces_what_its_node_has_given_away_meanwhile() {
 
 #[cfg(feature = "mutations")]
 mod mutations {
-    use annulus_cluster::mutation::{Mutation, switch};
+    use annulus_cluster::base::mutation::{Mutation, switch};
 
     use super::*;
 

@@ -41,8 +41,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use annulus_cluster::event::{Event, Quorum, StoreFailure};
-use annulus_cluster::limits::Limits;
+use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::event::{Event, Quorum, StoreFailure};
 use annulus_object::{Context, Dot, Sibling};
 
 use crate::data_plane::story;

@@ -3,10 +3,12 @@
 //! Nodes are A, B, C and so on. A dot is written as its node, its incarnation where that is not the first, and its clock in
 //! milliseconds since the world began, with the counter behind: `A@0`, `B2@15.1`.
 
-use annulus_cluster::effect::{Answer, Effect, Effects, Reach};
-use annulus_cluster::ids::{Home, NodeId};
-use annulus_cluster::message::{ExchangeMessage, ForwardOutcome, Message, ToldVersions, Unverified, WriteOutcome};
-use annulus_cluster::store::Versions;
+use annulus_cluster::base::ids::{Home, NodeId};
+use annulus_cluster::data_plane::effect::{Answer, Effect, Effects, Reach};
+use annulus_cluster::data_plane::message::{
+    ExchangeMessage, ForwardOutcome, Message, ToldVersions, Unverified, WriteOutcome,
+};
+use annulus_cluster::data_plane::store::Versions;
 use annulus_object::{Clock, ContextView, Dot, ObjectView};
 
 use crate::data_plane::world::{BEGIN_MS, place};

@@ -1,8 +1,8 @@
 //! Commands that wait until more nodes answer: how long, and who goes before them.
 
-use annulus_cluster::effect::Failure;
-use annulus_cluster::event::{Event, Quorum};
-use annulus_cluster::limits::Limits;
+use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::data_plane::event::{Event, Quorum};
 
 use crate::data_plane::world::{ClientReply, World, WriteOptions, node, quiet_limits, values};
 

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use annulus_cluster::effect::{Answer, Effect, Effects, Failure};
-use annulus_cluster::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
-use annulus_cluster::holdings::Finding;
-use annulus_cluster::ids::{ClientToken, Home, NodeId, PartitionId, Session};
-use annulus_cluster::limits::Limits;
+use annulus_cluster::base::ids::{ClientToken, Home, NodeId, PartitionId, Session};
+use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::effect::{Answer, Effect, Effects, Failure};
+use annulus_cluster::data_plane::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
+use annulus_cluster::rebalance::replica_states::Finding;
 use annulus_cluster::shard::{Shard, Start};
 use annulus_object::{Actor, Context, ContextView, Dot, Object, Write};
 

@@ -3,14 +3,14 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use annulus_cluster::effect::{Answer, Effect, Effects};
-use annulus_cluster::event::{Event, Get, Key, Now, Put, Quorum};
-use annulus_cluster::ids::{ClientToken, Fingerprint, Home, NodeId, PartitionId, RequestId, Session, StoreToken};
-use annulus_cluster::limits::Limits;
-use annulus_cluster::message::{Header, Message, WriteOutcome};
-use annulus_cluster::route::Routes;
+use annulus_cluster::base::ids::{ClientToken, Fingerprint, Home, NodeId, PartitionId, RequestId, Session, StoreToken};
+use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::effect::{Answer, Effect, Effects};
+use annulus_cluster::data_plane::event::{Event, Get, Key, Now, Put, Quorum};
+use annulus_cluster::data_plane::message::{Header, Message, WriteOutcome};
+use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
+use annulus_cluster::placement::route::Routes;
 use annulus_cluster::shard::{Shard, Start};
-use annulus_cluster::store::{HintCursor, Store, Targets, Versions};
 use annulus_object::{Actor, Clock, Context, Dot, HybridClock, Object, Sibling, Write};
 
 const OWNERS: [NodeId; 3] = [NodeId::new(1), NodeId::new(2), NodeId::new(3)];

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
-use annulus_cluster::ids::PartitionId;
-use annulus_cluster::store::Versions;
+use annulus_cluster::base::ids::PartitionId;
+use annulus_cluster::data_plane::store::Versions;
 use annulus_object::{Dot, Object, Version};
 
 /// What is told of a hash.
@@ -66,13 +66,13 @@ impl PlainTrees {
         self.leaf_bits
     }
 
-    /// See [`annulus_cluster::store::Store::root_at`].
+    /// See [`annulus_cluster::data_plane::store::Store::root_at`].
     pub fn root_at(&self, partition: PartitionId, cut: u64) -> u128 {
         let halves = [1, 2].map(|salt| self.sum(partition, cut, 0..=u128::MAX, salt));
         u128::from(halves[0]) << 64 | u128::from(halves[1])
     }
 
-    /// See [`annulus_cluster::store::Store::sums_at`].
+    /// See [`annulus_cluster::data_plane::store::Store::sums_at`].
     pub fn sums_at(&self, partition: PartitionId, cut: u64, bits: u32, nodes: Range<u32>, out: &mut Vec<u64>) {
         assert!(bits <= self.leaf_bits, "there is such a level");
         for node in nodes {
@@ -106,7 +106,7 @@ fn item(hash: u128, dot: Dot, salt: u64) -> u64 {
 }
 
 /// Shows `visit` the versions of objects, which are in the order of their hashes: see
-/// [`annulus_cluster::store::Store::visit_versions`].
+/// [`annulus_cluster::data_plane::store::Store::visit_versions`].
 pub fn visit_versions<'a>(
     objects: impl Iterator<Item = (u128, &'a Object)>,
     max: usize,

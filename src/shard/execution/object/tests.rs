@@ -192,7 +192,7 @@ fn check_touched() {
 
 #[test]
 fn a_value_born_before_a_flush_is_absent_whatever_its_own_dot() {
-    use annulus_cluster::flushing::by_birth;
+    use annulus_cluster::control_plane::flushall::by_birth;
     let dot = |ms: u64| Dot::new(Clock::from_unix_ms(NOW - 100 + ms, 0), Actor::new(1, 1));
     let sibling =
         SiblingRef { dot: dot(9), expires_at_ms: 0, value: Some(b"7"), value_dot: Some(dot(3)), ends_at_ms: 0 };

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 
 use super::Expected;
 use crate::limits;

@@ -1,6 +1,6 @@
 //! What travels, what is taken for a reply, and what is waited for.
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::Protocol;
 
 use super::*;

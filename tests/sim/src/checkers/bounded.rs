@@ -1,6 +1,6 @@
 //! Queues are bounded: a core never has more under way than its limits say, and once all is quiet it has nothing.
 
-use annulus_cluster::limits::Limits;
+use annulus_cluster::base::limits::Limits;
 
 use super::{Promise, Violation};
 use crate::node::Load;

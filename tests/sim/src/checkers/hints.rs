@@ -1,8 +1,8 @@
 //! I2: a node forgets a hint only when its target, or an owner that replaced the target, has it on stable storage; and the
 //! hand-over leaves an acknowledged write on as many nodes as its client had asked for.
 
-use annulus_cluster::ids::Home;
-use annulus_cluster::store::Versions;
+use annulus_cluster::base::ids::Home;
+use annulus_cluster::data_plane::store::Versions;
 
 use super::acknowledged::may_be_gone;
 use super::{Promise, Violation};

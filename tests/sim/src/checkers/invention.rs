@@ -1,7 +1,7 @@
 //! Nothing is invented: every value that anybody stores or reads was written by a client to that key, under one dot, and a
 //! write that was refused appears nowhere.
 
-use annulus_cluster::effect::Failure;
+use annulus_cluster::data_plane::effect::Failure;
 use annulus_object::{Dot, Object};
 
 use super::{Promise, Violation};

@@ -8,7 +8,7 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use annulus_cluster::mutation::Mutation;
+use annulus_cluster::base::mutation::Mutation;
 
 use super::{Hunted, by_name, hunt, is_clean, options_for};
 use crate::Options;

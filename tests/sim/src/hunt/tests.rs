@@ -2,7 +2,7 @@
 
 use super::known;
 use crate::Options;
-use annulus_cluster::mutation::Mutation;
+use annulus_cluster::base::mutation::Mutation;
 
 #[test]
 fn every_known_seed_still_catches_its_bug() {

@@ -3,7 +3,7 @@
 //! Invariant: a bit says that the node holds the write, or something that replaces it, durably; it goes only when the copy
 //! was given away or destroyed.
 
-use annulus_cluster::ids::Home;
+use annulus_cluster::base::ids::Home;
 
 use super::{KeyIndex, Model, Outcome, Write, WriteIndex};
 use crate::bits::Bits;
@@ -114,6 +114,6 @@ impl Model {
 /// The client was told that nothing had happened.
 #[must_use]
 pub fn is_refused(outcome: Outcome) -> bool {
-    use annulus_cluster::effect::Failure;
+    use annulus_cluster::data_plane::effect::Failure;
     matches!(outcome, Outcome::Failed(failure) if failure != Failure::InDoubt)
 }

@@ -6,8 +6,8 @@
 //!
 //! Invariant: a dot becomes known once, with one value, and only if a core has stamped it.
 
-use annulus_cluster::ids::Home;
-use annulus_cluster::store::Versions;
+use annulus_cluster::base::ids::Home;
+use annulus_cluster::data_plane::store::Versions;
 use annulus_object::{Actor, Dot, Object, Sibling};
 
 use super::copies::{Copies, is_refused};

@@ -8,10 +8,10 @@ use annulus::control::{Answer, Host, Wanted};
 use annulus::node::cluster_view::ClusterView;
 use annulus::node::holdings_file::HoldingsError;
 use annulus::peers::core_inbox::CoreEvent;
-use annulus_cluster::event::Now;
-use annulus_cluster::holdings::Holdings;
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::Membership;
+use annulus_cluster::data_plane::event::Now;
+use annulus_cluster::rebalance::replica_states::Holdings;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::Membership;
 
 use super::cores::Input;
 use super::{Event, World};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use annulus::node::metrics::Metric;
-use annulus_cluster::membership::Role;
-use annulus_cluster::route::Routes;
+use annulus_cluster::control_plane::membership::Role;
+use annulus_cluster::placement::route::Routes;
 use annulus_history::{Level, Statistics};
 
 use super::World;

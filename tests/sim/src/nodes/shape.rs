@@ -1,6 +1,6 @@
 //! The cluster, the load and the kinds of faults that a seed chooses.
 
-use annulus_cluster::limits::ControlLimits;
+use annulus_cluster::base::limits::ControlLimits;
 
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::faults::{Kind, Kinds};

@@ -4,8 +4,8 @@
 
 use std::net::SocketAddr;
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Announced, Endpoint, Holdings};
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings};
 
 const PORT: u16 = 17_379;
 

@@ -3,8 +3,8 @@
 //!
 //! Invariant: a batch has only what is on the disk, and changes nothing of what another disk has.
 
-use annulus_cluster::ids::{Home, PartitionId, StoreToken};
-use annulus_cluster::mutation::{Mutation, mutated};
+use annulus_cluster::base::ids::{Home, PartitionId, StoreToken};
+use annulus_cluster::base::mutation::{Mutation, mutated};
 
 use super::records::{BatchRecord, read_records, write_record};
 use super::{FIRST_HOME, Kept, LAST_HOME, Place, PlainStore, State};

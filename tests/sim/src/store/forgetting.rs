@@ -2,9 +2,9 @@
 //!
 //! Invariant: what is told of hints is on the disk at once, and holds over restarts.
 
-use annulus_cluster::ids::{Home, PartitionId};
-use annulus_cluster::mutation::{Mutation, mutated};
-use annulus_cluster::store::Store;
+use annulus_cluster::base::ids::{Home, PartitionId};
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::store::Store;
 use annulus_object::{Actor, Clock, Object, Sibling};
 
 use super::{HINT_AGE_MS, Place, PlainStore};

@@ -4,10 +4,10 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use annulus_cluster::event::Key;
-use annulus_cluster::ids::{Home, NodeId, PartitionId};
-use annulus_cluster::mutation::{Mutation, mutated};
-use annulus_cluster::store::{HintCursor, Store, Targets, Versions};
+use annulus_cluster::data_plane::event::Key;
+use annulus_cluster::base::ids::{Home, NodeId, PartitionId};
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_object::{Clock, Dot};
 
 use super::trees::{visit_versions, whole_hashes};

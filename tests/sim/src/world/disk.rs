@@ -3,7 +3,7 @@
 //! Invariant: one loop tells a core what has ended. What a core is told makes it ask for more, some of which is there at once: that waits in
 //! the store's queue for the same loop, so that no length of queue needs a deeper stack.
 
-use annulus_cluster::event::Event;
+use annulus_cluster::data_plane::event::Event;
 
 use super::cores::Place;
 use super::{Happening, World};

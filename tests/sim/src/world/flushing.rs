@@ -1,12 +1,12 @@
 //! FLUSHALL: now and then a client wants everything deleted, while everything else goes wrong.
 //!
-//! The rules are production's ([`annulus_cluster::flushing`]). Here is what its control plane does with them: what a node says is stored
+//! The rules are production's ([`annulus_cluster::control_plane::flushall`]). Here is what its control plane does with them: what a node says is stored
 //! before the others hear of it, and reaches each of them some time; and a node's cores go by it before they serve.
 //!
 //! Invariant: what the checkers count as deleted, some node has said to be dead.
 
-use annulus_cluster::flushing::{Flush, Going, Leading, above_all, dead_to, question};
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::control_plane::flushall::{Flush, Going, Leading, above_all, dead_to, question};
+use annulus_cluster::base::ids::NodeId;
 use annulus_object::Clock;
 
 use super::machine::Machine;

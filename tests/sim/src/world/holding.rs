@@ -1,15 +1,15 @@
 //! What nodes hold, and say to hold: the part of production's control plane that keeps that, stores it and tells it to others.
 //!
-//! The rules themselves are production's ([`annulus_cluster::holdings`]). Here is what they rely on: that a node has stored what it says
+//! The rules themselves are production's ([`annulus_cluster::rebalance::replica_states`]). Here is what they rely on: that a node has stored what it says
 //! before its cores go by it, and that the others hear of it some time, in whatever order.
 //!
 //! Invariant: a copy that a node deletes on purpose leaves every acknowledged write on as many nodes as its client had asked for.
 
 use std::rc::Rc;
 
-use annulus_cluster::holdings::{Clocks, Finding, Row, UncheckedHoldings};
-use annulus_cluster::ids::{Fingerprint, PartitionId};
-use annulus_cluster::membership::Membership;
+use annulus_cluster::rebalance::replica_states::{Clocks, Finding, Row, UncheckedHoldings};
+use annulus_cluster::base::ids::{Fingerprint, PartitionId};
+use annulus_cluster::control_plane::membership::Membership;
 use annulus_object::Clock;
 
 use super::cores::Place;

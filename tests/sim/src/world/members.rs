@@ -8,8 +8,8 @@
 
 use std::rc::Rc;
 
-use annulus_cluster::ids::PartitionId;
-use annulus_cluster::membership::Role;
+use annulus_cluster::base::ids::PartitionId;
+use annulus_cluster::control_plane::membership::Role;
 use annulus_object::Clock;
 
 use super::machine::Machine;

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use annulus_cluster::ids::NodeId;
+use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::placement::Member;
-use annulus_cluster::ring::Ring;
+use annulus_cluster::placement::ring::Ring;
 
 use super::ours;
 

@@ -2,10 +2,10 @@
 //!
 //! Invariant: the same seed gives the same cluster.
 
-use annulus_cluster::ids::NodeId;
-use annulus_cluster::membership::{Announced, Endpoint, Holdings, Membership, Role, Weight, Zone};
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings, Membership, Role, Weight, Zone};
 use annulus_cluster::placement::Member;
-use annulus_cluster::ring::Ring;
+use annulus_cluster::placement::ring::Ring;
 use annulus_object::Clock;
 
 use super::strategies::Point;

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::{dot, keep, limits, sum};
 use crate::data_plane::world::World;
-use annulus_cluster::limits::Limits;
+use annulus_cluster::base::limits::Limits;
 
 /// A step of a key's history: who writes, from whom it learns before, whether it replaces what it has, whether it deletes.
 type Step = (u64, u64, bool, bool);

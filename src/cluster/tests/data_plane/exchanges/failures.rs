@@ -1,7 +1,7 @@
 //! Exchanges that cannot be carried out, or not at once.
 
-use annulus_cluster::limits::Limits;
-use annulus_cluster::message::{ExchangeMessage, ExchangeRefusal, Header, Message, Unverified};
+use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::message::{ExchangeMessage, ExchangeRefusal, Header, Message, Unverified};
 use annulus_object::Clock;
 
 use super::{ROUND_MS, agreed, counters, keep, limits, single, sum};
@@ -72,7 +72,7 @@ fn a_node_that_owns_nothing_of_it_is_told_nothing() {
     ] {
         let mut bytes = Vec::new();
         Message::Exchange(question).encode(&header, &mut bytes);
-        world.handle(0, annulus_cluster::event::Event::Message { from: node(3), bytes: &bytes });
+        world.handle(0, annulus_cluster::data_plane::event::Event::Message { from: node(3), bytes: &bytes });
         let packet = world.packets.pop_back().expect("an answer");
         let (_, answer) = Unverified::new(&packet.bytes).check(usize::MAX).unwrap();
         let Message::Exchange(ExchangeMessage::Refused { why, .. }) = answer else { panic!("{answer:?}") };
@@ -80,8 +80,8 @@ fn a_node_that_owns_nothing_of_it_is_told_nothing() {
     }
 }
 
-fn world_fingerprint() -> annulus_cluster::ids::Fingerprint {
-    annulus_cluster::ids::Fingerprint(1)
+fn world_fingerprint() -> annulus_cluster::base::ids::Fingerprint {
+    annulus_cluster::base::ids::Fingerprint(1)
 }
 
 #[test]
@@ -151,7 +151,10 @@ fn answers_that_come_twice_change_nothing() {
             if world.steady_us % 3 != 1 {
                 world.handle(
                     packet.to,
-                    annulus_cluster::event::Event::Message { from: node(packet.from), bytes: &packet.bytes },
+                    annulus_cluster::data_plane::event::Event::Message {
+                        from: node(packet.from),
+                        bytes: &packet.bytes,
+                    },
                 );
             }
             super::finish_stores(&mut world);

@@ -1,6 +1,6 @@
 //! Deliberate bugs of exchanges, each caught by one of the narrow cases.
 
-use annulus_cluster::mutation::{Mutation, switch};
+use annulus_cluster::base::mutation::{Mutation, switch};
 
 use super::*;
 

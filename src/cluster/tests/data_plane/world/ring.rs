@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use annulus_cluster::ids::{Fingerprint, NodeId, PartitionId};
-use annulus_cluster::route::{Routes, Standing};
+use annulus_cluster::base::ids::{Fingerprint, NodeId, PartitionId};
+use annulus_cluster::placement::route::{Routes, Standing};
 
 /// One node's view of the ring.
 #[derive(Debug, Clone)]

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 
-use annulus_cluster::event::Key;
-use annulus_cluster::ids::{Home, NodeId, PartitionId, StoreToken};
-use annulus_cluster::mutation::{Mutation, mutated};
-use annulus_cluster::store::{HintCursor, Store, Targets, Versions};
+use annulus_cluster::base::ids::{Home, NodeId, PartitionId, StoreToken};
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::event::Key;
+use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_object::{Actor, Clock, Dot, HybridClock, Object};
 
 use super::PARTITION;

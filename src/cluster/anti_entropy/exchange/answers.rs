@@ -1,0 +1,186 @@
+//! What this node tells another one that compares a partition with it. Everything but records is answered from memory, at once.
+//!
+//! Whoever has some of a partition answers everybody who has some of it, or shall, as far as this node knows: what comes of it are
+//! merges. The answer names the sender's view of who counts, so that who asks can judge what it proves.
+//!
+//! Invariant: a node that has none of a partition says so, and is not taken for one that has lost all of it.
+
+use std::ops::Range;
+
+use annulus_object::Clock;
+
+use super::catch_up::NO_CUT;
+use super::{CUT_LAG, cut_in_use, end_of, epoch_of, has_unwritten};
+use crate::base::ids::{NodeId, PartitionId};
+use crate::data_plane::event_context::Turn;
+use crate::data_plane::message::{
+    ExchangeMessage, ExchangeRefusal, Header, KeyList, Message, NodeList, SumList, write_key,
+};
+
+/// Bytes of keys and versions in one message; one key more may be in it.
+const KEYS_BYTES_MAX: usize = 256 << 10;
+
+/// Answers, and the memory that they are written in.
+#[derive(Debug, Default)]
+pub(super) struct Answers {
+    sums: Vec<u64>,
+    bytes: Vec<u8>,
+}
+
+impl Answers {
+    /// Answers a root, sums or keys, which are not refused; how many sums and keys that took.
+    pub(super) fn answer(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (from, asked): (NodeId, &Header),
+        question: &ExchangeMessage<'_>,
+    ) -> (usize, usize) {
+        match *question {
+            ExchangeMessage::RootRead { cut, root, floor } => {
+                let bits = turn.common.limits.exchange_epoch_bits;
+                let is_equal = is_equal(turn, (asked.partition, from), (cut, root), floor);
+                let (asked_cut, cut) = (cut, cut_in_use(cut));
+                let leaf_bits = turn.store.leaf_bits_at(asked.partition, cut) as u8;
+                let answer = match is_equal {
+                    true => {
+                        let now_ms = turn.now.unix_ms;
+                        turn.note_pair((asked.partition, from), |fact| fact.note_equal(asked_cut, bits, now_ms));
+                        ExchangeMessage::Equal
+                    }
+                    false => {
+                        let is_level = floor > Clock::ZERO && floor == turn.store.floor(asked.partition);
+                        ExchangeMessage::Differs { leaf_bits, is_level }
+                    }
+                };
+                turn.reply(from, asked, &Message::Exchange(answer));
+                (1, 0)
+            }
+            ExchangeMessage::SumsRead { cut, parent_bits, bits, nodes } => {
+                let levels = (u32::from(parent_bits), u32::from(bits));
+                let sums = self.sums(turn, (from, asked), cut, levels, nodes);
+                (sums, 0)
+            }
+            ExchangeMessage::KeysRead { from: first, to } => (0, self.keys(turn, (from, asked), (first, to))),
+            _ => unreachable!("only questions are answered"),
+        }
+    }
+
+    fn sums(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (from, asked): (NodeId, &Header),
+        cut: u64,
+        (parent_bits, bits): (u32, u32),
+        nodes: NodeList<'_>,
+    ) -> usize {
+        self.sums.clear();
+        for node in nodes.iter() {
+            let below = nodes_below(node, parent_bits, bits);
+            turn.store.sums_at(asked.partition, cut_in_use(cut), bits, below, &mut self.sums);
+        }
+        let per_node = 1 << (bits - parent_bits);
+        assert!(self.sums.len() == nodes.iter().len() * per_node, "the store tells the sums of all nodes below");
+        self.bytes.clear();
+        self.sums.iter().for_each(|sum| self.bytes.extend_from_slice(&sum.to_le_bytes()));
+        turn.reply(from, asked, &Message::Exchange(ExchangeMessage::Sums(SumList::written(&self.bytes))));
+        self.sums.len()
+    }
+
+    fn keys(&mut self, turn: &mut Turn<'_>, (from, asked): (NodeId, &Header), (first, to): (u64, u64)) -> usize {
+        let bytes = &mut self.bytes;
+        bytes.clear();
+        let (mut count, mut last, mut cut_off) = (0, None, None);
+        let max = turn.common.limits.exchange_keys_per_message;
+        let next = turn.store.visit_versions(asked.partition, first..=to, max, &mut |hash, versions| {
+            let high = (hash >> 64) as u64;
+            // Keys that share these bits stay together.
+            if cut_off.is_none() && bytes.len() >= KEYS_BYTES_MAX && last != Some(high) {
+                cut_off = Some(high);
+            }
+            assert!(last <= Some(high), "keys are told in the order of their hashes, or the other side refuses them");
+            if cut_off.is_none() {
+                last = Some(high);
+                count += 1;
+                write_key(hash, versions, bytes);
+            }
+        });
+        let next = cut_off.or(next);
+        assert!(next.is_none_or(|next| next > first && Some(next) > last), "what was not told is asked for again");
+        let answer = ExchangeMessage::Keys { next, keys: KeyList::written(bytes) };
+        turn.reply(from, asked, &Message::Exchange(answer));
+        count
+    }
+}
+
+/// Whether this node's tree has the same root. What another owner has forgotten this one need not remember; and if the rest is the same,
+/// it takes over the other one's floor (rule S6).
+fn is_equal(
+    turn: &mut Turn<'_>,
+    (partition, from): (PartitionId, NodeId),
+    (cut, root): (u64, u128),
+    floor: Clock,
+) -> bool {
+    if cut != NO_CUT && has_unwritten(turn, partition, end_of(cut, &turn.common.limits)) {
+        return false;
+    }
+    let has_floor = floor > Clock::ZERO
+        && cut != NO_CUT
+        && turn.is_whole_owner(partition, from)
+        && floor <= end_of(cut, &turn.common.limits);
+    let is_same = |turn: &Turn<'_>| turn.store.root_at(partition, cut_in_use(cut)) == root;
+    let is_equal = is_same(turn) || (has_floor && turn.store.leave_out(partition, floor) && is_same(turn));
+    if is_equal && has_floor && floor > turn.store.floor(partition) {
+        turn.store.raise_floor(partition, floor);
+    }
+    is_equal
+}
+
+/// The nodes of the level with 2^`bits` below a node of that with 2^`parent_bits`.
+pub(super) fn nodes_below(node: u32, parent_bits: u32, bits: u32) -> Range<u32> {
+    assert!(parent_bits <= bits && node >> parent_bits == 0, "a question is checked before its nodes are looked up");
+    let step = bits - parent_bits;
+    node << step..(node + 1) << step
+}
+
+/// Says why there is no answer.
+pub(super) fn refuse(turn: &mut Turn<'_>, (from, asked): (NodeId, &Header), why: ExchangeRefusal) {
+    let epoch = epoch_of(turn.now, &turn.common.limits);
+    turn.reply(from, asked, &Message::Exchange(ExchangeMessage::Refused { why, epoch }));
+}
+
+/// Why another is not answered, if so.
+pub(super) fn refusal(
+    turn: &Turn<'_>,
+    (from, asked): (NodeId, &Header),
+    question: &ExchangeMessage<'_>,
+) -> Option<ExchangeRefusal> {
+    let partition = asked.partition;
+    let has_partition = turn.store.partition_from(partition) == Some(partition);
+    if !turn.is_holder(partition) || !has_partition || !turn.concerns(partition, from) {
+        return Some(ExchangeRefusal::Ring);
+    }
+    match *question {
+        ExchangeMessage::RootRead { cut: NO_CUT, .. } => None,
+        ExchangeMessage::RootRead { cut, floor, .. } => {
+            let is_behind = epoch_of(turn.now, &turn.common.limits) <= cut;
+            let is_higher = floor < turn.store.floor(partition) && turn.routes.knows_ends();
+            let why = is_behind.then_some(ExchangeRefusal::Behind);
+            why.or(is_higher.then_some(ExchangeRefusal::Floor))
+        }
+        ExchangeMessage::SumsRead { cut, bits, .. } => {
+            let has_level = u32::from(bits) <= turn.store.leaf_bits_at(partition, cut_in_use(cut));
+            (!has_level).then_some(ExchangeRefusal::Leaves)
+        }
+        // Who has seven of eight keys gets the others sooner one by one. While batches come, the number rises: it counts at first.
+        ExchangeMessage::RecordsRead { from: 0, has } => {
+            let has_most = has.saturating_mul(8) >= turn.store.key_count(partition).saturating_mul(7);
+            has_most.then_some(ExchangeRefusal::Records)
+        }
+        _ => None,
+    }
+}
+
+/// The cut that a node with this epoch can be compared at.
+pub(crate) fn cut_of(epoch: u64) -> u64 {
+    epoch.saturating_sub(CUT_LAG)
+}

@@ -1,0 +1,473 @@
+//! Catching up: this node gets everything that another one has of a partition, and knows when it has it.
+//!
+//! Who lacks most of it gets that first, in batches of records (`batches`). They leave out what the other side has not drained from its
+//! log, what was written meanwhile, and keys of which this node has something else. So the walk through the trees always follows.
+//!
+//! The trees are followed as they are now, not at a cut, and only to the differences that this node lacks. What the other side tells of
+//! such a key is kept in mind until the own disk has it, by whatever way it came. So a partition that takes writes all the while is
+//! caught up with after one walk: what is written from then on is no part of what was asked for.
+//!
+//! ```text
+//! errand ──▶ batches ──▶ on the own disk ──▶ root ─┬─ equal ──────────────────────────────────────────────▶ caught up
+//!                                                  └─ sums ──▶ keys ──▶ what is lacking ──▶ on the own disk ──▶ caught up
+//! ```
+//!
+//! A node of protocol version 1 gives no batches, and compares at cuts only. Of such a one all keys are asked for.
+//!
+//! Invariant: at the end this node has, on stable storage, all that the other one had when the errand began.
+
+use annulus_object::{Clock, Dot};
+use smallvec::SmallVec;
+
+use super::Exchanges;
+use super::comparison::{Comparison, has_seen};
+use crate::base::ids::{NodeId, PartitionId, StoreToken};
+use crate::base::limits::Limits;
+use crate::base::mutation::{Mutation, mutated};
+use crate::base::slab::Handle;
+use crate::data_plane::effect::Effect;
+use crate::data_plane::event_context::Turn;
+use crate::data_plane::message::{ExchangeMessage, ExchangeRefusal, HashList, KeyList, Message, write_hash};
+use crate::data_plane::store::{Store, Versions};
+use crate::rebalance::handoff::Errand;
+
+/// Trees as they are now.
+pub(super) const NO_CUT: u64 = u64::MAX;
+/// So often the same objects are asked for before an errand is given up.
+const TRIES_MAX: u8 = 5;
+/// For so many of its timeouts a batch may wait for the own disk. Batches wait behind drains and for the pace, which are slow beside
+/// clients. The walk would fetch the same keys one by one, at the clients' expense.
+const TAKING_TIMEOUTS: u8 = 30;
+/// The same for the other side's disk. Fewer, because a node whose disk stalls takes up errands that other owners could serve.
+const GIVING_TIMEOUTS: u8 = 12;
+/// Either, where the other side has offered the partition and waits for the errand's end.
+const OFFERED_TIMEOUTS: u8 = 2;
+
+/// How far an errand is.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// It asks for the batch from this place on.
+    Batches(u64),
+    /// No more batches come. The last ones are on their way to the disk.
+    #[default]
+    Taking,
+    /// It follows the trees.
+    Walking,
+    /// It has been told of everything that this node lacked.
+    Walked,
+}
+
+/// One errand.
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    errand: Option<Errand>,
+    step: Step,
+    walk: Comparison,
+    /// By all answers the same owners count for both sides.
+    is_same: bool,
+    /// An answer is to come.
+    awaits: bool,
+    /// What the other side told of keys of which this node lacked something.
+    missing: Vec<(u128, Versions)>,
+    /// When it was asked for last, and how often in vain.
+    asked_us: u64,
+    tries: u8,
+}
+
+impl CatchUp {
+    /// Whether it could ask for its next batch, but for room.
+    fn waits_for_room(&self) -> bool {
+        !self.awaits && matches!(self.step, Step::Batches(_))
+    }
+
+    /// After so many timeouts of a batch the walk begins without it; `filling` where nobody waits for the errand.
+    fn batch_timeouts(&self, filling: u8) -> u8 {
+        if self.errand.is_some_and(|errand| errand.offer.is_some()) { OFFERED_TIMEOUTS } else { filling }
+    }
+
+    /// Forgets what has come meanwhile.
+    fn note_arrived(&mut self, store: &dyn Store, partition: PartitionId) {
+        self.missing.retain(|(hash, told)| !has(store, partition, *hash, told));
+    }
+}
+
+/// Whether this node has on its disk all that was told of a key.
+fn has(store: &dyn Store, partition: PartitionId, hash: u128, told: &Versions) -> bool {
+    let (high, floor) = ((hash >> 64) as u64, store.floor(partition));
+    let mut has = None;
+    store.visit_versions(partition, high..=high, 1, &mut |own_hash, own| {
+        if own_hash == hash {
+            // Where each side has let go of what the other still has, no object would change anything here.
+            let is_gone = |dot: Dot| !own.has_sibling(dot) && (dot.clock <= floor || own.context.covers(dot));
+            let are_gone = !told.siblings.is_empty() && told.siblings.iter().all(|version| is_gone(version.dot));
+            has = Some(are_gone || has_seen(own, told, floor));
+        }
+    });
+    // Where nothing of it is here it may have been deleted for good.
+    has.unwrap_or_else(|| has_seen(&Versions::default(), told, floor))
+}
+
+/// Whether a partition takes batches. Their records are stored as they come, so they could bring back what was forgotten below a floor
+/// (rule S6). A partition with a floor has been whole, and the walk brings the little that it may lack.
+fn takes_batches(turn: &Turn<'_>, partition: PartitionId) -> bool {
+    turn.store.floor(partition) == Clock::ZERO
+}
+
+/// Hands a batch that was asked for to the store. What the errand does next.
+fn take_batch(turn: &mut Turn<'_>, partition: PartitionId, from: u64, answer: &ExchangeMessage<'_>) -> Step {
+    // Refused: the walk brings everything.
+    let ExchangeMessage::Records { next, records } = *answer else { return Step::Taking };
+    if !records.is_empty() {
+        // A partition that is being given up takes nothing new.
+        let may_take = turn.takes(partition) && takes_batches(turn, partition);
+        let token = if may_take { turn.common.taking.begin(partition, records.len()) } else { None };
+        let Some(token) = token else { return Step::Taking };
+        let records = turn.effects.write(|out| out.extend_from_slice(records));
+        turn.effects.push(Effect::TakeRecords { token, partition, records });
+    }
+    match next {
+        Some(next) if next != from => Step::Batches(next),
+        None if mutated(Mutation::BatchesAreEnough) => Step::Walked,
+        _ => Step::Taking,
+    }
+}
+
+fn missing_max(limits: &Limits) -> usize {
+    2 * limits.exchange_keys_per_message
+}
+
+impl Exchanges {
+    /// Begins errands, as many as may be under way.
+    pub(crate) fn begin_errands(&mut self, turn: &mut Turn<'_>) {
+        while self.catch_ups.len() < turn.common.limits.errands_max {
+            let is_under_way = |partition| {
+                self.catch_ups.iter().any(|one| one.errand.is_some_and(|errand| errand.partition == partition))
+            };
+            // One place is left for those that wait for a promise: they take no writes meanwhile.
+            let may_fill = self.catch_ups.len() + 1 < turn.common.limits.errands_max.max(2)
+                && self.catch_ups.iter().all(|one| !one.waits_for_room());
+            let errand = turn.with_custody(|custody, turn| custody.next_errand(turn, may_fill, is_under_way));
+            let Some(errand) = errand else { return };
+            assert!(
+                errand.peer != turn.common.node,
+                "a node that catches up with itself would count as whole (rule S11)"
+            );
+            let handle = self.catch_ups.claim().expect("there is room for one");
+            let one = self.catch_ups.get(handle).expect("claimed just now");
+            one.errand = Some(errand);
+            let asks_for_batches = turn.common.limits.batches_read_max > 0
+                && !turn.routes.is_mixed()
+                && takes_batches(turn, errand.partition);
+            one.step = if asks_for_batches { Step::Batches(0) } else { Step::Taking };
+            one.walk.start((errand.partition, errand.peer), NO_CUT, false);
+            (one.is_same, one.awaits, one.tries) = (true, false, 0);
+            one.asked_us = turn.now.steady_us;
+            one.missing.clear();
+            turn.common.counters.errands += 1;
+            self.go_on_with_errand(turn, handle);
+        }
+    }
+
+    /// Whether one more batch may be asked of a node.
+    fn has_room_for_batch(&self, turn: &Turn<'_>, peer: NodeId) -> bool {
+        let asks = self.catch_ups.iter().filter(|one| one.awaits && matches!(one.step, Step::Batches(_)));
+        let (mut asked, mut asked_of_peer) = (0, 0);
+        for errand in asks.filter_map(|one| one.errand) {
+            asked += 1;
+            asked_of_peer += usize::from(errand.peer == peer);
+        }
+        let taking = &turn.common.taking;
+        taking.has_room(&turn.common.limits, asked) && taking.may_ask_node(asked_of_peer)
+    }
+
+    fn ask_errand(&mut self, turn: &mut Turn<'_>, handle: Handle, question: &ExchangeMessage<'_>) {
+        let limits = &turn.common.limits;
+        let within_us = match question {
+            ExchangeMessage::RecordsRead { .. } => limits.batch_timeout_us(),
+            _ => limits.exchange_timeout_us,
+        };
+        let handle = self.catch_ups.renew(handle);
+        let one = self.catch_ups.get(handle).expect("it is under way");
+        one.awaits = true;
+        let Errand { partition, peer, .. } = one.errand.expect("it has an errand");
+        let message = turn.write_message(partition, handle.request(), &Message::Exchange(*question));
+        turn.send(peer, partition, &message);
+        self.errand_timers.set(handle.slot(), turn.now.steady_us + within_us);
+    }
+
+    /// Time has passed: what was not answered has failed, and what has arrived is not waited for any more.
+    pub(super) fn on_errands_tick(&mut self, turn: &mut Turn<'_>) {
+        while let Some(slot) = self.errand_timers.pop_due(turn.now.steady_us) {
+            let Some(handle) = self.catch_ups.at(slot) else { continue };
+            if !self.ask_for_batch_again(turn, handle) {
+                self.fail_errand(turn, handle);
+            }
+        }
+        self.go_on_with_errands(turn, |_| true);
+        self.begin_errands(turn);
+    }
+
+    /// Goes on with some errands: first with those that have asked for nothing for the longest time.
+    fn go_on_with_errands(&mut self, turn: &mut Turn<'_>, which: impl Fn(&CatchUp) -> bool) {
+        let mut handles: SmallVec<[(u64, Handle); 64]> = SmallVec::new();
+        for slot in 0..self.catch_ups.slots() {
+            let handle = self.catch_ups.at(slot);
+            let one = handle.and_then(|handle| Some((self.catch_ups.get(handle)?.asked_us, handle)));
+            handles.extend(one);
+        }
+        handles.sort_unstable_by_key(|(asked_us, _)| *asked_us);
+        for (_, handle) in handles {
+            if self.catch_ups.get(handle).is_some_and(|one| which(one)) {
+                self.go_on_with_errand(turn, handle);
+            }
+        }
+    }
+
+    fn go_on_with_errand(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+        let one = self.catch_ups.get(handle).expect("it is under way");
+        let Errand { partition, peer, offer } = one.errand.expect("it has an errand");
+        let before = one.missing.len();
+        one.note_arrived(&*turn.store, partition);
+        if one.missing.len() < before {
+            (one.asked_us, one.tries) = (turn.now.steady_us, 0);
+        }
+        if one.awaits {
+            return;
+        }
+        let has_room = one.missing.len() * 2 <= missing_max(&turn.common.limits);
+        let may_ask =
+            one.waits_for_room() && turn.common.taking.may_ask(partition) && self.has_room_for_batch(turn, peer);
+        let one = self.catch_ups.get(handle).expect("it is under way");
+        let taking = &turn.common.taking;
+        // The walk does not need the last batches.
+        let timeouts = u64::from(one.batch_timeouts(TAKING_TIMEOUTS));
+        let is_late = turn.now.steady_us >= one.asked_us + timeouts * turn.common.limits.batch_timeout_us();
+        match one.step {
+            Step::Batches(from) if may_ask => {
+                one.asked_us = turn.now.steady_us;
+                let has = turn.store.key_count(partition);
+                return self.ask_errand(turn, handle, &ExchangeMessage::RecordsRead { from, has });
+            }
+            // Whoever offers what it has takes no writes meanwhile: the walk does not wait for room.
+            Step::Batches(_) if !is_late && offer.is_none() => return,
+            Step::Taking if taking.has_any(partition) && !is_late && !mutated(Mutation::BatchCountsBeforeTaken) => {
+                return;
+            }
+            Step::Batches(_) | Step::Taking => {
+                one.step = Step::Walking;
+                let root = turn.store.root_at(partition, NO_CUT);
+                let question = ExchangeMessage::RootRead { cut: NO_CUT, root, floor: Clock::ZERO };
+                return self.ask_errand(turn, handle, &question);
+            }
+            Step::Walking if has_room && self.keys.has_any(turn.now) => return self.walk_on(turn, handle),
+            Step::Walked if one.missing.is_empty() && !turn.store.is_at_risk(partition) => {
+                return self.end_errand(turn, handle);
+            }
+            Step::Walking | Step::Walked => {}
+        }
+        if !one.missing.is_empty() && turn.now.steady_us >= one.asked_us + turn.common.limits.exchange_timeout_us {
+            one.tries += 1;
+            if one.tries > TRIES_MAX {
+                return self.fail_errand(turn, handle);
+            }
+            self.ask_for_missing(turn, handle, 0);
+        }
+    }
+
+    fn walk_on(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+        let one = self.catch_ups.get(handle).expect("it is under way");
+        let mut nodes = std::mem::take(&mut self.wanted);
+        let question = one.walk.question(&mut nodes);
+        let is_over = question.is_none();
+        if is_over {
+            one.step = Step::Walked;
+        }
+        if let Some(question) = question {
+            self.ask_errand(turn, handle, &question);
+        }
+        self.wanted = nodes;
+        if is_over {
+            self.go_on_with_errand(turn, handle);
+        }
+    }
+
+    /// The other side has answered; `is_same`: by what both know the same owners count.
+    pub(crate) fn on_errand_answer(
+        &mut self,
+        turn: &mut Turn<'_>,
+        handle: Handle,
+        (from, is_same): (NodeId, bool),
+        answer: &ExchangeMessage<'_>,
+    ) {
+        let is_asked = |one: &&mut CatchUp| one.awaits && one.errand.is_some_and(|errand| errand.peer == from);
+        let Some(one) = self.catch_ups.get(handle).filter(is_asked) else {
+            turn.common.counters.late_replies += 1;
+            return;
+        };
+        self.errand_timers.clear(handle.slot());
+        one.awaits = false;
+        let partition = one.errand.expect("it has an errand").partition;
+        if let Step::Batches(from) = one.step {
+            if !is_same && matches!(answer, ExchangeMessage::Refused { why: ExchangeRefusal::Ring, .. }) {
+                // The other side has not heard of the change yet. It gives batches a moment later, and a walk would bring single keys.
+                return self.fail_errand(turn, handle);
+            }
+            one.step = take_batch(turn, partition, from, answer);
+            one.tries = 0;
+            return self.go_on_with_errand(turn, handle);
+        }
+        one.is_same &= is_same;
+        match *answer {
+            ExchangeMessage::Equal if !one.walk.differs => one.step = Step::Walked,
+            ExchangeMessage::Differs { leaf_bits, .. } if !one.walk.differs => {
+                let own = turn.store.leaf_bits_at(partition, NO_CUT);
+                one.walk.descend(own.min(u32::from(leaf_bits)));
+            }
+            ExchangeMessage::Refused { why: ExchangeRefusal::Behind, .. } if !one.walk.differs => one.walk.descend(0),
+            // It has none of it.
+            ExchangeMessage::Refused { why: ExchangeRefusal::Ring, .. } if is_same && !one.walk.differs => {
+                one.step = Step::Walked;
+            }
+            ExchangeMessage::Sums(sums) => {
+                one.walk.read_sums(&*turn.store, &mut self.own_sums);
+                self.sums.spend(self.own_sums.len());
+                if !one.walk.compare(&self.own_sums, sums.iter()) {
+                    return self.fail_errand(turn, handle);
+                }
+            }
+            ExchangeMessage::Keys { next, keys } if one.walk.range.is_some() => {
+                if !self.on_errand_keys(turn, handle, next, keys) {
+                    return self.fail_errand(turn, handle);
+                }
+            }
+            _ => return self.fail_errand(turn, handle),
+        }
+        self.go_on_with_errand(turn, handle);
+    }
+
+    /// A batch has not come in time: many may wait for the other side's disk, or its clients need that. False where it was no batch that
+    /// was waited for.
+    fn ask_for_batch_again(&mut self, turn: &mut Turn<'_>, handle: Handle) -> bool {
+        let one = self.catch_ups.get(handle).expect("it is under way");
+        let Step::Batches(from) = one.step else { return false };
+        one.tries += 1;
+        if one.tries > one.batch_timeouts(GIVING_TIMEOUTS) {
+            // There may be time for the walk nevertheless.
+            return self.end_batches(handle);
+        }
+        let partition = one.errand.expect("it has an errand").partition;
+        let has = turn.store.key_count(partition);
+        self.ask_errand(turn, handle, &ExchangeMessage::RecordsRead { from, has });
+        true
+    }
+
+    /// No more batches are asked for; false where that was over before. One that is still to come comes too late.
+    fn end_batches(&mut self, handle: Handle) -> bool {
+        let one = self.catch_ups.get(handle).expect("it is under way");
+        let Step::Batches(_) = one.step else { return false };
+        (one.step, one.awaits, one.tries) = (Step::Taking, false, 0);
+        self.errand_timers.clear(handle.slot());
+        true
+    }
+
+    /// A batch is on the disk; or the store did not take all of it, and the walk has to bring the rest.
+    pub(crate) fn on_records_taken(&mut self, turn: &mut Turn<'_>, token: StoreToken, is_taken: bool) {
+        let (partition, bytes) = turn.common.taking.end(token);
+        if is_taken {
+            turn.common.counters.batches_taken += 1;
+            turn.common.counters.batch_bytes_taken += bytes as u64;
+        }
+        let is_of = |one: &CatchUp| one.errand.is_some_and(|errand| errand.partition == partition);
+        for slot in 0..self.catch_ups.slots() {
+            if let Some(handle) = self.catch_ups.at(slot).filter(|_| !is_taken)
+                && self.catch_ups.get(handle).is_some_and(|one| is_of(one))
+            {
+                self.end_batches(handle);
+            }
+        }
+        self.go_on_with_errands(turn, |one| is_of(one) || one.waits_for_room());
+        self.begin_errands(turn);
+    }
+
+    /// What the other side has of a range; false where it cannot be that.
+    fn on_errand_keys(&mut self, turn: &mut Turn<'_>, handle: Handle, next: Option<u64>, keys: KeyList<'_>) -> bool {
+        let one = self.catch_ups.get(handle).expect("it is under way");
+        let partition = one.errand.expect("it has an errand").partition;
+        let Some(told) = one.walk.told(next, keys) else {
+            turn.common.counters.bad_messages += 1;
+            return false;
+        };
+        let from = one.missing.len();
+        let mut count = 0;
+        for (hash, view) in keys.iter() {
+            view.copy_to(&mut self.other);
+            if !has(&*turn.store, partition, hash, &self.other) {
+                one.missing.push((hash, self.other.clone()));
+            }
+            count += 1;
+        }
+        one.walk.pass(*told.end());
+        self.keys.spend(count);
+        turn.common.counters.exchange_keys += count as u64;
+        self.ask_for_missing(turn, handle, from);
+        true
+    }
+
+    /// Asks for the objects that are missing, from one of them on.
+    fn ask_for_missing(&mut self, turn: &mut Turn<'_>, handle: Handle, from: usize) {
+        let one = self.catch_ups.get(handle).expect("it is under way");
+        one.asked_us = turn.now.steady_us;
+        let mut missing: Vec<u128> = one.missing[from..].iter().map(|(hash, _)| *hash).collect();
+        if missing.is_empty() {
+            return;
+        }
+        missing.sort_unstable();
+        let Errand { partition, peer, .. } = one.errand.expect("it has an errand");
+        self.wanted.clear();
+        missing.into_iter().for_each(|hash| write_hash(hash, &mut self.wanted));
+        let wanted = Message::Exchange(ExchangeMessage::Wanted(HashList::written(&self.wanted)));
+        let message = turn.write_message(partition, handle.request(), &wanted);
+        turn.send(peer, partition, &message);
+    }
+
+    fn end_errand(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+        let one = self.catch_ups.get(handle).expect("it is under way");
+        let (errand, is_same) = (one.errand.take().expect("it has an errand"), one.is_same);
+        self.release_errand(handle);
+        turn.with_custody(|custody, turn| custody.on_caught_up(turn, errand, is_same));
+        self.begin_errands(turn);
+    }
+
+    fn fail_errand(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+        let errand = self.catch_ups.get(handle).and_then(|one| one.errand.take()).expect("it has an errand");
+        turn.common.counters.errands_failed += 1;
+        self.release_errand(handle);
+        turn.with_custody(|custody, turn| custody.on_failed(turn, errand));
+    }
+
+    fn release_errand(&mut self, handle: Handle) {
+        self.errand_timers.clear(handle.slot());
+        self.catch_ups.release(handle);
+    }
+
+    /// A node will not answer.
+    pub(super) fn on_errands_unreachable(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+        for slot in 0..self.catch_ups.slots() {
+            let Some(handle) = self.catch_ups.at(slot) else { continue };
+            let is_with = |one: &mut CatchUp| one.errand.is_some_and(|errand| errand.peer == node);
+            if self.catch_ups.get(handle).is_some_and(is_with) {
+                self.fail_errand(turn, handle);
+            }
+        }
+    }
+
+    /// Something that this node seemed to have is lost: what was compared does not count.
+    pub(crate) fn on_store_failed(&mut self, turn: &mut Turn<'_>) {
+        for slot in 0..self.catch_ups.slots() {
+            if let Some(handle) = self.catch_ups.at(slot) {
+                self.fail_errand(turn, handle);
+            }
+        }
+        turn.common.custody.on_store_failed();
+    }
+}

@@ -1,0 +1,99 @@
+//! Repair of damaged records from other replicas.
+//!
+//! The store keeps the versions of a record that it cannot read, so no Merkle tree shows the damage. This replica therefore asks another
+//! owner for such keys by their hashes. The objects come back as repairs, and the store writes them anew. Each pass asks the next owner,
+//! because one may be damaged too, or behind.
+//!
+//! Invariant: damaged files are discarded only by a complete replica of a partition that has other owners.
+
+use crate::base::ids::{PartitionId, RequestId};
+use crate::base::mutation::{Mutation, mutated};
+use crate::coordinator::read_resolver::Nodes;
+use crate::data_plane::event_context::Turn;
+use crate::data_plane::message::{ExchangeMessage, HashList, Message, write_hash};
+
+/// Between two steps of a pass, and between two looks at a store without damage.
+const STEP_US: u64 = 250_000;
+/// Between two passes: at first, and at most while they repair nothing.
+const PAUSE_US: (u64, u64) = (1_000_000, 30_000_000);
+/// Partitions in one step.
+const PARTITIONS_MAX: usize = 64;
+
+/// Passes through the damaged partitions of a core.
+#[derive(Debug, Default)]
+pub(super) struct DamageRepair {
+    /// Where the pass goes on.
+    partition: u32,
+    from: u128,
+    passes: usize,
+    /// Sums of the damaged partitions and keys of this pass and the last one. They are equal when nothing has changed.
+    found: u128,
+    found_before: u128,
+    pause_us: u64,
+    next_us: u64,
+    hashes: Vec<u128>,
+    wanted: Vec<u8>,
+}
+
+impl DamageRepair {
+    /// Time has passed: the next keys are asked for, at most as many as one message of an exchange has.
+    pub(super) fn on_tick(&mut self, turn: &mut Turn<'_>) {
+        if turn.now.steady_us < self.next_us {
+            return;
+        }
+        self.next_us = turn.now.steady_us + STEP_US;
+        let mut room = turn.common.limits.exchange_keys_per_message;
+        for _ in 0..PARTITIONS_MAX {
+            let from = PartitionId::try_from(self.partition).ok();
+            let Some(partition) = from.and_then(|from| turn.store.damaged_partition_from(from)) else {
+                return self.end_pass(turn);
+            };
+            let from = if u32::from(partition) == self.partition { self.from } else { 0 };
+            self.hashes.clear();
+            // The one more is where the next step begins.
+            turn.store.damaged_keys(partition, from, room + 1, &mut self.hashes);
+            let next = self.hashes.get(room).copied();
+            self.hashes.truncate(room);
+            room -= self.hashes.len();
+            self.repair(turn, partition);
+            (self.partition, self.from) = (u32::from(partition) + u32::from(next.is_none()), next.unwrap_or(0));
+            if room == 0 {
+                return;
+            }
+        }
+    }
+
+    /// Asks for the damaged keys of a partition, or lets its damaged files go where it has none.
+    fn repair(&mut self, turn: &mut Turn<'_>, partition: PartitionId) {
+        let found = self.hashes.iter().fold(u128::from(partition) + 1, |sum, hash| sum.wrapping_add(*hash));
+        self.found = self.found.wrapping_add(found);
+        let own = turn.common.node;
+        let mut others: Nodes = turn.routes.owners(partition).iter().copied().filter(|owner| *owner != own).collect();
+        if self.hashes.is_empty() {
+            // A start may have lost records of these files. Until other replicas have made up for that, an operator may need them.
+            let is_complete = turn.is_whole_owner(partition, own) && !turn.routes.standing(partition).is_part;
+            if is_complete && !others.is_empty() || mutated(Mutation::DamageDiscardedEarly) {
+                turn.store.discard_damaged_files(partition);
+            }
+            return;
+        }
+        others.retain(|owner| turn.routes.is_up(*owner));
+        let Some(&peer) = others.get(self.passes % others.len().max(1)) else { return };
+        self.wanted.clear();
+        self.hashes.iter().for_each(|hash| write_hash(*hash, &mut self.wanted));
+        let wanted = Message::Exchange(ExchangeMessage::Wanted(HashList::written(&self.wanted)));
+        let message = turn.write_message(partition, RequestId::NONE, &wanted);
+        turn.send(peer, partition, &message);
+    }
+
+    fn end_pass(&mut self, turn: &Turn<'_>) {
+        let found = std::mem::take(&mut self.found);
+        let is_stuck = found == std::mem::replace(&mut self.found_before, found);
+        (self.partition, self.from) = (0, 0);
+        if found != 0 {
+            self.passes += 1;
+            self.pause_us = if is_stuck { (2 * self.pause_us).min(PAUSE_US.1) } else { PAUSE_US.0 };
+            self.next_us = turn.now.steady_us + self.pause_us;
+        }
+    }
+}

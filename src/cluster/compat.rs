@@ -1,0 +1,29 @@
+//! The paths and type names of version 0.1.0, for programs that were written against it.
+
+pub use crate::anti_entropy::pair_status as pair_facts;
+pub use crate::base::checked_bytes;
+pub use crate::base::counters;
+pub use crate::base::ids;
+pub use crate::base::limits;
+pub use crate::base::mutation;
+pub use crate::base::random;
+pub use crate::control_plane::control_message;
+pub use crate::control_plane::datagram;
+pub use crate::control_plane::failure_detector;
+pub use crate::control_plane::flushall as flushing;
+pub use crate::control_plane::gossip;
+pub use crate::control_plane::membership;
+pub use crate::control_plane::node;
+pub use crate::control_plane::reachability;
+pub use crate::control_plane::route_table;
+pub use crate::data_plane::effect;
+pub use crate::data_plane::event;
+pub use crate::data_plane::message;
+pub use crate::data_plane::quorum;
+pub use crate::data_plane::store;
+pub use crate::data_plane::token;
+pub use crate::paxos::acceptor as promises;
+pub use crate::placement::ring;
+pub use crate::placement::route;
+pub use crate::rebalance::replica_states as holdings;
+pub use crate::rebalance::safety;

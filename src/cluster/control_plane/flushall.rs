@@ -1,0 +1,347 @@
+//! FLUSHALL of a cluster: all members agree on one clock, and what was stamped up to it is dead, wherever it comes from.
+//!
+//! ```text
+//!  leader: a question, and its clock ──▶ every member stamps above that clock from now on,
+//!                                    ◀── and says what its newest stamp was
+//!  (some stamp was newer: the same once more, with the newest one as the clock)
+//!  leader: everything up to the clock is dead ──▶ every member lets go of it   ◀── gone here
+//! ```
+//!
+//! Each says its part in a register of its own in the membership map, so nothing gets lost that a message could lose, and who was away
+//! hears of it when it is back. While a member does not answer nothing is deleted: what it goes on to acknowledge might be stamped below
+//! the clock.
+//!
+//! Why no write is lost that comes later, and none stays that came before: whatever was acknowledged before the question is at or below
+//! the clock, and when it is said that everything up to it is dead, nobody stamps there any more.
+//!
+//! FLUSHDB of database 0 is the same, unless a member has, or may have, keys of another database: then nothing is deleted here, and whoever
+//! wanted it deletes key by key. A member says so together with the question that it has heard: what it stamps later is above the clock.
+//!
+//! Invariant: the clocks that a node says only rise.
+
+use annulus_object::Clock;
+
+use crate::base::ids::NodeId;
+use crate::base::mutation::{Mutation, mutated};
+use crate::control_plane::membership::Stamp;
+
+/// What one node says.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Flush {
+    /// Its question: all others are to stamp above this clock.
+    pub asks: Clock,
+    /// The newest question of anybody that it has heard. It stamps above it.
+    pub heard: Option<Stamp>,
+    /// Its newest stamp before it heard that.
+    pub stamped: Clock,
+    /// It may have had keys of other databases than 0 then.
+    pub has_databases: bool,
+    /// Everything up to here is dead, wherever it comes from.
+    pub dead: Clock,
+    /// And has gone here.
+    pub gone: Clock,
+}
+
+impl Flush {
+    /// This node has heard a question, and had stamped so far; and whether it had keys of other databases than 0.
+    pub fn hear(&mut self, question: Stamp, stamped: Clock, has_databases: bool) {
+        assert!(self.heard < Some(question), "a question is answered once");
+        (self.heard, self.stamped, self.has_databases) = (Some(question), stamped, has_databases);
+    }
+
+    /// What is dead up to a clock has gone here.
+    pub fn let_go(&mut self, clock: Clock) {
+        assert!(self.gone < clock, "a clock only rises");
+        // Others hear of it also where nobody else is left who had said so.
+        (self.gone, self.dead) = (clock, self.dead.max(clock));
+    }
+}
+
+/// The newest question.
+pub fn question(said: impl Iterator<Item = (NodeId, Flush)>) -> Option<Stamp> {
+    let asked = said.filter(|(_, flush)| flush.asks > Clock::ZERO);
+    asked.map(|(author, flush)| Stamp { clock: flush.asks, author }).max()
+}
+
+/// A clock for another question: above everything that was asked, heard or is dead. Of who was forgotten meanwhile, only those know who
+/// have heard it.
+pub fn above_all(said: impl Iterator<Item = (NodeId, Flush)>) -> Clock {
+    let newest = |(_, flush): (NodeId, Flush)| {
+        let heard = flush.heard.map_or(Clock::ZERO, |heard| heard.clock);
+        flush.asks.max(flush.dead).max(heard)
+    };
+    said.map(newest).fold(Clock::ZERO, Clock::max).next()
+}
+
+/// Up to which clock everything is dead.
+pub fn dead_to(said: impl Iterator<Item = (NodeId, Flush)>) -> Clock {
+    said.map(|(_, flush)| flush.dead).fold(Clock::ZERO, Clock::max)
+}
+
+/// The counter of a marker that removes values by birth: the last one of its millisecond, which no stamp reaches.
+const BY_BIRTH: u16 = (1 << 14) - 1;
+
+/// The next marker at or above a clock that removes values by their birth (rule S15a).
+///
+/// Before protocol version 7 a rewritten value outlived a FLUSHALL, and clients may have used it ever since. So only the
+/// markers that are decided while all members know the rule apply it, and their last digits say so.
+#[must_use]
+pub fn by_birth(clock: Clock) -> Clock {
+    Clock::from_unix_ms(clock.unix_ms(), BY_BIRTH)
+}
+
+/// Whether a marker was made by [`by_birth`].
+#[must_use]
+pub fn is_by_birth(marker: Clock) -> bool {
+    marker.logical() == BY_BIRTH
+}
+
+/// A FLUSHALL at the node that leads it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Leading {
+    question: Stamp,
+    step: Step,
+    /// Deletes nothing if there are keys of other databases than 0.
+    only_alone: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// What everybody has stamped is to be found out.
+    Finding,
+    /// It is known, and everybody is to stamp above it.
+    Lifting,
+    /// It is dead.
+    Telling,
+}
+
+/// How far it has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Going {
+    /// A member has not done its part.
+    Waits(NodeId),
+    /// This node has something else to say.
+    Says,
+    /// Everything is gone everywhere.
+    Done,
+    /// This node has stamped later than everybody is to: nobody follows one clock that is ahead.
+    Ahead(NodeId),
+    /// There are keys of other databases than 0, and nothing is deleted.
+    Shared,
+    /// Another node asks: what this one has found out is not enough any more. Begin anew when that one is done.
+    Overtaken(Stamp),
+}
+
+impl Leading {
+    /// Asks everybody. `clock` is at least [`above_all`]. With `only_alone` nothing is deleted if there are keys of other databases than 0.
+    pub fn begin(own: NodeId, clock: Clock, flush: &mut Flush, only_alone: bool) -> Self {
+        assert!(clock > flush.asks, "a question is newer than the one before");
+        flush.asks = clock;
+        let mut leading = Self { question: Stamp { clock, author: own }, step: Step::Finding, only_alone };
+        if mutated(Mutation::FlushWithoutLifting) {
+            leading.tell(flush);
+        }
+        leading
+    }
+
+    /// Everything up to here is dead, or will be.
+    #[must_use]
+    pub fn clock(&self) -> Clock {
+        self.question.clock
+    }
+
+    /// Whether it will come to its end, whatever happens.
+    #[must_use]
+    pub fn is_decided(&self) -> bool {
+        self.step == Step::Telling
+    }
+
+    /// Goes on by what all members say now, this one too. `members`: all that may stamp, or have old data. `latest`: the latest clock
+    /// that everybody may follow.
+    pub fn go_on(
+        &mut self,
+        flush: &mut Flush,
+        latest: Clock,
+        members: impl Iterator<Item = NodeId> + Clone,
+        said: impl Fn(NodeId) -> Flush,
+    ) -> Going {
+        if self.step == Step::Telling {
+            let late = members.clone().find(|node| said(*node).gone < self.question.clock);
+            return late.map_or(Going::Done, Going::Waits);
+        }
+        let heard = |node: NodeId| said(node).heard;
+        if let Some(newer) = members.clone().filter_map(heard).find(|heard| *heard > self.question) {
+            return Going::Overtaken(newer);
+        }
+        if let Some(silent) = members.clone().find(|node| heard(*node) != Some(self.question)) {
+            return Going::Waits(silent);
+        }
+        if self.only_alone && members.clone().any(|node| said(node).has_databases) {
+            return Going::Shared;
+        }
+        let newest = members.map(|node| (said(node).stamped, node)).max();
+        let (newest, node) = newest.expect("the leader is a member");
+        if self.step == Step::Finding && newest > latest {
+            return Going::Ahead(node);
+        }
+        if self.step == Step::Finding && newest > self.question.clock {
+            let newest = if is_by_birth(self.question.clock) { by_birth(newest) } else { newest };
+            (self.question.clock, self.step) = (newest, Step::Lifting);
+            flush.asks = newest;
+        } else {
+            self.tell(flush);
+        }
+        Going::Says
+    }
+
+    fn tell(&mut self, flush: &mut Flush) {
+        self.step = Step::Telling;
+        flush.dead = flush.dead.max(self.question.clock);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    fn at(ms: u64) -> Clock {
+        Clock::from_unix_ms(1_700_000_000_000 + ms, 0)
+    }
+
+    #[test]
+    fn a_marker_by_birth_stays_one_when_it_is_lifted() {
+        let node = NodeId::new(1);
+        for (asked, expected) in [(by_birth(at(5)), by_birth(at(9))), (at(5), at(9))] {
+            let mut flush = Flush::default();
+            let mut leading = Leading::begin(node, asked, &mut flush, false);
+            let said = Flush { heard: Some(Stamp { clock: asked, author: node }), stamped: at(9), ..flush };
+            assert_eq!(leading.go_on(&mut flush, Clock::MAX, [node].into_iter(), |_| said), Going::Says);
+            assert_eq!((leading.clock(), is_by_birth(leading.clock())), (expected, is_by_birth(asked)));
+        }
+    }
+
+    /// Members that hear each other at once, and stamp a millisecond apart.
+    struct Members(Vec<(NodeId, Cell<Flush>, Cell<Clock>)>);
+
+    impl Members {
+        fn new(clocks: &[u64]) -> Self {
+            let member = |(number, clock): (u64, &u64)| {
+                let clock = Cell::new(at(*clock));
+                (NodeId::new(number), Cell::default(), clock)
+            };
+            Self((1..).zip(clocks).map(member).collect())
+        }
+
+        fn said(&self) -> impl Iterator<Item = (NodeId, Flush)> {
+            self.0.iter().map(|(node, flush, _)| (*node, flush.get()))
+        }
+
+        fn of(&self, wanted: NodeId) -> &Cell<Flush> {
+            &self.0.iter().find(|(node, ..)| *node == wanted).unwrap().1
+        }
+
+        /// All but some hear of what is said, and stamp once more.
+        fn react(&self, deaf: Option<NodeId>) {
+            let (question, dead) = (question(self.said()), dead_to(self.said()));
+            for (_, said, clock) in self.0.iter().filter(|(node, ..)| Some(*node) != deaf) {
+                let mut flush = said.get();
+                if let Some(question) = question.filter(|question| flush.heard < Some(*question)) {
+                    flush.hear(question, clock.get(), false);
+                    clock.set(clock.get().max(question.clock));
+                }
+                if flush.gone < dead {
+                    flush.let_go(dead);
+                }
+                said.set(flush);
+                clock.set(clock.get().next());
+            }
+        }
+
+        fn go_on(&self, leading: &mut Leading, own: NodeId) -> Going {
+            let mut flush = self.of(own).get();
+            let (latest, members) = (at(1_000), self.0.iter().map(|(node, ..)| *node));
+            let going = leading.go_on(&mut flush, latest, members, |node| self.of(node).get());
+            self.of(own).set(flush);
+            going
+        }
+    }
+
+    #[test]
+    fn the_clock_is_above_every_earlier_stamp_and_below_every_later_one() {
+        let (own, deaf) = (NodeId::new(1), NodeId::new(3));
+        for clocks in [[5, 5, 5], [5, 9, 7], [9, 5, 5]] {
+            let members = Members::new(&clocks);
+            let before: Vec<Clock> = members.0.iter().map(|(.., clock)| clock.get()).collect();
+            let mut flush = Flush::default();
+            let mut leading = Leading::begin(own, before[0].next(), &mut flush, true);
+            members.of(own).set(flush);
+            members.react(Some(deaf));
+            assert_eq!(members.go_on(&mut leading, own), Going::Waits(deaf));
+            assert_eq!(dead_to(members.said()), Clock::ZERO, "nothing is deleted while somebody is silent");
+            let mut questions = 1;
+            while !leading.is_decided() {
+                members.react(None);
+                assert_eq!(members.go_on(&mut leading, own), Going::Says);
+                questions += 1;
+            }
+            let dead = dead_to(members.said());
+            assert!(before.iter().all(|stamp| *stamp <= dead) && dead == leading.clock());
+            assert!(members.0.iter().all(|(.., clock)| clock.get() >= dead), "the next stamp is above");
+            assert!(questions <= 3, "the newest stamp is asked for once");
+            assert!(matches!(members.go_on(&mut leading, own), Going::Waits(_)));
+            members.react(None);
+            assert_eq!(members.go_on(&mut leading, own), Going::Done);
+        }
+    }
+
+    #[test]
+    fn nobody_follows_a_clock_that_is_far_ahead() {
+        let (own, members) = (NodeId::new(1), Members::new(&[5, 1_001]));
+        let mut flush = Flush::default();
+        let mut leading = Leading::begin(own, at(6), &mut flush, false);
+        members.of(own).set(flush);
+        members.react(None);
+        assert_eq!(members.go_on(&mut leading, own), Going::Ahead(NodeId::new(2)));
+        assert_eq!(dead_to(members.said()), Clock::ZERO);
+    }
+
+    #[test]
+    fn nothing_is_deleted_if_another_database_has_keys() {
+        let (own, other) = (NodeId::new(1), NodeId::new(2));
+        for only_alone in [false, true] {
+            let members = Members::new(&[5, 5]);
+            let mut flush = Flush::default();
+            let mut leading = Leading::begin(own, at(6), &mut flush, only_alone);
+            members.of(own).set(flush);
+            members.react(None);
+            members.of(other).set(Flush { has_databases: true, ..members.of(other).get() });
+            let expected = if only_alone { Going::Shared } else { Going::Says };
+            assert_eq!(members.go_on(&mut leading, own), expected);
+            assert_eq!(dead_to(members.said()) > Clock::ZERO, !only_alone);
+        }
+    }
+
+    #[test]
+    fn of_two_the_newer_question_goes_on_and_the_other_begins_anew() {
+        let members = Members::new(&[5, 5]);
+        let (one, two) = (NodeId::new(1), NodeId::new(2));
+        let begin = |own, ms| {
+            let mut flush = members.of(own).get();
+            let leading = Leading::begin(own, at(ms), &mut flush, false);
+            members.of(own).set(flush);
+            leading
+        };
+        let (mut first, mut second) = (begin(one, 6), begin(two, 6));
+        members.react(None);
+        let newer = Stamp { clock: at(6), author: two };
+        assert_eq!(members.go_on(&mut first, one), Going::Overtaken(newer));
+        assert_eq!(members.go_on(&mut second, two), Going::Says);
+        members.react(None);
+        assert_eq!(members.go_on(&mut second, two), Going::Done);
+        let mut again = begin(one, 9);
+        members.react(None);
+        assert_eq!(members.go_on(&mut again, one), Going::Says);
+    }
+}

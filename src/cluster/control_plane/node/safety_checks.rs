@@ -1,0 +1,161 @@
+//! When operators may change who owns what.
+//!
+//! Members may be changed together, at any node and at any moment: whoever has data keeps it until all that shall own it have it
+//! ([`crate::rebalance::replica_states`]). What stays refused is what would leave too few members that answer, and every change while some member is not
+//! upgraded yet: one of version 1 does not say what it holds, and hands nothing over.
+//!
+//! Who asks is told what to wait for, and that a change is made when the others know of it.
+//!
+//! Invariant: whatever this refuses has changed nothing.
+
+use super::{ControlNode, MapChange, Refusal};
+use crate::base::ids::NodeId;
+use crate::control_plane::membership::{Entry, Role};
+use crate::rebalance::replica_states::SAYS_SINCE_VERSION;
+
+/// Who knows of a change: who does not would allow another one beside it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Heard {
+    /// It would be forgotten with this node.
+    ByNobody,
+    /// At least one member beside this one.
+    BySome,
+    /// Every member that answers.
+    ByAll,
+}
+
+impl ControlNode {
+    /// Who has heard of what was written into the map here.
+    #[must_use]
+    pub fn heard(&self) -> Heard {
+        match self.detector.members().filter(|member| !self.heard_by.contains(&member.node())).count() {
+            0 => Heard::ByAll,
+            missing if missing < self.detector.member_count() => Heard::BySome,
+            _ => Heard::ByNobody,
+        }
+    }
+
+    /// Whether an operator may have a node changed now; partitions shall have so many `copies`. What this allows may be refused
+    /// for other reasons.
+    pub fn may_change(&self, node: NodeId, change: MapChange, copies: usize) -> Result<(), Refusal> {
+        let entry = self.map.get(node).ok_or(Refusal::Unknown)?;
+        if matches!(change, MapChange::Leave | MapChange::Remove) && entry.role() == Role::Removed {
+            return Err(Refusal::Removed);
+        }
+        let announced = entry.announced();
+        // One that leaves and never says what it holds would keep its operator waiting for ever.
+        let is_old = announced.is_some_and(|announced| announced.version < SAYS_SINCE_VERSION);
+        if is_old && change == MapChange::Leave && self.holdings.partitions() > 0 {
+            return Err(Refusal::Upgrading(node));
+        }
+        if change == MapChange::Remove && self.reachability.is_heard(node) {
+            return Err(Refusal::Answers(node));
+        }
+        if let MapChange::Zone(zone) = change
+            && let Some(old) = self.member_older_than(zone.since_version())
+        {
+            return Err(Refusal::Upgrading(old));
+        }
+        if !self.moves_data(node, change) {
+            return Ok(());
+        }
+        if let Some(old) = self.holdings.old_member() {
+            return Err(Refusal::Upgrading(old));
+        }
+        let is_silent = node != self.own && !self.reachability.is_heard(node);
+        if is_silent { self.may_change_silent(node, change, copies) } else { Ok(()) }
+    }
+
+    /// A member that does not speak this version of the protocol.
+    fn member_older_than(&self, version: u32) -> Option<NodeId> {
+        let is_old = |entry: &Entry| entry.announced().is_some_and(|announced| announced.version < version);
+        // The map may still have what this node announced before it was upgraded.
+        let mut others = self.map.iter().filter(|(node, entry)| *node != self.own && entry.role() != Role::Removed);
+        others.find(|(_, entry)| is_old(entry)).map(|(node, _)| node)
+    }
+
+    /// Whether a removed node may be forgotten, and with `gives_up` whatever only it has.
+    pub fn may_forget(&self, node: NodeId, gives_up: bool) -> Result<(), Refusal> {
+        let entry = self.map.get(node).ok_or(Refusal::Unknown)?;
+        if entry.role() != Role::Removed {
+            return Err(Refusal::NotRemoved);
+        }
+        let holds = entry.announced().map(|announced| announced.holdings);
+        let holds_any = holds.is_some_and(|holds| holds.is_any());
+        if self.reachability.is_heard(node) && holds_any {
+            return Err(Refusal::HandsOver(node));
+        }
+        if gives_up {
+            return Ok(());
+        }
+        match self.holdings.only_at(node, |other| other == self.own || self.reachability.is_heard(other)) {
+            0 => Ok(()),
+            partitions => Err(Refusal::OnlyCopy { node, partitions }),
+        }
+    }
+
+    /// Whether these changes may be made together: somebody owns something then, and one node at most is removed.
+    pub fn may_change_all(&self, now_us: u64, changes: &[(NodeId, MapChange)]) -> Result<(), Refusal> {
+        let removes = changes.iter().filter(|(_, change)| *change == MapChange::Remove).count();
+        if removes > 1 {
+            return Err(Refusal::OneRemoval);
+        }
+        let under_way = self.removals.own().or_else(|| self.removals.lowest(now_us, &self.map).map(|(_, node)| node));
+        if let Some(node) = under_way.filter(|_| removes > 0) {
+            return Err(Refusal::RemovalUnderWay(node));
+        }
+        self.keeps_an_owner(changes)
+    }
+
+    /// Whether somebody owns something when all of these changes are made.
+    fn keeps_an_owner(&self, changes: &[(NodeId, MapChange)]) -> Result<(), Refusal> {
+        let becomes = |node: NodeId, entry: &Entry| {
+            let last = changes.iter().rev().find_map(|(of, change)| match change {
+                _ if *of != node => None,
+                MapChange::Join => Some(true),
+                MapChange::Leave | MapChange::Remove | MapChange::Retire => Some(false),
+                MapChange::Weight(_) | MapChange::Zone(_) | MapChange::Forget => None,
+            });
+            last.unwrap_or(entry.role() == Role::Active)
+        };
+        let is_owned = self.map.iter().any(|(_, entry)| entry.role() == Role::Active);
+        if is_owned && !self.map.iter().any(|(node, entry)| becomes(node, entry)) {
+            return Err(Refusal::LastOwner);
+        }
+        Ok(())
+    }
+
+    /// Whether a node that does not answer may be changed. It gives nothing to others and takes nothing from them, so it may go whatever
+    /// else is wrong: where enough remain, or where those that remain own everything already.
+    fn may_change_silent(&self, node: NodeId, change: MapChange, copies: usize) -> Result<(), Refusal> {
+        let others = || self.map.iter().filter(|(other, entry)| *other != node && entry.role() == Role::Active);
+        let answering = others().filter(|(other, _)| self.is_up(*other)).count();
+        let remain = answering >= copies || (answering >= 2 && answering == others().count());
+        // Of two halves that do not hear each other, only one may go on without the other.
+        let has_run = |entry: &Entry| !entry.announced().is_some_and(|announced| announced.awaits_restore());
+        let members = || {
+            self.map.iter().filter(|(_, entry)| entry.role() == Role::Active && has_run(entry)).map(|(other, _)| other)
+        };
+        let (all, up) = (members().count(), members().filter(|other| self.is_up(*other)).count());
+        let has_first = members().next().is_some_and(|first| self.is_up(first));
+        let remain = remain && (2 * up > all || (2 * up == all && has_first));
+        match change {
+            MapChange::Leave | MapChange::Remove if remain => Ok(()),
+            MapChange::Leave | MapChange::Remove => Err(Refusal::TooFewRemain(node)),
+            _ => Err(Refusal::Silent(node)),
+        }
+    }
+
+    /// Whether a change gives partitions to other owners. What nobody owned yet has no data that could be lost.
+    fn moves_data(&self, node: NodeId, change: MapChange) -> bool {
+        let Some(entry) = self.map.get(node) else { return false };
+        self.has_owners
+            && match change {
+                MapChange::Join => entry.role() != Role::Active,
+                MapChange::Leave | MapChange::Remove => entry.role() == Role::Active,
+                MapChange::Weight(weight) => entry.role() == Role::Active && entry.weight() != weight,
+                MapChange::Zone(zone) => entry.role() == Role::Active && entry.zone() != zone,
+                MapChange::Retire | MapChange::Forget => false,
+            }
+    }
+}

@@ -1,0 +1,344 @@
+//! From a client's write to the object that is sent: what it replaces, what stays beside it, its dot and its context.
+//!
+//! ```text
+//! seen     = the request's context, or all that this node holds (a blind write), and the client's own last dot (S9)
+//! stays    = siblings here that are not seen
+//! stamp    > own clock, everything here, everything seen                                                      (S2)
+//! object   = stays + the new version;   context = everything here + seen + the new dot                   (S2, S3)
+//! end      = when the new version and all that it replaces have expired; never, if some of that is not here,
+//!            or if it deletes a value that has not expired                                                          (E1)
+//! ```
+//!
+//! What stays is sent with its value, which is read first: the new dot's entry in the context covers all that this actor
+//! stamped before, so a sibling that were left out would be dead wherever the object arrives (rule S3).
+//!
+//! Invariant: the object includes everything that this node had of the key when it was stamped.
+
+use annulus_object::{
+    Actor, CONTEXT_ENTRIES_MAX, Clock, Context, Dot, ObjectView, SiblingRef, Version, Write, encode_object,
+};
+use smallvec::SmallVec;
+
+use crate::base::limits::CLOCK_LAST;
+use crate::base::mutation::{Mutation, mutated};
+use crate::data_plane::dot_assignment::NotNow;
+use crate::data_plane::event::Key;
+use crate::data_plane::event_context::Turn;
+use crate::data_plane::store::Versions;
+
+/// A client's write, borrowed from wherever it is.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WriteRef<'a> {
+    pub(crate) key: Key<'a>,
+    /// What the key shall be.
+    pub(crate) wanted: Write<'a>,
+    /// `None` is a blind write.
+    pub(crate) context: Option<&'a Context>,
+    pub(crate) own: Option<Dot>,
+    pub(crate) own_is_alone: bool,
+}
+
+/// A write that has to outlive its event, in buffers that are used again.
+#[derive(Debug, Default)]
+pub(crate) struct SavedWrite {
+    partition: u16,
+    hash: u128,
+    key: Vec<u8>,
+    value: Vec<u8>,
+    is_delete: bool,
+    expires_at_ms: u64,
+    value_dot: Option<Dot>,
+    is_blind: bool,
+    context: Context,
+    own: Option<Dot>,
+    own_is_alone: bool,
+}
+
+impl SavedWrite {
+    pub(crate) fn save(&mut self, write: &WriteRef<'_>) {
+        let copy = |to: &mut Vec<u8>, from: &[u8]| {
+            to.clear();
+            to.extend_from_slice(from);
+        };
+        (self.partition, self.hash) = (write.key.partition, write.key.hash);
+        copy(&mut self.key, write.key.bytes);
+        let Write { value, expires_at_ms, value_dot } = write.wanted;
+        copy(&mut self.value, value.unwrap_or_default());
+        (self.is_delete, self.expires_at_ms, self.value_dot) = (value.is_none(), expires_at_ms, value_dot);
+        self.is_blind = write.context.is_none();
+        match write.context {
+            Some(context) => self.context.clone_from(context),
+            None => self.context.clear(),
+        }
+        (self.own, self.own_is_alone) = (write.own, write.own_is_alone);
+    }
+
+    pub(crate) fn borrowed(&self) -> WriteRef<'_> {
+        WriteRef {
+            key: Key { bytes: &self.key, partition: self.partition, hash: self.hash },
+            wanted: Write {
+                value: (!self.is_delete).then_some(&self.value),
+                expires_at_ms: self.expires_at_ms,
+                value_dot: self.value_dot,
+            },
+            context: (!self.is_blind).then_some(&self.context),
+            own: self.own,
+            own_is_alone: self.own_is_alone,
+        }
+    }
+
+    /// What the client had seen, as it said.
+    pub(crate) fn context(&self) -> &Context {
+        &self.context
+    }
+
+    /// Gives large buffers back.
+    pub(crate) fn shrink(&mut self, keep: usize) {
+        shrink(&mut self.value, keep);
+    }
+}
+
+/// Gives a buffer back that is larger than most.
+pub(crate) fn shrink(buffer: &mut Vec<u8>, keep: usize) {
+    if buffer.capacity() > keep {
+        *buffer = Vec::new();
+    }
+}
+
+/// A write that was stamped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Composed {
+    pub(crate) dot: Dot,
+    /// Nothing stands beside it.
+    pub(crate) is_alone: bool,
+    /// The newest version here that a Paxos write has left out.
+    pub(crate) beside: Option<Dot>,
+}
+
+/// Why a write was not stamped. Nothing was changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// What stays has to be read first; `Common::held` names where it is.
+    NeedValues,
+    /// This node must not stamp now.
+    NotNow,
+    /// The client would add a sibling where there are as many as it may make.
+    TooManySiblings,
+    /// It is more than stores take, alone or with what stays beside it.
+    TooLarge,
+}
+
+/// Stamps a write and puts its object into `object`; with a `ballot` the write was stamped when its key was claimed. `seen` is what was
+/// learned of other owners (rule S7), `loaded` what was read of this node's homes.
+pub(crate) fn compose(
+    turn: &mut Turn<'_>,
+    write: &WriteRef<'_>,
+    (seen, loaded): (&Context, Option<ObjectView<'_>>),
+    (is_owner, ballot): (bool, Option<Dot>),
+    object: &mut Vec<u8>,
+) -> Result<Composed, Obstacle> {
+    let nothing = Context::default();
+    let write = &mutate(*write, &nothing);
+    let common = &mut *turn.common;
+    if !common.limits.takes_value(write.wanted.value) {
+        return Err(Obstacle::TooLarge);
+    }
+    if is_owner && common.custody.is_closed(write.key.partition) {
+        return Err(Obstacle::NotNow);
+    }
+    common.held.look_up(&*turn.store, &write.key);
+    let versions = &mut common.held.versions;
+    if mutated(Mutation::BlindContextLiveOnly) && write.context.is_none() {
+        versions.context = Context::from_parts(
+            Clock::ZERO,
+            versions.siblings.iter().map(|version| (version.dot.actor, version.dot.clock)),
+        );
+    }
+    let mut stays = staying(&versions.siblings, write);
+    let beside = ballot.and(stays.last().copied());
+    if let Some(ballot) = ballot.filter(|_| !stays.is_empty()) {
+        // A plain write has come since the prepare read the key. A delete, or a change of the older value, is ordered before
+        // it and leaves it alone, as if it had not arrived yet. A new value would compete with it, and reads again.
+        // So does a round whose read has missed an earlier one that this node was still storing.
+        let is_new_value = write.wanted.value.is_some() && write.wanted.value_dot.is_none();
+        let has_missed_round = stays.iter().any(|dot| dot.actor == Actor::CLAIMS);
+        if is_new_value || has_missed_round || versions.context.covers(Dot::new(ballot.clock, Actor::CLAIMS)) {
+            return Err(Obstacle::NotNow);
+        }
+        versions.clear();
+        stays.clear();
+    }
+    let adds_one = stays.len() == versions.siblings.len();
+    if adds_one && stays.len() >= common.limits.siblings_max {
+        return Err(Obstacle::TooManySiblings);
+    }
+    let is_loaded = |dot: &Dot| loaded.is_some_and(|object| object.siblings().any(|sibling| sibling.dot == *dot));
+    if !stays.iter().all(is_loaded) {
+        return Err(Obstacle::NeedValues);
+    }
+    // Another replica may have extended the value's expiry, and only the tombstone can stop that rewrite (rule S17).
+    let deletes_live_value =
+        write.wanted.value.is_none() && !versions.siblings.iter().all(|version| version.is_over(turn.now.unix_ms));
+    let may_end = turn.routes.knows_ends() && !deletes_live_value;
+    let replaced = if may_end { end_of_replaced(versions, write, seen, &stays) } else { Replaced::Stays };
+    let context = &mut versions.context;
+    let above = see(context, write, seen);
+    if context.entries().len() >= CONTEXT_ENTRIES_MAX {
+        return Err(Obstacle::TooManySiblings);
+    }
+    let lost_by = turn.routes.standing(write.key.partition).lost_by;
+    let (at, place) = ((turn.now.unix_ms, above), (write.key.partition, is_owner, lost_by));
+    let stamped = match ballot.filter(|_| !mutated(Mutation::BallotIsNoDot)) {
+        Some(ballot) if ballot.clock > above => Ok(ballot),
+        Some(_) => Err(NotNow),
+        None => common.stamping.stamp(turn.store, at, place, turn.effects),
+    };
+    let mut dot = stamped.map_err(|NotNow| Obstacle::NotNow)?;
+    if ballot.is_some() && !mutated(Mutation::OlderBallotStays) {
+        dot.actor = Actor::CLAIMS;
+    }
+    assert!(!context.covers(dot), "a new dot is one that nobody has seen (rule S1)");
+    assert!(!versions.siblings.iter().any(|known| known.dot == dot), "no two writes have one dot");
+    if mutated(Mutation::ContextNotOnWire) {
+        *context = Context::from_parts(Clock::ZERO, stays.iter().map(|dot| (dot.actor, dot.clock)));
+    }
+    context.insert(dot);
+    // What is replaced is covered, or it would come back from an owner that still has it (rule S2).
+    assert!(
+        mutated(Mutation::ContextNotOnWire) || versions.siblings.iter().all(|known| context.covers(known.dot)),
+        "the context covers what is replaced and what stays"
+    );
+    assert!(
+        mutated(Mutation::ContextNotOnWire) || write.context.is_none_or(|seen| context.includes(seen)),
+        "the context covers what the client has seen"
+    );
+    assert!(
+        mutated(Mutation::ContextNotOnWire) || context.includes(seen),
+        "a plain delete replaces all that other owners have told of (rule S7)"
+    );
+    // A stamp is above what was seen, and so above the write that made a value which was touched.
+    let Write { value, expires_at_ms, value_dot } = write.wanted;
+    let value_dot = value_dot.filter(|made| value.is_some() && dot.may_touch(*made));
+    let ends_at_ms = replaced.end_with(write, dot);
+    let new = SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms };
+    let kept = loaded
+        .into_iter()
+        .flat_map(ObjectView::siblings)
+        .filter(|sibling| stays.contains(&sibling.dot) && !mutated(Mutation::SingleVersionOnWire));
+    assert!(write.context.is_some() || stays.is_empty(), "a blind write replaces all that is here");
+    object.clear();
+    encode_object(context, kept.chain([new]), object);
+    let siblings = || ObjectView::check(object).map_or(0, |view| view.siblings().len());
+    debug_assert!(
+        mutated(Mutation::SingleVersionOnWire) || siblings() == stays.len() + 1,
+        "a sibling that is left out would be dead wherever the object arrives (rule S3)"
+    );
+    debug_assert!(
+        ObjectView::check(object).is_ok_and(|view| view.siblings().any(|sibling| sibling.dot == dot)),
+        "other nodes can read what is sent, and find the write in it"
+    );
+    if !stays.is_empty() && object.len() > common.limits.object_bytes_max {
+        return Err(Obstacle::TooLarge);
+    }
+    common.counters.siblings_warned += u64::from(stays.len() >= common.limits.siblings_warn);
+    Ok(Composed { dot, is_alone: stays.is_empty(), beside })
+}
+
+/// The write, unless a deliberate bug makes another of it.
+fn mutate<'a>(mut write: WriteRef<'a>, nothing: &'a Context) -> WriteRef<'a> {
+    if mutated(Mutation::OwnLastIgnored) {
+        write.own = None;
+    }
+    match write.context {
+        None if mutated(Mutation::BlindContextEmpty) => write.context = Some(nothing),
+        Some(_) if mutated(Mutation::ContextIgnored) => write.context = Some(nothing),
+        Some(_) if mutated(Mutation::ContextTakenAsBlind) => write.context = None,
+        _ => {}
+    }
+    write
+}
+
+/// The siblings that the write leaves beside itself.
+fn staying(siblings: &[Version], write: &WriteRef<'_>) -> SmallVec<[Dot; 4]> {
+    let Some(context) = write.context else { return SmallVec::new() };
+    let is_own = |dot: Dot| {
+        let before_own = |own: Dot| write.own_is_alone && own.actor == dot.actor && own.clock >= dot.clock;
+        write.own.is_some_and(|own| own == dot || before_own(own))
+    };
+    siblings.iter().map(|version| version.dot).filter(|dot| !context.covers(*dot) && !is_own(*dot)).collect()
+}
+
+/// What is known of the versions that a write replaces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Replaced {
+    /// Some of them never end, or are not here: nobody knows when those end.
+    Stays,
+    /// All of them have ended at this instant, in Unix milliseconds; 0 where there are none.
+    Ends(u64),
+    /// The same, if this dot was stamped by the actor that stamps now: what that had here and has no more has ended.
+    EndsIfOwn(u64, Dot),
+}
+
+fn end_of_replaced(versions: &Versions, write: &WriteRef<'_>, seen: &Context, stays: &[Dot]) -> Replaced {
+    if write.wanted.value.is_some() && write.wanted.expires_at_ms == 0 {
+        return Replaced::Stays;
+    }
+    let is_unseen = |context: &Context| !versions.context.includes(context);
+    let replaces_unseen = is_unseen(seen) || write.context.is_some_and(is_unseen);
+    if replaces_unseen && !mutated(Mutation::EndsOfUnseen) {
+        return Replaced::Stays;
+    }
+    let mut latest_ms = 0;
+    for version in versions.siblings.iter().filter(|version| !stays.contains(&version.dot)) {
+        if mutated(Mutation::EndsIsOwnExpiry) {
+            continue;
+        }
+        if version.ends_at_ms == 0 {
+            return Replaced::Stays;
+        }
+        latest_ms = latest_ms.max(version.ends_at_ms);
+    }
+    match write.own.filter(|own| !versions.context.covers(*own)) {
+        None => Replaced::Ends(latest_ms),
+        Some(own) => Replaced::EndsIfOwn(latest_ms, own),
+    }
+}
+
+impl Replaced {
+    /// When the new version ends: see [`annulus_object::Sibling::ends_at_ms`].
+    fn end_with(self, write: &WriteRef<'_>, dot: Dot) -> u64 {
+        let ends_at_ms = match self {
+            Self::Stays => return 0,
+            Self::EndsIfOwn(_, own) if own.actor != dot.actor => return 0,
+            Self::Ends(ends_at_ms) | Self::EndsIfOwn(ends_at_ms, _) => ends_at_ms,
+        };
+        // A delete has nothing of its own that could expire; it is there for a moment, even if it replaces nothing.
+        let own_ms = if write.wanted.value.is_some() { write.wanted.expires_at_ms } else { dot.clock.unix_ms() };
+        let ends_at_ms = ends_at_ms.max(own_ms);
+        // Later than stamps can tell: as good as never.
+        if ends_at_ms <= CLOCK_LAST.unix_ms() { ends_at_ms } else { 0 }
+    }
+}
+
+/// Makes everything that counts as seen part of what this node knows; the clock that the stamp must be above.
+fn see(context: &mut Context, write: &WriteRef<'_>, seen: &Context) -> Clock {
+    let stored = context.highest();
+    context.merge(seen);
+    let sent = write.context.map_or(Clock::ZERO, Context::highest);
+    if let Some(sent) = write.context {
+        context.merge(sent);
+    }
+    let own = write.own.map_or(Clock::ZERO, |own| own.clock);
+    let above = if mutated(Mutation::StampIgnoresContext) {
+        stored.max(own)
+    } else if mutated(Mutation::StampIgnoresStored) {
+        sent.max(own)
+    } else if mutated(Mutation::OwnLastNotInStamp) {
+        context.highest()
+    } else {
+        context.highest().max(own)
+    };
+    write.own.filter(|_| write.own_is_alone).into_iter().for_each(|own| context.insert(own));
+    assert!(above <= CLOCK_LAST, "clocks from outside are checked where they are decoded");
+    above
+}

@@ -1,0 +1,357 @@
+//! A client's command on its way to an owner, which coordinates it.
+//!
+//! The command goes to the first owner that answers, in the order of the preference list. So one connection's commands for a key
+//! go to one owner, in their order.
+//!
+//! When that owner does not answer, a read goes to the next one. A write does not: the owner may have carried it out, and a
+//! blind write that is carried out again later would replace what was written meanwhile. The client is told that the outcome is
+//! not known (rule S8). A write goes to the next owner only when the first says that it has not carried it out and never will.
+//!
+//! A client may call a write with a context repeatable. Such a write replaces what the client has seen and nothing else,
+//! whenever it is carried out. It goes to the next owner when the first is gone or has had its share of the time. All owners
+//! that are left, and this node behind them, have equal shares. At worst the write stands beside itself. An answer of an earlier
+//! owner counts until the client's time is over. When no owner answers in time, the node waits for a late answer.
+//!
+//! Invariant: of all owners that a write was sent to, all but the last have said that they did not carry it out, unless it is
+//! repeatable; a client whose write may have been carried out is not told that nothing was done.
+
+use annulus_object::{Dot, Write};
+use smallvec::SmallVec;
+
+use crate::base::ids::NodeId;
+use crate::base::limits::carrying_us;
+use crate::base::mutation::{Mutation, mutated};
+use crate::base::slab::Handle;
+use crate::coordinator::compose::{SavedWrite, WriteRef};
+use crate::coordinator::copies::Copies;
+use crate::coordinator::get::GetCommand;
+use crate::coordinator::put::{PutCommand, Repetition};
+use crate::data_plane::effect::{Failure, Reach};
+use crate::data_plane::event::{Key, Quorum};
+use crate::data_plane::event_context::{Origin, Turn};
+use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
+
+pub(crate) mod once;
+
+/// What is to be done next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Next {
+    /// An answer is waited for.
+    Wait,
+    /// The same owner is to be asked once more, under a new number: its refusal may come twice.
+    Again,
+    /// The client has its answer.
+    Done,
+    /// No owner is left: this node has to coordinate the command itself.
+    Coordinate,
+}
+
+/// One command.
+#[derive(Debug, Default)]
+pub(crate) struct Forward {
+    /// When [`Forward::on_time`] is next due.
+    pub(crate) wake_us: u64,
+    /// Bytes that the request counts for.
+    pub(crate) bytes: usize,
+    origin: Origin,
+    is_put: bool,
+    saved: SavedWrite,
+    own_last: Option<Dot>,
+    /// Of [`Patience::writes`](crate::data_plane::retry_budget::Patience::writes), when the client asked.
+    writes: u32,
+    quorum: Quorum,
+    deadline_us: u64,
+    /// When the owner that is asked now has had its time.
+    ends_us: u64,
+    context: Vec<u8>,
+    current: Option<NodeId>,
+    has_retried: bool,
+    repetition: Repetition,
+    /// An owner was given up only because it was silent.
+    may_be_answered: bool,
+    tried: SmallVec<[NodeId; 4]>,
+}
+
+impl Forward {
+    /// Takes a write on.
+    pub(crate) fn begin_put(&mut self, command: &PutCommand<'_>) {
+        self.is_put = true;
+        self.saved.save(&command.write);
+        self.begin(command.origin, (command.quorum, command.deadline_us));
+        self.own_last = command.write.own;
+        self.repetition = command.repetition;
+    }
+
+    /// Takes a read on.
+    pub(crate) fn begin_get(&mut self, command: &GetCommand<'_>) {
+        self.is_put = false;
+        let write = WriteRef {
+            key: command.key,
+            wanted: Write::DELETE,
+            context: None,
+            own: command.own_last,
+            own_is_alone: false,
+        };
+        self.saved.save(&write);
+        self.begin(command.origin, (command.quorum, command.deadline_us));
+        self.own_last = command.own_last;
+    }
+
+    fn begin(&mut self, origin: Origin, (quorum, deadline_us): (Quorum, u64)) {
+        (self.origin, self.quorum, self.deadline_us) = (origin, quorum, deadline_us);
+        let write = self.saved.borrowed();
+        self.bytes = write.key.bytes.len() + write.wanted.value_bytes();
+        self.context.clear();
+        if let Some(context) = write.context {
+            context.encode(&mut self.context);
+        }
+        (self.current, self.has_retried, self.repetition) = (None, false, Repetition::Forbidden);
+        self.may_be_answered = false;
+        self.tried.clear();
+    }
+
+    /// Whether it is a write.
+    pub(crate) fn is_put(&self) -> bool {
+        self.is_put
+    }
+
+    /// The key's hash, if it is a write.
+    pub(crate) fn hash_of_put(&self) -> Option<u128> {
+        self.is_put.then(|| self.key().hash)
+    }
+
+    /// The command, to be coordinated here.
+    pub(crate) fn put_command(&self) -> PutCommand<'_> {
+        assert!(self.is_put, "a read is not carried out as a write");
+        let (origin, quorum, deadline_us) = (self.origin, self.quorum, self.deadline_us);
+        PutCommand { origin, write: self.saved.borrowed(), quorum, deadline_us, repetition: self.repetition }
+    }
+
+    /// The command, to be coordinated here.
+    pub(crate) fn get_command(&self) -> GetCommand<'_> {
+        assert!(!self.is_put, "a write is not carried out as a read");
+        let (origin, quorum, deadline_us) = (self.origin, self.quorum, self.deadline_us);
+        GetCommand { origin, key: self.key(), own_last: self.own_last, quorum, deadline_us, writes: self.writes }
+    }
+
+    /// The command stands before whatever the client sends from now on.
+    pub(crate) fn note_writes(&mut self, turn: &Turn<'_>) {
+        self.writes = turn.common.patience.writes(self.key().hash);
+    }
+
+    /// Whether a client of this core has written the key since: perhaps the same one, behind this command.
+    pub(crate) fn is_overtaken(&self, turn: &Turn<'_>) -> bool {
+        turn.common.patience.writes(self.key().hash) != self.writes
+    }
+
+    fn key(&self) -> Key<'_> {
+        self.saved.borrowed().key
+    }
+
+    /// Sends it to the next owner that answers.
+    pub(crate) fn send_on(&mut self, turn: &mut Turn<'_>, id: Handle, number: &mut u64) -> Next {
+        let Some((owner, share_us)) = self.next_owner(turn) else { return self.end_of_list(turn) };
+        assert!(owner != turn.common.node, "a command is passed to another node");
+        assert!(!self.tried.contains(&owner), "an owner is asked once, or it could carry a write out twice (rule S8)");
+        self.current = Some(owner);
+        self.ends_us = self.deadline_us;
+        if self.is_put && self.may_be_repeated() && self.has_time_left(turn) {
+            self.ends_us = turn.now.steady_us + share_us.max(2 * turn.common.limits.reroute_after_us);
+        }
+        assert!(self.ends_us <= self.deadline_us, "an owner's share of the time is over before the client's");
+        turn.wait_for(owner, id.request());
+        self.send(turn, id, owner, number);
+        let patience_us = turn.common.limits.reroute_after_us + carrying_us(self.bytes);
+        self.wake_us = self.ends_us.min(turn.now.steady_us + patience_us);
+        Next::Wait
+    }
+
+    /// The owner that is asked next, and its share of the time that is left.
+    fn next_owner(&self, turn: &Turn<'_>) -> Option<(NodeId, u64)> {
+        let list = turn.preference_list(self.key().partition, self.quorum.n);
+        let is_left =
+            |owner: &NodeId| *owner != turn.common.node && turn.routes.is_up(*owner) && !self.tried.contains(owner);
+        let left: SmallVec<[NodeId; 4]> = list.owners.iter().copied().filter(is_left).collect();
+        let time_us = self.deadline_us.saturating_sub(turn.now.steady_us);
+        // What cannot be asked of another does not find out whether a node that was silent answers again.
+        let is_sure = |owner: &&NodeId| self.may_be_repeated() || !turn.is_doubted(**owner);
+        let usable = || left.iter().filter(|owner| turn.is_usable(**owner));
+        if let Some(owner) = usable().find(is_sure).or_else(|| usable().next()) {
+            return Some((*owner, time_us / (left.len() as u64 + 1)));
+        }
+        // Where none answers in time, one that answers late is better than one that does not, and asking more than two makes a
+        // slow link slower.
+        let owner = left.iter().find(|owner| turn.is_slow(**owner)).or(left.first())?;
+        let is_second = self.repetition == Repetition::Suspected;
+        Some((*owner, if is_second { time_us } else { time_us / 2 }))
+    }
+
+    /// All owners were asked, or none answers.
+    fn end_of_list(&mut self, turn: &Turn<'_>) -> Next {
+        if self.may_be_answered && !Copies::is_likely(turn, self.key().partition, self.quorum) {
+            (self.ends_us, self.wake_us) = (self.deadline_us, self.deadline_us);
+            return Next::Wait;
+        }
+        Next::Coordinate
+    }
+
+    /// Whether an owner that may have carried it out may be followed by another.
+    fn may_be_repeated(&self) -> bool {
+        !self.is_put || self.repetition != Repetition::Forbidden || mutated(Mutation::BlindPutRetried)
+    }
+
+    /// Whether it is worth while to ask another owner.
+    fn has_time_left(&self, turn: &Turn<'_>) -> bool {
+        turn.now.steady_us + 2 * turn.common.limits.reroute_after_us <= self.deadline_us
+    }
+
+    fn send(&self, turn: &mut Turn<'_>, id: Handle, owner: NodeId, number: &mut u64) {
+        assert!(self.current == Some(owner), "an answer is expected from whom the command is sent to");
+        let remaining_ms = self.deadline_us.saturating_sub(turn.now.steady_us) / 1000;
+        let deadline_ms = turn.common.clock.read(turn.now) + remaining_ms;
+        let write = self.saved.borrowed();
+        let (key, hash) = (write.key.bytes, write.key.hash);
+        let message = if self.is_put {
+            *number += 1;
+            Message::ForwardPut(ForwardPut {
+                number: *number,
+                hash,
+                key,
+                write: write.wanted,
+                context: write.context.map(|_| &self.context[..]).filter(|_| !mutated(Mutation::ForwardLosesContext)),
+                own_last: write.own.filter(|_| !mutated(Mutation::ForwardLosesOwnLast)),
+                own_is_alone: write.own_is_alone,
+                quorum: self.quorum,
+                deadline_ms,
+                is_claimed: false,
+            })
+        } else {
+            let (quorum, own_last) = (self.quorum, self.own_last);
+            Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims: false, is_last_resort: false }
+        };
+        let span = turn.write_message(write.key.partition, id.request(), &message);
+        turn.send(owner, write.key.partition, &span);
+    }
+
+    /// Sends it to the same owner once more.
+    pub(crate) fn send_again(&self, turn: &mut Turn<'_>, id: Handle, number: &mut u64) {
+        self.send(turn, id, self.current.expect("an owner was asked"), number);
+    }
+
+    /// What an owner has made of it.
+    pub(crate) fn on_outcome(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: Handle,
+        from: NodeId,
+        outcome: &ForwardOutcome<'_>,
+        number: &mut u64,
+    ) -> Next {
+        // An owner that was asked before and did not answer in time may have served the command after all.
+        let is_enough = |reach| reach != Reach::Fewer;
+        let is_served = match *outcome {
+            ForwardOutcome::Written { .. } | ForwardOutcome::WrittenBeside { .. } => true,
+            ForwardOutcome::Found { reach, .. } => is_enough(reach),
+            _ => false,
+        };
+        let is_welcome = is_served && self.tried.contains(&from);
+        if self.current != Some(from) && !is_welcome {
+            turn.common.counters.late_replies += 1;
+            return Next::Wait;
+        }
+        let asker = (self.origin, self.key().partition);
+        match *outcome {
+            ForwardOutcome::Written { dot, is_alone, context } => turn.answer_written(asker, dot, is_alone, context),
+            ForwardOutcome::WrittenBeside { dot, context, newest } => {
+                turn.answer_written_beside(asker, dot, context, newest)
+            }
+            // Others may reach more nodes; at the end this node waits for them.
+            ForwardOutcome::Found { reach, .. }
+                if !is_enough(reach) && self.has_time_left(turn) && !self.is_overtaken(turn) =>
+            {
+                self.tried.push(from);
+                return self.send_on(turn, id, number);
+            }
+            ForwardOutcome::Found { reach, object } => turn.answer_found(asker, object, reach),
+            ForwardOutcome::Failed(failure) if self.may_be_served_elsewhere(turn, failure) => {
+                self.tried.push(from);
+                return self.send_on(turn, id, number);
+            }
+            ForwardOutcome::Failed(Failure::InDoubt) if self.may_be_repeated() && self.has_time_left(turn) => {
+                return self.on_unreachable(turn, id, number);
+            }
+            ForwardOutcome::Failed(failure) => self.fail(turn, failure),
+            // The reply has told the owner's time: what is sent now carries a deadline that it understands.
+            ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired) if !self.has_retried => {
+                self.has_retried = true;
+                return Next::Again;
+            }
+            ForwardOutcome::NotCarriedOut(_) => {
+                self.tried.push(from);
+                return self.send_on(turn, id, number);
+            }
+        }
+        Next::Done
+    }
+
+    /// Whether what an owner has refused is worth another try: that one is cut off from the others; or it has too much to do, or
+    /// did not get to a write in time, and the client could not be told that nothing was done.
+    fn may_be_served_elsewhere(&self, turn: &Turn<'_>, failure: Failure) -> bool {
+        let is_meant = match failure {
+            Failure::NoReplicas => true,
+            Failure::ReadTimeout => !self.is_put,
+            Failure::Busy => self.repetition == Repetition::Suspected,
+            _ => false,
+        };
+        is_meant && self.has_time_left(turn) && (self.is_put || !self.is_overtaken(turn))
+    }
+
+    /// A node will not answer: true when that is the one.
+    pub(crate) fn is_waiting_for(&self, node: NodeId) -> bool {
+        self.current == Some(node)
+    }
+
+    /// The owner that was asked is gone, or does not know what became of it.
+    pub(crate) fn on_unreachable(&mut self, turn: &mut Turn<'_>, id: Handle, number: &mut u64) -> Next {
+        if !self.may_be_repeated() {
+            self.fail(turn, Failure::InDoubt);
+            return Next::Done;
+        }
+        if self.is_put {
+            assert!(
+                self.repetition != Repetition::Forbidden || mutated(Mutation::BlindPutRetried),
+                "a blind write that may have been carried out is not sent to another owner (rule S8)"
+            );
+            self.repetition = Repetition::Suspected;
+            turn.common.counters.forwards_again += 1;
+        }
+        self.tried.extend(self.current.take());
+        self.send_on(turn, id, number)
+    }
+
+    fn fail(&self, turn: &mut Turn<'_>, failure: Failure) {
+        turn.answer_failed((self.origin, self.key().partition), self.repetition.refusal(failure));
+    }
+
+    /// Its time has come.
+    pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>, id: Handle, number: &mut u64) -> Next {
+        if turn.now.steady_us >= self.deadline_us {
+            self.fail(turn, if self.is_put { Failure::InDoubt } else { Failure::ReadTimeout });
+            return Next::Done;
+        }
+        // The commands that come now go elsewhere; this one too, once it may.
+        self.current.into_iter().for_each(|owner| turn.avoid(owner));
+        self.wake_us = self.ends_us;
+        let waits = self.is_put && turn.now.steady_us < self.ends_us && !mutated(Mutation::BlindPutRetried);
+        if waits {
+            return Next::Wait;
+        }
+        self.may_be_answered = self.is_put;
+        self.on_unreachable(turn, id, number)
+    }
+
+    /// The end: large buffers go back.
+    pub(crate) fn shrink(&mut self, keep: usize) {
+        self.saved.shrink(keep);
+    }
+}

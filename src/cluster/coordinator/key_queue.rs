@@ -1,0 +1,164 @@
+//! Commands that wait for an earlier write of their key to be stamped.
+//!
+//! Most writes are stamped when they come. A plain delete asks other owners first, and a write beside siblings reads their
+//! values. Until then all later commands for the key wait in line, so that a client's commands take effect in their order.
+//!
+//! The store shows a stamped write from the next event on. So a line moves up by one write an event, never by two: the second
+//! stamp would not see the first (rule S2).
+//!
+//! The Paxos rounds of a key wait for each other in lines of their own. So there may be as many lines as commands, and every command looks whether
+//! its key has one.
+//!
+//! Invariant: at most one write of a key is on its way to its stamp; the commands behind it go on in the order of arrival.
+
+use std::collections::VecDeque;
+
+use annulus_object::KeyMap;
+
+use crate::base::slab::Handle;
+
+/// The lines of a core, by their keys' hashes.
+#[derive(Debug, Default)]
+pub(crate) struct Line {
+    keys: KeyMap<Row>,
+    /// Keys whose line moves up with the next event.
+    moving: VecDeque<u128>,
+}
+
+/// The line of one key.
+#[derive(Debug, Default)]
+struct Row {
+    ahead: Option<Handle>,
+    waiting: VecDeque<Handle>,
+    is_moving: bool,
+}
+
+impl Row {
+    fn is_taken(&self) -> bool {
+        self.ahead.is_some() || self.is_moving
+    }
+}
+
+impl Line {
+    /// Whether a command for the key has to wait.
+    pub(crate) fn is_taken(&self, hash: u128) -> bool {
+        self.keys.get(&hash).is_some_and(Row::is_taken)
+    }
+
+    /// A write is on its way, if it was not before.
+    pub(crate) fn enter(&mut self, hash: u128, write: Handle) {
+        let row = self.keys.entry(hash).or_default();
+        debug_assert!(!row.waiting.contains(&write), "nobody waits for itself");
+        assert!(*row.ahead.get_or_insert(write) == write, "one write of a key at a time");
+    }
+
+    /// The Paxos round that is ahead goes on under a new number.
+    pub(crate) fn pass(&mut self, hash: u128, claim: Handle, renewed: Handle) {
+        let ahead = self.keys.get_mut(&hash).and_then(|row| row.ahead.replace(renewed));
+        assert!(ahead == Some(claim), "a claim holds its key");
+    }
+
+    /// The write of the key that is on its way, or its claim.
+    pub(crate) fn ahead(&self, hash: u128) -> Option<Handle> {
+        self.keys.get(&hash)?.ahead
+    }
+
+    /// Whether a command of the key waits.
+    pub(crate) fn has_behind(&self, hash: u128) -> bool {
+        self.keys.get(&hash).is_some_and(|row| !row.waiting.is_empty())
+    }
+
+    /// A command waits.
+    pub(crate) fn wait(&mut self, hash: u128, command: Handle) {
+        let row = self.keys.entry(hash).or_default();
+        assert!(row.is_taken(), "a command waits for somebody, or it would wait for ever");
+        row.waiting.push_back(command);
+    }
+
+    /// A write is stamped, or a command has ended.
+    pub(crate) fn leave(&mut self, hash: u128, command: Handle) {
+        let Some(row) = self.keys.get_mut(&hash) else { return };
+        if row.ahead == Some(command) {
+            row.ahead = None;
+            if !row.waiting.is_empty() {
+                self.hold(hash);
+            }
+        } else {
+            row.waiting.retain(|other| *other != command);
+        }
+        self.forget_idle(hash);
+    }
+
+    /// Nothing more of the key before the next event, unless a write is on its way, which is then waited for.
+    pub(crate) fn hold(&mut self, hash: u128) {
+        let row = self.keys.entry(hash).or_default();
+        if !row.is_taken() {
+            row.is_moving = true;
+            self.moving.push_back(hash);
+        }
+    }
+
+    /// How many lines are to move up: those of earlier events come first.
+    pub(crate) fn moving(&self) -> usize {
+        self.moving.len()
+    }
+
+    /// The key of the line that is to move up first.
+    pub(crate) fn take_moving(&mut self) -> Option<u128> {
+        let hash = self.moving.pop_front()?;
+        self.keys.get_mut(&hash).expect("a line that moves is there").is_moving = false;
+        self.forget_idle(hash);
+        Some(hash)
+    }
+
+    /// The command that goes on next.
+    pub(crate) fn next(&mut self, hash: u128) -> Option<Handle> {
+        let command = self.keys.get_mut(&hash)?.waiting.pop_front();
+        self.forget_idle(hash);
+        command
+    }
+
+    fn forget_idle(&mut self, hash: u128) {
+        if self.keys.get(&hash).is_some_and(|row| !row.is_taken() && row.waiting.is_empty()) {
+            self.keys.remove(&hash);
+        }
+    }
+
+    /// Whether some command waits or is waited for.
+    pub(crate) fn has_commands(&self) -> bool {
+        self.keys.values().any(|row| row.ahead.is_some() || !row.waiting.is_empty())
+    }
+
+    /// Whether nothing waits and nothing is waited for.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::slab::{Kind, Slab};
+
+    #[test]
+    fn commands_of_a_key_go_on_in_their_order() {
+        let mut slab: Slab<()> = Slab::new(Kind::Put, 8);
+        let mut handle = || slab.claim().unwrap();
+        let (first, second, third, other) = (handle(), handle(), handle(), handle());
+        let mut line = Line::default();
+        line.enter(1, first);
+        line.wait(1, second);
+        line.wait(1, third);
+        assert!(line.is_taken(1) && !line.is_taken(2));
+        line.enter(2, other);
+        line.leave(1, first);
+        assert!(line.is_taken(1), "until the next event");
+        assert_eq!((line.moving(), line.take_moving(), line.take_moving()), (1, Some(1), None));
+        assert_eq!(line.next(1), Some(second));
+        line.enter(1, second);
+        line.leave(1, third);
+        line.leave(1, second);
+        line.leave(2, other);
+        assert!(line.is_empty(), "the third gave up");
+    }
+}

@@ -1,0 +1,72 @@
+//! Repairs owners that a read found stale: each gets the merged object, and no request waits for that.
+//!
+//! The rate is bounded. Above it, owners stay as they are until an exchange finds them. Fallbacks are never repaired: what they
+//! keep is a hint for an owner.
+//!
+//! Invariant: a repair carries the merge of objects that nodes really had, never single versions (rule S3).
+
+use annulus_object::ObjectView;
+
+use crate::base::ids::{Home, RequestId};
+use crate::base::ids::{NodeId, StoreToken};
+use crate::base::mutation::{Mutation, mutated};
+use crate::data_plane::event::Key;
+use crate::data_plane::event_context::Turn;
+use crate::data_plane::message::Message;
+use crate::gc::purged_versions::{Left, without_strays};
+
+/// Sends the object to owners that lack some of it, this node among them.
+pub(crate) fn repair(turn: &mut Turn<'_>, key: &Key<'_>, object: &[u8], stale: impl Iterator<Item = NodeId>) {
+    send(turn, key, object, stale, |turn| turn.common.repairs.take(turn.now));
+}
+
+/// The same beyond the rate, for a claim that waits for it.
+pub(crate) fn repair_now(turn: &mut Turn<'_>, key: &Key<'_>, object: &[u8], stale: impl Iterator<Item = NodeId>) {
+    send(turn, key, object, stale, |_| true);
+}
+
+fn send(
+    turn: &mut Turn<'_>,
+    key: &Key<'_>,
+    object: &[u8],
+    stale: impl Iterator<Item = NodeId>,
+    may: fn(&mut Turn<'_>) -> bool,
+) {
+    let is_tombstone = || ObjectView::check(object).is_ok_and(|view| view.siblings().all(|one| one.value.is_none()));
+    if mutated(Mutation::RepairSkipped) || (mutated(Mutation::RepairSkipsTombstones) && is_tombstone()) {
+        return;
+    }
+    debug_assert!(ObjectView::check(object).is_ok(), "a repair carries a whole object (rule S3)");
+    if ObjectView::checked_before(object).siblings().next().is_none() {
+        // Each node has let go of what the others still have. What is left of it goes by itself.
+        return;
+    }
+    let mut message = None;
+    for node in stale {
+        assert!(turn.routes.owners(key.partition).contains(&node), "a fallback's copy is a hint, and is not repaired");
+        if !may(turn) {
+            turn.common.counters.read_repairs_skipped += 1;
+            continue;
+        }
+        turn.common.counters.read_repairs += 1;
+        if node == turn.common.node {
+            if !turn.takes(key.partition) {
+                continue;
+            }
+            let mut rest = Vec::new();
+            let (Left::Object(object) | Left::Others(object)) = without_strays(&*turn.store, key, object, &mut rest);
+            if object.is_empty() {
+                continue;
+            }
+            let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
+            let object_span = turn.effects.write(|out| out.extend_from_slice(object));
+            turn.store_object(StoreToken::NOBODY, Home::Owned(key.partition), key.hash, (key_span, object_span));
+            continue;
+        }
+        let message = message.get_or_insert_with(|| {
+            let repair = Message::Repair { hash: key.hash, key: key.bytes, object };
+            turn.write_message(key.partition, RequestId::NONE, &repair)
+        });
+        turn.send(node, key.partition, message);
+    }
+}

@@ -1,0 +1,562 @@
+//! The commands that a core has under way: puts, gets and forwards, their deadlines, and the order within a key.
+//!
+//! A command of a client is coordinated here when this node is one of the key's owners and can stamp, else passed to an owner
+//! that answers; when there is none, it is coordinated here nevertheless, as a fallback. A command that another node passed
+//! on is coordinated as an owner, or not at all.
+//!
+//! A write that waits until more nodes answer holds up nobody: it waits only until another command for its key comes.
+//!
+//! Invariant: a command is in one slab, from its arrival until its answer was given and nothing of it is under way. Of the
+//! commands of one key that come back from other owners in one event, at most one is stamped in it.
+
+use crate::base::ids::{Fingerprint, NodeId};
+use crate::base::limits::Limits;
+use crate::base::mutation::{Mutation, mutated};
+use crate::base::slab::{Handle, Kind, Slab};
+use crate::base::timers::Timers;
+use crate::coordinator::copies::Copies;
+use crate::coordinator::forward::{Forward, Next};
+use crate::coordinator::get::{Get, GetCommand, Phase as GetPhase};
+use crate::coordinator::key_queue::Line;
+use crate::coordinator::put::{Phase as PutPhase, Put, PutCommand};
+use crate::data_plane::effect::Failure;
+use crate::data_plane::event::{Now, StoreFailure};
+use crate::data_plane::event_context::Turn;
+use crate::data_plane::message::{ForwardOutcome, NotCarriedOut, WriteOutcome};
+use crate::data_plane::versions::VersionsView;
+use crate::paxos::proposer::Claim;
+
+mod digest_reads;
+mod paxos_rounds;
+
+use digest_reads::{Bundles, LongWay};
+
+/// All commands of a core.
+pub(crate) struct Requests {
+    puts: Slab<Put>,
+    put_timers: Timers,
+    gets: Slab<Get>,
+    get_timers: Timers,
+    bundles: Bundles,
+    claims: Slab<Claim>,
+    claim_timers: Timers,
+    forwards: Slab<Forward>,
+    forward_timers: Timers,
+    line: Line,
+    /// Of the last write that was passed on.
+    number: u64,
+}
+
+impl Requests {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        let max = limits.requests_max;
+        Self {
+            puts: Slab::new(Kind::Put, max),
+            put_timers: Timers::new(),
+            gets: Slab::new(Kind::Get, max),
+            get_timers: Timers::new(),
+            bundles: Bundles::new(limits),
+            claims: Slab::new(Kind::Claim, max),
+            claim_timers: Timers::new(),
+            forwards: Slab::new(Kind::Forward, max),
+            forward_timers: Timers::new(),
+            line: Line::default(),
+            number: 0,
+        }
+    }
+
+    /// Commands under way.
+    pub(crate) fn len(&self) -> usize {
+        self.puts.len() + self.gets.len() + self.bundles.reads + self.claims.len() + self.forwards.len()
+    }
+
+    /// Whether one more command with so many bytes may be taken on.
+    pub(crate) fn has_room(&self, turn: &Turn<'_>, bytes: usize) -> bool {
+        let limits = &turn.common.limits;
+        self.len() < limits.requests_max && turn.common.request_bytes + bytes <= limits.request_bytes_max
+    }
+
+    /// Whether this node coordinates such a write as an owner now.
+    pub(crate) fn is_put_coordinator(turn: &mut Turn<'_>, command: &PutCommand<'_>) -> bool {
+        let partition = command.write.key.partition;
+        let is_owner = turn.preference_list(partition, command.quorum.n).owners.contains(&turn.common.node);
+        let takes = command.write.wanted.value.is_none() || turn.store.takes_writes();
+        let takes = takes && !turn.common.custody.is_closed(partition);
+        let unix_ms = turn.now.unix_ms;
+        let common = &mut *turn.common;
+        is_owner && takes && common.stamping.is_possible(turn.store, unix_ms, partition, turn.effects)
+    }
+
+    /// Whether so many commands are under way that those which were answered have to end early.
+    fn is_crowded(&self, turn: &Turn<'_>) -> bool {
+        let limits = &turn.common.limits;
+        self.len() * 2 > limits.requests_max || turn.common.request_bytes * 2 > limits.request_bytes_max
+    }
+
+    /// A client of this node writes.
+    pub(crate) fn on_put(&mut self, turn: &mut Turn<'_>, command: &PutCommand<'_>) {
+        turn.common.patience.note_write(command.write.key.hash);
+        let bytes = command.write.key.bytes.len() + command.write.wanted.value.map_or(0, <[u8]>::len);
+        if !turn.common.limits.takes_value(command.write.wanted.value) {
+            turn.answer_failed((command.origin, command.write.key.partition), Failure::TooLarge);
+        } else if !self.has_room(turn, bytes) {
+            turn.answer_failed((command.origin, command.write.key.partition), Failure::Busy);
+        } else if Self::is_put_coordinator(turn, command) {
+            self.coordinate_put(turn, command);
+        } else {
+            self.pass_on(turn, command.write.key.hash, |forward| forward.begin_put(command));
+        }
+    }
+
+    /// A client of this node reads.
+    pub(crate) fn on_get(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>) {
+        let list = turn.preference_list(command.key.partition, command.quorum.n);
+        if !self.has_room(turn, 0) {
+            turn.answer_failed((command.origin, command.key.partition), Failure::Busy);
+        } else if list.owners.contains(&turn.common.node) {
+            self.coordinate_get(turn, command);
+        } else {
+            self.pass_on(turn, command.key.hash, |forward| forward.begin_get(command));
+        }
+    }
+
+    /// Passes a command to an owner.
+    fn pass_on(&mut self, turn: &mut Turn<'_>, hash: u128, begin: impl FnOnce(&mut Forward)) {
+        self.bundles.send_before_write(turn, hash);
+        self.make_way(turn, hash);
+        let id = self.forwards.claim().expect("there is room");
+        let forward = self.forwards.get(id).expect("claimed just now");
+        begin(forward);
+        forward.note_writes(turn);
+        turn.common.request_bytes += forward.bytes;
+        let next = forward.send_on(turn, id, &mut self.number);
+        self.after_forward(turn, id, next);
+    }
+
+    /// Coordinates a write here.
+    pub(crate) fn coordinate_put(&mut self, turn: &mut Turn<'_>, command: &PutCommand<'_>) {
+        let Some(id) = self.puts.claim() else {
+            turn.answer_failed(
+                (command.origin, command.write.key.partition),
+                command.repetition.refusal(Failure::Busy),
+            );
+            return;
+        };
+        self.bundles.send_before_write(turn, command.write.key.hash);
+        self.make_way(turn, command.write.key.hash);
+        let put = self.puts.get(id).expect("claimed just now");
+        assert!(put.phase == PutPhase::Done, "a free place holds no write that is under way");
+        put.begin(turn, command);
+        turn.common.request_bytes += put.bytes;
+        let hash = put.hash;
+        if self.line.is_taken(hash) {
+            put.queue(command);
+            self.line.wait(hash, id);
+        } else {
+            put.start(turn, id, Some(&command.write));
+        }
+        self.after_put(turn, id);
+    }
+
+    /// Coordinates a read here.
+    pub(crate) fn coordinate_get(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>) {
+        self.make_way(turn, command.key.hash);
+        let is_behind = self.line.is_taken(command.key.hash);
+        let Err(why) = (if is_behind { Err(LongWay::IsUnusual) } else { self.bundles.begin(turn, command) }) else {
+            return;
+        };
+        let Some(id) = self.gets.claim() else {
+            turn.answer_failed((command.origin, command.key.partition), Failure::Busy);
+            return;
+        };
+        let get = self.gets.get(id).expect("claimed just now");
+        assert!(get.phase == GetPhase::Done, "a free place holds no read that is under way");
+        get.begin(turn, command);
+        get.is_cold = why == LongWay::IsCold;
+        if is_behind {
+            get.queue();
+            self.line.wait(get.hash, id);
+        } else {
+            get.start(turn, id);
+        }
+        self.after_get(turn, id);
+    }
+
+    /// Another command for the key has come: what waits for more nodes waits no longer.
+    fn make_way(&mut self, turn: &mut Turn<'_>, hash: u128) {
+        let Some(id) = self.line.ahead(hash) else { return };
+        let put = self.puts.get(id).expect("it is on its way");
+        if put.awaits_nodes() {
+            put.give_up(turn);
+            self.after_put(turn, id);
+        }
+    }
+
+    /// Lines of keys that move up with this event: what earlier ones have written is carried out.
+    pub(crate) fn lines(&self) -> usize {
+        self.line.moving()
+    }
+
+    /// The first so many lines move up, each by one write at most.
+    pub(crate) fn move_up(&mut self, turn: &mut Turn<'_>, lines: usize) {
+        for _ in 0..lines {
+            let hash = self.line.take_moving().expect("counted just now");
+            while let Some(id) = self.line.next(hash) {
+                assert!(
+                    !self.line.is_taken(hash) || mutated(Mutation::LineMovesAtOnce),
+                    "a command goes on when no write of its key is on the way to its stamp (rule S2)"
+                );
+                if id.kind == Kind::Put {
+                    self.puts.get(id).expect("it waits").start(turn, id, None);
+                    self.after_put(turn, id);
+                    if mutated(Mutation::LineMovesAtOnce) {
+                        continue;
+                    }
+                    self.line.hold(hash);
+                    break;
+                }
+                if id.kind == Kind::Claim {
+                    self.claims.get(id).expect("it waits").start(turn, id);
+                    self.after_claim(turn, id);
+                    if self.line.is_taken(hash) {
+                        break;
+                    }
+                    continue;
+                }
+                self.gets.get(id).expect("it waits").start(turn, id);
+                self.after_get(turn, id);
+            }
+        }
+    }
+
+    /// Sets a write's next deadline, or ends it.
+    fn after_put(&mut self, turn: &mut Turn<'_>, id: Handle) {
+        let put = self.puts.get(id).expect("it is under way");
+        if put.awaits_nodes() && self.line.has_behind(put.hash) {
+            put.give_up(turn);
+        }
+        let waits = put.awaits_nodes();
+        turn.common.patience.count(&mut put.is_counted, waits, put.bytes);
+        if put.is_unstamped() {
+            if put.phase != PutPhase::Queued {
+                self.line.enter(put.hash, id);
+            }
+        } else if !self.line.is_empty() {
+            self.line.leave(put.hash, id);
+        }
+        if put.phase == PutPhase::Done {
+            assert!(turn.common.request_bytes >= put.bytes, "what a request took is given back once");
+            turn.common.request_bytes -= put.bytes;
+            put.shrink(turn.common.limits.buffer_keep_bytes);
+            self.put_timers.clear(id.slot());
+            self.puts.release(id);
+        } else if put.wake_us == u64::MAX {
+            // Its deadline has passed, and only the own store is waited for.
+            assert!(!put.is_unstamped(), "a write that was not stamped has a deadline");
+            self.put_timers.clear(id.slot());
+        } else {
+            assert!(put.wake_us <= put.deadline_us, "a client is answered by its deadline");
+            self.put_timers.set(id.slot(), put.wake_us);
+        }
+    }
+
+    fn after_get(&mut self, turn: &mut Turn<'_>, id: Handle) {
+        let get = self.gets.get(id).expect("it is under way");
+        let waits = get.phase == GetPhase::Waiting;
+        turn.common.patience.count(&mut get.is_counted, waits, 0);
+        if get.phase == GetPhase::Done {
+            if !self.line.is_empty() {
+                self.line.leave(get.hash, id);
+            }
+            get.shrink(turn.common.limits.buffer_keep_bytes);
+            self.get_timers.clear(id.slot());
+            self.gets.release(id);
+        } else {
+            assert!(get.wake_us <= get.deadline_us, "a client is answered by its deadline");
+            self.get_timers.set(id.slot(), get.wake_us);
+        }
+    }
+
+    /// Something that the store was asked for on behalf of a write has ended.
+    pub(crate) fn on_stored(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (id, part): (Handle, u8),
+        result: Result<(), StoreFailure>,
+    ) {
+        if let Some(put) = self.puts.get(id) {
+            put.on_stored(turn, id, part, result);
+            self.after_put(turn, id);
+        }
+    }
+
+    /// A read of the store has ended.
+    pub(crate) fn on_loaded(&mut self, turn: &mut Turn<'_>, id: Handle, object: Option<&[u8]>) {
+        if id.kind == Kind::Put {
+            if let Some(put) = self.puts.get(id) {
+                put.on_loaded(turn, id, object);
+                self.after_put(turn, id);
+            }
+        } else if id.kind == Kind::Claim {
+            if let Some(claim) = self.claims.get(id) {
+                claim.on_loaded(turn, id, object);
+                self.after_claim(turn, id);
+            }
+        } else if let Some(get) = self.gets.get(id) {
+            get.on_loaded(turn, id, object);
+            self.after_get(turn, id);
+        }
+    }
+
+    /// A replica has answered a write.
+    pub(crate) fn on_outcome(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: Handle,
+        from: (NodeId, Fingerprint),
+        outcome: WriteOutcome,
+    ) {
+        match self.puts.get(id) {
+            Some(put) => {
+                put.on_outcome(turn, id, from, outcome);
+                self.after_put(turn, id);
+            }
+            None => turn.common.counters.late_replies += 1,
+        }
+    }
+
+    /// A node has told its versions.
+    pub(crate) fn on_versions(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: Handle,
+        from: (NodeId, Fingerprint),
+        versions: (bool, VersionsView<'_>),
+    ) {
+        match id.kind {
+            Kind::Put if self.puts.get(id).is_some() => {
+                self.puts.get(id).expect("it is there").on_versions(turn, id, from, versions);
+                self.after_put(turn, id);
+            }
+            Kind::Get if self.gets.get(id).is_some() => {
+                self.gets.get(id).expect("it is there").on_versions(turn, id, from, versions);
+                self.after_get(turn, id);
+            }
+            Kind::Claim if self.claims.get(id).is_some() => {
+                self.claims.get(id).expect("it is there").on_versions(turn, id, from, versions);
+                self.after_claim(turn, id);
+            }
+            _ => turn.common.counters.late_replies += 1,
+        }
+    }
+
+    /// A node has given its object.
+    pub(crate) fn on_object(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, object: (bool, Option<&[u8]>)) {
+        match id.kind {
+            Kind::Claim if self.claims.get(id).is_some() => {
+                self.claims.get(id).expect("it is there").on_object(turn, id, from, object);
+                self.after_claim(turn, id);
+            }
+            Kind::Get if self.gets.get(id).is_some() => {
+                self.gets.get(id).expect("it is there").on_object(turn, id, from, object);
+                self.after_get(turn, id);
+            }
+            _ => turn.common.counters.late_replies += 1,
+        }
+    }
+
+    /// A node will not answer: whatever waits for it is due at once.
+    pub(crate) fn on_unreachable(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+        let is_up = turn.routes.is_up(node);
+        self.lose_bundles_of(turn, node);
+        for slot in 0..self.puts.slots() {
+            if self.puts.at(slot).and_then(|id| self.puts.get(id)).is_some_and(|put| put.on_unreachable(node, is_up)) {
+                self.put_timers.set(slot, 0);
+            }
+        }
+        for slot in 0..self.gets.slots() {
+            if self.gets.at(slot).and_then(|id| self.gets.get(id)).is_some_and(|get| get.on_unreachable(node)) {
+                self.get_timers.set(slot, 0);
+            }
+        }
+        self.wake_claims(|claim| claim.on_unreachable(node));
+        for slot in 0..self.forwards.slots() {
+            let Some(id) = self.forwards.at(slot) else { continue };
+            let forward = self.forwards.get(id).expect("it is there");
+            if forward.is_waiting_for(node) {
+                let next = forward.on_unreachable(turn, id, &mut self.number);
+                self.after_forward_of_many(turn, id, next);
+            }
+        }
+    }
+
+    /// A node answers again, or other nodes count than before: whatever waits for more nodes is due at once.
+    pub(crate) fn hurry(&mut self) {
+        for slot in 0..self.puts.slots() {
+            if self.puts.at(slot).and_then(|id| self.puts.get(id)).is_some_and(Put::hurry) {
+                self.put_timers.set(slot, 0);
+            }
+        }
+        for slot in 0..self.gets.slots() {
+            if self.gets.at(slot).and_then(|id| self.gets.get(id)).is_some_and(Get::hurry) {
+                self.get_timers.set(slot, 0);
+            }
+        }
+        self.wake_claims(Claim::hurry);
+    }
+
+    /// A node that is there was not sent what a command wanted of it. A copy of a write is sent again when its time comes; a
+    /// read, or a command that was to be passed on, goes to another node at once.
+    pub(crate) fn on_unsent(&mut self, turn: &mut Turn<'_>, id: Handle, node: NodeId) {
+        match id.kind {
+            Kind::Put => {
+                let is_due = |put: &mut Put| put.on_unreachable(node, true) && put.phase != PutPhase::Copying;
+                if self.puts.get(id).is_some_and(is_due) {
+                    self.put_timers.set(id.slot(), 0);
+                }
+            }
+            Kind::Get => {
+                if self.gets.get(id).is_some_and(|get| get.on_unreachable(node)) {
+                    self.get_timers.set(id.slot(), 0);
+                }
+            }
+            Kind::Bundle => self.lose_bundle(turn, id),
+            Kind::Claim => {
+                if self.claims.get(id).is_some_and(|claim| claim.on_unreachable(node)) {
+                    self.claim_timers.set(id.slot(), 0);
+                }
+            }
+            _ => {
+                let outcome = ForwardOutcome::NotCarriedOut(NotCarriedOut::NotCoordinating);
+                self.on_forward_outcome(turn, id, node, &outcome);
+            }
+        }
+    }
+
+    /// Whatever is due, until enough was written for one event.
+    pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>) {
+        let Now { steady_us, .. } = turn.now;
+        let has_room = |turn: &Turn<'_>| turn.effects.byte_count() < turn.common.limits.turn_bytes_max;
+        while has_room(turn)
+            && let Some(slot) = self.put_timers.pop_due(steady_us)
+        {
+            let (id, is_crowded) =
+                (self.puts.at(slot).expect("a deadline is of a write under way"), self.is_crowded(turn));
+            let put = self.puts.get(id).expect("it is there");
+            put.on_time(turn, id, is_crowded);
+            assert!(
+                put.phase == PutPhase::Done || put.wake_us > steady_us,
+                "what is due again at once would never end"
+            );
+            self.after_put(turn, id);
+        }
+        self.bundles_on_time(turn);
+        while has_room(turn)
+            && let Some(slot) = self.get_timers.pop_due(steady_us)
+        {
+            let id = self.gets.at(slot).expect("a deadline is of a read under way");
+            let get = self.gets.get(id).expect("it is there");
+            get.on_time(turn, id);
+            assert!(
+                get.phase == GetPhase::Done || get.wake_us > steady_us,
+                "what is due again at once would never end"
+            );
+            self.after_get(turn, id);
+        }
+        while has_room(turn)
+            && let Some(slot) = self.forward_timers.pop_due(steady_us)
+        {
+            let id = self.forwards.at(slot).expect("a deadline is of a command under way");
+            let forward = self.forwards.get(id).expect("it is there");
+            let next = forward.on_time(turn, id, &mut self.number);
+            assert!(next != Next::Wait || forward.wake_us > steady_us, "what is due again at once would never end");
+            self.after_forward_of_many(turn, id, next);
+        }
+        self.claims_on_time(turn);
+        let is_idle = self.len() == 0;
+        assert!(!is_idle || !self.line.has_commands(), "a key would stay locked for ever");
+        let has_bytes = self.puts.len() + self.forwards.len() > 0;
+        assert!(
+            has_bytes || turn.common.request_bytes == 0,
+            "what is never given back would refuse all writes in the end"
+        );
+    }
+
+    /// An owner has dealt with a command that was passed to it.
+    pub(crate) fn on_forward_outcome(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: Handle,
+        from: NodeId,
+        outcome: &ForwardOutcome<'_>,
+    ) {
+        match self.forwards.get(id) {
+            Some(forward) => {
+                let next = forward.on_outcome(turn, id, from, outcome, &mut self.number);
+                self.after_forward(turn, id, next);
+            }
+            None => turn.common.counters.late_replies += 1,
+        }
+    }
+
+    /// Waits on, or ends what is over.
+    fn after_forward(&mut self, turn: &mut Turn<'_>, mut id: Handle, next: Next) {
+        if next == Next::Again {
+            id = self.forwards.renew(id);
+            self.forwards.get(id).expect("it is under way").send_again(turn, id, &mut self.number);
+        }
+        let forward = self.forwards.get(id).expect("it is under way");
+        if matches!(next, Next::Wait | Next::Again) {
+            self.forward_timers.set(id.slot(), forward.wake_us);
+            return;
+        }
+        turn.common.counters.forwards += 1;
+        assert!(turn.common.request_bytes >= forward.bytes, "what a request took is given back once");
+        turn.common.request_bytes -= forward.bytes;
+        if next == Next::Coordinate {
+            self.coordinate_as_fallback(turn, id);
+        }
+        let forward = self.forwards.get(id).expect("it is under way");
+        forward.shrink(turn.common.limits.buffer_keep_bytes);
+        self.forward_timers.clear(id.slot());
+        self.forwards.release(id);
+    }
+
+    /// The same for one of many that go on in one event. It may have stamped a write of the key already: the next one has to
+    /// see what that has stored, which shows from the next event on (rule S2).
+    fn after_forward_of_many(&mut self, turn: &mut Turn<'_>, id: Handle, next: Next) {
+        if next == Next::Coordinate
+            && !mutated(Mutation::ReturnedPutsStampedAtOnce)
+            && let Some(hash) = self.forwards.get(id).and_then(|forward| forward.hash_of_put())
+        {
+            self.line.hold(hash);
+        }
+        self.after_forward(turn, id, next);
+    }
+
+    /// No owner is left that could be asked.
+    fn coordinate_as_fallback(&mut self, turn: &mut Turn<'_>, id: Handle) {
+        // Taken out, since what it becomes is in another slab.
+        let forward = std::mem::take(self.forwards.get(id).expect("it is under way"));
+        if forward.is_put() {
+            let command = forward.put_command();
+            let partition = command.write.key.partition;
+            let list = turn.preference_list(partition, command.quorum.n);
+            let node = turn.common.node;
+            let may_keep = list.owners.contains(&node) || list.fallbacks().any(|fallback| fallback == node);
+            // One that waited here would replace what the same client has written behind it (rule S9).
+            let may_wait = !forward.is_overtaken(turn) || Copies::is_possible(turn, partition, command.quorum);
+            if !may_wait {
+                turn.answer_failed((command.origin, partition), command.repetition.refusal(Failure::NoReplicas));
+            } else if may_keep && turn.store.takes_writes() {
+                self.coordinate_put(turn, &command);
+            } else {
+                let failure = if may_keep { Failure::NotCoordinating } else { Failure::NoReplicas };
+                turn.answer_failed((command.origin, partition), command.repetition.refusal(failure));
+            }
+        } else {
+            self.coordinate_get(turn, &forward.get_command());
+        }
+        *self.forwards.get(id).expect("it is under way") = forward;
+    }
+}

@@ -1,0 +1,156 @@
+//! Nodes that did not answer this core in time. For a while no request waits for them.
+//!
+//! After that while one request tries the node. All others go on avoiding it until that request is answered in time. So a node
+//! that stays silent delays one request in a while, and not all that come before its silence is noticed again. A request that
+//! could not be tried again elsewhere never tries such a node.
+//!
+//! Nodes that were only late stand in a list of their own. Requests wait for them, but a read that has a choice asks others
+//! first.
+//!
+//! Invariant: a node is in either list once at most. An answer in time, or the news that it is up, takes a silent node out.
+
+use smallvec::SmallVec;
+
+use crate::base::ids::{NodeId, RequestId};
+use crate::base::limits::Limits;
+
+/// Nodes that are avoided at a time; the first of more is not avoided any longer.
+const NODES_MAX: usize = 64;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct SilentNodes {
+    silent: SmallVec<[SilentNode; 4]>,
+    /// Nodes that were late, and until when that counts.
+    late: SmallVec<[(NodeId, u64); 4]>,
+}
+
+#[derive(Debug)]
+struct SilentNode {
+    node: NodeId,
+    until_us: u64,
+    /// The request that tries it.
+    trial: Option<RequestId>,
+    /// When it last answered anything: too late, but it is there.
+    heard_us: Option<u64>,
+}
+
+impl SilentNodes {
+    /// No request waits for this node for a while.
+    pub(crate) fn add(&mut self, node: NodeId, now_us: u64, limits: &Limits) {
+        let heard_us = self.silent.iter().find(|silent| silent.node == node).and_then(|silent| silent.heard_us);
+        self.remove(node);
+        if self.silent.len() == NODES_MAX {
+            self.silent.remove(0);
+        }
+        self.silent.push(SilentNode { node, until_us: now_us + limits.avoid_us, trial: None, heard_us });
+    }
+
+    /// It is up.
+    pub(crate) fn remove(&mut self, node: NodeId) {
+        self.silent.retain(|silent| silent.node != node);
+    }
+
+    /// A node has kept a read waiting for longer than usual.
+    pub(crate) fn note_late(&mut self, node: NodeId, now_us: u64, limits: &Limits) {
+        self.late.retain(|(late, until_us)| *late != node && now_us < *until_us);
+        if self.late.len() < NODES_MAX {
+            self.late.push((node, now_us + limits.avoid_us));
+        }
+    }
+
+    /// Whether a node has kept a read waiting a short while ago.
+    pub(crate) fn was_late(&self, node: NodeId, now_us: u64) -> bool {
+        self.late.iter().any(|(late, until_us)| *late == node && now_us < *until_us)
+    }
+
+    /// Whether a request does not wait for the node.
+    pub(crate) fn is_avoided(&self, node: NodeId, now_us: u64) -> bool {
+        self.silent.iter().any(|silent| silent.node == node && now_us < silent.until_us)
+    }
+
+    /// Whether it is not known yet that a node answers again which did not.
+    pub(crate) fn is_doubted(&self, node: NodeId, now_us: u64, limits: &Limits) -> bool {
+        // Where no request comes that could try the node, it is not doubted for ever.
+        let last_us = |silent: &SilentNode| silent.until_us + limits.doubt_us;
+        self.silent.iter().any(|silent| silent.node == node && now_us < last_us(silent))
+    }
+
+    /// Whether the node answers, though too late to be waited for: it, or the way to it, is slow.
+    pub(crate) fn is_slow(&self, node: NodeId, now_us: u64, limits: &Limits) -> bool {
+        let was_heard = |silent: &SilentNode| silent.heard_us.is_some_and(|at_us| now_us < at_us + limits.avoid_us);
+        self.silent.iter().any(|silent| silent.node == node && was_heard(silent))
+    }
+
+    /// A request waits for a node that is not avoided now: if it was, this one tries it.
+    pub(crate) fn on_asked(&mut self, node: NodeId, request: RequestId, now_us: u64, limits: &Limits) {
+        if let Some(silent) = self.silent.iter_mut().find(|silent| silent.node == node && silent.until_us <= now_us) {
+            // Its silence shows before that, and then the node is avoided anew.
+            (silent.trial, silent.until_us) = (Some(request), now_us + 2 * limits.reroute_after_us);
+        }
+    }
+
+    /// A node has answered a request.
+    pub(crate) fn on_answer(&mut self, node: NodeId, request: RequestId, now_us: u64) {
+        let is_trial = |silent: &SilentNode| silent.trial == Some(request) && now_us < silent.until_us;
+        self.silent.retain(|silent| silent.node != node || !is_trial(silent));
+        self.silent.iter_mut().filter(|silent| silent.node == node).for_each(|silent| silent.heard_us = Some(now_us));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId::new(7);
+
+    fn limits() -> Limits {
+        Limits { avoid_us: 1000, reroute_after_us: 100, doubt_us: 5000, ..Limits::default() }
+    }
+
+    #[test]
+    fn one_request_tries_a_node_that_was_silent() {
+        let (limits, mut nodes) = (limits(), SilentNodes::default());
+        nodes.on_asked(NODE, RequestId(1), 0, &limits);
+        assert!(!nodes.is_avoided(NODE, 0) && !nodes.is_doubted(NODE, 0, &limits), "it never was silent");
+        nodes.add(NODE, 0, &limits);
+        nodes.on_asked(NODE, RequestId(2), 999, &limits);
+        assert!(nodes.is_avoided(NODE, 999) && !nodes.is_avoided(NODE, 1000));
+        nodes.on_asked(NODE, RequestId(3), 1000, &limits);
+        assert!(nodes.is_avoided(NODE, 1000), "one is enough");
+        nodes.on_answer(NODE, RequestId(2), 1050);
+        assert!(nodes.is_avoided(NODE, 1050), "an answer to an old request says that it is slow");
+        nodes.on_answer(NODE, RequestId(3), 1099);
+        assert!(!nodes.is_doubted(NODE, 1099, &limits));
+    }
+
+    #[test]
+    fn an_answer_that_comes_late_is_none() {
+        let (limits, mut nodes) = (limits(), SilentNodes::default());
+        nodes.add(NODE, 0, &limits);
+        nodes.on_asked(NODE, RequestId(3), 1000, &limits);
+        nodes.add(NODE, 1100, &limits);
+        assert!(!nodes.is_slow(NODE, 1101, &limits));
+        nodes.on_answer(NODE, RequestId(3), 1101);
+        assert!(nodes.is_avoided(NODE, 1101) && nodes.is_slow(NODE, 1101, &limits));
+        nodes.add(NODE, 1200, &limits);
+        assert!(nodes.is_slow(NODE, 2100, &limits) && !nodes.is_slow(NODE, 2101, &limits));
+    }
+
+    #[test]
+    fn doubt_outlasts_avoiding_and_ends() {
+        let (limits, mut nodes) = (limits(), SilentNodes::default());
+        nodes.add(NODE, 0, &limits);
+        assert!(!nodes.is_avoided(NODE, 1000) && nodes.is_doubted(NODE, 5999, &limits));
+        assert!(!nodes.is_doubted(NODE, 6000, &limits), "nobody has tried it");
+        nodes.remove(NODE);
+        assert!(!nodes.is_doubted(NODE, 1, &limits));
+    }
+
+    #[test]
+    fn there_is_a_limit() {
+        let (limits, mut nodes) = (limits(), SilentNodes::default());
+        (1..=1 + NODES_MAX as u64).for_each(|number| nodes.add(NodeId::new(number), 0, &limits));
+        assert!(!nodes.is_avoided(NodeId::new(1), 0) && nodes.is_avoided(NodeId::new(2), 0));
+    }
+}

@@ -1,0 +1,168 @@
+//! Many reads' questions in one message, and their answers in another. Since version 6.
+//!
+//! ```text
+//! a question   partition u16 │ hash u128 │ dot 16, zeros for none
+//! an answer    0: the same │ 1: cannot tell │ 2, or 3 from an owner: mark u64 │ bytes of the versions u32 │ versions
+//! ```
+//!
+//! Invariant: a list that was checked has between one and [`QUESTIONS_MAX`] entries, and all of them decode.
+
+use annulus_object::Dot;
+
+use super::MessageError;
+use super::decode::{Reader, check_clock};
+use super::encode::put_dot;
+use crate::base::ids::{Fingerprint, PartitionId};
+use crate::data_plane::versions::VersionsView;
+
+/// Questions of a bundle. More would save little, and hold either core for longer than a turn should take.
+pub const QUESTIONS_MAX: usize = 64;
+const QUESTION_BYTES: usize = 2 + 16 + 16;
+
+mod tag {
+    pub(super) const SAME: u8 = 0;
+    pub(super) const UNKNOWN: u8 = 1;
+    pub(super) const OF_OTHER: u8 = 2;
+    pub(super) const OF_OWNER: u8 = 3;
+}
+
+/// Have you just this version of a key?
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Question {
+    /// The key's partition.
+    pub partition: PartitionId,
+    /// Its keyed hash.
+    pub hash: u128,
+    /// The only sibling that the asker has; `None` where it knows nothing of the key.
+    pub dot: Option<Dot>,
+}
+
+/// The answer to a [`Question`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Telling<'a> {
+    /// Yes, and that is the word of an owner that has all of the partition.
+    Same,
+    /// The core that was asked does not have the partition: its node has another number of cores than the asker knows.
+    Unknown,
+    /// What a [`super::Message::VersionReply`] would tell.
+    Versions {
+        /// Whether it is an owner's word.
+        is_owner: bool,
+        /// Of the sender's routes of that partition.
+        mark: Fingerprint,
+        /// What the sender has.
+        versions: VersionsView<'a>,
+    },
+}
+
+/// Encoded [`Question`]s.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QuestionList<'a>(pub(super) &'a [u8]);
+
+/// Encoded [`Telling`]s, in the order of the questions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TellingList<'a>(pub(super) &'a [u8]);
+
+impl Question {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.partition.to_le_bytes());
+        out.extend_from_slice(&self.hash.to_le_bytes());
+        put_dot(self.dot, out);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, MessageError> {
+        Ok(Self { partition: reader.u16()?, hash: reader.u128()?, dot: reader.dot()? })
+    }
+}
+
+impl<'a> Telling<'a> {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        match *self {
+            Self::Same => out.push(tag::SAME),
+            Self::Unknown => out.push(tag::UNKNOWN),
+            Self::Versions { is_owner, mark, versions } => {
+                let bytes = u32::try_from(versions.bytes().len()).expect("versions are small");
+                out.push(if is_owner { tag::OF_OWNER } else { tag::OF_OTHER });
+                out.extend_from_slice(&mark.0.to_le_bytes());
+                out.extend_from_slice(&bytes.to_le_bytes());
+                out.extend_from_slice(versions.bytes());
+            }
+        }
+    }
+
+    fn read(reader: &mut Reader<'a>) -> Result<Self, MessageError> {
+        match reader.u8()? {
+            tag::SAME => Ok(Self::Same),
+            tag::UNKNOWN => Ok(Self::Unknown),
+            tag @ (tag::OF_OTHER | tag::OF_OWNER) => {
+                let (mark, bytes) = (Fingerprint(reader.u64()?), reader.u32()?);
+                let versions = VersionsView::check(reader.take(bytes as usize)?)?;
+                check_clock(versions.context().highest())?;
+                Ok(Self::Versions { is_owner: tag == tag::OF_OWNER, mark, versions })
+            }
+            _ => Err(MessageError::Field),
+        }
+    }
+}
+
+impl<'a> QuestionList<'a> {
+    /// Of what [`Question::write`] has appended.
+    pub(crate) fn written(bytes: &'a [u8]) -> Self {
+        Self(bytes)
+    }
+
+    pub(super) fn check(bytes: &'a [u8]) -> Result<Self, MessageError> {
+        check_all(bytes, Question::read).map(|()| Self(bytes))
+    }
+
+    /// All of them.
+    pub fn iter(self) -> impl Iterator<Item = Question> + 'a {
+        read_all(self.0, Question::read)
+    }
+}
+
+impl<'a> TellingList<'a> {
+    /// Of what [`Telling::write`] has appended.
+    pub(crate) fn written(bytes: &'a [u8]) -> Self {
+        Self(bytes)
+    }
+
+    pub(super) fn check(bytes: &'a [u8]) -> Result<Self, MessageError> {
+        check_all(bytes, Telling::read).map(|()| Self(bytes))
+    }
+
+    /// All of them.
+    pub fn iter(self) -> impl Iterator<Item = Telling<'a>> {
+        read_all(self.0, Telling::read)
+    }
+}
+
+/// The partitions and hashes in bytes that seem to be questions. Nothing is checked.
+pub(super) fn likely_keys(bytes: &[u8]) -> impl Iterator<Item = (PartitionId, u128)> + Clone {
+    bytes.as_chunks::<QUESTION_BYTES>().0.iter().take(QUESTIONS_MAX).filter_map(|question| {
+        let (partition, rest) = question.split_first_chunk()?;
+        Some((PartitionId::from_le_bytes(*partition), u128::from_le_bytes(*rest.first_chunk()?)))
+    })
+}
+
+fn check_all<'a, T>(
+    bytes: &'a [u8],
+    read: impl Fn(&mut Reader<'a>) -> Result<T, MessageError>,
+) -> Result<(), MessageError> {
+    let mut reader = Reader { rest: bytes };
+    for _ in 0..QUESTIONS_MAX {
+        read(&mut reader)?;
+        if reader.rest.is_empty() {
+            return Ok(());
+        }
+    }
+    Err(MessageError::Length)
+}
+
+fn read_all<'a, T>(
+    bytes: &'a [u8],
+    read: impl Fn(&mut Reader<'a>) -> Result<T, MessageError>,
+) -> impl Iterator<Item = T> {
+    let mut reader = Reader { rest: bytes };
+    std::iter::from_fn(move || (!reader.rest.is_empty()).then(|| read(&mut reader).expect("the list was checked")))
+}

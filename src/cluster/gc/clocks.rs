@@ -1,0 +1,220 @@
+//! What time it is for most members: by that it is judged what has expired everywhere (rule E2).
+//!
+//! A core asks every member for its wall clock, soon after the core's start and then once in a while. Between answers the steady clock
+//! goes on, so a member that is silent stops nothing. Of an even number of clocks the lower middle one counts. So one wrong clock can
+//! neither end anything early nor keep it.
+//!
+//! Invariant: there is no common time before most members have told theirs.
+
+use std::collections::BTreeMap;
+
+use crate::base::ids::{NodeId, RequestId};
+use crate::base::mutation::{Mutation, mutated};
+use crate::data_plane::event::Now;
+use crate::data_plane::event_context::Turn;
+use crate::data_plane::message::Message;
+
+/// Between two questions, while some member has not told its time, and then.
+const ASK_EVERY_US: (u64, u64) = (1_000_000, 60_000_000);
+/// An answer that took longer says too little of now: it may be off by half of that.
+const ANSWER_US_MAX: u64 = 200_000;
+/// For so long after a start claims wait for the members' clocks. Not for ever: most guards of a key may answer where most members do not.
+const AWAITED_US: u64 = 500_000;
+/// How often it is looked whose clock is in the middle.
+const LOOK_EVERY_US: u64 = 100_000;
+/// Clocks that are no farther apart agree, in milliseconds: more than a network adds to what is measured, and far more than clocks differ
+/// by that are kept in time.
+const APART_MS: u64 = 500;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct MemberClocks {
+    /// How far each member's wall clock is ahead of this node's steady clock, in milliseconds.
+    ahead_ms: BTreeMap<NodeId, i64>,
+    /// The same of the clock in the middle, once most have told theirs.
+    middle_ms: Option<i64>,
+    /// Most clocks agree with that one.
+    is_agreed: bool,
+    /// How far this node's own wall clock was ahead when it was last looked.
+    own_ms: Option<i64>,
+    asked_us: Option<u64>,
+    looked_us: Option<u64>,
+    /// When the core first had others to ask.
+    began_us: Option<u64>,
+}
+
+impl MemberClocks {
+    /// Time has passed: tells the store what time it is for most members, and asks them when that is due.
+    pub(crate) fn on_tick(&mut self, turn: &mut Turn<'_>) {
+        if !turn.routes.knows_ends() {
+            *self = Self::default();
+            turn.common.awaits_clocks = false;
+            turn.store.settle(0);
+            return;
+        }
+        if self.looked_us.is_none_or(|looked_us| turn.now.steady_us >= looked_us + LOOK_EVERY_US) {
+            self.looked_us = Some(turn.now.steady_us);
+            self.look(turn.now, turn.common.node, turn.routes.members());
+        }
+        let steady_ms = turn.now.steady_us / 1000;
+        let common_ms = self.middle_ms.map_or(0, |middle_ms| steady_ms.saturating_add_signed(middle_ms));
+        turn.store.settle(if mutated(Mutation::OwnClockExpires) { turn.now.unix_ms } else { common_ms });
+        self.ask(turn);
+        if self.began_us.is_none()
+            && turn.routes.members().iter().any(|node| *node != turn.common.node && turn.routes.is_up(*node))
+        {
+            self.began_us = Some(turn.now.steady_us);
+        }
+        let is_young = self.began_us.is_some_and(|began_us| turn.now.steady_us < began_us + AWAITED_US);
+        turn.common.awaits_clocks = is_young && self.middle_ms.is_none();
+    }
+
+    fn look(&mut self, now: Now, own: NodeId, members: &[NodeId]) {
+        self.ahead_ms.retain(|node, _| members.contains(node));
+        let own_ms = ahead_ms(now, now.unix_ms);
+        if self.own_ms.replace(own_ms).is_some_and(|before_ms| before_ms.abs_diff(own_ms) > APART_MS) {
+            // The wall clock was set, or the machine slept while its steady clock stood still: then what was told is old.
+            self.ahead_ms.clear();
+            self.asked_us = None;
+        }
+        let mut told: Vec<i64> = self.ahead_ms.values().copied().chain([own_ms]).collect();
+        let others = members.iter().filter(|node| **node != own).count();
+        told.sort_unstable();
+        let are_most = told.len() * 2 > others + 1;
+        self.middle_ms = are_most.then(|| told[(told.len() - 1) / 2]);
+        let agrees = |ahead_ms: &&i64| self.middle_ms.is_some_and(|middle| middle.abs_diff(**ahead_ms) <= APART_MS);
+        let has_heard = !self.ahead_ms.is_empty();
+        self.is_agreed = has_heard && told.iter().filter(agrees).count() * 2 > others + 1;
+    }
+
+    /// What time it is for whoever has to judge an expiry: what the wall clock says, unless most members agree on another time.
+    pub(crate) fn judge(&self, now: Now) -> u64 {
+        let agreed_ms = self.middle_ms.filter(|_| self.is_agreed);
+        let common_ms = agreed_ms.map(|middle_ms| (now.steady_us / 1000).saturating_add_signed(middle_ms));
+        common_ms.filter(|common_ms| common_ms.abs_diff(now.unix_ms) > APART_MS).unwrap_or(now.unix_ms)
+    }
+
+    fn ask(&mut self, turn: &mut Turn<'_>) {
+        let own = turn.common.node;
+        let others = turn.routes.members().iter().copied().filter(|node| *node != own);
+        let have_all_told = others.clone().all(|node| self.ahead_ms.contains_key(&node));
+        let every_us = if have_all_told { ASK_EVERY_US.1 } else { ASK_EVERY_US.0 };
+        if self.asked_us.is_some_and(|asked_us| turn.now.steady_us < asked_us + every_us) {
+            return;
+        }
+        // Any partition of this core's names the core that is asked.
+        let Some(partition) = turn.store.partition_from(0) else { return };
+        self.asked_us = Some(turn.now.steady_us);
+        let question = turn.write_message(partition, RequestId(turn.now.steady_us), &Message::ClockRead);
+        for node in others.filter(|node| turn.routes.is_up(*node)).collect::<Vec<_>>() {
+            turn.send(node, partition, &question);
+        }
+    }
+
+    /// A member has told its wall clock; `asked` is the question's name, which is the moment when it was asked.
+    pub(crate) fn on_told(&mut self, now: Now, node: NodeId, asked: RequestId, unix_ms: u64) {
+        let took_us = now.steady_us.checked_sub(asked.0);
+        if let Some(took_us) = took_us.filter(|took_us| *took_us <= ANSWER_US_MAX) {
+            // It was told halfway.
+            self.ahead_ms.insert(node, ahead_ms(now, unix_ms.saturating_add(took_us / 2000)));
+            self.looked_us = None;
+        }
+    }
+}
+
+/// How far a wall clock is ahead of this node's steady clock.
+fn ahead_ms(now: Now, unix_ms: u64) -> i64 {
+    let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+    signed(unix_ms) - signed(now.steady_us / 1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOON_MS: u64 = 1_800_000_000_000;
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn at(seconds: u64, ahead_ms: i64) -> Now {
+        Now {
+            unix_ms: (NOON_MS + seconds * 1000).saturating_add_signed(ahead_ms),
+            steady_us: 5_000_000 + seconds * 1_000_000,
+        }
+    }
+
+    /// The common time in seconds after noon, as a node finds it out whose own clock is off.
+    fn common(own_ahead_ms: i64, told_ahead_ms: &[Option<i64>]) -> Option<u64> {
+        let members: Vec<NodeId> = (1..=told_ahead_ms.len() as u64 + 1).map(NodeId::new).collect();
+        let mut clocks = MemberClocks::default();
+        for (node, ahead_ms) in members[1..].iter().zip(told_ahead_ms) {
+            if let Some(ahead_ms) = ahead_ms {
+                clocks.on_told(at(7, own_ahead_ms), *node, RequestId(at(7, 0).steady_us), at(7, *ahead_ms).unix_ms);
+            }
+        }
+        clocks.look(at(20, own_ahead_ms), members[0], &members);
+        let middle_ms = clocks.middle_ms?;
+        Some((at(20, 0).steady_us / 1000).saturating_add_signed(middle_ms) - NOON_MS)
+    }
+
+    #[test]
+    fn one_wrong_clock_changes_nothing() {
+        let hour = HOUR_MS as i64;
+        for wrong in [-hour, hour] {
+            assert_eq!(common(wrong, &[Some(0), Some(0)]), Some(20_000), "this node's own");
+            assert_eq!(common(0, &[Some(wrong), Some(0)]), Some(20_000), "another one's");
+            assert_eq!(common(0, &[Some(wrong), Some(0), None, Some(0)]), Some(20_000), "while one is silent");
+        }
+        assert_eq!(common(0, &[Some(hour)]), Some(20_000), "of two the one that is behind: nothing ends early");
+        assert_eq!(common(0, &[]), Some(20_000), "a node alone has its own");
+    }
+
+    #[test]
+    fn a_wrong_clock_gives_way_where_most_agree() {
+        let judged = |own_ms: i64, told: &[(u64, i64)], count: u64| {
+            let members: Vec<NodeId> = (1..=count).map(NodeId::new).collect();
+            let mut clocks = MemberClocks::default();
+            for (node, ahead_ms) in told {
+                let asked = RequestId(at(7, 0).steady_us);
+                clocks.on_told(at(7, own_ms), NodeId::new(*node), asked, at(7, *ahead_ms).unix_ms);
+            }
+            clocks.look(at(7, own_ms), members[0], &members);
+            clocks.judge(at(20, own_ms)) as i64 - at(20, 0).unix_ms as i64
+        };
+        let hour = HOUR_MS as i64;
+        assert_eq!(judged(hour, &[(2, 0), (3, 0)], 3), 0);
+        assert_eq!(judged(-hour, &[(2, 3), (3, 1)], 3), 1);
+        assert_eq!(judged(40, &[(2, 0), (3, 0)], 3), 40, "that near a clock is right");
+        assert_eq!(judged(0, &[(2, -hour)], 2), 0, "of two nobody knows which is wrong");
+        assert_eq!(judged(hour, &[(2, 0)], 3), hour, "nor while one is silent");
+    }
+
+    #[test]
+    fn a_clock_that_jumps_makes_what_was_told_old() {
+        let members: Vec<NodeId> = (1..=3).map(NodeId::new).collect();
+        let mut clocks = MemberClocks::default();
+        let tell = |clocks: &mut MemberClocks, now: Now, unix_ms: u64| {
+            members[1..].iter().for_each(|node| clocks.on_told(now, *node, RequestId(now.steady_us), unix_ms));
+            clocks.look(now, members[0], &members);
+        };
+        tell(&mut clocks, at(7, 0), at(7, 0).unix_ms);
+        assert!(clocks.is_agreed);
+        clocks.asked_us = Some(1);
+        // The machine slept for an hour, and its steady clock with it.
+        let hour = HOUR_MS as i64;
+        clocks.look(at(8, hour), members[0], &members);
+        assert_eq!((clocks.middle_ms, clocks.asked_us), (None, None), "everybody is asked at once");
+        assert_eq!(clocks.judge(at(8, hour)), at(8, hour).unix_ms, "until then its own clock counts");
+        tell(&mut clocks, at(9, hour), at(9, hour).unix_ms);
+        assert!(clocks.is_agreed);
+    }
+
+    #[test]
+    fn most_have_to_tell_and_late_answers_say_nothing() {
+        assert_eq!((common(0, &[None, None]), common(0, &[None, None, Some(0)])), (None, None));
+        assert_eq!(common(0, &[None, Some(0)]), Some(20_000));
+        let (mut clocks, node) = (MemberClocks::default(), NodeId::new(2));
+        clocks.on_told(at(9, 0), node, RequestId(at(7, 0).steady_us), at(7, 0).unix_ms);
+        clocks.on_told(at(9, 0), node, RequestId(at(10, 0).steady_us), at(9, 0).unix_ms);
+        assert!(clocks.ahead_ms.is_empty());
+    }
+}

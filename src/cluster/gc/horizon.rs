@@ -1,0 +1,285 @@
+//! Raising floors: what all owners have seen deleted is forgotten (rule S6).
+//!
+//! The first owner of a partition looks after its floor, now and then, while there is something to forget:
+//!
+//! ```text
+//!  ── up to which clock have you no hints? ──▶ every node that may keep any      ◀── its low; none is silent
+//!  ── is your tree the same at this cut? ────▶ every other owner, after that     ◀── equal
+//!     floor := the least of all lows and of the cut's end
+//!  ── is it the same with this floor? ───────▶ every other owner                 ◀── equal: now it has the floor, too
+//! ```
+//!
+//! Why nothing is lost: when the last low has come, no hint holds a version up to the floor, and none ever will. Later stamps are above
+//! it. So what still counts up to the floor is in owners' own stores, and these have the same. A version up to the floor that they do not
+//! have was replaced, or deleted. Whoever hears of a floor later takes it over only if its tree is then the same.
+//!
+//! With interval durability an owner acknowledges a version before its tree shows it. While an owner has such a version up to the cut,
+//! its tree counts as different (rule F9).
+//!
+//! No round outlives its answers, and two at once do no harm. A member that does not answer stops all floors: it may keep hints.
+//!
+//! Invariant: a floor is raised only while nobody but its owners has anything of a partition, and all of them have all of it.
+
+use std::hash::Hasher;
+
+use annulus_object::Clock;
+use siphasher::sip::SipHasher13;
+
+use crate::anti_entropy::exchange::{cut_of, end_of, epoch_of, has_unwritten, leaves_out};
+use crate::base::ids::{Fingerprint, NodeId, PartitionId};
+use crate::base::mutation::{Mutation, mutated};
+use crate::base::slab::{Handle, Kind, Slab};
+use crate::base::timers::Timers;
+use crate::coordinator::read_resolver::Nodes;
+use crate::data_plane::event_context::Turn;
+use crate::data_plane::message::{ExchangeMessage, Message};
+use crate::placement::route::Routes;
+
+/// Rounds of a core at a time.
+const ROUNDS_MAX: usize = 4;
+/// Partitions that are looked at in one event.
+const LOOKS_MAX: usize = 16;
+/// "annulus: " and "keepers"; only for telling lists apart.
+const MARK_KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x6b65_6570_6572_7300);
+
+/// What is waited for.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    #[default]
+    Lows,
+    Trees,
+    /// The floor is raised here, and the others hear of it.
+    Telling,
+}
+
+#[derive(Debug, Default)]
+struct Round {
+    partition: PartitionId,
+    /// By which the same owners count.
+    mark: Fingerprint,
+    step: Step,
+    waiting: Nodes,
+    cut: u64,
+    /// The least that was told so far; then the floor.
+    floor: Clock,
+}
+
+/// See the module.
+pub(crate) struct Floors {
+    rounds: Slab<Round>,
+    timers: Timers,
+    /// Where the looks at all partitions are, and their pace.
+    partition: u32,
+    looked: u64,
+    spacing_us: u64,
+    began_us: Option<u64>,
+    next_us: u64,
+}
+
+impl Floors {
+    pub(crate) fn new() -> Self {
+        Self {
+            rounds: Slab::new(Kind::Floor, ROUNDS_MAX),
+            timers: Timers::new(),
+            partition: 0,
+            looked: 0,
+            spacing_us: 0,
+            began_us: None,
+            next_us: 0,
+        }
+    }
+
+    /// Time has passed: rounds that were not answered are over, and the next partitions are looked at.
+    pub(crate) fn on_tick(&mut self, turn: &mut Turn<'_>) {
+        while let Some(slot) = self.timers.pop_due(turn.now.steady_us) {
+            if let Some(handle) = self.rounds.at(slot) {
+                self.end(handle);
+            }
+        }
+        if !turn.routes.knows_ends() {
+            return;
+        }
+        for _ in 0..LOOKS_MAX {
+            if turn.now.steady_us < self.next_us || self.rounds.len() >= ROUNDS_MAX {
+                return;
+            }
+            let from = PartitionId::try_from(self.partition).ok();
+            let Some(partition) = from.and_then(|from| turn.store.partition_from(from)) else {
+                return self.end_pass(turn);
+            };
+            self.partition = u32::from(partition) + 1;
+            self.looked += 1;
+            self.next_us += self.spacing_us;
+            self.look(turn, partition);
+        }
+    }
+
+    fn end_pass(&mut self, turn: &Turn<'_>) {
+        let interval_us = turn.common.limits.floor_interval_us;
+        self.spacing_us = interval_us / self.looked.max(1);
+        let next_us = self.began_us.map_or(0, |began_us| began_us + interval_us).max(turn.now.steady_us);
+        (self.began_us, self.next_us) = (Some(next_us), next_us);
+        (self.partition, self.looked) = (0, 0);
+    }
+
+    /// Begins a round if this node looks after the partition and there is something to forget.
+    fn look(&mut self, turn: &mut Turn<'_>, partition: PartitionId) {
+        let is_first = turn.routes.owners(partition).first() == Some(&turn.common.node);
+        if !is_first || !is_quiet(turn, partition) || !turn.store.has_forgettable(partition, Clock::MAX) {
+            return;
+        }
+        let low = turn.store.low();
+        let next = Clock::from_unix_ms(turn.store.floor(partition).unix_ms() + turn.common.limits.floor_step_ms, 0);
+        if low < next || !turn.store.has_forgettable(partition, low) {
+            return;
+        }
+        let own = turn.common.node;
+        let others = turn.routes.keepers().iter().copied().filter(|node| *node != own);
+        let others: Nodes = match mutated(Mutation::SilentMemberSkipped) {
+            true => others.filter(|node| turn.routes.is_up(*node)).collect(),
+            false => others.collect(),
+        };
+        if others.iter().any(|node| !turn.routes.is_up(*node)) {
+            return;
+        }
+        let Some(handle) = self.rounds.claim() else { return };
+        turn.common.counters.floor_rounds += 1;
+        let round = self.rounds.get(handle).expect("claimed just now");
+        *round = Round {
+            partition,
+            mark: turn.routes.standing(partition).mark,
+            step: Step::Lows,
+            waiting: others,
+            cut: 0,
+            floor: low,
+        };
+        self.ask(turn, handle, &Message::LowRead);
+        self.go_on(turn, handle);
+    }
+
+    /// Asks everybody who is waited for.
+    fn ask(&mut self, turn: &mut Turn<'_>, handle: Handle, question: &Message<'_>) {
+        let round = self.rounds.get(handle).expect("it is under way");
+        let (partition, waiting) = (round.partition, round.waiting.clone());
+        let message = turn.write_message(partition, handle.request(), question);
+        waiting.into_iter().for_each(|node| turn.send(node, partition, &message));
+        self.timers.set(handle.slot(), turn.now.steady_us + turn.common.limits.exchange_timeout_us);
+    }
+
+    /// Up to which clock a node has no hints. `keepers`: whom it would have asked.
+    pub(crate) fn on_low(&mut self, turn: &mut Turn<'_>, handle: Handle, from: NodeId, (low, keepers): (Clock, u64)) {
+        let is_same = keepers == mark_of(turn.routes);
+        let Some(round) = self.rounds.get(handle).filter(|round| round.step == Step::Lows) else { return };
+        if !is_same {
+            // One of the two knows of a member of which the other does not.
+            return self.end(handle);
+        }
+        round.waiting.retain(|waiting| *waiting != from);
+        round.floor = round.floor.min(low);
+        self.go_on(turn, handle);
+    }
+
+    /// Another owner has compared its tree; `is_same`: by what both know the same owners count.
+    pub(crate) fn on_answer(
+        &mut self,
+        turn: &mut Turn<'_>,
+        handle: Handle,
+        (from, is_same): (NodeId, bool),
+        answer: &ExchangeMessage<'_>,
+    ) {
+        let Some(round) = self.rounds.get(handle).filter(|round| round.step != Step::Lows) else { return };
+        if *answer != ExchangeMessage::Equal || !is_same {
+            let partition = round.partition;
+            self.end(handle);
+            if let ExchangeMessage::Differs { .. } = answer {
+                turn.compare_soon(partition, from);
+            }
+            return;
+        }
+        round.waiting.retain(|waiting| *waiting != from);
+        self.go_on(turn, handle);
+    }
+
+    /// The next step, if nobody is waited for.
+    fn go_on(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+        let round = self.rounds.get(handle).expect("it is under way");
+        if !round.waiting.is_empty() {
+            return;
+        }
+        let partition = round.partition;
+        if round.mark != turn.routes.standing(partition).mark || !is_quiet(turn, partition) {
+            return self.end(handle);
+        }
+        match round.step {
+            Step::Lows => {
+                let limits = &turn.common.limits;
+                round.cut = cut_of(epoch_of(turn.now, limits));
+                round.floor = round.floor.min(end_of(round.cut, limits));
+                if round.floor <= turn.store.floor(partition) || !turn.store.has_forgettable(partition, round.floor) {
+                    return self.end(handle);
+                }
+                if has_unwritten(turn, partition, round.floor) {
+                    return self.end(handle);
+                }
+                round.step = Step::Trees;
+                leaves_out(turn, partition);
+                if mutated(Mutation::FloorWithoutRoots) {
+                    return self.go_on(turn, handle);
+                }
+            }
+            Step::Trees if has_unwritten(turn, partition, round.floor) => return self.end(handle),
+            Step::Trees => {
+                // Another owner may have told of a higher one meanwhile.
+                turn.store.raise_floor(partition, round.floor);
+                turn.common.counters.floors_raised += 1;
+                round.step = Step::Telling;
+            }
+            Step::Telling => return self.end(handle),
+        }
+        self.compare(turn, handle);
+    }
+
+    fn compare(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+        let own = turn.common.node;
+        let round = self.rounds.get(handle).expect("it is under way");
+        let (partition, cut) = (round.partition, round.cut);
+        round.waiting = turn.routes.owners(partition).iter().copied().filter(|owner| *owner != own).collect();
+        if round.waiting.is_empty() {
+            return self.go_on(turn, handle);
+        }
+        let (floor, root) = (turn.store.floor(partition), turn.store.root_at(partition, cut));
+        self.ask(turn, handle, &Message::Exchange(ExchangeMessage::RootRead { cut, root, floor }));
+    }
+
+    /// A node will not answer.
+    pub(crate) fn on_unreachable(&mut self, node: NodeId) {
+        for slot in 0..self.rounds.slots() {
+            let Some(handle) = self.rounds.at(slot) else { continue };
+            if self.rounds.get(handle).is_some_and(|round| round.waiting.contains(&node)) {
+                self.end(handle);
+            }
+        }
+    }
+
+    fn end(&mut self, handle: Handle) {
+        self.timers.clear(handle.slot());
+        self.rounds.release(handle);
+    }
+}
+
+/// Whether nobody but its owners has anything of a partition, and each of them has all of it.
+fn is_quiet(turn: &Turn<'_>, partition: PartitionId) -> bool {
+    let (routes, standing) = (turn.routes, turn.routes.standing(partition));
+    let are_whole = (0..routes.owners(partition).len()).all(|seat| standing.whole >> seat & 1 == 1);
+    let are_alone = routes.guests(partition).is_empty() && routes.ghosts(partition).is_empty();
+    are_whole && are_alone && !standing.is_elsewhere && !standing.is_moving && !standing.is_part
+}
+
+/// What the nodes are recognised by that may keep hints, as somebody knows them.
+pub(crate) fn mark_of(routes: &dyn Routes) -> u64 {
+    let mut hasher = SipHasher13::new_with_keys(MARK_KEY.0, MARK_KEY.1);
+    let mut keepers: Nodes = routes.keepers().iter().copied().collect();
+    keepers.sort_unstable();
+    keepers.iter().for_each(|node| hasher.write_u64(node.raw()));
+    hasher.finish()
+}

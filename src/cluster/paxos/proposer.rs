@@ -1,0 +1,637 @@
+//! The coordinator of one claim: a read that makes its client the only one to change the key. `promises` says why.
+//!
+//! ```text
+//! queued ──▶ asking ──▶ held ──▶ done     the client has what was read; its write takes the claim over
+//!             │  ▲
+//!             ▼  │
+//!            waiting                      too few guards promise, or one has promised a newer ballot
+//! ```
+//!
+//! Until the write nothing is sent but questions, so a claim may begin anew, or be given up, at any time. Commands that claim a key wait for
+//! each other. Plain commands do not wait for Paxos rounds, so a slow acceptor delays no plain write.
+//!
+//! Two coordinators of one key hinder each other. So all pass their claims to the first guard that answers, and then the write too: it goes
+//! through that guard, which stamps it. Meanwhile the claim keeps its place in this node's line.
+//!
+//! Invariant: what is answered includes everything that most guards had when they promised, and all of that is older than the ballot.
+
+use annulus_object::{Actor, Clock, Dot, ObjectView, SiblingRef};
+use smallvec::SmallVec;
+
+use crate::base::ids::{Fingerprint, Home, NodeId};
+use crate::base::mutation::{Mutation, mutated};
+use crate::base::slab::Handle;
+use crate::coordinator::compose::shrink;
+use crate::coordinator::get::GetCommand;
+use crate::coordinator::put::{NODES_RETRY_US, PutCommand, merge_into, next_retry_us};
+use crate::coordinator::read_repair::repair_now;
+use crate::coordinator::read_resolver::{Evidence, Nodes};
+use crate::data_plane::dot_assignment::NotNow;
+use crate::data_plane::effect::{Failure, Reach};
+use crate::data_plane::event::{Key, Quorum};
+use crate::data_plane::event_context::{Origin, Turn};
+use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
+use crate::data_plane::versions::VersionsView;
+use crate::paxos::acceptor::{Grant, guards, is_guard};
+
+/// So many ballots are tried at once; then it waits a while.
+const TRIES_MAX: u8 = 8;
+/// The guard that coordinates a claim is silent after so many times the wait for one answer: it asks others, and may have a line.
+const SILENT_AFTER: u64 = 3;
+/// How long it waits for this node itself.
+const STORE_RETRY_US: u64 = 2_000;
+
+/// How far a claim is.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// Nothing to do, or nothing any more.
+    #[default]
+    Done,
+    /// Behind another round of the key.
+    Queued,
+    /// To be started under a new number: answers to the old one come too late.
+    Again,
+    /// The guards were asked.
+    Asking,
+    /// Begins anew soon.
+    Waiting,
+    /// The client decides what to write.
+    Held,
+    /// Another guard writes it.
+    Writing,
+}
+
+/// One claim.
+#[derive(Debug, Default)]
+pub(crate) struct Claim {
+    pub(crate) phase: Phase,
+    /// When [`Claim::on_time`] is next due.
+    pub(crate) wake_us: u64,
+    pub(crate) hash: u128,
+    origin: Origin,
+    /// The guard that coordinates it, if that is another node; and those that have refused to.
+    through: Option<NodeId>,
+    refused_by: Nodes,
+    /// It has given up a guard that was silent. It does so once: over a slow network every guard seems silent.
+    has_turned_away: bool,
+    /// The client will write a tombstone or nothing, which a full disk still takes.
+    deletes: bool,
+    /// Every acceptor has refused to propose it, so one with a full disk may.
+    is_last_resort: bool,
+    partition: u16,
+    key: Vec<u8>,
+    own_last: Option<Dot>,
+    quorum: Quorum,
+    /// When the client gives up.
+    deadline_us: u64,
+    /// When a guard that has not answered is late.
+    late_us: u64,
+    ballot: Option<Dot>,
+    /// The ballot has to be above this.
+    above: Clock,
+    /// By what the guards count.
+    mark: Fingerprint,
+    /// Guards that have promised, and those that have not answered.
+    promised: Nodes,
+    waiting: Nodes,
+    evidence: Evidence,
+    /// Whether this node's own copy is among the evidence; if not, so many reads of it are under way, and this is what they gave, or
+    /// nothing once one could not tell.
+    has_object: bool,
+    loads: u8,
+    own: Option<Vec<u8>>,
+    tries: u8,
+    /// How long it waits next.
+    retry_us: u64,
+    /// It waits until this node may stamp and promise: see [`crate::paxos::acceptor`].
+    awaits_store: bool,
+    /// Whether it counts as one that waits for nodes.
+    pub(crate) is_counted: bool,
+}
+
+impl Claim {
+    /// Takes the claim on. With the quorum come as many guards as have to promise.
+    pub(crate) fn begin(&mut self, command: &GetCommand<'_>, deletes: bool) {
+        let key = command.key;
+        (self.deletes, self.is_last_resort) = (deletes, deletes && command.origin.is_forward());
+        (self.origin, self.partition, self.hash) = (command.origin, key.partition, key.hash);
+        self.refused_by.clear();
+        self.key.clear();
+        self.key.extend_from_slice(key.bytes);
+        (self.own_last, self.quorum, self.deadline_us) = (command.own_last, command.quorum, command.deadline_us);
+        (self.above, self.tries, self.retry_us) = (Clock::ZERO, 0, NODES_RETRY_US);
+        (self.ballot, self.through, self.has_turned_away) = (None, None, false);
+    }
+
+    /// Waits behind another round of the key.
+    pub(crate) fn queue(&mut self) {
+        (self.phase, self.wake_us) = (Phase::Queued, self.deadline_us);
+    }
+
+    /// Asks the guards for their promises and versions, or has the first of them do it.
+    pub(crate) fn start(&mut self, turn: &mut Turn<'_>, id: Handle) {
+        let is_new = matches!(self.phase, Phase::Done | Phase::Queued | Phase::Again);
+        assert!(is_new, "a claim starts when it waits");
+        let node = turn.common.node;
+        if turn.common.awaits_clocks && !self.origin.is_forward() {
+            // By a wrong clock the command would take a lock that has not expired.
+            self.wait();
+            self.awaits_store = true;
+            return;
+        }
+        if self.deletes && !self.is_last_resort && turn.routes.knows_conflicts() && self.first_guard(turn).is_none() {
+            self.is_last_resort = true;
+            self.refused_by.clear();
+        }
+        self.through =
+            if self.origin.is_forward() { None } else { self.first_guard(turn).filter(|first| *first != node) };
+        if let Some(first) = self.through {
+            return self.pass_on(turn, id, first);
+        }
+        self.mark = turn.routes.standing(self.partition).mark;
+        (self.has_object, self.loads) = (false, 0);
+        self.promised.clear();
+        self.waiting.clear();
+        // What is so old and not here was replaced or deleted: nobody is asked for it.
+        self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
+        let is_able = is_guard(turn, self.partition, self.mark) && self.has_disk(turn);
+        if !is_able && self.origin.is_forward() {
+            return self.fail(turn, Failure::NotCoordinating);
+        }
+        let guards = guards(turn, self.partition, self.quorum.n);
+        if !is_able || guards.len() < self.needed() {
+            return self.wait();
+        }
+        let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
+        turn.common.held.look_up(&*turn.store, &key);
+        let Some(ballot) = self.stamp(turn) else {
+            self.wait();
+            self.awaits_store = true;
+            return;
+        };
+        // The own disk works while the others are asked.
+        (self.phase, self.awaits_store) = (Phase::Asking, !turn.store.keep_clock(ballot.clock));
+        self.evidence.start(&turn.common.held.versions, self.own_last);
+        self.promised.push(node);
+        self.read_own(turn, id);
+        let claim = Message::Claim { ballot, hash: self.hash, key: &self.key };
+        let message = turn.write_message(self.partition, id.request(), &claim);
+        for guard in guards.into_iter().filter(|guard| *guard != node) {
+            self.waiting.push(guard);
+            turn.wait_for(guard, id.request());
+            turn.send(guard, self.partition, &message);
+        }
+        self.late_us = turn.now.steady_us + turn.common.limits.reroute_after_us;
+        self.wake_us = self.deadline_us.min(self.late_us);
+        self.proceed(turn, id);
+    }
+
+    /// Whether this node's disk lets it propose.
+    fn has_disk(&self, turn: &Turn<'_>) -> bool {
+        if self.is_last_resort { turn.store.takes_promises() } else { turn.store.takes_writes() }
+    }
+
+    /// The first guard that answers, in an order on which all nodes agree, but for those that have refused.
+    fn first_guard(&self, turn: &Turn<'_>) -> Option<NodeId> {
+        let guards = guards(turn, self.partition, self.quorum.n);
+        let is_able = |guard: &NodeId| *guard != turn.common.node || self.has_disk(turn);
+        let left = || guards.iter().copied().filter(|guard| !self.refused_by.contains(guard) && is_able(guard));
+        left().find(|guard| !turn.common.silent_guards.contains(guard)).or_else(|| left().next())
+    }
+
+    fn pass_on(&mut self, turn: &mut Turn<'_>, id: Handle, first: NodeId) {
+        (self.phase, self.awaits_store) = (Phase::Asking, false);
+        self.waiting.clear();
+        self.waiting.push(first);
+        let claim = Message::ForwardGet {
+            hash: self.hash,
+            key: &self.key,
+            quorum: self.quorum,
+            deadline_ms: deadline_ms(turn, self.deadline_us),
+            own_last: self.own_last,
+            claims: true,
+            is_last_resort: self.is_last_resort,
+        };
+        let message = turn.write_message(self.partition, id.request(), &claim);
+        turn.wait_for(first, id.request());
+        turn.send(first, self.partition, &message);
+        self.late_us = turn.now.steady_us + SILENT_AFTER * turn.common.limits.reroute_after_us;
+        self.wake_us = self.deadline_us.min(self.late_us);
+    }
+
+    /// The guard that coordinates it has answered.
+    pub(crate) fn on_outcome(&mut self, turn: &mut Turn<'_>, from: NodeId, outcome: &ForwardOutcome<'_>) {
+        if self.through != Some(from) || !self.waiting.contains(&from) {
+            turn.common.counters.late_replies += 1;
+            return;
+        }
+        self.waiting.clear();
+        let asker = (self.origin, self.partition);
+        match (self.phase, *outcome) {
+            (Phase::Asking, ForwardOutcome::Found { reach, object }) => {
+                turn.answer_found(asker, object, reach);
+                self.hold(turn);
+            }
+            // The reply has told that guard's time: what is sent now carries a deadline that it understands.
+            (Phase::Asking, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired)) => self.begin_anew(Clock::ZERO),
+            (Phase::Asking, ForwardOutcome::NotCarriedOut(_)) => {
+                self.refused_by.push(from);
+                self.begin_anew(Clock::ZERO);
+            }
+            (Phase::Writing, ForwardOutcome::Written { dot, is_alone, context }) => {
+                self.phase = Phase::Done;
+                turn.answer_written(asker, dot, is_alone, context);
+            }
+            (Phase::Writing, ForwardOutcome::WrittenBeside { dot, context, newest }) => {
+                self.phase = Phase::Done;
+                turn.answer_written_beside(asker, dot, context, newest);
+            }
+            (Phase::Writing, ForwardOutcome::NotCarriedOut(_)) => self.fail(turn, Failure::NotCoordinating),
+            (_, ForwardOutcome::Failed(failure)) => self.fail(turn, failure),
+            _ => turn.common.counters.bad_messages += 1,
+        }
+    }
+
+    /// A ballot that this node promises itself, above all that it knows of the key.
+    fn stamp(&mut self, turn: &mut Turn<'_>) -> Option<Dot> {
+        let lost_by = turn.routes.standing(self.partition).lost_by;
+        let common = &mut *turn.common;
+        for _ in 0..TRIES_MAX {
+            let at = (turn.now.unix_ms, self.above.max(common.held.versions.context.highest()));
+            let stamped = common.stamping.stamp(turn.store, at, (self.partition, true, lost_by), turn.effects);
+            let ballot = stamped.map_err(|NotNow| ()).ok()?;
+            self.ballot = Some(ballot);
+            match common.promises.give((&*turn.store, turn.now.unix_ms), self.hash, ballot) {
+                Ok(()) => return Some(ballot),
+                Err(clock) => self.above = self.above.max(clock),
+            }
+        }
+        None
+    }
+
+    /// Reads what this node has.
+    fn read_own(&mut self, turn: &mut Turn<'_>, id: Handle) {
+        let node = turn.common.node;
+        let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
+        let homes: SmallVec<[Home; 2]> = turn.common.held.homes.clone();
+        let store = &mut *turn.store;
+        self.has_object = match homes[..] {
+            [] => self.evidence.see_object(node, &[]),
+            [home] => self.evidence.see_own(node, |object| store.object_at_once(home, &key, object)),
+            _ => false,
+        };
+        if !self.has_object {
+            self.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
+            self.own.get_or_insert_default().clear();
+            homes.into_iter().for_each(|home| turn.load(id.token(0), home, &key));
+        }
+    }
+
+    /// The key's stored name.
+    pub(crate) fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// So many guards have to promise.
+    fn needed(&self) -> usize {
+        usize::from(self.quorum.pr)
+    }
+
+    /// A guard has promised and told its versions; or it is none, as it sees things.
+    pub(crate) fn on_versions(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: Handle,
+        (from, mark): (NodeId, Fingerprint),
+        (is_guard, versions): (bool, VersionsView<'_>),
+    ) {
+        if !self.is_answered_by(from) {
+            turn.common.counters.late_replies += 1;
+            return;
+        }
+        if is_guard && (mark == self.mark || mutated(Mutation::PromisesToOtherGuards)) {
+            self.promised.push(from);
+        }
+        self.evidence.see(from, versions);
+        self.proceed(turn, id);
+    }
+
+    fn is_answered_by(&mut self, node: NodeId) -> bool {
+        let before = self.waiting.len();
+        self.waiting.retain(|waiting| *waiting != node);
+        self.phase == Phase::Asking && self.waiting.len() < before
+    }
+
+    /// A guard has promised a newer ballot.
+    pub(crate) fn on_ahead(&mut self, turn: &mut Turn<'_>, from: NodeId, clock: Clock) {
+        if self.is_answered_by(from) {
+            turn.common.counters.claims_again += 1;
+            self.begin_anew(clock);
+        }
+    }
+
+    /// Begins with a newer ballot: at once, as long as that may be enough.
+    fn begin_anew(&mut self, above: Clock) {
+        self.above = self.above.max(above);
+        self.tries += 1;
+        if self.tries < TRIES_MAX { self.phase = Phase::Again } else { self.wait() }
+    }
+
+    /// One of this node's homes was read.
+    pub(crate) fn on_loaded(&mut self, turn: &mut Turn<'_>, id: Handle, object: Option<&[u8]>) {
+        assert!(self.loads > 0, "a read of the store ends once");
+        self.loads -= 1;
+        let merged = self.own.as_mut().zip(object).is_some_and(|(own, object)| merge_into(own, object));
+        if !merged {
+            self.own = None;
+        }
+        if self.loads > 0 || self.phase != Phase::Asking {
+            return;
+        }
+        let node = turn.common.node;
+        self.has_object = self.evidence.see_fetched(node, (turn.is_holder(self.partition), self.own.as_deref()));
+        if self.has_object { self.proceed(turn, id) } else { self.fail(turn, Failure::NotCoordinating) }
+    }
+
+    /// Another node has given its object.
+    pub(crate) fn on_object(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, object: (bool, Option<&[u8]>)) {
+        if self.phase != Phase::Asking {
+            turn.common.counters.late_replies += 1;
+            return;
+        }
+        if !self.evidence.see_fetched(from, object) {
+            self.lose(from);
+        }
+        self.proceed(turn, id);
+    }
+
+    /// A node cannot give what it told of.
+    fn lose(&mut self, node: NodeId) {
+        self.promised.retain(|promised| *promised != node);
+        self.evidence.lose(node);
+    }
+
+    /// A node will not answer; true when that changes something, at once.
+    pub(crate) fn on_unreachable(&mut self, node: NodeId) -> bool {
+        let was_written = self.phase == Phase::Writing && self.waiting.contains(&node);
+        let was_waiting = self.is_answered_by(node) || was_written;
+        let was_fetched = self.phase == Phase::Asking && self.evidence.is_fetched(node);
+        if was_fetched {
+            self.lose(node);
+        }
+        was_waiting || was_fetched
+    }
+
+    /// Whether this node's own promise does not count yet, because a start would forget it.
+    pub(crate) fn awaits_clock(&self) -> bool {
+        self.phase == Phase::Asking && self.awaits_store
+    }
+
+    /// Does what can be done with what is known now.
+    fn proceed(&mut self, turn: &mut Turn<'_>, id: Handle) {
+        if let Some(guard) = self.through.filter(|_| self.phase == Phase::Asking) {
+            if self.waiting.is_empty() {
+                self.refused_by.push(guard);
+                turn.common.silent_guards.retain(|silent| *silent != guard && turn.routes.is_up(*silent));
+                turn.common.silent_guards.push(guard);
+                self.begin_anew(Clock::ZERO);
+            }
+            return;
+        }
+        if self.awaits_clock() {
+            self.awaits_store = !turn.store.keep_clock(self.ballot.expect("the guards were asked").clock);
+            if self.awaits_store && !turn.store.takes_promises() {
+                // Another guard may take it on.
+                return self.begin_anew(Clock::ZERO);
+            }
+        }
+        if !self.has_object || self.phase != Phase::Asking || self.awaits_store {
+            return;
+        }
+        if let Some(nodes) = self.evidence.missing(turn.common.node) {
+            let read = Message::ObjectRead { hash: self.hash, key: &self.key };
+            let message = turn.write_message(self.partition, id.request(), &read);
+            nodes.into_iter().for_each(|node| turn.send(node, self.partition, &message));
+            return;
+        }
+        let object = self.evidence.object();
+        let seen = ObjectView::check(object).map_or(Clock::ZERO, |object| object.context().highest());
+        if self.ballot.is_some_and(|ballot| seen >= ballot.clock) {
+            return self.begin_anew(seen);
+        }
+        let has_own = self.own_last.is_none_or(|own| self.evidence.covers(own));
+        if self.promised.len() >= self.needed() && (has_own || self.waiting.is_empty()) {
+            if !mutated(Mutation::PlainValueNotSpread) && self.spread_plain_values(turn) {
+                return self.begin_anew(Clock::ZERO);
+            }
+            let reach = if has_own && self.is_committed(turn) { Reach::Owners } else { Reach::Nodes };
+            turn.answer_found((self.origin, self.partition), &self.evidence.answer(turn.routes), reach);
+            turn.common.counters.claims += 1;
+            self.hold(turn);
+        } else if self.waiting.is_empty() {
+            self.wait();
+        }
+    }
+
+    /// Whether every later round will find the state that this one has read, or one that follows from it. If not, the
+    /// client writes the state again before it relies on it.
+    ///
+    /// Copies on a majority do not prove that of a Paxos write: repair stores it without asking for promises, so a
+    /// write with a higher ballot that has not seen it may still replace it. Only its coordinator knows.
+    fn is_committed(&self, turn: &Turn<'_>) -> bool {
+        let (object, floor) = (self.evidence.object(), turn.store.floor(self.partition));
+        let is_committed = |sibling: SiblingRef<'_>| match sibling.dot.actor {
+            Actor::CLAIMS if !mutated(Mutation::EqualCopiesCommit) => {
+                turn.common.promises.is_committed(self.hash, sibling.dot.clock)
+            }
+            _ => sibling.dot.clock <= floor || self.is_on_majority(sibling.dot),
+        };
+        object.is_empty() || ObjectView::checked_before(object).siblings().all(is_committed)
+    }
+
+    fn is_on_majority(&self, dot: Dot) -> bool {
+        self.promised.iter().filter(|node| self.evidence.was_seen_by(**node, dot)).count() >= self.needed()
+    }
+
+    /// Sends plain values that fewer than most guards have to the others; false if there are none.
+    ///
+    /// The claim's write replaces such a value. If that write ends in doubt, a later claim may miss both and replace the write in turn. The
+    /// value would then be gone, and no client would have seen it.
+    fn spread_plain_values(&self, turn: &mut Turn<'_>) -> bool {
+        let (object, floor) = (self.evidence.object(), turn.store.floor(self.partition));
+        let is_rare = |value: &SiblingRef<'_>| {
+            let is_plain = value.dot.actor != Actor::CLAIMS && value.is_live(turn.now.unix_ms);
+            is_plain && value.dot.clock > floor && !self.is_on_majority(value.dot)
+        };
+        let rare = (!object.is_empty()).then(|| ObjectView::checked_before(object).siblings().find(is_rare));
+        let Some(rare) = rare.flatten() else { return false };
+        // The ring may have changed since they promised.
+        let lacking = self.promised.iter().copied().filter(|node| !self.evidence.was_seen_by(*node, rare.dot));
+        let owners: Nodes = lacking.filter(|node| turn.routes.owners(self.partition).contains(node)).collect();
+        repair_now(
+            turn,
+            &Key { bytes: &self.key, partition: self.partition, hash: self.hash },
+            object,
+            owners.into_iter(),
+        );
+        true
+    }
+
+    fn hold(&mut self, turn: &Turn<'_>) {
+        (self.phase, self.wake_us) = (Phase::Held, turn.now.steady_us + turn.common.limits.claim_us);
+    }
+
+    /// More guards may answer in a while, or other ones.
+    fn wait(&mut self) {
+        (self.phase, self.awaits_store) = (Phase::Waiting, false);
+        self.refused_by.clear();
+        self.is_last_resort &= self.origin.is_forward();
+        self.wake_us = 0;
+    }
+
+    /// When it begins anew: to be set when it has begun to wait.
+    pub(crate) fn schedule(&mut self, turn: &Turn<'_>) {
+        if self.phase == Phase::Waiting && self.wake_us == 0 {
+            self.tries = 0;
+            let wait_us = if self.awaits_store { STORE_RETRY_US } else { self.retry_us };
+            self.wake_us = self.deadline_us.min(turn.now.steady_us + wait_us);
+            self.retry_us = if self.awaits_store { self.retry_us } else { next_retry_us(self.retry_us) };
+        }
+    }
+
+    /// Whether it waits until more acceptors answer.
+    pub(crate) fn awaits_nodes(&self) -> bool {
+        self.phase == Phase::Waiting && !self.awaits_store
+    }
+
+    /// Too many commands wait for nodes.
+    pub(crate) fn give_up(&mut self, turn: &mut Turn<'_>) {
+        assert!(self.awaits_nodes(), "what goes on is not given up");
+        self.fail(turn, Failure::NoReplicas);
+    }
+
+    /// More guards may answer now, or other ones: whether it waits for such.
+    pub(crate) fn hurry(&mut self) -> bool {
+        if self.phase == Phase::Waiting {
+            self.retry_us = NODES_RETRY_US;
+        }
+        self.phase == Phase::Waiting
+    }
+
+    /// Its time has come, or a node is gone.
+    pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>, id: Handle) {
+        let now_us = turn.now.steady_us;
+        match self.phase {
+            Phase::Done | Phase::Again => {}
+            Phase::Held if now_us >= self.wake_us => {
+                turn.common.counters.claims_expired += 1;
+                self.phase = Phase::Done;
+            }
+            Phase::Held => {}
+            Phase::Writing if self.waiting.is_empty() || now_us >= self.deadline_us => {
+                self.fail(turn, Failure::InDoubt)
+            }
+            Phase::Writing => {}
+            // Also in the line: each core has one claim of a key, so only silent guards make the wait that long.
+            _ if now_us >= self.deadline_us => self.fail(turn, Failure::NoReplicas),
+            Phase::Queued => {}
+            Phase::Waiting => self.phase = Phase::Again,
+            Phase::Asking => {
+                if now_us >= self.late_us {
+                    let late: Nodes = self.waiting.clone();
+                    late.into_iter().for_each(|node| turn.avoid(node));
+                    self.wake_us = self.deadline_us;
+                    if self.through.is_some() && !self.has_turned_away {
+                        self.send_release(turn, id);
+                        self.waiting.clear();
+                        self.has_turned_away = true;
+                    }
+                }
+                self.proceed(turn, id);
+            }
+        }
+    }
+
+    /// Whether it is the claim of this client, or of this core of another node.
+    pub(crate) fn is_of(&self, claimant: Origin) -> bool {
+        match (self.origin, claimant) {
+            (Origin::Client(own), Origin::Client(other)) => own == other,
+            (Origin::Forward { from, session, .. }, Origin::Forward { from: node, session: other, .. }) => {
+                from == node && session == other
+            }
+            _ => false,
+        }
+    }
+
+    /// What the client's write needs: the claim ends with it. `None` where the write goes through another guard.
+    pub(crate) fn hand_over(&mut self) -> Option<Grant> {
+        assert!(self.phase == Phase::Held, "only what was promised is written");
+        if self.through.is_some() {
+            return None;
+        }
+        self.phase = Phase::Done;
+        Some(Grant { ballot: self.ballot.expect("it was promised"), mark: self.mark })
+    }
+
+    /// Sends the write through the guard that holds the claim, once: that may have carried it out when it does not answer.
+    pub(crate) fn write_through(&mut self, turn: &mut Turn<'_>, id: Handle, command: &PutCommand<'_>, number: u64) {
+        let guard = self.through.expect("another guard holds it");
+        assert!(self.phase == Phase::Held, "a claim is written once");
+        (self.phase, self.origin, self.deadline_us) = (Phase::Writing, command.origin, command.deadline_us);
+        self.wake_us = self.deadline_us;
+        self.waiting.clear();
+        self.waiting.push(guard);
+        let mut context = Vec::new();
+        command.write.context.expect("a client writes what it has read").encode(&mut context);
+        let put = Message::ForwardPut(ForwardPut {
+            number,
+            hash: self.hash,
+            key: &self.key,
+            write: command.write.wanted,
+            context: Some(&context),
+            own_last: None,
+            own_is_alone: false,
+            quorum: command.quorum,
+            deadline_ms: deadline_ms(turn, self.deadline_us),
+            is_claimed: true,
+        });
+        let message = turn.write_message(self.partition, id.request(), &put);
+        turn.wait_for(guard, id.request());
+        turn.send(guard, self.partition, &message);
+    }
+
+    /// The client writes nothing, or the node that passed the claim on waits for it no longer.
+    pub(crate) fn release(&mut self, turn: &mut Turn<'_>, id: Handle) {
+        if self.phase == Phase::Held {
+            self.phase = Phase::Done;
+            self.send_release(turn, id);
+        } else if self.origin.is_forward() {
+            self.fail(turn, Failure::NotCoordinating);
+        }
+    }
+
+    fn send_release(&self, turn: &mut Turn<'_>, id: Handle) {
+        if let Some(guard) = self.through {
+            let message = turn.write_message(self.partition, id.request(), &Message::Release { hash: self.hash });
+            turn.send(guard, self.partition, &message);
+        }
+    }
+
+    /// Nothing was written.
+    fn fail(&mut self, turn: &mut Turn<'_>, failure: Failure) {
+        assert!(self.phase != Phase::Held, "a client is answered once");
+        self.phase = Phase::Done;
+        turn.answer_failed((self.origin, self.partition), failure);
+    }
+
+    /// The end: large buffers go back.
+    pub(crate) fn shrink(&mut self, keep: usize) {
+        self.evidence.shrink(keep);
+        self.own.iter_mut().for_each(|own| shrink(own, keep));
+    }
+}
+
+/// A deadline of this core on the hybrid clock, as other nodes understand it.
+fn deadline_ms(turn: &mut Turn<'_>, deadline_us: u64) -> u64 {
+    turn.common.clock.read(turn.now) + deadline_us.saturating_sub(turn.now.steady_us) / 1000
+}

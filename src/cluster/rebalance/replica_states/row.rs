@@ -1,0 +1,129 @@
+//! One partition for whoever routes: who counts for it, who else has some of it, and how its data stands.
+//!
+//! Invariant: nodes with the same mark know the same seats, and since when each of them is whole.
+
+use std::hash::Hasher;
+
+use siphasher::sip::SipHasher13;
+
+use super::{Holdings, Known, MARK_KEY, Member, Nodes, Said, State};
+use crate::base::ids::{Fingerprint, NodeId, PartitionId};
+use crate::base::mutation::{Mutation, mutated};
+use crate::placement::route::Standing;
+
+/// One partition, for whoever routes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Row {
+    /// Those that count: heirs first, in the ring's order.
+    pub seats: Nodes,
+    /// Members that were removed, or have not told: they may have something, and are sent nothing.
+    pub ghosts: Nodes,
+    /// They hold something, or shall, and have no seat.
+    pub guests: Nodes,
+    /// So many of the guests, the first ones, are sent what is written: heirs that have everything, or all where one could count unseen.
+    pub successors: u16,
+    /// How its data stands.
+    pub standing: Standing,
+}
+
+impl Holdings {
+    /// How a partition is routed.
+    #[must_use]
+    pub fn row(&self, partition: PartitionId) -> Row {
+        let (known, heirs) = (&self.partitions[usize::from(partition)], self.heirs(partition));
+        let counted = self.counted(partition);
+        let free = self.wanted.max(self.copies) - counted.len();
+        let missing: Nodes = heirs.iter().copied().filter(|heir| !counted.contains(heir)).take(free).collect();
+        let is_seated = |node: &NodeId| counted.contains(node) || missing.contains(node);
+        let mut row = Row { seats: heirs.iter().copied().filter(is_seated).collect(), ..Row::default() };
+        row.seats.extend(counted.iter().copied().filter(|node| !heirs.contains(node)));
+        assert!(row.seats.len() <= crate::base::limits::COPIES_MAX, "a partition has a bounded number of seats");
+        let seats = row.seats.iter().enumerate();
+        let whole = seats.fold(0, |whole, (seat, node)| whole | u32::from(counted.contains(node)) << seat);
+        let holds = |node: NodeId| self.said_of(partition, node).is_some_and(State::is_any);
+        let is_removed = |node: &NodeId| self.members.get(node).is_some_and(|member| member.is_removed);
+        let holders = known.holders.iter().filter(|holder| holder.state.is_any()).map(|holder| holder.node);
+        let others = holders.filter(|node| !row.seats.contains(node));
+        let (ghosts, guests): (Nodes, Nodes) = others.partition(is_removed);
+        let is_elsewhere = !ghosts.is_empty() || !guests.is_empty() || !self.unknown.is_empty();
+        row.ghosts = ghosts;
+        row.ghosts.extend(self.unknown.iter().copied().filter(|node| !row.seats.contains(node)));
+        row.guests = guests;
+        let new = heirs.iter().copied().filter(|heir| !row.seats.contains(heir) && !holds(*heir));
+        let new: Nodes = new.filter(|heir| !row.ghosts.contains(heir)).collect();
+        row.guests.extend(new);
+        let is_whole = |heir: &NodeId| {
+            counted.contains(heir) || self.said_of(partition, *heir) == Some(State::Whole) && !is_removed(heir)
+        };
+        // A handover brings a guest what it has missed. There is none before a free seat is taken, or one of a node of version 1.
+        let may_count_unseen = counted.len() < row.seats.len() || self.is_mixed;
+        let succeeds = |guest: &NodeId| may_count_unseen || heirs.contains(guest) && is_whole(guest);
+        let (successors, others): (Nodes, Nodes) = row.guests.iter().copied().partition(succeeds);
+        row.successors = u16::try_from(successors.len()).expect("a cluster has few nodes");
+        row.guests = successors.into_iter().chain(others).collect();
+        let are_enough = heirs.len() >= self.wanted || (!heirs.is_empty() && mutated(Mutation::ReleasedToFewer));
+        let are_heirs_whole = !self.is_mixed && !heirs.is_empty() && heirs.iter().all(is_whole);
+        let can_take_over = are_heirs_whole && are_enough;
+        row.standing = Standing {
+            mark: self.mark(partition, &row, whole),
+            whole,
+            is_part: self.own_state(partition) == State::Part,
+            waits_for_seat: !row.seats.contains(&self.own)
+                && counted.len() < row.seats.len()
+                && !mutated(Mutation::TakesFilledSeat),
+            is_elsewhere,
+            are_heirs_whole,
+            can_take_over,
+            // Who leaves while there are fewer members than copies keeps what it has.
+            is_moving: !self.is_mixed && (!are_heirs_whole || (can_take_over && !row.guests.is_empty())),
+            is_handed_over: self.has_handed_over(partition, self.own),
+            lost_by: known.lost_by,
+        };
+        row
+    }
+
+    /// Tells of a partition whether [`Holdings::row`] would find in `earlier` all that it finds here.
+    pub(crate) fn has_rows_of<'a>(&'a self, earlier: &'a Self) -> impl Fn(PartitionId) -> bool {
+        // Every field is named, so that a new one is not overlooked.
+        let Self { own, wanted, heirs, copies, ring, members, said, partitions, unknown, is_mixed, awaits_others: _ } =
+            self;
+        let epoch = |(node, said): (&NodeId, &Said)| (*node, said.epoch);
+        let is_rest_same = (own, wanted, copies, ring)
+            == (&earlier.own, &earlier.wanted, &earlier.copies, &earlier.ring)
+            && (heirs, unknown, is_mixed) == (&earlier.heirs, &earlier.unknown, &earlier.is_mixed)
+            && members.iter().map(Member::role).eq(earlier.members.iter().map(Member::role))
+            && said.iter().map(epoch).eq(earlier.said.iter().map(epoch));
+        move |partition| {
+            let Known { holders, lost_by, counted: _, is_copied: _ } = &partitions[usize::from(partition)];
+            let earlier = &earlier.partitions[usize::from(partition)];
+            is_rest_same && (holders, lost_by) == (&earlier.holders, &earlier.lost_by)
+        }
+    }
+
+    /// Covers who shall own a partition, who counts and since when; and where too few are whole, all that may have something.
+    fn mark(&self, partition: PartitionId, row: &Row, whole: u32) -> Fingerprint {
+        if self.is_mixed {
+            return self.ring;
+        }
+        let mut hasher = SipHasher13::new_with_keys(MARK_KEY.0, MARK_KEY.1);
+        let holders = &self.partitions[usize::from(partition)].holders;
+        let since = |node: NodeId| {
+            let holder = holders.iter().find(|holder| holder.node == node && holder.state == State::Whole);
+            holder.map_or(0, |holder| holder.since.raw())
+        };
+        self.heirs(partition).iter().for_each(|heir| hasher.write_u64(heir.raw()));
+        let mut seats = row.seats.clone();
+        seats.sort_unstable();
+        for node in &seats {
+            hasher.write_u64(node.raw());
+            hasher.write_u64(since(*node));
+        }
+        if usize::try_from(whole.count_ones()) != Ok(self.wanted) {
+            let mut others: Nodes = row.ghosts.iter().chain(&row.guests).copied().collect();
+            others.sort_unstable();
+            others.iter().for_each(|node| hasher.write_u64(node.raw() << 1 | 1));
+        }
+        // 0 is what a frame carries that knows no ring.
+        Fingerprint(hasher.finish().max(1))
+    }
+}

@@ -1,0 +1,175 @@
+//! Whether the data is safe now, and which members it needs.
+//!
+//! One look for everybody who asks: the line that operators read first, and the brakes that hold changes back. So nothing is called
+//! safe that a brake would refuse.
+//!
+//! A *whole copy* is that of an owner that has everything of a partition. Only those count that answer.
+//!
+//! Invariant: without any one node that [`Safety::needed`] does not name, every partition that has enough whole copies still has them.
+
+use std::collections::BTreeSet;
+
+use crate::base::ids::{NodeId, PartitionId};
+use crate::placement::route::{Routes, Standing};
+use crate::rebalance::replica_states::Holdings;
+
+/// See the module.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Safety {
+    /// How many partitions there are; 0 where nobody owns anything.
+    pub partitions: usize,
+    /// Copies that each partition shall have: as many as are wanted, or as there are members.
+    pub copies: usize,
+    /// Whole copies that answer, of the partition that has the fewest.
+    pub fewest: usize,
+    /// Partitions of which no whole copy answers.
+    pub unreachable: usize,
+    /// Partitions with fewer whole copies than [`enough`], those without any among them.
+    pub thin: usize,
+    /// Partitions that are copied, or handed over. Those that wait for a node which does not answer are not among them.
+    pub moving: usize,
+    /// Without one of these, some partition would have fewer whole copies than [`enough`].
+    pub needed: BTreeSet<NodeId>,
+    /// They have whole copies of partitions that have too few, and do not answer.
+    pub missed: BTreeSet<NodeId>,
+}
+
+/// How many whole copies each partition needs at any time, where it shall have so many: most of them, as reads and writes do.
+#[must_use]
+pub const fn enough(copies: usize) -> usize {
+    copies / 2 + 1
+}
+
+impl Safety {
+    /// As the data plane routes; `is_up` tells who answers.
+    #[must_use]
+    pub fn of_routes(routes: &dyn Routes, partitions: u16, is_up: impl Fn(NodeId) -> bool) -> Self {
+        let mut safety = Self::default();
+        for partition in 0..partitions {
+            let (heirs, owners) = (routes.heirs(partition), routes.owners(partition));
+            safety.add(heirs, owners, &routes.standing(partition), &is_up);
+        }
+        safety
+    }
+
+    /// The same of what the control plane knows.
+    #[must_use]
+    pub fn of_holdings(holdings: &Holdings, is_up: impl Fn(NodeId) -> bool) -> Self {
+        let mut safety = Self::default();
+        for partition in 0..holdings.partitions() {
+            let (partition, row): (PartitionId, _) = (partition, holdings.row(partition));
+            safety.add(holdings.heirs(partition), &row.seats, &row.standing, &is_up);
+        }
+        safety
+    }
+
+    fn add(&mut self, heirs: &[NodeId], owners: &[NodeId], standing: &Standing, is_up: impl Fn(NodeId) -> bool) {
+        if owners.is_empty() {
+            return;
+        }
+        let whole =
+            owners.iter().enumerate().filter(|(seat, _)| standing.whole >> seat & 1 == 1).map(|(_, node)| *node);
+        let (answering, silent): (Vec<NodeId>, Vec<NodeId>) = whole.partition(|node| is_up(*node));
+        let (count, copies, enough) = (answering.len(), heirs.len(), enough(heirs.len()));
+        self.fewest = if self.partitions == 0 { count } else { self.fewest.min(count) };
+        self.partitions += 1;
+        self.copies = copies;
+        self.unreachable += usize::from(count == 0);
+        self.moving += usize::from(standing.is_moving && heirs.iter().all(|heir| is_up(*heir)));
+        if count <= enough {
+            self.needed.extend(answering);
+        }
+        if count < enough {
+            self.thin += 1;
+            self.missed.extend(silent);
+        }
+    }
+
+    /// Whether every partition has enough whole copies that answer.
+    #[must_use]
+    pub const fn is_safe(&self) -> bool {
+        self.partitions > 0 && self.thin == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::base::ids::Fingerprint;
+
+    /// Owners of each partition, which of them are whole, and who does not answer.
+    struct Cluster {
+        rows: BTreeMap<PartitionId, (Vec<NodeId>, u32)>,
+        down: Vec<NodeId>,
+    }
+
+    impl Routes for Cluster {
+        fn owners(&self, partition: PartitionId) -> &[NodeId] {
+            &self.rows[&partition].0
+        }
+
+        fn fallbacks(&self, _: PartitionId) -> &[NodeId] {
+            &[]
+        }
+
+        fn standing(&self, partition: PartitionId) -> Standing {
+            let whole = self.rows[&partition].1;
+            Standing { whole, is_moving: whole != 0b111, ..Standing::default() }
+        }
+
+        fn is_up(&self, node: NodeId) -> bool {
+            !self.down.contains(&node)
+        }
+
+        fn fingerprint(&self) -> Fingerprint {
+            Fingerprint(1)
+        }
+    }
+
+    fn nodes(numbers: &[u64]) -> Vec<NodeId> {
+        numbers.iter().map(|number| NodeId::new(*number)).collect()
+    }
+
+    fn look(rows: &[(&[u64], u32)], down: &[u64]) -> Safety {
+        let rows = (0..).zip(rows.iter().map(|(owners, whole)| (nodes(owners), *whole))).collect::<BTreeMap<_, _>>();
+        let count = u16::try_from(rows.len()).unwrap();
+        let cluster = Cluster { rows, down: nodes(down) };
+        Safety::of_routes(&cluster, count, |node| cluster.is_up(node))
+    }
+
+    #[test]
+    fn any_one_node_may_go_while_all_copies_are_there() {
+        let safety = look(&[(&[1, 2, 3], 0b111), (&[2, 3, 4], 0b111)], &[]);
+        assert!(safety.is_safe() && safety.needed.is_empty() && safety.missed.is_empty());
+        assert_eq!((safety.partitions, safety.copies, safety.fewest, safety.moving), (2, 3, 3, 0));
+    }
+
+    #[test]
+    fn with_one_node_down_those_that_share_a_partition_with_it_are_needed() {
+        let safety = look(&[(&[1, 2, 3], 0b111), (&[2, 3, 4], 0b111), (&[4, 5, 6], 0b111)], &[1]);
+        assert!(safety.is_safe() && safety.fewest == 2 && safety.missed.is_empty());
+        assert_eq!(safety.needed.into_iter().collect::<Vec<_>>(), nodes(&[2, 3]));
+    }
+
+    #[test]
+    fn a_partition_with_too_few_whole_copies_names_who_is_missed() {
+        let safety = look(&[(&[1, 2, 3], 0b111), (&[2, 3, 4], 0b001), (&[1, 2, 5], 0b011)], &[1, 2]);
+        assert!(!safety.is_safe());
+        assert_eq!((safety.unreachable, safety.thin, safety.moving), (2, 3, 0));
+        assert_eq!(look(&[(&[1, 2, 3], 0b011)], &[]).moving, 1);
+        assert_eq!(safety.missed.into_iter().collect::<Vec<_>>(), nodes(&[1, 2]));
+        assert_eq!(safety.needed.into_iter().collect::<Vec<_>>(), nodes(&[3]));
+    }
+
+    #[test]
+    fn of_two_copies_both_are_needed_and_of_one_that() {
+        let both = look(&[(&[1, 2], 0b11)], &[]);
+        assert!(both.is_safe() && both.needed.len() == 2);
+        assert!(!look(&[(&[1, 2], 0b11)], &[1]).is_safe());
+        assert_eq!(look(&[(&[1], 0b1)], &[]).needed.len(), 1);
+        assert!(!look(&[], &[]).is_safe(), "nobody owns anything");
+        assert_eq!([1, 2, 3, 4, 5].map(enough), [1, 2, 2, 3, 3]);
+    }
+}

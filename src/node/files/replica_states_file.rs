@@ -1,0 +1,89 @@
+//! `holdings`: who holds what, as this node knew it last, beside `members`.
+//!
+//! ```text
+//! offset  bytes  (little endian)
+//!      0      8  magic "ANNLHLD\0"
+//!      8      4  CRC-32 of everything after this field
+//!     12      4  format version: 1
+//!     16      8  bytes that follow
+//!     24         see `annulus_cluster::rebalance::replica_states`
+//! ```
+//!
+//! Only this node knows what it holds itself. Without the file, or where it is damaged, it counts for nothing until it was compared with
+//! others; nothing is lost by that.
+//!
+//! Invariant: after a crash at any moment the file is what was written last or before, never a part of one.
+
+use std::path::Path;
+use std::{fs, io};
+
+use annulus_cluster::rebalance::replica_states::{BadHoldings, Holdings};
+use annulus_cluster::base::ids::NodeId;
+
+use crate::node::whole_file::{self, Kind, WholeFileError};
+
+const KIND: Kind = Kind {
+    name: "holdings",
+    magic: *b"ANNLHLD\0",
+    version: 1,
+    // Every partition of a few thousand nodes.
+    bytes_max: 1 << 30,
+};
+
+/// Why the file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum HoldingsError {
+    /// It cannot be read, or is damaged, or newer than this program.
+    #[error(transparent)]
+    File(#[from] WholeFileError),
+    /// Whole, and impossible.
+    #[error("holdings: {0}")]
+    Bad(#[from] BadHoldings),
+}
+
+/// Name of the file in the data directory.
+pub const FILE_NAME: &str = KIND.name;
+
+/// What is stored in `directory`; `None` where nothing is.
+pub fn read(directory: &Path, own: NodeId, partitions: u16, wanted: u8) -> Result<Option<Holdings>, HoldingsError> {
+    let Some(bytes) = whole_file::read(directory, &KIND)? else { return Ok(None) };
+    Ok(Some(Holdings::decode(own, partitions, wanted, &bytes)?))
+}
+
+/// The same without decoding.
+pub(crate) fn read_encoded(directory: &Path) -> Result<Option<Vec<u8>>, WholeFileError> {
+    whole_file::read(directory, &KIND)
+}
+
+/// Replaces the file in `directory`; it is on stable storage when this returns.
+pub fn write(directory: &Path, encoded: &[u8]) -> io::Result<()> {
+    whole_file::write(directory, &KIND, encoded)
+}
+
+/// Takes a file that cannot be used out of the way, and keeps it for whoever wants to look at it.
+pub fn set_aside(directory: &Path) {
+    let _ = fs::rename(directory.join(FILE_NAME), directory.join("holdings.damaged"));
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_cluster::rebalance::replica_states::State;
+
+    use super::*;
+
+    /// Of node 1 of four, with 16 partitions: it has given the first up in its incarnation 7, and has all of the others.
+    #[test]
+    fn format_1_is_read() {
+        let stored = include_bytes!("../../tests/fixtures/holdings-1");
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(FILE_NAME), stored).unwrap();
+        let holdings = read(directory.path(), NodeId::new(1), 16, 3).unwrap().unwrap();
+        let states: Vec<State> = (0..16).map(|partition| holdings.own_state(partition)).collect();
+        assert_eq!((states[0], holdings.row(0).standing.lost_by), (State::None, 7));
+        assert!(states[1..].iter().all(|state| *state == State::Whole));
+        let mut encoded = Vec::new();
+        holdings.encode(&mut encoded);
+        write(directory.path(), &encoded).unwrap();
+        assert!(fs::read(directory.path().join(FILE_NAME)).unwrap() == stored, "what is written is format 1");
+    }
+}

@@ -1,0 +1,125 @@
+//! What works: the faults of members that gossip still hears, and what this node's cores report of themselves.
+//!
+//! `control::health` exchanges the reports. The status line, the health checks, Sentinel and the metrics read the result
+//! in the view.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Mutex;
+
+use annulus_cluster::base::ids::NodeId;
+
+/// Hosts of Sentinel clients that a node remembers.
+const SENTINEL_HOSTS_MAX: usize = 1 << 16;
+
+/// Why a member's replicas do not count although gossip hears it. The worst comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fault {
+    /// Nothing comes from it over TCP.
+    Unresponsive,
+    CoreHangs,
+    RefusesWrites,
+    Damaged,
+    /// Some member keeps hints for it.
+    Behind,
+}
+
+impl Fault {
+    /// A word for tables.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Unresponsive => "unresponsive",
+            Self::CoreHangs => "core-hangs",
+            Self::RefusesWrites => "refuses-writes",
+            Self::Damaged => "damaged",
+            Self::Behind => "behind",
+        }
+    }
+
+    /// What follows the member's name in a sentence.
+    pub(crate) fn predicate(self) -> &'static str {
+        match self {
+            Self::Unresponsive => "answers no requests: check that it runs, and that TCP passes between the nodes",
+            Self::CoreHangs => "has a core that hangs: read its log, and restart it",
+            Self::RefusesWrites => "refuses writes: its disk or memory is full, or its disk fails",
+            Self::Damaged => "has damaged data that is not repaired yet",
+            Self::Behind => "is behind: it has not got all hinted writes yet",
+        }
+    }
+
+    /// Whether requests to the member get no answer.
+    pub(crate) fn is_silent(self) -> bool {
+        self <= Self::CoreHangs
+    }
+}
+
+/// The cluster's health as this node knows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Health {
+    pub(crate) faults: BTreeMap<NodeId, Fault>,
+    /// A member, and another one that the first does not reach although a third does.
+    pub(crate) broken_link: Option<(NodeId, NodeId)>,
+    /// A member that gossip hears, and whose first report has not come yet.
+    pub(crate) unreported: Option<NodeId>,
+    /// Since when too few members answer for this node to serve commands, in Unix milliseconds.
+    pub(crate) cut_off_since_ms: Option<u64>,
+}
+
+impl Health {
+    /// Whether requests to a member that gossip hears are answered.
+    pub(crate) fn answers(&self, node: NodeId) -> bool {
+        !self.faults.get(&node).is_some_and(|fault| fault.is_silent())
+    }
+}
+
+/// What a core reports of itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct CoreCondition {
+    pub(crate) refuses_writes: bool,
+    pub(crate) is_damaged: bool,
+    /// The members for which it keeps hints.
+    pub(crate) hints_for: Vec<NodeId>,
+}
+
+/// What the cores and the control plane share.
+#[derive(Debug)]
+pub(crate) struct SharedHealth {
+    cores: Box<[Mutex<CoreCondition>]>,
+    sentinel_hosts: Mutex<BTreeSet<IpAddr>>,
+}
+
+impl SharedHealth {
+    pub(crate) fn new(cores: u16) -> Self {
+        Self { cores: (0..cores).map(|_| Mutex::default()).collect(), sentinel_hosts: Mutex::default() }
+    }
+
+    pub(crate) fn note(&self, core: u16, condition: CoreCondition) {
+        *self.cores[usize::from(core)].lock().expect("a panic ends the process") = condition;
+    }
+
+    /// The conditions of all cores together.
+    pub(crate) fn condition(&self) -> CoreCondition {
+        let mut all = CoreCondition::default();
+        for core in &self.cores {
+            let core = core.lock().expect("a panic ends the process");
+            all.refuses_writes |= core.refuses_writes;
+            all.is_damaged |= core.is_damaged;
+            all.hints_for.extend(&core.hints_for);
+        }
+        all.hints_for.sort_unstable();
+        all.hints_for.dedup();
+        all
+    }
+
+    /// A client on this host has asked for the master.
+    pub(crate) fn note_sentinel_client(&self, host: IpAddr) {
+        let mut hosts = self.sentinel_hosts.lock().expect("a panic ends the process");
+        if hosts.len() < SENTINEL_HOSTS_MAX {
+            hosts.insert(host);
+        }
+    }
+
+    pub(crate) fn has_sentinel_client(&self, host: IpAddr) -> bool {
+        self.sentinel_hosts.lock().expect("a panic ends the process").contains(&host)
+    }
+}
