@@ -43,3 +43,30 @@ pub mod waiting {
     pub use crate::shard::execution::request::{Parked, ReplyTo};
     pub use crate::shard::execution::waiting::CommitWaiters;
 }
+
+/// The modules that were directly in [`crate::node`].
+pub(crate) mod in_node {
+    pub use crate::node::files::members_file;
+    pub use crate::node::files::replica_states_file as holdings_file;
+    pub use crate::node::files::secrets;
+    pub use crate::node::files::snapshot;
+    pub use crate::node::shared::admin_request as operation;
+    pub use crate::node::shared::control_inbox;
+    pub use crate::node::shared::flushes;
+    pub use crate::node::shared::scripts;
+    pub use crate::node::shared::subscriptions as audience;
+    pub use crate::node::telemetry::control_counts;
+    pub use crate::node::telemetry::core_facts;
+    pub use crate::node::telemetry::databases;
+    pub use crate::node::telemetry::http;
+    pub use crate::node::telemetry::latency;
+    pub use crate::node::telemetry::logging;
+    pub use crate::node::telemetry::metrics;
+    pub use crate::node::view::announced;
+    pub use crate::node::view::bootstrap_progress as refilling;
+    pub use crate::node::view::clock_skews;
+    pub use crate::node::view::cluster_view;
+    pub use crate::node::view::coverage;
+    pub use crate::node::view::quorums;
+    pub use crate::node::view::topology;
+}

@@ -39,22 +39,22 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use annulus_cluster::control_plane::failure_detector::Identity;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::limits::ControlLimits;
+use annulus_cluster::control_plane::failure_detector::Identity;
 use annulus_cluster::control_plane::membership::{Announced, Holdings, Membership};
 use annulus_cluster::control_plane::node::{ControlNode, NodeEffects, NodeSetup};
+use annulus_cluster::control_plane::route_table::Routing;
 use annulus_cluster::placement::ring::Ring;
 use annulus_cluster::placement::route::Routes;
-use annulus_cluster::control_plane::route_table::Routing;
 use annulus_cluster::rebalance::safety::Safety;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::node::announced::announced;
-use crate::node::cluster_view::{ClusterView, Progress};
-use crate::node::control_counts::ControlCounts;
-use crate::node::control_inbox::{ControlInbox, ControlSender, ToControl};
-use crate::node::secrets::ClusterSecrets;
+use crate::node::files::secrets::ClusterSecrets;
+use crate::node::shared::control_inbox::{ControlInbox, ControlSender, ToControl};
+use crate::node::telemetry::control_counts::ControlCounts;
+use crate::node::view::announced::announced;
+use crate::node::view::cluster_view::{ClusterView, Progress};
 use crate::node::{Node, Phase};
 use crate::node_meta::SharedMeta;
 use contest::Contest;
@@ -283,7 +283,7 @@ impl<H: Host> Control<H> {
         self.is_over
     }
 
-    /// Whether the inbox was rung since the last turn. Only for an inbox of [`crate::node::control_inbox::polled_channel`].
+    /// Whether the inbox was rung since the last turn. Only for an inbox of [`crate::node::shared::control_inbox::polled_channel`].
     pub fn is_rung(&self) -> bool {
         self.inbox.is_rung()
     }

@@ -1,33 +1,13 @@
 //! What every core of a node knows: who the node is, where it listens, which core owns what, and where the newest view of the
 //! cluster is.
 
-pub mod announced;
-pub mod audience;
-pub(crate) mod backup_mount;
-pub mod clock_skews;
-pub mod cluster_view;
-pub mod control_counts;
-pub mod control_inbox;
-pub mod core_facts;
-pub mod coverage;
-pub mod databases;
-pub mod flushes;
-pub(crate) mod health;
-pub mod holdings_file;
-pub mod http;
-pub mod latency;
-pub mod logging;
-pub mod members_file;
-pub mod metrics;
-pub mod operation;
-pub mod quorums;
-pub mod refilling;
-pub mod scripts;
-pub mod secrets;
-pub mod snapshot;
-pub mod topology;
-pub(crate) mod watermarks_file;
-pub(crate) mod whole_file;
+pub mod files;
+pub mod shared;
+pub mod telemetry;
+pub mod view;
+
+#[doc(hidden)]
+pub use crate::compat::in_node::*;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering};
@@ -39,20 +19,21 @@ use annulus_object::Actor;
 
 use crate::config::Announce;
 use crate::config::Config;
-use crate::node::audience::Audience;
-use crate::node::clock_skews::ClockSkews;
-use crate::node::cluster_view::SharedView;
-use crate::node::control_inbox::{ControlSender, ToControl};
 use crate::node::core_map::CoreMap;
-use crate::node::databases::Databases;
-use crate::node::flushes::Flushes;
-use crate::node::latency::Latency;
-use crate::node::metrics::NodeMetrics;
-use crate::node::operation::{NotDone, Operation};
-use crate::node::quorums::Quorums;
-use crate::node::refilling::Refilling;
-use crate::node::scripts::KnownScripts;
-use crate::node::topology::TopologyCache;
+use crate::node::shared::admin_request::{NotDone, Operation};
+use crate::node::shared::control_inbox::{ControlSender, ToControl};
+use crate::node::shared::flushes::Flushes;
+use crate::node::shared::scripts::KnownScripts;
+use crate::node::shared::subscriptions::Audience;
+use crate::node::telemetry::databases::Databases;
+use crate::node::telemetry::latency::Latency;
+use crate::node::telemetry::metrics::NodeMetrics;
+use crate::node::view::bootstrap_progress::Refilling;
+use crate::node::view::clock_skews::ClockSkews;
+use crate::node::view::cluster_view::SharedView;
+use crate::node::view::health::SharedHealth;
+use crate::node::view::quorums::Quorums;
+use crate::node::view::topology::TopologyCache;
 use crate::peers::core_inbox::{self, CoreSenders};
 use crate::peers::dialer::Dialer;
 use crate::peers::refusal_log::RefusalLog;
@@ -114,7 +95,7 @@ pub struct Node {
     /// Which clients that do not speak the Redis protocol the log has named.
     pub foreigners: RefusalLog,
     /// What works at the cores.
-    pub(crate) health: health::SharedHealth,
+    pub(crate) health: SharedHealth,
     /// Founders that were seen, and how many are wanted; both 0 when it founds no cluster.
     founding: [AtomicU8; 2],
     phase: AtomicU8,
@@ -171,7 +152,7 @@ impl Node {
         let looked = (0..map.cores()).map(|_| AtomicBool::new(false)).collect();
         let phase = AtomicU8::new(Phase::Loading as u8);
         let next_client_id = AtomicU64::new(1);
-        let view = SharedView::new(cluster_view::alone(&config, node_id, incarnation, map.cores()));
+        let view = SharedView::new(view::cluster_view::alone(&config, node_id, incarnation, map.cores()));
         let wanted = Quorums::of(&config.quorums);
         Self {
             view,
@@ -184,7 +165,7 @@ impl Node {
             scripts: Arc::new(KnownScripts::within(config.memory_limit_bytes)),
             databases: Databases::new(map.cores()),
             foreigners: RefusalLog::default(),
-            health: health::SharedHealth::new(map.cores()),
+            health: SharedHealth::new(map.cores()),
             founding: [AtomicU8::new(0), AtomicU8::new(0)],
             config,
             cluster_id,
@@ -354,8 +335,8 @@ impl Node {
         self.listen.port().checked_add(1 + core).expect("checked with the configuration")
     }
 
-    /// The 40 hexadecimal digits under which a core of this node is announced: see [`crate::node::topology::core_id`].
+    /// The 40 hexadecimal digits under which a core of this node is announced: see [`crate::node::view::topology::core_id`].
     pub fn core_id(&self, core: u16) -> String {
-        crate::node::topology::core_id(&self.cluster_id, self.node_id, core)
+        crate::node::view::topology::core_id(&self.cluster_id, self.node_id, core)
     }
 }

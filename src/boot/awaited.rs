@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use annulus_engine::Progress;
 
-use crate::node::http::Status;
-use crate::node::metrics::NodeMetrics;
+use crate::node::telemetry::http::Status;
+use crate::node::telemetry::metrics::NodeMetrics;
 use crate::node::{Node, Phase};
 
 /// What is waited for, in words; clones share it.

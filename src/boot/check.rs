@@ -17,7 +17,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 
 use crate::config::{ClusterConfig, Config};
-use crate::node::secrets::ClusterSecrets;
+use crate::node::files::secrets::ClusterSecrets;
 
 pub use data_lock::{DataLock, LockError};
 pub use system::raise_descriptor_limit;

@@ -23,7 +23,7 @@ use crate::env::pulse::Gate;
 use crate::env::stopwatch::stopwatch_ns;
 use crate::node::Phase;
 use crate::node::core_map::CoreMap;
-use crate::node::logging::panics;
+use crate::node::telemetry::logging::panics;
 use crate::peers::core_inbox::CoreInbox;
 use crate::shard::routing::mesh::{Doorbell, Mesh};
 use crate::shard::{Life, Shard};

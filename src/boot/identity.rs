@@ -13,8 +13,8 @@ use super::awaited::Awaited;
 use super::introduction::{self, Introduce};
 use crate::config::{ClusterConfig, Config, Durability};
 use crate::env::background::TakeIncarnation;
-use crate::node::secrets::{ClusterSecrets, name_hash};
-use crate::node::snapshot;
+use crate::node::files::secrets::{ClusterSecrets, name_hash};
+use crate::node::files::snapshot;
 use crate::node_meta::{self, Loss, MetaError, MetaFile, NodeMeta, SharedMeta, inventory};
 
 /// A layout that the number of cores no longer fits, and its number of cores.

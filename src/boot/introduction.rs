@@ -22,8 +22,8 @@ use annulus_object::Clock;
 use super::awaited::Awaited;
 use crate::config::{ClusterConfig, Config, Seed};
 use crate::control;
-use crate::node::announced::announced;
-use crate::node::secrets::{ClusterSecrets, name_hash};
+use crate::node::files::secrets::{ClusterSecrets, name_hash};
+use crate::node::view::announced::announced;
 use crate::node_meta::{ClusterMeta, MetaError, NodeMeta};
 
 /// Between two rounds of questions to all seeds: at first, and at most.

@@ -16,10 +16,10 @@ use super::loading::Loading;
 use super::{BootError, leave_loading};
 use crate::config::{ClusterConfig, Config};
 use crate::control::{self, ControlSetup, ControlThread, Fatal, OwnAddress};
-use crate::node::announced::announced;
-use crate::node::control_inbox::ControlInbox;
-use crate::node::members_file::{self, MembersError};
-use crate::node::secrets::ClusterSecrets;
+use crate::node::files::members_file::{self, MembersError};
+use crate::node::files::secrets::ClusterSecrets;
+use crate::node::shared::control_inbox::ControlInbox;
+use crate::node::view::announced::announced;
 use crate::node::{Node, Phase};
 use crate::node_meta::{NodeMeta, SharedMeta};
 

@@ -15,9 +15,9 @@ use super::BootError;
 use super::introduction::Applicant;
 use super::peers::ask_for_introduction;
 use crate::config::Config;
-use crate::node::announced::announced;
-use crate::node::members_file;
-use crate::node::secrets::ClusterSecrets;
+use crate::node::files::members_file;
+use crate::node::files::secrets::ClusterSecrets;
+use crate::node::view::announced::announced;
 use crate::node_meta;
 use crate::peers::HandshakeFailed;
 

@@ -12,8 +12,8 @@ use annulus_net::handshake::{self, Gate, Keys};
 use super::BootError;
 use super::introduction::{Applicant, Introduced, KnownNode};
 use crate::env::driver::now;
-use crate::node::announced::announced;
-use crate::node::secrets::ClusterSecrets;
+use crate::node::files::secrets::ClusterSecrets;
+use crate::node::view::announced::announced;
 use crate::node::{Node, Phase};
 use crate::node_meta::NodeMeta;
 use crate::peers::acceptor::Acceptor;
@@ -130,7 +130,8 @@ impl Links {
 /// Who of the cluster was at that place and does not answer: a newcomer from there is that node without its disk.
 fn known_at(node: &Node, host: &str, port: u16) -> Option<handshake::KnownNode> {
     let view = node.view.get();
-    let is_there = |peers: &annulus_cluster::control_plane::membership::Endpoint| &*peers.host == host && peers.port == port;
+    let is_there =
+        |peers: &annulus_cluster::control_plane::membership::Endpoint| &*peers.host == host && peers.port == port;
     let mut gone = view.members.iter().filter(|member| member.node != view.own && !member.is_up);
     let member = gone.find(|member| member.announced.as_ref().is_some_and(|announced| is_there(&announced.peers)))?;
     let incarnation = member.announced.as_ref().map_or(0, |announced| announced.incarnation);

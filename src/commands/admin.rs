@@ -31,7 +31,7 @@ use super::data::parse_integer;
 use super::session::{Answer, CorePart, SessionCommand};
 use super::table::{self, Command, Gather};
 use crate::config::Durability;
-use crate::node::snapshot::parse_directory;
+use crate::node::files::snapshot::parse_directory;
 
 pub use changes::write_plan;
 

@@ -10,7 +10,7 @@ use super::data::parse_integer;
 use super::session::{Answer, CorePart, SessionCommand, ok, syntax_error};
 use super::table::{Command, Gather};
 use super::{Args, messages};
-use crate::node::audience::Kind;
+use crate::node::shared::subscriptions::Kind;
 
 /// The error for names that would break lines of CLIENT LIST.
 pub const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";

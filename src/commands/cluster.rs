@@ -1,4 +1,4 @@
-//! CLUSTER: where the slots are, as [`crate::node::topology`] tells it, the keys of one slot, and connections to other nodes.
+//! CLUSTER: where the slots are, as [`crate::node::view::topology`] tells it, the keys of one slot, and connections to other nodes.
 
 use annulus_net::resp::{Protocol, writer};
 
@@ -6,9 +6,9 @@ use super::Args;
 use super::session::{Answer, SessionCommand};
 use super::table::{Command, Gather};
 use crate::config::Announce;
-use crate::node::core_facts::{Direction, LinkFact};
 use crate::node::slot;
-use crate::node::topology::{self, Reply, Style};
+use crate::node::telemetry::core_facts::{Direction, LinkFact};
+use crate::node::view::topology::{self, Reply, Style};
 
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 

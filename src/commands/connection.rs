@@ -1,7 +1,7 @@
 //! Commands on the connection itself: greeting, authentication, leaving.
 
-use annulus_cluster::rebalance::replica_states::DATABASES_SINCE_VERSION;
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::rebalance::replica_states::DATABASES_SINCE_VERSION;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 

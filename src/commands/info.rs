@@ -15,8 +15,8 @@ use super::connection::REDIS_VERSION;
 use super::latency;
 use super::session::SessionCommand;
 use crate::config::{Announce, Durability};
-use crate::node::audience::Kind;
-use crate::node::metrics::Metric;
+use crate::node::shared::subscriptions::Kind;
+use crate::node::telemetry::metrics::Metric;
 use crate::node::{Node, Phase};
 
 /// A section: its name as asked for, its title, whether INFO alone shows it, and what writes its lines.
@@ -172,7 +172,7 @@ fn persistence(lines: &mut Lines, context: &SessionCommand<'_>) {
 
 fn statistics(lines: &mut Lines, context: &SessionCommand<'_>) {
     let sum = |metric| context.node.metrics.sum_anew(metric);
-    let commands = crate::node::metrics::Family::ALL.iter().map(|family| sum(family.metric())).sum::<u64>();
+    let commands = crate::node::telemetry::metrics::Family::ALL.iter().map(|family| sum(family.metric())).sum::<u64>();
     lines.add("total_connections_received", sum(Metric::ConnectionsAccepted));
     lines.add("total_commands_processed", commands);
     let rates = context.node.metrics.rates.per_second();

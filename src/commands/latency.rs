@@ -1,4 +1,4 @@
-//! LATENCY HISTOGRAM, and INFO's statistics of commands, from what [`crate::node::latency`] counts.
+//! LATENCY HISTOGRAM, and INFO's statistics of commands, from what [`crate::node::telemetry::latency`] counts.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,7 +9,7 @@ use annulus_net::resp::{Protocol, writer};
 use super::Args;
 use super::session::SessionCommand;
 use super::table::{self, Command, Row};
-use crate::node::latency::{Latency, Total, errors};
+use crate::node::telemetry::latency::{Latency, Total, errors};
 
 /// Names of the served commands by number; the HELPs share one.
 static NAMES: LazyLock<BTreeMap<usize, &str>> = LazyLock::new(|| {

@@ -11,7 +11,7 @@ use super::session::SessionCommand;
 use super::table::{Command, Row};
 use super::{Args, glob};
 use crate::limits;
-use crate::node::audience::{Kind, Name};
+use crate::node::shared::subscriptions::{Kind, Name};
 
 /// What one client has subscribed to. A client without any subscription has none of these.
 #[derive(Debug, Default)]

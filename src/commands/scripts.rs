@@ -18,7 +18,7 @@ use super::data::parse_integer;
 use super::draft::Source;
 use super::table::{self, Command, Row, flag};
 use super::{Args, server, session};
-use crate::node::scripts::{Came, KnownScripts};
+use crate::node::shared::scripts::{Came, KnownScripts};
 
 /// Which argument of EVAL is its first key.
 pub const KEY_ARGUMENT: usize = 3;

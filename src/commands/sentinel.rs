@@ -19,8 +19,9 @@ use annulus_net::resp::{Protocol, writer};
 use super::Args;
 use super::session::SessionCommand;
 use super::table::Command;
-use crate::node::cluster_view::{ClusterView, MemberView};
-use crate::node::{Node, topology};
+use crate::node::Node;
+use crate::node::view::cluster_view::{ClusterView, MemberView};
+use crate::node::view::topology;
 
 /// The name that Redis' manual gives a master, and many programs ask for.
 const USUAL_NAME: &str = "mymaster";

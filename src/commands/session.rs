@@ -20,11 +20,11 @@ use super::{
 };
 use crate::config::RuntimeConfig;
 use crate::node::Node;
-use crate::node::audience::Kind;
-use crate::node::core_facts::CoreFacts;
-use crate::node::coverage::OwnCoverage;
-use crate::node::latency::Latency;
-use crate::node::operation::Wish;
+use crate::node::shared::admin_request::Wish;
+use crate::node::shared::subscriptions::Kind;
+use crate::node::telemetry::core_facts::CoreFacts;
+use crate::node::telemetry::latency::Latency;
+use crate::node::view::coverage::OwnCoverage;
 
 /// What a session command sees on the client's core.
 pub struct SessionCommand<'a> {

@@ -25,7 +25,7 @@ use super::{Durability, parse};
 pub struct ClusterConfig {
     /// Its name: 1 to 64 printable ASCII characters.
     pub name: String,
-    /// Holds one secret or two, see [`crate::node::secrets`].
+    /// Holds one secret or two, see [`crate::node::files::secrets`].
     pub secret_file: PathBuf,
     /// Other nodes, any of which tells of all.
     pub seeds: Vec<Seed>,

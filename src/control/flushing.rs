@@ -12,16 +12,16 @@
 
 use std::collections::VecDeque;
 
-use annulus_cluster::control_plane::flushall::{Flush, Going, Leading, above_all, by_birth, dead_to, question};
-use annulus_cluster::rebalance::replica_states::FLUSHES_SINCE_VERSION;
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::flushall::{Flush, Going, Leading, above_all, by_birth, dead_to, question};
 use annulus_cluster::control_plane::membership::{Entry, Stamp};
 use annulus_cluster::control_plane::node::{NodeEvent, Refusal};
+use annulus_cluster::rebalance::replica_states::FLUSHES_SINCE_VERSION;
 use annulus_object::Clock;
 
 use super::operations::Asker;
 use super::{Control, Host};
-use crate::node::operation::Fulfilled;
+use crate::node::shared::admin_request::Fulfilled;
 use crate::node_meta;
 
 /// So long all members together may take: many times what they need while they run, and less than clients wait.

@@ -62,8 +62,8 @@ impl Gathering {
 
 #[cfg(test)]
 mod tests {
-    use annulus_cluster::control_plane::control_message::{write_ask_holdings, write_holdings};
     use annulus_cluster::base::ids::NodeId;
+    use annulus_cluster::control_plane::control_message::{write_ask_holdings, write_holdings};
     use annulus_object::Clock;
 
     use super::*;

@@ -11,20 +11,20 @@ mod report;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::control_message::write_health;
 use annulus_cluster::control_plane::flushall::dead_to;
-use annulus_cluster::rebalance::replica_states::HEALTH_SINCE_VERSION;
-use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Role;
-use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::node::NodeEffect;
 use annulus_cluster::placement::route::Routes;
+use annulus_cluster::rebalance::replica_states::HEALTH_SINCE_VERSION;
 use annulus_object::Clock;
 
 use super::rollback::{Watermark, Watermarks};
 use super::{Control, Host};
 use crate::config::WhenCutOff;
-use crate::node::health::{Fault, Health};
+use crate::node::view::health::{Fault, Health};
 use report::{Condition, Report};
 
 /// Between two reports in a small cluster, and for each member of a large one: a node sends 100 a second at most.

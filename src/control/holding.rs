@@ -6,12 +6,12 @@
 //!
 //! Invariant: what may be lacking is stored here before `node.meta` forgets it.
 
-use annulus_cluster::rebalance::replica_states::{Clocks, Holdings};
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::Membership;
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::control_plane::membership::Membership;
 use annulus_cluster::control_plane::node::NodeEvent;
 use annulus_cluster::placement::ring::Ring;
+use annulus_cluster::rebalance::replica_states::{Clocks, Holdings};
 use annulus_object::{Actor, HybridClock};
 
 use super::{Control, Host};

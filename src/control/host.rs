@@ -6,15 +6,18 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use annulus_cluster::data_plane::event::Now;
-use annulus_cluster::rebalance::replica_states::Holdings;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Membership;
+use annulus_cluster::data_plane::event::Now;
+use annulus_cluster::rebalance::replica_states::Holdings;
 
 use super::names::{self, Answer, Names, Wanted};
 use crate::env::driver;
-use crate::node::holdings_file::{self, HoldingsError};
-use crate::node::{Node, Phase, http, members_file, watermarks_file};
+use crate::node::files::members_file;
+use crate::node::files::replica_states_file::{self, HoldingsError};
+use crate::node::files::watermarks_file;
+use crate::node::telemetry::http;
+use crate::node::{Node, Phase};
 use crate::peers::core_inbox::CoreEvent;
 
 /// The machine below a control plane. Only the file operations may block.
@@ -111,15 +114,15 @@ impl Host for SystemHost {
     }
 
     fn read_holdings(&mut self, own: NodeId, partitions: u16, copies: u8) -> Result<Option<Holdings>, HoldingsError> {
-        holdings_file::read(&self.node.config.data, own, partitions, copies)
+        replica_states_file::read(&self.node.config.data, own, partitions, copies)
     }
 
     fn set_holdings_aside(&mut self) {
-        holdings_file::set_aside(&self.node.config.data);
+        replica_states_file::set_aside(&self.node.config.data);
     }
 
     fn write_holdings(&mut self, encoded: &[u8]) -> io::Result<()> {
-        holdings_file::write(&self.node.config.data, encoded)
+        replica_states_file::write(&self.node.config.data, encoded)
     }
 
     fn read_watermarks(&mut self) -> Option<Vec<u8>> {

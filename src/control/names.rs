@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use annulus_cluster::base::ids::NodeId;
 
-use crate::node::control_inbox::ControlSender;
+use crate::node::shared::control_inbox::ControlSender;
 
 /// Questions that wait.
 const ASKED_MAX: usize = 64;
@@ -154,7 +154,7 @@ mod tests {
     fn names_are_resolved_in_the_wanted_family() {
         assert_eq!(resolve("127.0.0.1", 7, true), Ok("127.0.0.1:7".parse().unwrap()));
         assert_eq!(resolve("127.0.0.1", 7, false), Err("127.0.0.1 has no IPv6 address".to_owned()));
-        let (sender, inbox) = crate::node::control_inbox::channel().unwrap();
+        let (sender, inbox) = crate::node::shared::control_inbox::channel().unwrap();
         let mut names = Names::start(sender, true).unwrap();
         (0..2 * ASKED_MAX).for_each(|_| names.ask(Wanted::Seed(3), "localhost", 9));
         assert_eq!(names.pending, [Wanted::Seed(3)]);

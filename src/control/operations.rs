@@ -14,7 +14,7 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::node::{Heard, MapChange, NodeEvent, Refusal, Removal};
 
 use super::{Control, Host, plan};
-use crate::node::operation::{Fulfilled, Manner, Wish};
+use crate::node::shared::admin_request::{Fulfilled, Manner, Wish};
 use crate::peers::core_inbox::CoreEvent;
 
 /// Members say what their map is several times a second, each to a few others. A node that has begun is told everything as soon.

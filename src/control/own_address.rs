@@ -19,7 +19,7 @@ use annulus_cluster::control_plane::node::NodeEvent;
 use super::names::{self, LOOKUP_EVERY_US, Lookup, Wanted};
 use super::{Control, Host};
 use crate::config::Config;
-use crate::node::announced::announced;
+use crate::node::view::announced::announced;
 
 /// A member receives about two datagrams a second. After so long without one, its address is in doubt.
 const SILENCE_US: u64 = 3_000_000;

@@ -14,8 +14,8 @@ use annulus_object::{Clock, HybridClock};
 use siphasher::sip::SipHasher13;
 
 use super::{Control, Host};
-use crate::node::metrics::Metric;
-use crate::node::operation::Plan;
+use crate::node::shared::admin_request::Plan;
+use crate::node::telemetry::metrics::Metric;
 
 impl<H: Host> Control<H> {
     /// What these changes would mean. They may be made: see [`annulus_cluster::control_plane::node::ControlNode::may_change`].

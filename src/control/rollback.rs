@@ -127,7 +127,7 @@ impl Watermarks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::watermarks_file;
+    use crate::node::files::watermarks_file;
 
     fn running(since_ms: u64, seconds: u64, before: &Watermarks) -> Watermarks {
         let mut marks = before.clone();

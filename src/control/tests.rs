@@ -15,8 +15,9 @@ use annulus_object::{Actor, Clock};
 
 use super::{Fatal, ToControl};
 use crate::env::driver;
-use crate::node::operation::Fulfilled;
-use crate::node::{holdings_file, members_file};
+use crate::node::files::members_file;
+use crate::node::files::replica_states_file;
+use crate::node::shared::admin_request::Fulfilled;
 use crate::node_meta;
 use crate::peers::core_inbox::CoreEvent;
 use world::{Options, World};
@@ -337,7 +338,7 @@ fn who_has_lost_its_holdings_is_compared_again_as_a_new_actor() {
     for damage in [None, Some(&b"no holdings"[..])] {
         let before = world.meta(1).incarnation;
         world.stop(1);
-        let file = world.data(1).join(holdings_file::FILE_NAME);
+        let file = world.data(1).join(replica_states_file::FILE_NAME);
         match damage {
             None => std::fs::remove_file(&file).unwrap(),
             Some(bytes) => std::fs::write(&file, bytes).unwrap(),

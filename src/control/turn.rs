@@ -4,9 +4,9 @@
 
 use std::io::ErrorKind;
 
+use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::control_message::health_report;
 use annulus_cluster::control_plane::failure_detector::Twin;
-use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Announced;
 use annulus_cluster::control_plane::node::{NodeEffect, NodeEvent};
 use annulus_object::Actor;
@@ -14,8 +14,8 @@ use annulus_object::Actor;
 use super::names::Wanted;
 use super::operations::Asker;
 use super::{Control, Fatal, Host, ToControl};
-use crate::node::metrics::Metric;
-use crate::node::operation::Operation;
+use crate::node::shared::admin_request::Operation;
+use crate::node::telemetry::metrics::Metric;
 use crate::node_meta::{self, Loss};
 use crate::peers::core_inbox::CoreEvent;
 

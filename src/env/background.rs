@@ -15,7 +15,7 @@ use super::disk::RingDisk;
 use super::helper::Helper;
 use super::pulse::Gate;
 use crate::limits;
-use crate::node::snapshot::{self, Desk};
+use crate::node::files::snapshot::{self, Desk};
 
 /// Shares of the executor's time that background work has beside the turns' [`TURN_SHARES`].
 const BACKGROUND_SHARES: usize = 100;

@@ -16,7 +16,7 @@ use annulus_engine::AlignedBuffer;
 use rustix::fs::{OFlags, fcntl_setfl};
 
 use crate::limits;
-use crate::node::backup_mount::MountCall;
+use crate::node::files::backup_mount::MountCall;
 
 /// Runs a core's calls in the directory of a snapshot. Clones are the same.
 #[derive(Clone)]

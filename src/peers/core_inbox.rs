@@ -12,7 +12,7 @@ use annulus_cluster::control_plane::node::Refusal;
 use annulus_net::ring::Bell;
 use annulus_object::Actor;
 
-use crate::node::operation::Fulfilled;
+use crate::node::shared::admin_request::Fulfilled;
 
 /// What waits for a core at most; far more than a core takes in one turn.
 const INBOX_MAX: usize = 4096;

@@ -6,8 +6,8 @@
 
 use std::collections::VecDeque;
 
-use annulus_cluster::data_plane::event::{Event, StoreFailure};
 use annulus_cluster::base::ids::{Home, StoreToken};
+use annulus_cluster::data_plane::event::{Event, StoreFailure};
 use annulus_engine as engine;
 
 use super::waiting::Loading;

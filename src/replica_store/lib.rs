@@ -24,8 +24,8 @@ mod waiting;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use annulus_cluster::data_plane::event::{Key, Now, StoreFailure};
 use annulus_cluster::base::ids::{Home, PartitionId, StoreToken};
+use annulus_cluster::data_plane::event::{Key, Now, StoreFailure};
 use annulus_engine as engine;
 use annulus_engine::{
     Completion, Disk, Durability, Engine, Merge, MergeTicket, ObjectFound, ReadError, ReadPlan, Record, Refusal, Work,

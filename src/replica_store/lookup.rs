@@ -4,8 +4,8 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::base::ids::{Home, NodeId, PartitionId};
+use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_engine::{Disk, ObjectFound};
 use annulus_object::{Clock, Dot, ObjectView};

@@ -137,7 +137,9 @@ impl Bench {
             told.push(match ended {
                 Ended::Stored { token, result } => Told::Stored(token.0, result),
                 Ended::Loaded { token, hash, is_told, .. } => {
-                    let Some(annulus_cluster::data_plane::event::Event::Loaded { key, object, .. }) = event else { panic!() };
+                    let Some(annulus_cluster::data_plane::event::Event::Loaded { key, object, .. }) = event else {
+                        panic!()
+                    };
                     let decode = |bytes: &[u8]| if bytes.is_empty() { Object::default() } else { decoded(bytes) };
                     assert_eq!(object.is_some(), is_told);
                     Told::Loaded(token.0, key.to_vec(), hash, object.map(decode))

@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use annulus_cluster::data_plane::event::{Key, Now};
 use annulus_cluster::base::ids::{Home, NodeId, StoreToken};
+use annulus_cluster::data_plane::event::{Key, Now};
 use annulus_engine::{Commit, MergeTicket, ReadPlan, Record};
 use annulus_object::{Clock, Database, ObjectView};
 

@@ -24,7 +24,7 @@ use super::execution::request::Reply;
 use crate::commands::client_state::{ClientState, Listed};
 use crate::config::OutputLimit;
 use crate::limits;
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
 use replies::Says;
 use session::{Blocked, Requester, Session};
 use sessions::Sessions;

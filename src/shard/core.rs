@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
-use annulus_cluster::data_plane::event::Now as ProtocolNow;
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::data_plane::event::Now as ProtocolNow;
 use annulus_net::ring::ConnectionId;
 
 use crate::commands::Args;
@@ -16,14 +16,14 @@ use crate::commands::table::{self, Command, Group, Row};
 use crate::commands::transactions::Budget;
 use crate::config::{Config, LogLevel, QuorumConfig, RuntimeConfig, WhenCutOff};
 use crate::node::Node;
-use crate::node::cluster_view::ClusterView;
-use crate::node::control_inbox::ToControl;
 use crate::node::core_map::CoreMap;
-use crate::node::coverage::OwnCoverage;
-use crate::node::latency::{COMMANDS_MAX, Latency};
-use crate::node::metrics::{CoreCounts, Family};
-use crate::node::operation::Operation;
-use crate::node::snapshot::Task;
+use crate::node::files::snapshot::Task;
+use crate::node::shared::admin_request::Operation;
+use crate::node::shared::control_inbox::ToControl;
+use crate::node::telemetry::latency::{COMMANDS_MAX, Latency};
+use crate::node::telemetry::metrics::{CoreCounts, Family};
+use crate::node::view::cluster_view::ClusterView;
+use crate::node::view::coverage::OwnCoverage;
 use crate::peers::DialRequest;
 use crate::shard::listeners::Listeners;
 

@@ -8,9 +8,9 @@ use super::{Shard, figures};
 use crate::commands::data::Outcome;
 use crate::commands::session::{self, CorePart};
 use crate::commands::table::Command;
-use crate::node::core_facts::CoreFacts;
-use crate::node::logging::panics;
-use crate::node::snapshot::parse_directory;
+use crate::node::files::snapshot::parse_directory;
+use crate::node::telemetry::core_facts::CoreFacts;
+use crate::node::telemetry::logging::panics;
 
 /// Whether a command shows a core's part in the cluster.
 fn tells_facts(command: Command) -> bool {

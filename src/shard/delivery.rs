@@ -14,7 +14,7 @@ use super::execution::request::{Reply, ReplyTo, Request};
 use super::routing::flow_control;
 use super::routing::mesh::RequestFlags;
 use crate::commands::messages::Message;
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
 
 /// How long a probe is held before its sender is told to ask again. Far below the time after which the sender stops waiting.
 const PROBE_HOLD: Duration = Duration::from_millis(250);

@@ -40,7 +40,7 @@ use annulus_replica_store::ReplicaStore;
 use super::core::{Core, Now};
 use super::slab::Slab;
 use crate::limits;
-use crate::node::core_facts::{CoreFacts, LinkFact};
+use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use key_queue::KeyQueues;

@@ -6,8 +6,8 @@ use annulus_engine::{Disk, DiskLevel};
 use super::core::Core;
 use super::execution::Execution;
 use super::links::Links;
-use crate::node::health::CoreCondition;
-use crate::node::metrics::{Metric, replication};
+use crate::node::telemetry::metrics::{Metric, replication};
+use crate::node::view::health::CoreCondition;
 
 /// Lets everybody see this core's figures.
 pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links) {

@@ -6,8 +6,8 @@ use annulus_engine::Disk;
 use super::{Shard, figures};
 use crate::limits;
 use crate::node::Phase;
-use crate::node::control_inbox::ControlSender;
-use crate::node::metrics::Metric;
+use crate::node::shared::control_inbox::ControlSender;
+use crate::node::telemetry::metrics::Metric;
 
 /// How far a core's orderly end has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

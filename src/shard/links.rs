@@ -9,7 +9,7 @@ use annulus_cluster::data_plane::message::{may_wait, partition_of};
 
 use super::core::Core;
 use crate::limits;
-use crate::node::core_facts::{Direction, LinkFact, LinkTotals};
+use crate::node::telemetry::core_facts::{Direction, LinkFact, LinkTotals};
 use crate::peers::core_inbox::PeerCore;
 use crate::peers::limits::PeersLimits;
 use crate::peers::{Channel, LinkState, LinkStatus, Peers, Unsent};

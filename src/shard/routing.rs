@@ -36,7 +36,7 @@ use super::slab::Slab;
 use crate::commands::Args;
 use crate::commands::consistency::Asker;
 use crate::limits;
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
 use emptying::Emptying;
 use gather::Gather;
 use mesh::{Mesh, RequestFlags};

@@ -4,8 +4,8 @@
 //!
 //! Invariant: a wrong guess changes nothing but caches, and messages keep their order.
 
-use annulus_cluster::data_plane::event::Event;
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::data_plane::event::Event;
 use annulus_cluster::data_plane::message::Unverified;
 use annulus_engine::{Disk, Key, Need};
 use smallvec::SmallVec;

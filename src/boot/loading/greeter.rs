@@ -13,7 +13,7 @@ use crate::commands::table::{self, Command, flag};
 use crate::config::Config;
 use crate::node::Node;
 use crate::node::core_map::CoreMap;
-use crate::node::metrics::NodeMetrics;
+use crate::node::telemetry::metrics::NodeMetrics;
 
 /// See the module.
 pub(in crate::boot) struct Greeter {

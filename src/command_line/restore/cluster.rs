@@ -10,8 +10,9 @@ use annulus_cluster::control_plane::membership::Membership;
 
 use super::source::Source;
 use super::{RestoreError, at, copy, target};
-use crate::node::secrets::name_hash;
-use crate::node::{holdings_file, members_file};
+use crate::node::files::members_file;
+use crate::node::files::replica_states_file;
+use crate::node::files::secrets::name_hash;
 use crate::node_meta::{Loss, NodeMeta};
 
 /// What a snapshot's node becomes.
@@ -49,9 +50,9 @@ impl Member {
     pub(super) fn write(&self, source: &Source, data: &Path) -> Result<(), RestoreError> {
         let Some(map) = &self.map else { return Ok(()) };
         members_file::write(data, map).map_err(at(data))?;
-        let holdings = source.root.join(holdings_file::FILE_NAME);
+        let holdings = source.root.join(replica_states_file::FILE_NAME);
         match std::fs::metadata(&holdings) {
-            Ok(found) => copy(&holdings, &data.join(holdings_file::FILE_NAME), found.len(), found.len()),
+            Ok(found) => copy(&holdings, &data.join(replica_states_file::FILE_NAME), found.len(), found.len()),
             // The node bootstraps then.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(at(&holdings)(error)),

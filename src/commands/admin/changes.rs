@@ -16,8 +16,8 @@ use crate::commands::Args;
 use crate::commands::data::parse_integer;
 use crate::commands::session::{Answer, SessionCommand};
 use crate::commands::table::Command;
-use crate::node::cluster_view::{ClusterView, MemberView, SharedView};
-use crate::node::operation::{Manner, Plan, Wish};
+use crate::node::shared::admin_request::{Manner, Plan, Wish};
+use crate::node::view::cluster_view::{ClusterView, MemberView, SharedView};
 
 /// The most changes of one command: every member once, and some again.
 const CHANGES_MAX: usize = 2048;
@@ -251,7 +251,7 @@ fn to_apply(view: &ClusterView, plan: &Plan) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::cluster_view::example;
+    use crate::node::view::cluster_view::example;
 
     #[test]
     fn nodes_are_found_by_id_and_by_every_address() {

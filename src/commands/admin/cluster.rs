@@ -7,17 +7,17 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use annulus_cluster::anti_entropy::pair_status::PairFact;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Announced, Endpoint, Role};
-use annulus_cluster::anti_entropy::pair_status::PairFact;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 
 use super::Fields;
 use crate::commands::session::{CorePart, SessionCommand};
-use crate::node::cluster_view::{ClusterView, MemberView};
-use crate::node::core_facts::HintFact;
+use crate::node::telemetry::core_facts::HintFact;
+use crate::node::view::cluster_view::{ClusterView, MemberView};
 
 /// What a node has of the partitions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -221,7 +221,7 @@ fn write_pairs(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::cluster_view::example;
+    use crate::node::view::cluster_view::example;
 
     fn text(out: Vec<u8>) -> String {
         String::from_utf8(out).unwrap().replace("\r\n", "|")

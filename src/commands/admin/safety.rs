@@ -10,8 +10,8 @@ use annulus_cluster::rebalance::safety::Safety;
 use super::Fields;
 use super::changes::name_of;
 use crate::commands::session::SessionCommand;
-use crate::node::cluster_view::{ClusterView, MemberView};
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
+use crate::node::view::cluster_view::{ClusterView, MemberView};
 
 /// Nodes that a sentence names.
 const NAMES_MAX: usize = 4;
@@ -276,8 +276,8 @@ mod tests {
     use annulus_cluster::control_plane::node::Brake;
 
     use super::*;
-    use crate::node::cluster_view::{Progress, example};
-    use crate::node::health::Fault;
+    use crate::node::view::cluster_view::{Progress, example};
+    use crate::node::view::health::Fault;
 
     fn view(nodes: u8, down: &[u8]) -> ClusterView {
         let member = |number| example::member(number, 1, Role::Active, !down.contains(&number));
@@ -320,7 +320,8 @@ mod tests {
         view.members[1].role = Role::Leaving;
         for (draining, is_doubted) in [(1, true), (0, false)] {
             let announced = view.members[1].announced.as_mut().unwrap();
-            announced.holdings = annulus_cluster::control_plane::membership::Holdings { draining, ..Default::default() };
+            announced.holdings =
+                annulus_cluster::control_plane::membership::Holdings { draining, ..Default::default() };
             assert_eq!(view.doubted_member().is_some(), is_doubted);
         }
     }

@@ -5,7 +5,7 @@
 //! more than 23 bytes is no command.
 
 use super::{Command, ROWS, Row, Service};
-use crate::node::latency::COMMANDS_MAX;
+use crate::node::telemetry::latency::COMMANDS_MAX;
 
 /// Twice as many as there are commands, so that most names are found at the first probe.
 const SLOTS: usize = 512;

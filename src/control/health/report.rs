@@ -16,7 +16,7 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_object::Clock;
 
 use crate::control::rollback::Watermark;
-use crate::node::health::Fault;
+use crate::node::view::health::Fault;
 
 const WANTS_REPLY: u8 = 1;
 const FAULTS: [(u8, Fault); 3] = [(2, Fault::CoreHangs), (4, Fault::RefusesWrites), (8, Fault::Damaged)];

@@ -19,14 +19,14 @@ use annulus_object::{Actor, Clock};
 use crate::config::{Config, Environment, Raw, Sources};
 use crate::control::{self, ControlSetup, ControlThread, Fatal};
 use crate::node::Node;
-use crate::node::control_counts::ControlCounts;
-use crate::node::control_inbox::ToControl;
 use crate::node::core_map::CoreMap;
-use crate::node::flushes::CoreFlush;
-use crate::node::members_file;
-use crate::node::metrics::NodeMetrics;
-use crate::node::operation::{Fulfilled, Manner, Operation, Wish};
-use crate::node::secrets::ClusterSecrets;
+use crate::node::files::members_file;
+use crate::node::files::secrets::ClusterSecrets;
+use crate::node::shared::admin_request::{Fulfilled, Manner, Operation, Wish};
+use crate::node::shared::control_inbox::ToControl;
+use crate::node::shared::flushes::CoreFlush;
+use crate::node::telemetry::control_counts::ControlCounts;
+use crate::node::telemetry::metrics::NodeMetrics;
 use crate::node_meta::{self, MetaFile, NodeMeta, SharedMeta};
 use crate::peers::core_inbox::{CoreEvent, CoreInbox};
 
@@ -152,7 +152,7 @@ impl World {
         std::fs::create_dir_all(&config.data).unwrap();
         let (mut file, mut meta, founded) = MetaFile::open_or_found(&config.data, || {
             let mut meta = NodeMeta::found(1, config.partitions)?;
-            meta.cluster.name_hash = crate::node::secrets::name_hash("c");
+            meta.cluster.name_hash = crate::node::files::secrets::name_hash("c");
             Ok(meta)
         })
         .unwrap();
@@ -166,7 +166,7 @@ impl World {
         let (listen, metrics) = (config.listen, NodeMetrics::new(1));
         let mut node =
             Node::new(config, identity, "0".repeat(40), CoreMap::new(meta.partitions, 1), listen, 1, metrics);
-        let (sender, inbox) = crate::node::control_inbox::channel().unwrap();
+        let (sender, inbox) = crate::node::shared::control_inbox::channel().unwrap();
         node.control = Some(sender.clone());
         let mut ring: Ring<std::convert::Infallible> = Ring::new(&RingLimits::PRODUCTION).unwrap();
         let (core, of_core) = CoreInbox::new(ring.bell().unwrap());

@@ -19,7 +19,7 @@ use std::{fs, io};
 
 use annulus_cluster::control_plane::membership::{MapError, Membership, UnverifiedMembership};
 
-use crate::node::whole_file::{self, Kind, WholeFileError};
+use crate::node::files::atomic_file::{self, Kind, WholeFileError};
 
 const KIND: Kind = Kind {
     name: "members",
@@ -66,7 +66,7 @@ pub enum MembersError {
 
 /// The map in `directory`; `None` where none was stored.
 pub fn read(directory: &Path) -> Result<Option<Membership>, MembersError> {
-    let Some(map) = whole_file::read(directory, &KIND)? else { return Ok(None) };
+    let Some(map) = atomic_file::read(directory, &KIND)? else { return Ok(None) };
     let path = directory.join(FILE_NAME);
     UnverifiedMembership::new(&map).check().map(Some).map_err(|error| MembersError::NoMap { path, error })
 }
@@ -75,7 +75,7 @@ pub fn read(directory: &Path) -> Result<Option<Membership>, MembersError> {
 pub fn write(directory: &Path, map: &Membership) -> io::Result<()> {
     let mut bytes = Vec::new();
     map.encode(&mut bytes);
-    whole_file::write(directory, &KIND, &bytes)
+    atomic_file::write(directory, &KIND, &bytes)
 }
 
 impl From<WholeFileError> for MembersError {
@@ -100,7 +100,7 @@ mod tests {
     use annulus_object::Clock;
 
     use super::*;
-    use crate::node::whole_file::{CRC_END, Header};
+    use crate::node::files::atomic_file::{CRC_END, Header};
 
     fn map(nodes: u64) -> Membership {
         let mut map = Membership::default();

@@ -17,10 +17,10 @@
 use std::path::Path;
 use std::{fs, io};
 
-use annulus_cluster::rebalance::replica_states::{BadHoldings, Holdings};
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::rebalance::replica_states::{BadHoldings, Holdings};
 
-use crate::node::whole_file::{self, Kind, WholeFileError};
+use crate::node::files::atomic_file::{self, Kind, WholeFileError};
 
 const KIND: Kind = Kind {
     name: "holdings",
@@ -46,18 +46,18 @@ pub const FILE_NAME: &str = KIND.name;
 
 /// What is stored in `directory`; `None` where nothing is.
 pub fn read(directory: &Path, own: NodeId, partitions: u16, wanted: u8) -> Result<Option<Holdings>, HoldingsError> {
-    let Some(bytes) = whole_file::read(directory, &KIND)? else { return Ok(None) };
+    let Some(bytes) = atomic_file::read(directory, &KIND)? else { return Ok(None) };
     Ok(Some(Holdings::decode(own, partitions, wanted, &bytes)?))
 }
 
 /// The same without decoding.
 pub(crate) fn read_encoded(directory: &Path) -> Result<Option<Vec<u8>>, WholeFileError> {
-    whole_file::read(directory, &KIND)
+    atomic_file::read(directory, &KIND)
 }
 
 /// Replaces the file in `directory`; it is on stable storage when this returns.
 pub fn write(directory: &Path, encoded: &[u8]) -> io::Result<()> {
-    whole_file::write(directory, &KIND, encoded)
+    atomic_file::write(directory, &KIND, encoded)
 }
 
 /// Takes a file that cannot be used out of the way, and keeps it for whoever wants to look at it.
@@ -74,7 +74,7 @@ mod tests {
     /// Of node 1 of four, with 16 partitions: it has given the first up in its incarnation 7, and has all of the others.
     #[test]
     fn format_1_is_read() {
-        let stored = include_bytes!("../../tests/fixtures/holdings-1");
+        let stored = include_bytes!("../../../tests/fixtures/holdings-1");
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join(FILE_NAME), stored).unwrap();
         let holdings = read(directory.path(), NodeId::new(1), 16, 3).unwrap().unwrap();

@@ -19,8 +19,10 @@ use std::sync::{Arc, Mutex};
 use annulus_engine::SnapshotReport;
 use annulus_engine::snapshot::manifest_name;
 
-use crate::node::backup_mount::on_mount;
-use crate::node::{Node, holdings_file, members_file};
+use crate::node::Node;
+use crate::node::files::backup_mount::on_mount;
+use crate::node::files::members_file;
+use crate::node::files::replica_states_file;
 use crate::node_meta::{self, MetaFile, NodeMeta};
 
 /// How a core's part ended.
@@ -97,7 +99,7 @@ impl Desk {
     }
 
     fn stored_holdings(&self) -> Option<Vec<u8>> {
-        holdings_file::read_encoded(&self.node.config.data).ok()?
+        replica_states_file::read_encoded(&self.node.config.data).ok()?
     }
 
     /// Adds the members, the replica states and `node.meta`. States that have changed since `holdings_before` may describe
@@ -112,7 +114,7 @@ impl Desk {
                 members_file::write(directory, &map).map_err(|error| error.to_string())?;
             }
             if let Some(holdings) = holdings {
-                holdings_file::write(directory, &holdings).map_err(|error| error.to_string())?;
+                replica_states_file::write(directory, &holdings).map_err(|error| error.to_string())?;
             }
             node_meta::write_new(directory, &meta).map_err(|error| error.to_string())
         })

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
-use super::control_inbox::ControlSender;
-use super::whole_file::{self, Kind, WholeFileError};
+use super::atomic_file::{self, Kind, WholeFileError};
+use crate::node::shared::control_inbox::ControlSender;
 
 const KIND: Kind = Kind { name: "watermarks", magic: *b"ANNLWMK\0", version: 1, bytes_max: 1 << 20 };
 
 /// The content of the file in `directory`; `None` where there is none.
 pub(crate) fn read(directory: &Path) -> Result<Option<Vec<u8>>, WholeFileError> {
-    whole_file::read(directory, &KIND)
+    atomic_file::read(directory, &KIND)
 }
 
 /// Replaces the file, one write at a time. Dropping it waits for the write under way.
@@ -31,7 +31,7 @@ impl Writer {
         let thread = std::thread::Builder::new().name("watermarks".to_owned()).spawn(move || {
             for content in to_write {
                 // The control plane takes each result before it asks again.
-                let _ = written.try_send(whole_file::write(&directory, &KIND, &content));
+                let _ = written.try_send(atomic_file::write(&directory, &KIND, &content));
                 control.ring();
             }
         })?;

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
-use annulus_cluster::rebalance::replica_states::Finding;
 use annulus_cluster::base::ids::{Fingerprint, NodeId, PartitionId};
 use annulus_cluster::control_plane::reachability::Outcome;
+use annulus_cluster::rebalance::replica_states::Finding;
 use rustix::event::{EventfdFlags, eventfd};
 
-use super::control_counts::{ControlCounts, ControlStatus};
-use super::operation::Operation;
+use super::admin_request::Operation;
+use crate::node::telemetry::control_counts::{ControlCounts, ControlStatus};
 
 /// What waits for the control plane at most.
 const INBOX_MAX: usize = 4096;

@@ -5,14 +5,14 @@
 //!
 //! Invariant: facts are what is, not what was asked for; telling them changes nothing.
 
-use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::anti_entropy::pair_status::PairFact;
-use annulus_cluster::shard::Shard;
+use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::data_plane::store::Store;
+use annulus_cluster::shard::Shard;
 use annulus_engine::Disk;
 use annulus_replica_store::ReplicaStore;
 
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
 use crate::peers::core_inbox::PeerCore;
 
 /// Hints of a target that are looked at to find the oldest: they lie in the order of hashes, not of time.

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 
 use crate::node::Phase;
-use crate::node::metrics::{self, Metric, NodeMetrics};
+use crate::node::telemetry::metrics::{self, Metric, NodeMetrics};
 
 /// Connections served at once; further ones are answered 503 and closed.
 pub const CONNECTIONS_MAX: usize = 16;

@@ -15,19 +15,19 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use annulus_cluster::control_plane::flushall::{dead_to, question};
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::flushall::{dead_to, question};
 use annulus_cluster::control_plane::membership::{Announced, Entry, Membership, Role, Stamp, Weight, Zone};
 use annulus_cluster::control_plane::node::Brake;
+use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::placement::ring::Ring;
 use annulus_cluster::placement::route::Routes;
-use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::rebalance::safety::Safety;
 use annulus_object::Clock;
 
 use crate::config::Config;
-use crate::node::announced::announced;
-use crate::node::health::Health;
+use crate::node::view::announced::announced;
+use crate::node::view::health::Health;
 
 /// One node of the map.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -22,8 +22,8 @@ use annulus_cluster::placement::route::Routes;
 
 use crate::config::Announce;
 use crate::limits;
-use crate::node::cluster_view::{ClusterView, MemberView};
 use crate::node::core_map::CoreMap;
+use crate::node::view::cluster_view::{ClusterView, MemberView};
 use crate::peers::core_inbox::PeerCore;
 
 /// Bits of a cursor that name the partition.

@@ -3,7 +3,7 @@
 //! Invariant: what is in force is at least 1 and at most the number of copies; who answers does not matter to it.
 
 use crate::config::QuorumConfig;
-use crate::node::cluster_view::ClusterView;
+use crate::node::view::cluster_view::ClusterView;
 
 /// Numbers of copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ mod tests {
     use annulus_cluster::control_plane::membership::Role;
 
     use super::*;
-    use crate::node::cluster_view::example;
+    use crate::node::view::cluster_view::example;
 
     #[test]
     fn capped_by_members_never_by_who_is_up() {

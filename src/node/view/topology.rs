@@ -32,11 +32,11 @@ use siphasher::sip::SipHasher13;
 use smallvec::SmallVec;
 
 use crate::config::Announce;
-use crate::node::cluster_view::{ClusterView, MemberView};
 use crate::node::core_map::CoreMap;
-use crate::node::coverage::{self, reachable};
-use crate::node::quorums::Quorums;
 use crate::node::slot::SLOTS;
+use crate::node::view::cluster_view::{ClusterView, MemberView};
+use crate::node::view::coverage::{self, reachable};
+use crate::node::view::quorums::Quorums;
 use crate::node::{Node, PEERS_PORT_OFFSET};
 
 pub use advice::{advice, base_port, endpoint, host_reached, is_owner};

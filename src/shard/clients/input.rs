@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use super::session::{Blocked, Requester};
 use crate::commands::table::{self, Command};
 use crate::commands::transactions;
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
 use crate::shard::routing::dispatch::{Dispatch, Known};

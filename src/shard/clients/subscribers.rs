@@ -9,9 +9,9 @@ use super::{Clients, output_limit};
 use crate::commands::messages::Message;
 use crate::commands::sentinel;
 use crate::limits;
-use crate::node::audience::Kind;
-use crate::node::cluster_view::MemberView;
-use crate::node::metrics::Metric;
+use crate::node::shared::subscriptions::Kind;
+use crate::node::telemetry::metrics::Metric;
+use crate::node::view::cluster_view::MemberView;
 use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
 

@@ -21,7 +21,7 @@ use crate::commands::draft::{Change, Source, Unloaded};
 use crate::commands::failures;
 use crate::commands::table::{Access, Command, Route};
 use crate::limits;
-use crate::node::logging::panics;
+use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
 
 /// Why a command cannot start now. Nothing has happened.

@@ -6,8 +6,8 @@
 
 use std::borrow::Cow;
 
-use annulus_cluster::control_plane::flushall::is_by_birth;
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::control_plane::flushall::is_by_birth;
 use annulus_object::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, shown};
 
 use crate::commands::Args;

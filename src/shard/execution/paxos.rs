@@ -17,10 +17,10 @@
 
 use std::collections::VecDeque;
 
-use annulus_cluster::data_plane::effect::{Failure, Reach};
-use annulus_cluster::data_plane::event::{Event, Get, Put};
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::effect::{Failure, Reach};
+use annulus_cluster::data_plane::event::{Event, Get, Put};
 use annulus_cluster::paxos::acceptor::{can_prepare, read_reaches_acceptors};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;

@@ -8,10 +8,10 @@
 //!
 //! Invariant: a read that lacks its connection's last write ends with an error, not with an older value.
 
-use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
-use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::limits::carrying_us;
+use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
+use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::{Dot, Write};
@@ -30,7 +30,7 @@ use crate::commands::draft::Change;
 use crate::commands::dynamo::{self, Circumstances, Parsed, Wanted};
 use crate::commands::table::Row;
 use crate::limits;
-use crate::node::logging::panics;
+use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
 use crate::shard::slab::Slab;
 

@@ -10,10 +10,10 @@
 //! sleeps.
 
 use annulus_cluster::base::counters::Counters;
-use annulus_cluster::data_plane::effect::{Effect, Effects};
-use annulus_cluster::data_plane::event::{Event, Key, Now};
 use annulus_cluster::base::ids::{Home, NodeId, Session};
 use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::effect::{Effect, Effects};
+use annulus_cluster::data_plane::event::{Event, Key, Now};
 use annulus_cluster::shard::{Shard, Start};
 use annulus_engine::Disk;
 use annulus_object::Actor;
@@ -23,8 +23,8 @@ use super::{Answers, Execution};
 use crate::config::WhenCutOff;
 use crate::limits;
 use crate::node::Node;
-use crate::node::control_inbox::ToControl;
 use crate::node::core_map::CoreMap;
+use crate::node::shared::control_inbox::ToControl;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;

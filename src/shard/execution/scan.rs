@@ -22,8 +22,8 @@ use crate::commands::data::parse_integer;
 use crate::commands::table::{Command, Row};
 use crate::commands::{glob, scan_options};
 use crate::limits;
-use crate::node::coverage::{CursorForm, Position};
 use crate::node::slot;
+use crate::node::view::coverage::{CursorForm, Position};
 use crate::shard::core::Core;
 use crate::shard::slab::Slab;
 

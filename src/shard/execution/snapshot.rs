@@ -10,8 +10,8 @@ use annulus_net::resp::{Protocol, writer};
 use super::request::{Reply, ReplyTo};
 use super::{Answers, Execution};
 use crate::commands::admin;
-use crate::node::metrics::Metric;
-use crate::node::snapshot::{self, Done, PartResult, Task};
+use crate::node::files::snapshot::{self, Done, PartResult, Task};
+use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
 /// A part that is being made.

@@ -17,10 +17,11 @@ use crate::commands::table::{self, Command, Gather as GatherKind, Route, Row, Se
 use crate::commands::{Args, dynamo, messages, scripts, transactions};
 use crate::config::QuorumConfig;
 use crate::limits;
-use crate::node::coverage::{CursorForm, Extent, Position};
-use crate::node::metrics::Metric;
-use crate::node::operation::{Manner, NotDone, Operation, Wish};
-use crate::node::{slot, topology};
+use crate::node::shared::admin_request::{Manner, NotDone, Operation, Wish};
+use crate::node::slot;
+use crate::node::telemetry::metrics::Metric;
+use crate::node::view::coverage::{CursorForm, Extent, Position};
+use crate::node::view::topology;
 use crate::shard::clients::promises::Promise;
 use crate::shard::clients::replies::Says;
 use crate::shard::clients::session::Requester;

@@ -30,7 +30,7 @@ use crate::commands::Args;
 use crate::commands::consistency::{Asker, Consistency};
 use crate::commands::table::{self, Command, Gather as GatherKind, Row};
 use crate::limits::MESSAGES_WINDOW_BYTES;
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyTo, Request};

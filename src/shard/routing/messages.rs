@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use annulus_cluster::rebalance::replica_states::MESSAGES_SINCE_VERSION;
 use annulus_cluster::control_plane::membership::Role;
+use annulus_cluster::rebalance::replica_states::MESSAGES_SINCE_VERSION;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use smallvec::SmallVec;
@@ -25,10 +25,10 @@ use super::{flow_control, remote};
 use crate::commands::Args;
 use crate::commands::messages::{self, write_confirmation};
 use crate::commands::table::{Command, Gather, Row};
-use crate::node::audience::Kind;
-use crate::node::cluster_view::MemberView;
-use crate::node::coverage::Extent;
+use crate::node::shared::subscriptions::Kind;
 use crate::node::slot;
+use crate::node::view::cluster_view::MemberView;
+use crate::node::view::coverage::Extent;
 use crate::peers::core_inbox::PeerCore;
 
 /// A number that is this far from the last one belongs to another life of the sender: each begins with a random one.
@@ -159,7 +159,7 @@ mod tests {
     use annulus_cluster::base::ids::NodeId;
 
     use super::*;
-    use crate::node::cluster_view::example::member;
+    use crate::node::view::cluster_view::example::member;
 
     #[test]
     fn only_members_that_know_messages_are_sent_any() {

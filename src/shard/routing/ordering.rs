@@ -24,7 +24,7 @@ use crate::commands::Args;
 use crate::commands::client_state::ClientState;
 use crate::commands::table::{self, Access, Command, Route, Row, flag};
 use crate::config::runtime::CommandOrder;
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
 use crate::shard::clients::session::{Barriers, Blocked, Requester};
 
 /// The properties of a command that decide what it waits for.

@@ -19,7 +19,7 @@ use annulus_net::resp::reader::{array_items, read_bulk, read_integer, reply_end}
 use annulus_net::resp::writer;
 
 use crate::commands::Args;
-use crate::node::coverage::{CursorForm, Position};
+use crate::node::view::coverage::{CursorForm, Position};
 use crate::shard::routing::mesh::RequestFlags;
 
 pub use crate::shard::execution::scan::{step_end, step_until};

@@ -6,8 +6,8 @@ use annulus_cluster::control_plane::node::{MapChange, Refusal};
 
 use super::*;
 use crate::limits;
-use crate::node::cluster_view::example;
-use crate::node::operation::{Fulfilled, Manner, NotDone, Operation};
+use crate::node::shared::admin_request::{Fulfilled, Manner, NotDone, Operation};
+use crate::node::view::cluster_view::example;
 
 const OWN: u8 = 77;
 

@@ -7,7 +7,7 @@ use annulus_object::Database;
 
 use super::nodes::{Fleet, node_id};
 use super::*;
-use crate::node::operation::{Fulfilled, Manner};
+use crate::node::shared::admin_request::{Fulfilled, Manner};
 
 /// The keys that KEYS has told, ascending.
 fn keys(reply: &str) -> Vec<String> {

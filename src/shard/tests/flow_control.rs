@@ -3,7 +3,7 @@
 use super::nodes::Fleet;
 use super::*;
 use crate::limits::{MESSAGES_WINDOW_BYTES, SUBSCRIBER_BACKLOG_BYTES};
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
 
 /// A node and one of its clients.
 type At = (usize, usize);

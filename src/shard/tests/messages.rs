@@ -3,8 +3,8 @@
 use super::nodes::Fleet;
 use super::*;
 use crate::limits;
-use crate::node::audience::Kind;
-use crate::node::metrics::Metric;
+use crate::node::shared::subscriptions::Kind;
+use crate::node::telemetry::metrics::Metric;
 
 /// A message as a subscriber gets it.
 fn message(begin: char, parts: &[&str]) -> String {

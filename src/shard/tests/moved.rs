@@ -4,8 +4,8 @@ use annulus_cluster::placement::route::Routes;
 
 use super::bulk;
 use super::nodes::{Fleet, node_id};
-use crate::node::coverage;
 use crate::node::slot;
+use crate::node::view::coverage;
 
 /// Some key of which a node is an owner, or is not; its slot, and where CLUSTER SLOTS sends clients for it.
 fn key(fleet: &Fleet, node: usize, is_owned: bool) -> (String, u16, String) {

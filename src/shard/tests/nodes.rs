@@ -5,21 +5,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use annulus_cluster::data_plane::event::Event;
-use annulus_cluster::rebalance::replica_states::DATABASES_SINCE_VERSION;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Membership, Role};
+use annulus_cluster::control_plane::route_table::RouteTable;
+use annulus_cluster::data_plane::event::Event;
 use annulus_cluster::data_plane::message::{Header, Message};
 use annulus_cluster::placement::ring::Ring;
-use annulus_cluster::control_plane::route_table::RouteTable;
+use annulus_cluster::rebalance::replica_states::DATABASES_SINCE_VERSION;
 use annulus_engine::disk::memory::MemoryDisk;
 use annulus_object::{Actor, Clock, Context, Dot, Object, Sibling};
 
 use super::{Cluster, LinkEnd, bulk, limits};
 use crate::config::{Announce, Config, Environment, Sources, WhenCutOff};
-use crate::node::announced::announced;
-use crate::node::cluster_view::ClusterView;
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
+use crate::node::view::announced::announced;
+use crate::node::view::cluster_view::ClusterView;
 use crate::peers::core_inbox::{Connected, CoreEvent, PeerCore};
 use crate::shard::Shard;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::limits;
-use crate::node::metrics::Metric;
+use crate::node::telemetry::metrics::Metric;
 
 /// Every key that SCAN finds, from the first cursor to the end.
 fn scan(cluster: &mut Cluster, client: usize, options: &str) -> BTreeSet<String> {

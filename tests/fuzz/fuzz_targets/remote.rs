@@ -4,7 +4,7 @@
 #![no_main]
 
 use annulus::commands::table::{Command, Gather as Kind};
-use annulus::node::coverage::{CursorForm, Position};
+use annulus::node::view::coverage::{CursorForm, Position};
 use annulus::shard::execution::request::ReplyTo;
 use annulus::shard::routing::gather::Gather;
 use annulus::shard::routing::mesh::RequestFlags;

@@ -5,7 +5,7 @@ use annulus::commands::table::{self, flag};
 use annulus::config::runtime::parameters::is_hot;
 use annulus::config::{self, Config, Environment, Sources};
 use annulus::manual::PAGES;
-use annulus::node::metrics::{self, METRICS, Metric, NodeMetrics};
+use annulus::node::telemetry::metrics::{self, METRICS, Metric, NodeMetrics};
 use support::directory::files_below;
 
 use super::{documents, read, root, shown};

@@ -21,8 +21,8 @@ pub mod strict_reads;
 #[cfg(test)]
 mod tests;
 
-use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::base::ids::Home;
+use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::data_plane::store::Versions;
 use annulus_object::{Context, Dot, Object};
 

@@ -20,8 +20,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use annulus_cluster::data_plane::event::{Key, Now};
 use annulus_cluster::base::ids::{Home, NodeId, PartitionId, StoreToken};
+use annulus_cluster::data_plane::event::{Key, Now};
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_engine::disk::memory::MemoryDisk;
 use annulus_engine::{Event, ObjectFound, OperationId, ReadPlan, Record, WorkDone};

@@ -8,12 +8,12 @@
 
 use std::rc::Rc;
 
-use annulus_cluster::data_plane::effect::Effects;
-use annulus_cluster::data_plane::event::{Event, Key, Now, StoreFailure};
-use annulus_cluster::rebalance::replica_states::Holdings;
 use annulus_cluster::base::ids::{Home, NodeId, PartitionId, StoreToken};
 use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::effect::Effects;
+use annulus_cluster::data_plane::event::{Event, Key, Now, StoreFailure};
 use annulus_cluster::data_plane::store::Store;
+use annulus_cluster::rebalance::replica_states::Holdings;
 use annulus_object::{Actor, Clock, Dot, Object};
 
 use crate::clock::Instant;

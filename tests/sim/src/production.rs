@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use annulus_cluster::base::ids::{NodeId, Session};
+use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::data_plane::effect::Effects;
 use annulus_cluster::data_plane::event::{Event, Now};
-use annulus_cluster::base::ids::{NodeId, Session};
 use annulus_cluster::data_plane::message::{ExchangeMessage, Message, Telling, Unverified};
-use annulus_cluster::control_plane::route_table::RouteTable;
-use annulus_cluster::shard::{Shard, Start};
 use annulus_cluster::data_plane::store::{Store, Versions, VersionsView};
+use annulus_cluster::shard::{Shard, Start};
 use annulus_object::{Dot, Object};
 
 use crate::node::{Described, ExchangeCounts, Known, Load, Protocol, RefillCounts, Setup};

@@ -2,11 +2,11 @@
 //!
 //! Invariant: nodes are named by their place in the world here; node `i` has the id `i + 1`.
 
-use annulus_cluster::rebalance::replica_states::ENDS_SINCE_VERSION;
 use annulus_cluster::base::ids::{NodeId, PartitionId};
 use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings, Membership, Role, Weight, Zone};
 use annulus_cluster::placement::Member;
 use annulus_cluster::placement::ring::Ring as Placed;
+use annulus_cluster::rebalance::replica_states::ENDS_SINCE_VERSION;
 use annulus_object::Clock;
 
 use crate::seeds::{Consumer, Random};

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a shape is a function of the seed and the options; limits in it are valid.
 
-use annulus_cluster::data_plane::event::Quorum;
 use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::event::Quorum;
 
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::seeds::{Consumer, Random};

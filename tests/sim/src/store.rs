@@ -10,9 +10,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use annulus_cluster::data_plane::event::{Key, Now, StoreFailure};
 use annulus_cluster::base::ids::{Home, NodeId, PartitionId, StoreToken};
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::event::{Key, Now, StoreFailure};
 use annulus_cluster::data_plane::store::Versions;
 use annulus_object::{Actor, Clock, Dot, HybridClock, Object, Version};
 

@@ -2,8 +2,8 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::base::ids::{Home, NodeId, PartitionId};
+use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_object::{Clock, Dot};
 

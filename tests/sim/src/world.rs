@@ -21,11 +21,11 @@ mod rot;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use annulus_cluster::data_plane::effect::Effects;
-use annulus_cluster::control_plane::flushall::Flush;
-use annulus_cluster::rebalance::replica_states::{ENDS_SINCE_VERSION, SAYS_SINCE_VERSION};
 use annulus_cluster::base::ids::Home;
+use annulus_cluster::control_plane::flushall::Flush;
+use annulus_cluster::data_plane::effect::Effects;
 use annulus_cluster::data_plane::store::Versions;
+use annulus_cluster::rebalance::replica_states::{ENDS_SINCE_VERSION, SAYS_SINCE_VERSION};
 use annulus_object::{Context, Object};
 
 use crate::agenda::Agenda;

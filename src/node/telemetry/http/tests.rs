@@ -4,7 +4,7 @@ use std::io::Read;
 use std::sync::Mutex;
 
 use super::*;
-use crate::node::metrics::CoreCounts;
+use crate::node::telemetry::metrics::CoreCounts;
 
 #[derive(Debug)]
 struct Health {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings, Role, Weight, Zone};
+use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::placement::Member;
 use annulus_cluster::placement::ring::Ring;
 use annulus_cluster::placement::route::Routes;
-use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::rebalance::safety::Safety;
 use annulus_object::Clock;
 
@@ -61,6 +61,6 @@ pub(crate) fn view(own: u8, number: u64, partitions: u16, copies: u8, members: &
         decided: Box::default(),
         question: None,
         dead: Clock::ZERO,
-        health: crate::node::health::Health::default(),
+        health: crate::node::view::health::Health::default(),
     }
 }

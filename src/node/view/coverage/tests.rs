@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use annulus_cluster::control_plane::membership::Role;
 
 use super::*;
-use crate::node::cluster_view::example::{member, view};
+use crate::node::view::cluster_view::example::{member, view};
 
 const Q: u16 = 64;
 

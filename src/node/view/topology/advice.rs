@@ -11,10 +11,10 @@ use annulus_cluster::placement::route::Routes;
 use super::usable;
 use crate::config::Announce;
 use crate::node::Node;
-use crate::node::cluster_view::{ClusterView, MemberView};
 use crate::node::core_map::CoreMap;
-use crate::node::coverage::{first_up_core, reachable};
 use crate::node::slot;
+use crate::node::view::cluster_view::{ClusterView, MemberView};
+use crate::node::view::coverage::{first_up_core, reachable};
 
 /// The host that a client which reached this node at `local` is told of it.
 pub fn host_reached(node: &Node, local: SocketAddr) -> String {

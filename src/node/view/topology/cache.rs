@@ -12,7 +12,7 @@ use annulus_net::resp::{Protocol, writer};
 
 use super::replies::NodesText;
 use super::{Style, Topology};
-use crate::node::cluster_view::ClusterView;
+use crate::node::view::cluster_view::ClusterView;
 
 /// Replies that are kept: five kinds, for three hosts by which clients reach the node.
 const REPLIES_MAX: usize = 15;

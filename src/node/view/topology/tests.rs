@@ -9,10 +9,10 @@ use annulus_net::resp::{Protocol, reader};
 
 use super::*;
 use crate::config::{Config, Environment, Sources};
-use crate::node::announced::announced;
-use crate::node::cluster_view::example::{member, view};
 use crate::node::core_map::CoreMap;
-use crate::node::metrics::NodeMetrics;
+use crate::node::telemetry::metrics::NodeMetrics;
+use crate::node::view::announced::announced;
+use crate::node::view::cluster_view::example::{member, view};
 use crate::peers::core_inbox::PeerCore;
 
 const REACHED: &str = "192.0.2.7";

@@ -12,8 +12,8 @@ use super::step_end;
 use crate::commands::table::{self, Command, Route, Row};
 use crate::commands::{Args, scan_options};
 use crate::limits;
-use crate::node::coverage::{CursorForm, Position};
 use crate::node::slot;
+use crate::node::view::coverage::{CursorForm, Position};
 use crate::shard::routing::mesh::RequestFlags;
 
 /// A parser for what other nodes send. Only messages may be as long as it takes them.

@@ -2,10 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it does not hold")]
 
-use annulus_cluster::data_plane::effect::Failure;
-use annulus_cluster::data_plane::event::Quorum;
 use annulus_cluster::base::ids::Home;
 use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::data_plane::event::Quorum;
 use annulus_cluster::data_plane::store::Versions;
 use annulus_object::{Actor, Clock, Context, Dot, Object, Sibling};
 

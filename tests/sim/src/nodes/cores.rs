@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use annulus::limits::TICK;
-use annulus::node::control_inbox::ToControl;
-use annulus::node::operation::Operation;
+use annulus::node::shared::admin_request::Operation;
+use annulus::node::shared::control_inbox::ToControl;
 use annulus::node_meta;
 use annulus::peers::core_inbox::CoreEvent;
 use annulus::shard::{Now, Progress, Shard};

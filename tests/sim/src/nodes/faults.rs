@@ -2,7 +2,7 @@
 //!
 //! Invariant: every fault but a wrong clock is over when the healing phase begins, and no fault destroys a write's last copy.
 
-use annulus::node::metrics::Metric;
+use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::control_plane::membership::Role;
 
 use super::machine::{client_address, node_id};

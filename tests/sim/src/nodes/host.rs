@@ -5,13 +5,13 @@ use std::io;
 use std::net::SocketAddr;
 
 use annulus::control::{Answer, Host, Wanted};
-use annulus::node::cluster_view::ClusterView;
-use annulus::node::holdings_file::HoldingsError;
+use annulus::node::files::replica_states_file::HoldingsError;
+use annulus::node::view::cluster_view::ClusterView;
 use annulus::peers::core_inbox::CoreEvent;
-use annulus_cluster::data_plane::event::Now;
-use annulus_cluster::rebalance::replica_states::Holdings;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Membership;
+use annulus_cluster::data_plane::event::Now;
+use annulus_cluster::rebalance::replica_states::Holdings;
 
 use super::cores::Input;
 use super::{Event, World};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus::node::metrics::Metric;
+use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::placement::route::Routes;
 use annulus_history::{Level, Statistics};

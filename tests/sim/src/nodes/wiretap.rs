@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use annulus::peers::Channel;
 use annulus_cluster::data_plane::message::{ForwardOutcome, ForwardPut, Header, Message, Telling, Unverified};
-use annulus_cluster::placement::route::Routes;
 use annulus_cluster::data_plane::store::{Versions, VersionsView};
+use annulus_cluster::placement::route::Routes;
 use annulus_net::peer_frame::FrameDecoder;
 use annulus_object::{Clock, Database, ObjectView};
 

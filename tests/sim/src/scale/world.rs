@@ -9,15 +9,15 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use annulus_cluster::control_plane::datagram::Secrets;
-use annulus_cluster::data_plane::event::Now;
-use annulus_cluster::control_plane::failure_detector::Identity;
-use annulus_cluster::rebalance::replica_states::Holdings;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::limits::ControlLimits;
+use annulus_cluster::base::random::Random;
+use annulus_cluster::control_plane::datagram::Secrets;
+use annulus_cluster::control_plane::failure_detector::Identity;
 use annulus_cluster::control_plane::membership::Membership;
 use annulus_cluster::control_plane::node::{ControlNode, MapChange, NodeEffect, NodeEffects, NodeEvent, NodeSetup};
-use annulus_cluster::base::random::Random;
+use annulus_cluster::data_plane::event::Now;
+use annulus_cluster::rebalance::replica_states::Holdings;
 
 use super::Options;
 use super::announced::{address, announced, node_at};

@@ -4,9 +4,9 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::base::ids::{Home, NodeId, PartitionId};
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_object::{Clock, Dot};
 

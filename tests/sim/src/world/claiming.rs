@@ -4,10 +4,10 @@
 
 use std::rc::Rc;
 
-use annulus_cluster::data_plane::effect::Failure;
-use annulus_cluster::data_plane::event::{Event, Key, Put};
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::data_plane::event::{Event, Key, Put};
 use annulus_object::{Context, Object, Write};
 
 use super::{Happening, World};

@@ -4,9 +4,9 @@
 //!
 //! Invariant: bytes between cores are copied and decoded again; nothing else passes from one to another.
 
+use annulus_cluster::base::ids::{ClientToken, Home, NodeId, StoreToken};
 use annulus_cluster::data_plane::effect::{Answer, Effect, Effects};
 use annulus_cluster::data_plane::event::{Event, Key, Now};
-use annulus_cluster::base::ids::{ClientToken, Home, NodeId, StoreToken};
 use annulus_cluster::data_plane::store::{Store, Versions};
 use annulus_object::{Context, Dot, Object};
 

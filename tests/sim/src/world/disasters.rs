@@ -5,8 +5,8 @@
 //!
 //! Invariant: a fault is counted when it had an effect, not when it was wanted.
 
-use annulus_cluster::data_plane::effect::{Effect, Effects};
 use annulus_cluster::base::ids::Home;
+use annulus_cluster::data_plane::effect::{Effect, Effects};
 
 use super::machine::State;
 use super::{Happening, World};

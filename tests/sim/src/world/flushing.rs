@@ -5,8 +5,8 @@
 //!
 //! Invariant: what the checkers count as deleted, some node has said to be dead.
 
-use annulus_cluster::control_plane::flushall::{Flush, Going, Leading, above_all, dead_to, question};
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::flushall::{Flush, Going, Leading, above_all, dead_to, question};
 use annulus_object::Clock;
 
 use super::machine::Machine;

@@ -5,8 +5,8 @@
 //!
 //! Invariant: this phase only reads; what it finds is what the faults have left.
 
-use annulus_cluster::data_plane::event::{Key, Quorum};
 use annulus_cluster::base::ids::Home;
+use annulus_cluster::data_plane::event::{Key, Quorum};
 use annulus_cluster::data_plane::store::Store;
 use annulus_object::Object;
 

@@ -7,9 +7,9 @@
 
 use std::rc::Rc;
 
-use annulus_cluster::rebalance::replica_states::{Clocks, Finding, Row, UncheckedHoldings};
 use annulus_cluster::base::ids::{Fingerprint, PartitionId};
 use annulus_cluster::control_plane::membership::Membership;
+use annulus_cluster::rebalance::replica_states::{Clocks, Finding, Row, UncheckedHoldings};
 use annulus_object::Clock;
 
 use super::cores::Place;

@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use annulus_cluster::data_plane::event::{Event, Key};
-use annulus_cluster::control_plane::flushall::Flush;
-use annulus_cluster::rebalance::replica_states::Holdings;
 use annulus_cluster::base::ids::{Home, StoreToken};
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::control_plane::flushall::Flush;
+use annulus_cluster::data_plane::event::{Event, Key};
 use annulus_cluster::data_plane::store::{Store, Versions};
+use annulus_cluster::rebalance::replica_states::Holdings;
 use annulus_object::{Actor, Clock, HybridClock};
 
 use super::disasters::Ambush;

@@ -1,0 +1,9 @@
+//! Metrics, latency histograms, logging and the HTTP endpoints.
+
+pub mod control_counts;
+pub mod core_facts;
+pub mod databases;
+pub mod http;
+pub mod latency;
+pub mod logging;
+pub mod metrics;
