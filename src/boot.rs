@@ -26,7 +26,7 @@ use crate::config::{Config, QuorumConfig};
 use crate::control::Fatal;
 use crate::env::disk::SharedInventory;
 use crate::env::driver::{Doorbells, Ended, now};
-use crate::env::pulse::Pulse;
+use crate::env::watchdog::Watchdog;
 use crate::node::core_map::CoreMap;
 use crate::node::files::secrets::ClusterSecrets;
 use crate::node::files::snapshot::Desk;
@@ -59,7 +59,7 @@ use self::membership::{Member, PeerSockets, Running};
 use identity::{OldLayout, identify, remove_layouts_but, save, take_incarnation};
 
 /// How long a port may stay in use before that is an error, and how often it is tried.
-const BIND_PATIENCE: Duration = Duration::from_secs(3);
+const BIND_TIMEOUT: Duration = Duration::from_secs(3);
 const BIND_RETRY: Duration = Duration::from_millis(20);
 
 /// Why a node did not start, or ended badly.
@@ -135,7 +135,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let (member, peer_listener) = member(&node, secrets, peers, inbox, map);
     let is_asked_to_stop = watch_signals(&node, &loading)?;
 
-    let pulse = Pulse::start(node.map.cores())
+    let pulse = Watchdog::start(node.map.cores())
         .map_err(|error| BootError::System(format!("a thread cannot be started: {error}")))?;
     let (sender, reports) = channel();
     let start = Start {
@@ -259,7 +259,7 @@ fn member(
 /// Binds, and waits a little for a port that a process which was just killed still has: the kernel closes the sockets of a
 /// ring some moments after its process has gone.
 fn bind_patiently<T>(bind: impl Fn() -> std::io::Result<T>) -> std::io::Result<T> {
-    let deadline = std::time::Instant::now() + BIND_PATIENCE;
+    let deadline = std::time::Instant::now() + BIND_TIMEOUT;
     loop {
         match bind() {
             Err(error) if error.kind() == std::io::ErrorKind::AddrInUse && std::time::Instant::now() < deadline => {
@@ -358,7 +358,7 @@ struct Start {
 
 fn start_cores(
     start: &Start,
-    pulse: &Pulse,
+    pulse: &Watchdog,
     base: OwnedFd,
     listeners: Vec<OwnedFd>,
 ) -> Result<Vec<JoinHandle<()>>, BootError> {

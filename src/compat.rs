@@ -50,11 +50,9 @@ pub(crate) mod in_node {
     pub use crate::node::files::replica_states_file as holdings_file;
     pub use crate::node::files::secrets;
     pub use crate::node::files::snapshot;
-    pub use crate::node::shared::admin_request as operation;
     pub use crate::node::shared::control_inbox;
     pub use crate::node::shared::flushes;
     pub use crate::node::shared::scripts;
-    pub use crate::node::shared::subscriptions as audience;
     pub use crate::node::telemetry::control_counts;
     pub use crate::node::telemetry::core_facts;
     pub use crate::node::telemetry::databases;
@@ -63,10 +61,51 @@ pub(crate) mod in_node {
     pub use crate::node::telemetry::logging;
     pub use crate::node::telemetry::metrics;
     pub use crate::node::view::announced;
-    pub use crate::node::view::bootstrap_progress as refilling;
     pub use crate::node::view::clock_skews;
     pub use crate::node::view::cluster_view;
     pub use crate::node::view::coverage;
     pub use crate::node::view::quorums;
     pub use crate::node::view::topology;
+
+    /// Now [`crate::node::shared::subscriptions`].
+    pub mod audience {
+        pub use crate::node::shared::subscriptions::NodeSubscriptions as Audience;
+        pub use crate::node::shared::subscriptions::*;
+    }
+
+    /// Now [`crate::node::shared::admin_request`].
+    pub mod operation {
+        pub use crate::node::shared::admin_request::*;
+        pub use crate::node::shared::admin_request::{AdminMode as Manner, AdminRequest as Wish};
+    }
+
+    /// Now [`crate::node::view::bootstrap_progress`].
+    pub mod refilling {
+        pub use crate::node::view::bootstrap_progress::BootstrapProgress as Refilling;
+        pub use crate::node::view::bootstrap_progress::*;
+    }
+}
+
+pub(crate) mod in_routing {
+    /// Now [`crate::shard::routing::flushdb`].
+    pub mod emptying {
+        pub use crate::shard::routing::flushdb::FlushDb as Emptying;
+        pub use crate::shard::routing::flushdb::*;
+    }
+}
+
+pub(crate) mod in_clients {
+    /// Now [`crate::shard::clients::pending_acks`].
+    pub mod promises {
+        pub use crate::shard::clients::pending_acks::*;
+        pub use crate::shard::clients::pending_acks::{PendingAck as Promise, PendingAcks as Promises};
+    }
+}
+
+pub(crate) mod in_env {
+    /// Now [`crate::env::watchdog`].
+    pub mod pulse {
+        pub use crate::env::watchdog::Watchdog as Pulse;
+        pub use crate::env::watchdog::*;
+    }
 }

@@ -10,28 +10,28 @@
 //! that leaves. A turn takes so many events and no more, so that what it holds is bounded.
 //!
 //! What it is not: what decides. Who is a member, who answers and who owns what is the protocol's; here is only what a node
-//! wants of its own accord, when it founds a cluster or is told its zone (`wishes`).
+//! wants of its own accord, when it founds a cluster or is told its zone (`joiner`).
 //!
 //! Invariant: what the map says is stored before anything says it to others: datagrams, messages, cores, operators.
 
-mod contest;
 mod deliver;
-mod flushing;
+mod flushall;
 mod former;
 mod founding;
 mod gathering;
 mod health;
-mod holding;
 mod host;
+mod id_conflict;
+mod joiner;
 mod names;
 mod operations;
 mod own_address;
 mod plan;
+mod replica_states;
 mod rollback;
 #[cfg(test)]
 mod tests;
 mod turn;
-mod wishes;
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -42,7 +42,7 @@ use std::time::Duration;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::limits::ControlLimits;
 use annulus_cluster::control_plane::failure_detector::Identity;
-use annulus_cluster::control_plane::membership::{Announced, Holdings, Membership};
+use annulus_cluster::control_plane::membership::{Announced, Membership, ReplicaSummary};
 use annulus_cluster::control_plane::node::{ControlNode, NodeEffects, NodeSetup};
 use annulus_cluster::control_plane::route_table::Routing;
 use annulus_cluster::placement::ring::Ring;
@@ -57,15 +57,15 @@ use crate::node::view::announced::announced;
 use crate::node::view::cluster_view::{ClusterView, Progress};
 use crate::node::{Node, Phase};
 use crate::node_meta::SharedMeta;
-use contest::Contest;
 use deliver::Outgoing;
-use flushing::Flushing;
+use flushall::Flushing;
 use former::Former;
 use gathering::Gathering;
 use health::Reports;
 use host::SystemHost;
+use id_conflict::IdConflict;
+use joiner::Joiner;
 use operations::Operations;
-use wishes::Wishes;
 
 pub use names::resolve;
 pub(crate) use names::{resolve_all, source_address};
@@ -179,14 +179,14 @@ pub struct Control<H> {
     inbox: ControlInbox,
     control: ControlNode,
     routing: Routing,
-    wishes: Wishes,
+    joiner: Joiner,
     effects: NodeEffects,
     outgoing: Outgoing,
     counts: ControlCounts,
-    contest: Contest,
+    id_conflict: IdConflict,
     former: Former,
     /// What this node held at the last look, in short.
-    summary: Holdings,
+    summary: ReplicaSummary,
     gathering: Gathering,
     reports: Reports,
     operations: Operations,
@@ -204,7 +204,7 @@ impl<H: Host> Control<H> {
     pub fn start(start: ControlStart, host: H) -> io::Result<Self> {
         let mut control = Self::new(start, host)?;
         control.publish();
-        control.wishes.ask_names(&mut control.host);
+        control.joiner.ask_names(&mut control.host);
         // A cluster of one owns everything when this returns.
         control.turn();
         Ok(control)
@@ -229,14 +229,14 @@ impl<H: Host> Control<H> {
         }
         let cluster = config.cluster.as_ref().expect("a node with a control plane has a cluster");
         let is_newcomer = was_introduced && !has_others && !cluster.seeds.is_empty();
-        let holdings = holding::stored(&mut host, &node, &map, routing.ring(), &meta, is_newcomer);
+        let holdings = replica_states::stored(&mut host, &node, &map, routing.ring(), &meta, is_newcomer);
         let is_refilling = meta.lock().expect("a panic ends the process").1.cluster.is_refilling;
         let reports = Reports::new(&mut host, is_refilling);
         let summary = holdings.summary();
         node.refilling.note(summary.pending > 0);
         let node_setup =
             NodeSetup { identity, announced: announced.clone(), holdings, secrets: secrets.gossip(), seed, limits };
-        let wishes = Wishes::new(config, cluster, announced, host.now().steady_us);
+        let joiner = Joiner::new(config, cluster, announced, host.now().steady_us);
         node.note_founding((founding > 0).then_some((1, founding)));
         Ok(Self {
             own,
@@ -245,11 +245,11 @@ impl<H: Host> Control<H> {
             inbox,
             control: ControlNode::new(node_setup, map),
             routing,
-            wishes,
+            joiner,
             effects: NodeEffects::default(),
             outgoing: Outgoing::new(has_others),
             counts: ControlCounts::default(),
-            contest: Contest::new(generation),
+            id_conflict: IdConflict::new(generation),
             former: Former::default(),
             summary,
             gathering: Gathering::default(),
@@ -269,7 +269,7 @@ impl<H: Host> Control<H> {
         let now_us = self.now().steady_us;
         let due_us = [
             self.control.next_due_us(),
-            self.wishes.next_due_us(),
+            self.joiner.next_due_us(),
             self.outgoing.next_due_us(now_us),
             self.gathering.due_us(),
             self.reports.next_due_us(),
@@ -311,7 +311,7 @@ impl<H: Host> Control<H> {
             return;
         }
         let heard = |node| self.control.detector().members().find(|member| member.node() == node);
-        let address = |node| heard(node).map(|member| member.address()).or_else(|| self.wishes.address(node));
+        let address = |node| heard(node).map(|member| member.address()).or_else(|| self.joiner.address(node));
         let mut view = ClusterView::of(number, self.own, self.control.map(), routes, self.routing.ring(), address);
         let now = self.now();
         for member in view.members.iter_mut().filter(|member| !self.control.is_heard(member.node)) {

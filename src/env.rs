@@ -4,6 +4,9 @@ pub mod background;
 pub mod disk;
 pub mod driver;
 pub mod helper;
-pub mod pulse;
 mod snapshot_disk;
 pub mod stopwatch;
+pub mod watchdog;
+
+#[doc(hidden)]
+pub use crate::compat::in_env::*;

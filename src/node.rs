@@ -24,11 +24,11 @@ use crate::node::shared::admin_request::{NotDone, Operation};
 use crate::node::shared::control_inbox::{ControlSender, ToControl};
 use crate::node::shared::flushes::Flushes;
 use crate::node::shared::scripts::KnownScripts;
-use crate::node::shared::subscriptions::Audience;
+use crate::node::shared::subscriptions::NodeSubscriptions;
 use crate::node::telemetry::databases::Databases;
 use crate::node::telemetry::latency::Latency;
 use crate::node::telemetry::metrics::NodeMetrics;
-use crate::node::view::bootstrap_progress::Refilling;
+use crate::node::view::bootstrap_progress::BootstrapProgress;
 use crate::node::view::clock_skews::ClockSkews;
 use crate::node::view::cluster_view::SharedView;
 use crate::node::view::health::SharedHealth;
@@ -83,11 +83,11 @@ pub struct Node {
     /// Where cores are told things; each core leaves its own there before it has recovered.
     pub inboxes: CoreSenders,
     /// What it may lack of what it owns.
-    pub refilling: Refilling,
+    pub refilling: BootstrapProgress,
     /// How far the cores have come with FLUSHALLs of the cluster.
     pub flushes: Flushes,
     /// Who listens to messages.
-    pub audience: Audience,
+    pub audience: NodeSubscriptions,
     /// The scripts that clients have sent.
     pub scripts: Arc<KnownScripts>,
     /// How many keys each database has.
@@ -159,9 +159,9 @@ impl Node {
             control: None,
             dialer: OnceLock::new(),
             inboxes: core_inbox::senders(map.cores()),
-            refilling: Refilling::new(map.partitions()),
+            refilling: BootstrapProgress::new(map.partitions()),
             flushes: Flushes::new(map.cores()),
-            audience: Audience::new(map.cores()),
+            audience: NodeSubscriptions::new(map.cores()),
             scripts: Arc::new(KnownScripts::within(config.memory_limit_bytes)),
             databases: Databases::new(map.cores()),
             foreigners: RefusalLog::default(),

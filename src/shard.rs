@@ -25,11 +25,11 @@ mod figures;
 mod housekeeping;
 pub mod links;
 pub mod listeners;
+mod prefetch;
 pub mod routing;
 pub mod slab;
 #[cfg(test)]
 mod tests;
-mod warming;
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -96,7 +96,7 @@ pub struct Shard<D: Disk> {
     links: Links,
     /// For what other cores send.
     mesh_parser: Parser,
-    gathered: warming::Gathered,
+    gathered: prefetch::Gathered,
     /// Probes of flow control that wait for this core's subscribers, each with the steady time of its arrival.
     held_probes: Vec<(ReplyTo, u64)>,
     last_tick_ns: u64,
@@ -120,7 +120,7 @@ impl<D: Disk> Shard<D> {
             execution: Execution::new(&core, engine, life),
             links: Links::new(life.session, core.now_us()),
             mesh_parser: forwarded::parser(),
-            gathered: warming::Gathered::default(),
+            gathered: prefetch::Gathered::default(),
             held_probes: Vec::new(),
             last_tick_ns: 0,
             last_slow_tick_ns: 0,
@@ -308,7 +308,7 @@ impl<D: Disk> Shard<D> {
     }
 
     /// Begins FLUSHDBs whose clients have all earlier replies.
-    fn begin_emptyings(&mut self) {
+    fn begin_flushdbs(&mut self) {
         for emptying in std::mem::take(&mut self.core.emptyings) {
             let (core, _, mut way) = self.rooms();
             way.reply(core, ReplyTo::Emptying { emptying }, b"");
@@ -611,7 +611,7 @@ impl<D: Disk> Shard<D> {
         if self.execution.maybe_tick_protocol(&self.core) {
             self.expire_asked();
         }
-        self.begin_emptyings();
+        self.begin_flushdbs();
         self.run_due();
         self.retry_stalled();
         self.execution.retry_scan_reads();

@@ -17,8 +17,8 @@
 //! Invariants: whatever the other end sends, at most [`LinkLimits::stream_bytes_max`] and one frame are held for it; what
 //! [`Link::send`] has taken leaves unless the connection ends.
 
+mod heartbeat;
 mod outbox;
-mod pulse;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -28,8 +28,8 @@ use crate::peer_frame::{
     CHANNEL_ANSWER, CHANNEL_CHUNK, CHANNEL_QUESTION, CHANNELS_RESERVED, Frame, FrameDecoder, FrameError, Label,
     PAYLOAD_BYTES_MAX, write,
 };
+use heartbeat::Heartbeat;
 use outbox::Outbox;
-use pulse::Pulse;
 use streams::IncomingStreams;
 
 pub use streams::StreamError;
@@ -93,7 +93,7 @@ pub struct LinkCounts {
 pub struct Link {
     limits: LinkLimits,
     outbox: Outbox,
-    pulse: Pulse,
+    heartbeat: Heartbeat,
     decoder: FrameDecoder,
     streams: IncomingStreams,
     /// A buffer is away.
@@ -108,7 +108,7 @@ impl Link {
         Self {
             limits,
             outbox: Outbox::new(limits),
-            pulse: Pulse::new(now_us),
+            heartbeat: Heartbeat::new(now_us),
             decoder: FrameDecoder::new(),
             streams: IncomingStreams::new(limits),
             is_sending: false,
@@ -118,7 +118,7 @@ impl Link {
 
     /// Its connection stands as of now: the other end is awaited from here on.
     pub fn begin(&mut self, now_us: u64) {
-        self.pulse = Pulse::new(now_us);
+        self.heartbeat = Heartbeat::new(now_us);
     }
 
     /// Takes a message for a channel below [`CHANNELS_RESERVED`], asserted. Its bytes are copied, once.
@@ -157,7 +157,7 @@ impl Link {
 
     /// Whether [`Link::take_output`] has something.
     pub fn has_output(&self) -> bool {
-        !self.is_sending && (!self.outbox.is_empty() || self.pulse.has_output())
+        !self.is_sending && (!self.outbox.is_empty() || self.heartbeat.has_output())
     }
 
     /// What to send next: all short messages that wait, or one chunk of a long one. `None` while a buffer is away or nothing
@@ -169,13 +169,13 @@ impl Link {
         let mut buffer = self.outbox.take();
         let has_messages = !buffer.is_empty();
         // Behind what leaves now rather than behind everything that waits.
-        if let Some(number) = self.pulse.take_answer() {
+        if let Some(number) = self.heartbeat.take_answer() {
             write(Label { channel: CHANNEL_ANSWER, flags: 0, stream: number }, [&[], &[]], &mut buffer);
         }
-        if let Some(number) = self.pulse.take_question() {
+        if let Some(number) = self.heartbeat.take_question() {
             write(Label { channel: CHANNEL_QUESTION, flags: 0, stream: number }, [&[], &[]], &mut buffer);
         }
-        self.pulse.on_sending(now_us, has_messages);
+        self.heartbeat.on_sending(now_us, has_messages);
         self.is_sending = true;
         self.counts.bytes_out += buffer.len() as u64;
         Some(buffer)
@@ -185,7 +185,7 @@ impl Link {
     pub fn on_sent(&mut self, buffer: Vec<u8>, now_us: u64) {
         assert!(self.is_sending, "only a buffer that is away comes back");
         self.is_sending = false;
-        self.pulse.on_sent(now_us, &self.limits);
+        self.heartbeat.on_sent(now_us, &self.limits);
         self.outbox.recycle(buffer);
     }
 
@@ -198,10 +198,10 @@ impl Link {
         now_us: u64,
         deliver: &mut dyn FnMut(u8, &[u8]),
     ) -> Result<(), LinkError> {
-        self.pulse.on_heard(now_us);
+        self.heartbeat.on_heard(now_us);
         self.counts.bytes_in += bytes.len() as u64;
         let mut rest = bytes;
-        let Self { decoder, streams, pulse, counts, .. } = self;
+        let Self { decoder, streams, heartbeat, counts, .. } = self;
         while let Some(Frame { label, payload }) = decoder.next(&mut rest)? {
             let Label { channel, flags, stream } = label;
             match channel {
@@ -215,7 +215,7 @@ impl Link {
                         deliver(channel, &message);
                     }
                 }
-                CHANNEL_QUESTION if flags == 0 && payload.is_empty() => pulse.on_question(stream),
+                CHANNEL_QUESTION if flags == 0 && payload.is_empty() => heartbeat.on_question(stream),
                 CHANNEL_ANSWER if flags == 0 && payload.is_empty() => {}
                 _ => return Err(LinkError::Misplaced(channel)),
             }
@@ -225,12 +225,12 @@ impl Link {
 
     /// Looks at the time; to be called every few dozen milliseconds. It may have something to send after it.
     pub fn tick(&mut self, now_us: u64) -> Standing {
-        self.pulse.tick(now_us, &self.limits)
+        self.heartbeat.tick(now_us, &self.limits)
     }
 
     /// As of the last tick, and never dead.
     pub fn is_doubtful(&self) -> bool {
-        self.pulse.is_asked()
+        self.heartbeat.is_asked()
     }
 
     /// Bytes that wait to be sent.

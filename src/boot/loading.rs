@@ -39,7 +39,7 @@ const CLIENTS_MAX: usize = 256;
 /// Clients of one port that are taken in before those that are there get their turn.
 const ACCEPTS_PER_TURN: usize = 64;
 /// How long clients that do not read may hold up the end of loading.
-const END_PATIENCE: Duration = Duration::from_millis(100);
+const END_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time between two lines in the log.
 const LOG_EVERY: Duration = Duration::from_secs(1);
 
@@ -218,7 +218,7 @@ impl Server {
     /// Answers what has arrived, and closes every connection once that is sent; only so long for those that do not read.
     fn let_go(&mut self) {
         let now = Instant::now();
-        let deadline = now + END_PATIENCE;
+        let deadline = now + END_TIMEOUT;
         let last = self.estimate.at(now);
         self.clients.retain_mut(|client| client.turn(&self.greeter, &last, now) == Next::Stay);
         self.clients.iter_mut().for_each(|client| client.leave(now));

@@ -25,7 +25,7 @@ use crate::node_meta::{NodeMeta, SharedMeta};
 
 /// How long a member that is back may wait for the others to answer before it serves, and how often it looks. Those that answer
 /// do so within a round trip or two; whom it answers itself meanwhile waits for it, so it must not take long.
-const HEARING_PATIENCE: Duration = Duration::from_millis(100);
+const HEARING_TIMEOUT: Duration = Duration::from_millis(100);
 const HEARING_LOOK: Duration = Duration::from_millis(1);
 
 /// Where peers come: bound before the node knows who it is.
@@ -127,7 +127,7 @@ impl Running {
     /// Waits until every other member answers, for a while at most: a client that came before would be told that there are too
     /// few.
     pub(super) fn wait_heard(&self, node: &Node) {
-        let deadline = Instant::now() + HEARING_PATIENCE;
+        let deadline = Instant::now() + HEARING_TIMEOUT;
         if node.founding().is_some() {
             // A founder has no members to wait for.
             return;

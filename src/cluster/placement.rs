@@ -13,11 +13,11 @@
 //! Invariants: integers only; the order of the input does not matter; a partition has each node once at most; caps and zones are
 //! always kept, because shares are cut so that they can be.
 
+mod assignment;
 mod logarithm;
 pub mod ring;
 pub mod route;
 mod score;
-mod seating;
 mod share;
 #[cfg(test)]
 mod tests;
@@ -27,8 +27,8 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 use crate::base::ids::{NodeId, PartitionId};
 use crate::control_plane::membership::{Weight, Zone};
+use assignment::Assignment;
 use score::Score;
-use seating::Seating;
 use share::Share;
 
 /// The most partitions that a key space can have: one per slot.
@@ -90,7 +90,7 @@ pub fn place(members: &[Member], partitions: u16, copies: u8) -> Placement {
     let table = Vec::with_capacity(row * usize::from(partitions));
     let mut placement = Placement { members, partitions, copies, row, table, loads: Vec::new() };
     if copies > 0 {
-        placement.seat_all();
+        placement.assign_all();
     }
     placement
 }
@@ -150,7 +150,7 @@ impl Placement {
         Score::new(member.node, member.weight.get(), self.partitions).of(partition)
     }
 
-    fn seat_all(&mut self) {
+    fn assign_all(&mut self) {
         let (partitions, copies) = (u32::from(self.partitions), u32::try_from(self.copies).expect("it was a byte"));
         let (zone_of, counts) = self.zones();
         let nodes: Vec<(u16, u16)> = self.members.iter().map(|m| m.weight.get()).zip(zone_of.iter().copied()).collect();
@@ -161,15 +161,15 @@ impl Placement {
         assert!(rooms >= u64::from(partitions) * u64::from(copies), "there is a place for every copy");
         let scores: Vec<Score> =
             self.members.iter().map(|m| Score::new(m.node, m.weight.get(), self.partitions)).collect();
-        let mut seating = Seating::new(zone_of, &spreads, &caps, copies);
+        let mut assignment = Assignment::new(zone_of, &spreads, &caps, copies);
         let mut heap: BinaryHeap<Scored> = BinaryHeap::new();
         for partition in 0..self.partitions {
             let mut list = heap.into_vec();
             list.clear();
             list.extend((0..).zip(&scores).map(|(at, score)| Reverse((score.of(partition), at))));
             heap = BinaryHeap::from(list);
-            seating.begin(partitions - u32::from(partition));
-            self.seat_one(&mut seating, &mut heap);
+            assignment.begin(partitions - u32::from(partition));
+            self.assign_one(&mut assignment, &mut heap);
         }
         let load =
             |(cap, share): (&u32, &Share)| Load { share_per_mille: share.per_mille(), cap: *cap, copies: 0, first: 0 };
@@ -182,11 +182,11 @@ impl Placement {
     }
 
     /// Fills one row: those that are seated, then others, both by score.
-    fn seat_one(&mut self, seating: &mut Seating, heap: &mut BinaryHeap<Scored>) {
+    fn assign_one(&mut self, assignment: &mut Assignment, heap: &mut BinaryHeap<Scored>) {
         let mut passed: Vec<u16> = Vec::new();
-        while !seating.is_complete() {
+        while !assignment.is_complete() {
             let Reverse((_, node)) = heap.pop().expect("what is still to come can be seated");
-            if seating.take(node) {
+            if assignment.take(node) {
                 self.table.push(node);
             } else {
                 passed.push(node);

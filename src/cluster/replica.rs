@@ -17,14 +17,14 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
 use crate::coordinator::put::merge_into;
 use crate::data_plane::event::{Key, StoreFailure};
-use crate::data_plane::event_context::Turn;
-use crate::data_plane::local_versions::Held;
+use crate::data_plane::event_context::EventContext;
+use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{
-    Header, Message, Question, QuestionList, Refusal, Telling, TellingList, WriteOutcome,
+    DigestReplies, DigestReply, DigestRequest, DigestRequests, Header, Message, Refusal, WriteOutcome,
 };
 use crate::data_plane::versions::{Versions, VersionsView};
-use crate::gc::purged_versions::{Left, without_strays};
-use crate::paxos::acceptor::is_guard;
+use crate::gc::purged_versions::{Left, without_purged};
+use crate::paxos::acceptor::is_acceptor;
 use crate::replica::revival::{has_rewrite, without_revived};
 
 /// An operation of the store that a coordinator waits for.
@@ -41,7 +41,7 @@ struct Operation {
 }
 
 /// A promise that is told when the store has kept its clock: see [`crate::paxos::acceptor`].
-struct Untold {
+struct UnsentPromise {
     to: NodeId,
     asked: Header,
     clock: Clock,
@@ -51,8 +51,8 @@ struct Untold {
 /// A replica's operations.
 pub(crate) struct Replica {
     operations: Slab<Operation>,
-    untold: Vec<Untold>,
-    held: Held,
+    unsent_promises: Vec<UnsentPromise>,
+    held: LocalVersions,
     stored: Versions,
     encoded: Vec<u8>,
     tellings: Vec<u8>,
@@ -62,8 +62,8 @@ impl Replica {
     pub(crate) fn new(operations_max: usize) -> Self {
         Self {
             operations: Slab::new(Kind::Replica, operations_max),
-            untold: Vec::new(),
-            held: Held::default(),
+            unsent_promises: Vec::new(),
+            held: LocalVersions::default(),
             stored: Versions::default(),
             encoded: Vec::new(),
             tellings: Vec::new(),
@@ -72,18 +72,18 @@ impl Replica {
 
     /// Operations under way.
     pub(crate) fn len(&self) -> usize {
-        self.operations.len() + self.untold.len()
+        self.operations.len() + self.unsent_promises.len()
     }
 
     /// Promises that wait count against the same limit as operations.
-    fn has_room(&self, turn: &Turn<'_>) -> bool {
+    fn has_room(&self, turn: &EventContext<'_>) -> bool {
         self.len() < turn.common.limits.replica_operations_max
     }
 
     /// A coordinator wants an object kept, for this node or for `target`; with `is_claimed` only if nothing newer was promised.
     pub(crate) fn on_write(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
         (target, is_claimed): (Option<NodeId>, bool),
         key: &Key<'_>,
@@ -105,17 +105,23 @@ impl Replica {
     }
 
     /// The part of an object that this node stores as an owner. `rest` is scratch.
-    fn admit<'a>(&mut self, turn: &mut Turn<'_>, key: &Key<'_>, object: &'a [u8], rest: &'a mut Vec<u8>) -> Left<'a> {
+    fn admit<'a>(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        key: &Key<'_>,
+        object: &'a [u8],
+        rest: &'a mut Vec<u8>,
+    ) -> Left<'a> {
         let Some(merged) = self.merge_without_revived(turn, key, object) else {
-            return without_strays(&*turn.store, key, object, rest);
+            return without_purged(&*turn.store, key, object, rest);
         };
-        let (Left::Object(left) | Left::Others(left)) = without_strays(&*turn.store, key, &merged, rest);
+        let (Left::Object(left) | Left::Others(left)) = without_purged(&*turn.store, key, &merged, rest);
         *rest = left.to_vec();
         Left::Object(rest)
     }
 
     /// The object to store where a rewrite meets the tombstone of its value, whichever of the two is here (rule S17).
-    fn merge_without_revived(&mut self, turn: &mut Turn<'_>, key: &Key<'_>, object: &[u8]) -> Option<Vec<u8>> {
+    fn merge_without_revived(&mut self, turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Vec<u8>> {
         if object.is_empty() || !turn.routes.knows_conflicts() {
             return None;
         }
@@ -138,7 +144,7 @@ impl Replica {
 
     /// The newest version that this replica has and a write does not cover. Tombstones count: the coordinator's next
     /// write must get a later timestamp than theirs (rule S16).
-    fn newest_beside(&mut self, turn: &Turn<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
+    fn newest_beside(&mut self, turn: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
         turn.store.versions(Home::Owned(key.partition), key, &mut self.stored);
         let context = ObjectView::checked_before(object).context();
         self.stored.siblings.iter().rev().map(|version| version.dot).find(|dot| !context.covers(*dot))
@@ -146,7 +152,7 @@ impl Replica {
 
     fn keep(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
         (target, beside): (Option<NodeId>, Option<Dot>),
         key: &Key<'_>,
@@ -182,7 +188,7 @@ impl Replica {
     }
 
     /// A merge would leave more siblings than a client may make.
-    fn is_above_cap(&mut self, turn: &Turn<'_>, key: &Key<'_>, object: &[u8]) -> bool {
+    fn is_above_cap(&mut self, turn: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> bool {
         self.held.look_up(&*turn.store, key);
         let mut merged = Versions::default();
         merged.copy_from_object(ObjectView::check(object).expect("checked with the message"));
@@ -193,7 +199,7 @@ impl Replica {
     /// Why not, if not.
     fn refusal(
         &self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         partition: u16,
         (target, object): (Option<NodeId>, &[u8]),
     ) -> Option<Refusal> {
@@ -214,7 +220,7 @@ impl Replica {
     }
 
     /// Another node repairs this node's copy, and waits for no answer.
-    pub(crate) fn on_repair(&mut self, turn: &mut Turn<'_>, key: &Key<'_>, object: &[u8]) {
+    pub(crate) fn on_repair(&mut self, turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
         let mut rest = std::mem::take(&mut self.encoded);
         let (Left::Object(object) | Left::Others(object)) = self.admit(turn, key, object, &mut rest);
         if turn.takes(key.partition) && !object.is_empty() {
@@ -226,7 +232,7 @@ impl Replica {
     }
 
     /// A coordinator asks which versions are here. Answered from memory, at once.
-    pub(crate) fn on_version_read(&mut self, turn: &mut Turn<'_>, from: NodeId, asked: &Header, key: &Key<'_>) {
+    pub(crate) fn on_version_read(&mut self, turn: &mut EventContext<'_>, from: NodeId, asked: &Header, key: &Key<'_>) {
         self.held.look_up(&*turn.store, key);
         if mutated(Mutation::DeletedAsAbsent) && self.held.versions.siblings.iter().all(|version| version.deletes) {
             self.held.versions.clear();
@@ -238,21 +244,31 @@ impl Replica {
     }
 
     /// A coordinator asks of many keys whether this node has the same. Answered from memory, at once.
-    pub(crate) fn on_bundle(&mut self, turn: &mut Turn<'_>, from: NodeId, asked: &Header, questions: QuestionList<'_>) {
+    pub(crate) fn on_digest_read(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        from: NodeId,
+        asked: &Header,
+        questions: DigestRequests<'_>,
+    ) {
         let mut tellings = std::mem::take(&mut self.tellings);
         tellings.clear();
         questions.iter().for_each(|question| self.tell(turn, question).write(&mut tellings));
-        turn.reply(from, asked, &Message::BundleReply(TellingList::written(&tellings)));
+        turn.reply(from, asked, &Message::BundleReply(DigestReplies::written(&tellings)));
         self.tellings = tellings;
     }
 
-    fn tell(&mut self, turn: &mut Turn<'_>, Question { partition, hash, dot }: Question) -> Telling<'_> {
+    fn tell(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        DigestRequest { partition, hash, dot }: DigestRequest,
+    ) -> DigestReply<'_> {
         if turn.store.partition_from(partition) != Some(partition) {
-            return Telling::Unknown;
+            return DigestReply::Unknown;
         }
         let (key, is_owner) = (Key { bytes: &[], partition, hash }, counts_as_owner(turn, partition));
         if is_owner && dot.is_some_and(|dot| turn.store.has_only(&key, dot)) {
-            return Telling::Same;
+            return DigestReply::Same;
         }
         self.held.look_up(&*turn.store, &key);
         let versions = &self.held.versions;
@@ -262,40 +278,53 @@ impl Replica {
             None => versions.is_empty(),
         };
         if is_same && is_owner {
-            return Telling::Same;
+            return DigestReply::Same;
         }
         self.encoded.clear();
         versions.encode(&mut self.encoded);
         let versions = VersionsView::checked_before(&self.encoded);
-        Telling::Versions { is_owner, mark: turn.routes.standing(partition).mark, versions }
+        DigestReply::Versions { is_owner, mark: turn.routes.standing(partition).mark, versions }
     }
 
     /// A coordinator wants a key promised to a ballot, and asks which versions are here.
-    pub(crate) fn on_claim(&mut self, turn: &mut Turn<'_>, from: NodeId, asked: &Header, key: &Key<'_>, ballot: Dot) {
-        let is_guard = is_guard(turn, key.partition, asked.fingerprint);
-        if is_guard && let Err(clock) = turn.common.promises.give((&*turn.store, turn.now.unix_ms), key.hash, ballot) {
+    pub(crate) fn on_prepare(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        from: NodeId,
+        asked: &Header,
+        key: &Key<'_>,
+        ballot: Dot,
+    ) {
+        let is_acceptor = is_acceptor(turn, key.partition, asked.fingerprint);
+        if is_acceptor && let Err(clock) = turn.common.promises.give((&*turn.store, turn.now.unix_ms), key.hash, ballot)
+        {
             turn.reply(from, asked, &Message::Ahead { clock });
             return;
         }
         self.held.look_up(&*turn.store, key);
         self.encoded.clear();
         self.held.versions.encode(&mut self.encoded);
-        let counts = is_guard && turn.store.keep_clock(ballot.clock);
+        let counts = is_acceptor && turn.store.keep_clock(ballot.clock);
         let may_wait = turn.store.takes_promises() && self.has_room(turn);
-        if is_guard && !counts && may_wait {
-            self.untold.push(Untold { to: from, asked: *asked, clock: ballot.clock, versions: self.encoded.clone() });
+        if is_acceptor && !counts && may_wait {
+            self.unsent_promises.push(UnsentPromise {
+                to: from,
+                asked: *asked,
+                clock: ballot.clock,
+                versions: self.encoded.clone(),
+            });
         } else {
             turn.reply(from, asked, &Message::VersionReply { is_owner: counts, versions: &self.encoded });
         }
     }
 
     /// Tells the promises whose clock is kept by now. Where the store writes no more, the others are told as none.
-    pub(crate) fn tell_promises(&mut self, turn: &mut Turn<'_>) {
-        self.untold.retain(|Untold { to, asked, clock, versions }| {
+    pub(crate) fn send_promises(&mut self, turn: &mut EventContext<'_>) {
+        self.unsent_promises.retain(|UnsentPromise { to, asked, clock, versions }| {
             let is_kept = turn.store.keep_clock(*clock);
             let waits = !is_kept && turn.store.takes_promises();
             if !waits {
-                let is_owner = is_kept && is_guard(turn, asked.partition, asked.fingerprint);
+                let is_owner = is_kept && is_acceptor(turn, asked.partition, asked.fingerprint);
                 turn.reply(*to, asked, &Message::VersionReply { is_owner, versions });
             }
             waits
@@ -303,7 +332,7 @@ impl Replica {
     }
 
     /// A coordinator asks for all of a key.
-    pub(crate) fn on_object_read(&mut self, turn: &mut Turn<'_>, from: NodeId, asked: &Header, key: &Key<'_>) {
+    pub(crate) fn on_object_read(&mut self, turn: &mut EventContext<'_>, from: NodeId, asked: &Header, key: &Key<'_>) {
         self.held.look_up(&*turn.store, key);
         let homes: SmallVec<[Home; 2]> = self.held.homes.clone();
         let handle = if homes.is_empty() || !self.has_room(turn) { None } else { self.operations.claim() };
@@ -322,7 +351,7 @@ impl Replica {
     }
 
     /// A write that a coordinator asked for has ended.
-    pub(crate) fn on_stored(&mut self, turn: &mut Turn<'_>, handle: Handle, result: Result<(), StoreFailure>) {
+    pub(crate) fn on_stored(&mut self, turn: &mut EventContext<'_>, handle: Handle, result: Result<(), StoreFailure>) {
         let Some(operation) = self.operations.get(handle) else { return };
         let is_durable = operation.is_stable;
         let outcome = match (result, operation.beside) {
@@ -336,7 +365,7 @@ impl Replica {
     }
 
     /// A read that a coordinator asked for has ended, or one of several.
-    pub(crate) fn on_loaded(&mut self, turn: &mut Turn<'_>, handle: Handle, object: Option<&[u8]>) {
+    pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, handle: Handle, object: Option<&[u8]>) {
         let keep = turn.common.limits.buffer_keep_bytes;
         let Some(operation) = self.operations.get(handle) else { return };
         let object = object.or_else(|| mutated(Mutation::LoadFailureAsAbsent).then_some(&[][..]));
@@ -358,34 +387,34 @@ impl Replica {
 }
 
 /// Whether a claimed write may be taken: nothing newer was promised, and its coordinator counts on the same guards.
-fn is_promised(turn: &mut Turn<'_>, asked: &Header, key: &Key<'_>, object: &[u8]) -> bool {
+fn is_promised(turn: &mut EventContext<'_>, asked: &Header, key: &Key<'_>, object: &[u8]) -> bool {
     let Some(newest) = ObjectView::checked_before(object).latest() else { return false };
-    is_guard(turn, key.partition, asked.fingerprint)
+    is_acceptor(turn, key.partition, asked.fingerprint)
         && turn.common.promises.give((&*turn.store, turn.now.unix_ms), key.hash, newest.dot).is_ok()
 }
 
 /// Whether a hint may be taken: others may have been told that there is none so old.
-pub(crate) fn is_young(turn: &Turn<'_>, object: &[u8]) -> bool {
+pub(crate) fn is_young(turn: &EventContext<'_>, object: &[u8]) -> bool {
     let newest = ObjectView::checked_before(object).latest();
     newest.is_none_or(|newest| turn.store.takes_hint(newest.dot)) || mutated(Mutation::OldHintTaken)
 }
 
 /// Whether this node is an owner as it knows it, of the largest replication class.
-pub(crate) fn is_owner(turn: &Turn<'_>, partition: u16) -> bool {
+pub(crate) fn is_owner(turn: &EventContext<'_>, partition: u16) -> bool {
     turn.routes.owners(partition).contains(&turn.common.node)
 }
 
 /// The same, and what this node tells of the partition counts as an owner's word.
-pub(crate) fn counts_as_owner(turn: &mut Turn<'_>, partition: u16) -> bool {
-    if turn.is_whole_owner(partition, turn.common.node) && !turn.common.custody.is_released(partition) {
+pub(crate) fn counts_as_owner(turn: &mut EventContext<'_>, partition: u16) -> bool {
+    if turn.is_complete_replica(partition, turn.common.node) && !turn.common.rebalancer.is_released(partition) {
         return true;
     }
-    let has_seat = is_owner(turn, partition);
-    turn.common.counters.words_uncounted += u64::from(has_seat);
-    has_seat && mutated(Mutation::RefillingOwnerCounts)
+    let is_serving = is_owner(turn, partition);
+    turn.common.counters.words_uncounted += u64::from(is_serving);
+    is_serving && mutated(Mutation::RefillingOwnerCounts)
 }
 
-fn store(turn: &mut Turn<'_>, handle: Handle, home: Home, key: &Key<'_>, object: &[u8]) {
+fn store(turn: &mut EventContext<'_>, handle: Handle, home: Home, key: &Key<'_>, object: &[u8]) {
     let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
     let object_span = turn.effects.write(|out| match mutated(Mutation::NewestSiblingOnly) {
         true => write_newest(object, out),

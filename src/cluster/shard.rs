@@ -21,23 +21,23 @@ use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::{PutCommand, Repetition};
 use crate::coordinator::read_resolver::Nodes;
 use crate::coordinator::requests::Requests;
-use crate::data_plane::avoided_nodes::SilentNodes;
-use crate::data_plane::dot_assignment::Stamping;
+use crate::data_plane::avoided_nodes::AvoidedNodes;
+use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Effect, Effects, Failure};
 use crate::data_plane::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
-use crate::data_plane::event_context::{Common, HybridTime, Origin, Turn};
-use crate::data_plane::local_versions::Held;
+use crate::data_plane::event_context::{Common, EventContext, HybridTime, Origin};
+use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{
     ForwardOutcome, ForwardPut, Header, Message, NotCarriedOut, Refusal, Unverified, WriteOutcome, asked_by,
 };
-use crate::data_plane::retry_budget::Patience;
+use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
 use crate::data_plane::versions::VersionsView;
 use crate::gc::clocks::MemberClocks;
-use crate::gc::horizon::{Floors, mark_of};
-use crate::paxos::acceptor::{Promises, most_of, promises_needed};
+use crate::gc::horizon::{Horizons, mark_of};
+use crate::paxos::acceptor::{Acceptor, majority_of, promises_needed};
 use crate::placement::route::Routes;
-use crate::rebalance::handoff::Custody;
+use crate::rebalance::handoff::Rebalancer;
 use crate::replica::hinted_handoff::Hints;
 use crate::replica::{Replica, is_owner};
 
@@ -71,7 +71,7 @@ struct Parts {
     hints: Hints,
     exchanges: Exchanges,
     clocks: MemberClocks,
-    floors: Floors,
+    horizons: Horizons,
     once: Once,
     /// Scratch, for a context that came with a command.
     context: Context,
@@ -89,7 +89,7 @@ impl Shard {
             hints: Hints::new(limits.hints_in_flight_max),
             exchanges: Exchanges::new(&limits),
             clocks: MemberClocks::default(),
-            floors: Floors::new(),
+            horizons: Horizons::new(),
             once: Once::new(limits.forwarders_max),
             context: Context::default(),
         };
@@ -97,20 +97,20 @@ impl Shard {
             node: start.node,
             session: start.session,
             counters: Counters::default(),
-            stamping: Stamping::new(start.node, start.earlier_actor),
-            promises: Promises::default(),
+            dots: DotAssigner::new(start.node, start.earlier_actor),
+            promises: Acceptor::default(),
             awaits_clocks: false,
-            silent_guards: Nodes::new(),
+            silent_acceptors: Nodes::new(),
             repairs: Budget::new(limits.read_repairs_per_second),
             clock: HybridTime::default(),
-            silent: SilentNodes::default(),
+            silent: AvoidedNodes::default(),
             request_bytes: 0,
-            patience: Patience::default(),
+            retry_budget: RetryBudget::default(),
             dirty: DirtyPairs::default(),
-            custody: Custody::default(),
+            rebalancer: Rebalancer::default(),
             taking: Taking::new(&limits),
             pair_facts: PairFacts::default(),
-            held: Held::default(),
+            held: LocalVersions::default(),
             limits,
         };
         Self { common, parts }
@@ -126,18 +126,16 @@ impl Shard {
         effects: &mut Effects,
     ) {
         let before = effects.list().len();
-        let turn = &mut Turn { now, store, routes, effects, common: &mut self.common };
+        let turn = &mut EventContext { now, store, routes, effects, common: &mut self.common };
         // Those behind them go on after this event: it may be the news that a stamp of theirs was lost.
         let mut lines = self.parts.requests.lines();
         let mut is_release = matches!(event, Event::Release { .. });
         match event {
             Event::Put(put) => self.parts.on_put(turn, &put),
             Event::Get(get) => self.parts.on_get(turn, &get),
-            Event::Claim(get) => self.parts.on_claim(turn, &get, false),
-            Event::ClaimToDelete(get) => self.parts.on_claim(turn, &get, true),
-            Event::ClaimedPut { claim, put } => {
-                self.parts.on_claimed_put(turn, Origin::Client(claim), &command_of(&put))
-            }
+            Event::Claim(get) => self.parts.on_prepare(turn, &get, false),
+            Event::PrepareToDelete(get) => self.parts.on_prepare(turn, &get, true),
+            Event::ClaimedPut { claim, put } => self.parts.on_accept(turn, Origin::Client(claim), &command_of(&put)),
             Event::Release { claim, hash } => self.parts.requests.on_release(turn, Origin::Client(claim), hash),
             Event::Message { from, bytes } => is_release = self.parts.on_message(turn, from, bytes),
             Event::Unreachable { peer } => self.parts.on_unreachable(turn, peer),
@@ -151,17 +149,17 @@ impl Shard {
             }
             Event::RecordsTaken { token, is_taken } => self.parts.exchanges.on_records_taken(turn, token, is_taken),
             Event::ClockKept => self.parts.resume_promises(turn),
-            Event::TurnEnds => self.parts.requests.send_bundles(turn),
+            Event::TurnEnds => self.parts.requests.send_digest_batches(turn),
             Event::Tick => {
                 turn.common.promises.begin(&*turn.store, now.unix_ms);
-                self.parts.requests.send_bundles(turn);
+                self.parts.requests.send_digest_batches(turn);
                 // The log write that was to keep the clock may have failed.
                 self.parts.resume_promises(turn);
                 self.parts.clocks.on_tick(turn);
                 self.parts.hints.on_tick(turn);
                 self.parts.exchanges.on_tick(turn);
-                self.parts.floors.on_tick(turn);
-                turn.with_custody(Custody::on_tick);
+                self.parts.horizons.on_tick(turn);
+                turn.with_custody(Rebalancer::on_tick);
             }
             Event::Liveness { node, up: true } => {
                 turn.common.silent.remove(node);
@@ -190,13 +188,13 @@ impl Shard {
     /// Whether the node's next life may go on stamping as this actor, as far as this core is concerned (rule S4).
     #[must_use]
     pub fn may_keep_actor(&self, actor: Actor) -> bool {
-        self.common.stamping.may_keep_actor(actor)
+        self.common.dots.may_keep_actor(actor)
     }
 
     /// What was done so far.
     #[must_use]
     pub fn counters(&self) -> Counters {
-        Counters { incarnations_needed: self.common.stamping.needed(), ..self.common.counters }
+        Counters { incarnations_needed: self.common.dots.needed(), ..self.common.counters }
     }
 
     /// Commands, operations for others, and hints that are under way.
@@ -229,7 +227,7 @@ impl Shard {
     /// Whether reads wait for [`Event::TurnEnds`], so that their questions leave together.
     #[must_use]
     pub fn gathers_questions(&self) -> bool {
-        self.parts.requests.has_open_bundles()
+        self.parts.requests.has_open_digest_batches()
     }
 
     /// Exchanges that this core has begun and not ended.
@@ -248,8 +246,8 @@ impl Shard {
         routes: &dyn Routes,
         effects: &mut Effects,
     ) {
-        let turn = &mut Turn { now, store, routes, effects, common: &mut self.common };
-        turn.with_custody(|custody, turn| custody.follow(turn, decided));
+        let turn = &mut EventContext { now, store, routes, effects, common: &mut self.common };
+        turn.with_custody(|rebalancer, turn| rebalancer.follow(turn, decided));
         turn.common.pair_facts.follow(routes);
         self.parts.requests.hurry();
     }
@@ -257,7 +255,7 @@ impl Shard {
     /// Partitions that this core is to have all of and has not, and such as it hands over to others.
     #[must_use]
     pub fn custody(&self) -> (usize, usize) {
-        self.common.custody.len()
+        self.common.rebalancer.len()
     }
 
     /// What is remembered of comparing partitions with other owners, by partition and node.
@@ -274,59 +272,61 @@ impl Shard {
     /// Whether this core compares nothing now, has nothing to send another owner, and knows of no owner that lacks anything.
     #[must_use]
     pub fn has_no_repairs(&self) -> bool {
-        self.parts.exchanges.is_idle() && self.common.dirty.len() == 0 && self.common.custody.is_idle()
+        self.parts.exchanges.is_idle() && self.common.dirty.len() == 0 && self.common.rebalancer.is_idle()
     }
 }
 
 impl Parts {
-    fn on_put(&mut self, turn: &mut Turn<'_>, put: &Put<'_>) {
+    fn on_put(&mut self, turn: &mut EventContext<'_>, put: &Put<'_>) {
         assert!(!put.is_repeatable || put.context.is_some(), "a blind write is carried out once");
         let is_repeatable = put.is_repeatable || (put.write.value.is_none() && put.context.is_some());
         let repetition = if is_repeatable { Repetition::Allowed } else { Repetition::Forbidden };
         self.requests.on_put(turn, &PutCommand { repetition, ..command_of(put) });
     }
 
-    fn on_claimed_put(&mut self, turn: &mut Turn<'_>, claimant: Origin, command: &PutCommand<'_>) {
+    fn on_accept(&mut self, turn: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
         assert!(command.write.context.is_some(), "a client writes what it has read");
         let Quorum { n, w, pw, .. } = command.quorum;
-        let quorum = Quorum { pw: most_of(n).max(w).max(pw), ..command.quorum };
-        self.requests.on_claimed_put(turn, claimant, &PutCommand { quorum, ..*command });
+        let quorum = Quorum { pw: majority_of(n).max(w).max(pw), ..command.quorum };
+        self.requests.on_accept(turn, requester, &PutCommand { quorum, ..*command });
     }
 
-    fn on_claim(&mut self, turn: &mut Turn<'_>, get: &Get<'_>, deletes: bool) {
+    fn on_prepare(&mut self, turn: &mut EventContext<'_>, get: &Get<'_>, deletes: bool) {
         let quorum = Quorum { pr: promises_needed(get.quorum), ..get.quorum };
         let Get { client, key, own_last, deadline_us, .. } = *get;
         let origin = Origin::Client(client);
-        self.requests.on_claim(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes: 0 }, deletes);
+        self.requests.on_prepare(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes: 0 }, deletes);
     }
 
     /// Promises that wait for the store's clock ask for it again.
-    fn resume_promises(&mut self, turn: &mut Turn<'_>) {
-        self.replica.tell_promises(turn);
+    fn resume_promises(&mut self, turn: &mut EventContext<'_>) {
+        self.replica.send_promises(turn);
         self.requests.resume_promises();
     }
 
-    fn on_get(&mut self, turn: &mut Turn<'_>, get: &Get<'_>) {
+    fn on_get(&mut self, turn: &mut EventContext<'_>, get: &Get<'_>) {
         let origin = Origin::Client(get.client);
         let Get { key, own_last, quorum, deadline_us, .. } = *get;
-        let writes = turn.common.patience.writes(key.hash);
+        let writes = turn.common.retry_budget.writes(key.hash);
         self.requests.on_get(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes });
     }
 
-    fn on_unreachable(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         turn.avoid(node);
         self.requests.on_unreachable(turn, node);
         self.hints.on_unreachable(turn, node);
         self.exchanges.on_unreachable(turn, node);
-        self.floors.on_unreachable(node);
+        self.horizons.on_unreachable(node);
     }
 
     /// There was no room for a message. The node that waits for an answer, or for what an exchange sends, notices that by itself.
-    fn on_unsent(&mut self, turn: &mut Turn<'_>, to: NodeId, message: &[u8]) {
+    fn on_unsent(&mut self, turn: &mut EventContext<'_>, to: NodeId, message: &[u8]) {
         let Some((session, request)) = asked_by(message) else { return };
         let Some(id) = Handle::of_request(request).filter(|_| session == turn.common.session) else { return };
         match id.kind {
-            Kind::Put | Kind::Get | Kind::Bundle | Kind::Forward | Kind::Claim => self.requests.on_unsent(turn, id, to),
+            Kind::Put | Kind::Get | Kind::DigestBatch | Kind::Forward | Kind::Claim => {
+                self.requests.on_unsent(turn, id, to)
+            }
             Kind::Handover => self.hints.on_outcome(turn, id, to, WriteOutcome::Refused(Refusal::Busy)),
             Kind::Replica
             | Kind::Exchange
@@ -338,7 +338,7 @@ impl Parts {
         }
     }
 
-    fn on_stored(&mut self, turn: &mut Turn<'_>, token: StoreToken, result: Result<(), StoreFailure>) {
+    fn on_stored(&mut self, turn: &mut EventContext<'_>, token: StoreToken, result: Result<(), StoreFailure>) {
         // What was refused was never shown to anybody.
         if result == Err(StoreFailure::Unknown) {
             self.exchanges.on_store_failed(turn);
@@ -357,13 +357,13 @@ impl Parts {
             | Kind::Taking
             | Kind::Floor
             | Kind::Claim
-            | Kind::Bundle => {
+            | Kind::DigestBatch => {
                 unreachable!("they store nothing that is waited for")
             }
         }
     }
 
-    fn on_loaded(&mut self, turn: &mut Turn<'_>, token: StoreToken, key: (&[u8], u128), object: Option<&[u8]>) {
+    fn on_loaded(&mut self, turn: &mut EventContext<'_>, token: StoreToken, key: (&[u8], u128), object: Option<&[u8]>) {
         let Some((id, _)) = Handle::of_token(token) else { return };
         match id.kind {
             Kind::Put | Kind::Get | Kind::Claim => self.requests.on_loaded(turn, id, object),
@@ -376,35 +376,35 @@ impl Parts {
             | Kind::Batch
             | Kind::Taking
             | Kind::Floor
-            | Kind::Bundle => {
+            | Kind::DigestBatch => {
                 unreachable!("they read no objects")
             }
         }
     }
 
     /// True of a message that releases a claim.
-    fn on_message(&mut self, turn: &mut Turn<'_>, from: NodeId, bytes: &[u8]) -> bool {
+    fn on_message(&mut self, turn: &mut EventContext<'_>, from: NodeId, bytes: &[u8]) -> bool {
         let checked = Unverified::new(bytes).check(turn.common.limits.message_bytes_max);
         let Some((header, message)) = checked.ok().filter(|(header, _)| turn.routes.has(header.partition)) else {
             turn.common.counters.bad_messages += 1;
             return false;
         };
         let is_release = matches!(message, Message::Release { .. });
-        turn.common.silent_guards.retain(|silent| *silent != from);
+        turn.common.silent_acceptors.retain(|silent| *silent != from);
         turn.common.clock.observe(header.sent_ms, turn.now);
         let is_same = header.fingerprint == turn.routes.standing(header.partition).mark;
         turn.common.counters.ring_differs += u64::from(!is_same);
         let partition = header.partition;
         let is_foreign = turn.store.partition_from(partition) != Some(partition);
         match message {
-            Message::BundleRead(questions) => self.replica.on_bundle(turn, from, &header, questions),
+            Message::BundleRead(questions) => self.replica.on_digest_read(turn, from, &header, questions),
             _ if is_foreign => refuse_foreign(turn, from, &header, &message),
             Message::Write { target, hash, key, object, is_claimed, .. } => {
                 let key = Key { bytes: key, partition, hash };
                 self.replica.on_write(turn, (from, &header), (target, is_claimed), &key, object);
             }
             Message::Claim { ballot, hash, key } => {
-                self.replica.on_claim(turn, from, &header, &Key { bytes: key, partition, hash }, ballot);
+                self.replica.on_prepare(turn, from, &header, &Key { bytes: key, partition, hash }, ballot);
             }
             Message::Exchange(question) if question.is_question() => {
                 self.exchanges.on_question(turn, (from, &header), &question);
@@ -450,7 +450,7 @@ impl Parts {
     }
 
     /// Something that this core has asked for.
-    fn on_reply(&mut self, turn: &mut Turn<'_>, from: NodeId, header: &Header, reply: &Message<'_>) {
+    fn on_reply(&mut self, turn: &mut EventContext<'_>, from: NodeId, header: &Header, reply: &Message<'_>) {
         let id = Handle::of_request(header.request)
             .filter(|_| header.session == turn.common.session || mutated(Mutation::StaleReplyAccepted));
         let Some(id) = id else {
@@ -470,20 +470,24 @@ impl Parts {
             (Kind::Get | Kind::Claim, Message::ObjectReply { is_owner, object }) => {
                 self.requests.on_object(turn, id, from, (is_owner, object));
             }
-            (Kind::Bundle, Message::BundleReply(tellings)) => self.requests.on_bundle_reply(turn, id, from, tellings),
+            (Kind::DigestBatch, Message::BundleReply(tellings)) => {
+                self.requests.on_digest_reply(turn, id, from, tellings)
+            }
             (Kind::Claim, Message::Ahead { clock }) => self.requests.on_ahead(turn, id, from, clock),
             (Kind::Exchange, Message::Exchange(answer)) => self.exchanges.on_answer(turn, id, from, &answer),
             (Kind::CatchUp, Message::Exchange(answer)) => {
                 let is_same = header.fingerprint == turn.routes.standing(header.partition).mark;
-                self.exchanges.on_errand_answer(turn, id, (from, is_same), &answer);
+                self.exchanges.on_catch_up_answer(turn, id, (from, is_same), &answer);
             }
-            (Kind::Floor, Message::LowReply { low, keepers }) => self.floors.on_low(turn, id, from, (low, keepers)),
+            (Kind::Floor, Message::LowReply { low, keepers }) => {
+                self.horizons.on_hint_watermark(turn, id, from, (low, keepers))
+            }
             (Kind::Floor, Message::Exchange(answer)) => {
                 let is_same = header.fingerprint == turn.routes.standing(header.partition).mark;
-                self.floors.on_answer(turn, id, (from, is_same), &answer);
+                self.horizons.on_answer(turn, id, (from, is_same), &answer);
             }
             (Kind::Claim, Message::ForwardReply(outcome)) => {
-                self.requests.on_claim_outcome(turn, id, from, &outcome);
+                self.requests.on_round_outcome(turn, id, from, &outcome);
             }
             (Kind::Forward, Message::ForwardReply(outcome)) => {
                 self.requests.on_forward_outcome(turn, id, from, &outcome);
@@ -493,7 +497,7 @@ impl Parts {
     }
 
     /// Another node's client writes, and this node is taken for an owner.
-    fn on_forward_put(&mut self, turn: &mut Turn<'_>, from: NodeId, header: &Header, put: &ForwardPut<'_>) {
+    fn on_forward_put(&mut self, turn: &mut EventContext<'_>, from: NodeId, header: &Header, put: &ForwardPut<'_>) {
         let origin = origin(from, header);
         let partition = header.partition;
         // One that was decided on already is not answered a second time: the answers might differ.
@@ -516,7 +520,7 @@ impl Parts {
         let command = PutCommand { origin, write, quorum: put.quorum, deadline_us, repetition: Repetition::Forbidden };
         let bytes = put.key.len() + put.write.value_bytes();
         if put.is_claimed && put.context.is_some() {
-            self.on_claimed_put(turn, origin, &command);
+            self.on_accept(turn, origin, &command);
         } else if !self.requests.has_room(turn, bytes) {
             turn.answer_failed((origin, partition), Failure::Busy);
         } else if !Requests::is_put_coordinator(turn, &command) {
@@ -533,7 +537,7 @@ impl Parts {
     /// Another node's client reads, and this node is taken for an owner.
     fn on_forward_get(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         mut command: GetCommand<'_>,
         deadline_ms: u64,
         (claims, is_last_resort): (bool, bool),
@@ -542,7 +546,7 @@ impl Parts {
         let Some(deadline_us) = self.deadline_us(turn, (origin, partition), deadline_ms) else { return };
         command.deadline_us = deadline_us;
         if claims {
-            return self.requests.on_claim(turn, &command, is_last_resort);
+            return self.requests.on_prepare(turn, &command, is_last_resort);
         }
         if !self.requests.has_room(turn, 0) {
             turn.answer_failed((origin, partition), Failure::Busy);
@@ -555,7 +559,12 @@ impl Parts {
     }
 
     /// A deadline on the hybrid clock as one on this core's steady clock; `None` once it has passed, and the sender is told.
-    fn deadline_us(&self, turn: &mut Turn<'_>, (origin, partition): (Origin, u16), deadline_ms: u64) -> Option<u64> {
+    fn deadline_us(
+        &self,
+        turn: &mut EventContext<'_>,
+        (origin, partition): (Origin, u16),
+        deadline_ms: u64,
+    ) -> Option<u64> {
         let now_ms = turn.common.clock.read(turn.now);
         if mutated(Mutation::ForwardIgnoresDeadline) {
             return Some(turn.now.steady_us + FORWARD_MS_MAX * 1000);
@@ -571,7 +580,7 @@ impl Parts {
 
 /// A message is about another core's partition: this node has started with another number of cores, and its sender has not heard yet.
 /// A write, or a command that was passed on, goes elsewhere at once. Whoever has asked anything else asks others after a while.
-fn refuse_foreign(turn: &mut Turn<'_>, from: NodeId, header: &Header, message: &Message<'_>) {
+fn refuse_foreign(turn: &mut EventContext<'_>, from: NodeId, header: &Header, message: &Message<'_>) {
     turn.common.counters.misdirected += 1;
     match message {
         Message::Write { .. } => {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use annulus_net::resp::reader::ReplyError;
 
 use crate::config::text_file;
-use client::{ANSWER_PATIENCE, CHECK_PATIENCE, Client};
+use client::{ANSWER_TIMEOUT, CHECK_TIMEOUT, Client};
 use value::Value;
 
 /// The variable that holds the password when no file is named.
@@ -92,13 +92,13 @@ impl AdminError {
 
 /// Asks, and gives what to print.
 pub fn run(question: &Question) -> Result<String, AdminError> {
-    let answer = ask(question, ANSWER_PATIENCE)?;
+    let answer = ask(question, ANSWER_TIMEOUT)?;
     Ok(if question.json { answer.to_json() } else { table::render(&answer) })
 }
 
 /// Asks for the status. Gives what to print, and whether every key has all of its replicas in working order.
 pub fn check(question: &Question) -> Result<(String, bool), AdminError> {
-    let status = ask(question, CHECK_PATIENCE)?;
+    let status = ask(question, CHECK_TIMEOUT)?;
     let field = |name| Some(status.field("safety")?.field(name)?.shown());
     let (Some(text), Some(healthy)) = (field("text"), field("healthy")) else {
         return Err(AdminError::Refused(format!("{} runs an older build, which cannot tell", question.endpoint)));
@@ -106,13 +106,13 @@ pub fn check(question: &Question) -> Result<(String, bool), AdminError> {
     Ok((if question.json { status.to_json() } else { text }, healthy == "yes"))
 }
 
-fn ask(question: &Question, patience: Duration) -> Result<Value, AdminError> {
+fn ask(question: &Question, timeout: Duration) -> Result<Value, AdminError> {
     let password = match &question.password_file {
         Some(path) => Some(read_password(path)?),
         None => std::env::var_os(PASSWORD_VARIABLE).map(OsString::into_vec),
     };
     let greet = || {
-        let mut client = Client::connect(&question.endpoint, patience)?;
+        let mut client = Client::connect(&question.endpoint, timeout)?;
         let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
         if let Some(password) = &password {
             hello.extend([&b"AUTH"[..], b"default", password]);

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::config::RuntimeConfig;
 use crate::node::Node;
-use crate::node::shared::admin_request::Wish;
+use crate::node::shared::admin_request::AdminRequest;
 use crate::node::shared::subscriptions::Kind;
 use crate::node::telemetry::core_facts::CoreFacts;
 use crate::node::telemetry::latency::Latency;
@@ -60,7 +60,7 @@ pub enum Answer {
     /// No reply yet: run the core part on this core only; its reply is the client's.
     ThisCore,
     /// No reply yet: the control plane is to change the map, and answers.
-    Operate(Wish),
+    Operate(AdminRequest),
     /// No reply: the node shall stop.
     Shutdown,
 }

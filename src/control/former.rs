@@ -84,7 +84,7 @@ impl<H: Host> Control<H> {
 
 #[cfg(test)]
 mod tests {
-    use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings};
+    use annulus_cluster::control_plane::membership::{Announced, Endpoint, ReplicaSummary};
     use annulus_object::Clock;
 
     use super::*;
@@ -104,7 +104,7 @@ mod tests {
                 incarnation: 4,
                 version: 1,
                 founding: 0,
-                holdings: Holdings::default(),
+                holdings: ReplicaSummary::default(),
             };
             let node = NodeId::new(*number);
             map.announce(node, clock, announced).unwrap();

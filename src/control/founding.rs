@@ -21,7 +21,7 @@ use annulus_cluster::control_plane::membership::{Entry, Membership, Role};
 
 /// What a founder is to do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum FoundingStep {
     /// Wait: so many founders were seen, this one included.
     Wait {
         /// How many.
@@ -36,10 +36,10 @@ pub(super) enum Step {
 }
 
 /// What the founder `own` is to do, who wants as many as `wanted`. `is_up` tells who answers.
-pub(super) fn step(map: &Membership, own: NodeId, wanted: u8, is_up: impl Fn(NodeId) -> bool) -> Step {
+pub(super) fn step(map: &Membership, own: NodeId, wanted: u8, is_up: impl Fn(NodeId) -> bool) -> FoundingStep {
     let role = map.get(own).map_or(Role::Joining, Entry::role);
     if matches!(role, Role::Leaving | Role::Removed) {
-        return Step::Done;
+        return FoundingStep::Done;
     }
     let founds = |entry: &Entry| entry.announced().is_some_and(|announced| announced.founding == wanted);
     let active = map.iter().filter(|(_, entry)| entry.role() == Role::Active);
@@ -50,8 +50,8 @@ pub(super) fn step(map: &Membership, own: NodeId, wanted: u8, is_up: impl Fn(Nod
     }
     let wanted = usize::from(wanted);
     match role {
-        Role::Active if members >= wanted || is_founded => return Step::Done,
-        Role::Joining if members >= wanted || is_founded => return Step::Late,
+        Role::Active if members >= wanted || is_founded => return FoundingStep::Done,
+        Role::Joining if members >= wanted || is_founded => return FoundingStep::Late,
         _ => {}
     }
     let is_there = |node: NodeId, entry: &Entry| entry.role() == Role::Active || node == own || is_up(node);
@@ -61,14 +61,14 @@ pub(super) fn step(map: &Membership, own: NodeId, wanted: u8, is_up: impl Fn(Nod
     founders.sort_unstable();
     let is_chosen = founders.iter().take(wanted).any(|(_, node)| *node == own);
     if role == Role::Joining && founders.len() >= wanted && is_chosen {
-        return Step::Join;
+        return FoundingStep::Join;
     }
-    Step::Wait { seen: u8::try_from(founders.len().min(wanted)).expect("at most as many as are wanted") }
+    FoundingStep::Wait { seen: u8::try_from(founders.len().min(wanted)).expect("at most as many as are wanted") }
 }
 
 #[cfg(test)]
 mod tests {
-    use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings};
+    use annulus_cluster::control_plane::membership::{Announced, Endpoint, ReplicaSummary};
     use annulus_object::Clock;
 
     use super::*;
@@ -89,7 +89,7 @@ mod tests {
                 incarnation: 1,
                 version: 1,
                 founding: *founding,
-                holdings: Holdings::default(),
+                holdings: ReplicaSummary::default(),
             };
             map.announce(node(*number), clock, announced).unwrap();
             if *is_active {
@@ -99,20 +99,20 @@ mod tests {
         map
     }
 
-    fn of(own: u64, members: &[(u64, u8, bool)]) -> Step {
+    fn of(own: u64, members: &[(u64, u8, bool)]) -> FoundingStep {
         step(&map(members), node(own), 3, |_| true)
     }
 
     #[test]
     fn a_founder_waits_for_the_others_and_becomes_active_with_them() {
-        assert_eq!(of(1, &[(1, 3, false)]), Step::Wait { seen: 1 });
-        assert_eq!(of(1, &[(1, 3, false), (2, 3, false), (4, 0, false)]), Step::Wait { seen: 2 });
+        assert_eq!(of(1, &[(1, 3, false)]), FoundingStep::Wait { seen: 1 });
+        assert_eq!(of(1, &[(1, 3, false), (2, 3, false), (4, 0, false)]), FoundingStep::Wait { seen: 2 });
         let three = [(1, 3, false), (2, 3, false), (3, 3, false)];
-        assert!((1..=3).all(|own| of(own, &three) == Step::Join));
-        assert_eq!(step(&map(&three), node(1), 3, |other| other != node(2)), Step::Wait { seen: 2 });
+        assert!((1..=3).all(|own| of(own, &three) == FoundingStep::Join));
+        assert_eq!(step(&map(&three), node(1), 3, |other| other != node(2)), FoundingStep::Wait { seen: 2 });
         assert_eq!(
             of(1, &[(1, 3, false), (2, 3, false), (3, 2, false)]),
-            Step::Wait { seen: 2 },
+            FoundingStep::Wait { seen: 2 },
             "it wants another number"
         );
     }
@@ -120,21 +120,21 @@ mod tests {
     #[test]
     fn whoever_sees_the_others_later_goes_on() {
         // The first is Active, and one of them is not seen yet.
-        assert_eq!(of(2, &[(1, 3, true), (2, 3, false)]), Step::Wait { seen: 2 });
-        assert_eq!(of(2, &[(1, 3, true), (2, 3, false), (3, 3, false)]), Step::Join);
-        assert_eq!(of(1, &[(1, 3, true), (2, 3, false), (3, 3, false)]), Step::Wait { seen: 3 });
-        assert_eq!(of(1, &[(1, 3, true), (2, 3, true), (3, 3, true)]), Step::Done);
+        assert_eq!(of(2, &[(1, 3, true), (2, 3, false)]), FoundingStep::Wait { seen: 2 });
+        assert_eq!(of(2, &[(1, 3, true), (2, 3, false), (3, 3, false)]), FoundingStep::Join);
+        assert_eq!(of(1, &[(1, 3, true), (2, 3, false), (3, 3, false)]), FoundingStep::Wait { seen: 3 });
+        assert_eq!(of(1, &[(1, 3, true), (2, 3, true), (3, 3, true)]), FoundingStep::Done);
         // The others have seen it done.
-        assert_eq!(of(1, &[(1, 3, true), (2, 0, true)]), Step::Done);
+        assert_eq!(of(1, &[(1, 3, true), (2, 0, true)]), FoundingStep::Done);
     }
 
     #[test]
     fn one_too_many_is_no_founder() {
         let four = [(1, 3, false), (2, 3, false), (3, 3, false), (4, 3, false)];
-        assert_eq!(of(4, &four), Step::Wait { seen: 3 });
+        assert_eq!(of(4, &four), FoundingStep::Wait { seen: 3 });
         // Who is Active is chosen before who is not.
-        assert_eq!(of(3, &[(1, 3, false), (2, 3, false), (3, 3, false), (4, 3, true)]), Step::Wait { seen: 3 });
-        assert_eq!(of(4, &[(1, 3, true), (2, 3, true), (3, 3, true), (4, 3, false)]), Step::Late);
-        assert_eq!(of(4, &[(1, 0, true), (4, 3, false)]), Step::Late, "a cluster that stands");
+        assert_eq!(of(3, &[(1, 3, false), (2, 3, false), (3, 3, false), (4, 3, true)]), FoundingStep::Wait { seen: 3 });
+        assert_eq!(of(4, &[(1, 3, true), (2, 3, true), (3, 3, true), (4, 3, false)]), FoundingStep::Late);
+        assert_eq!(of(4, &[(1, 0, true), (4, 3, false)]), FoundingStep::Late, "a cluster that stands");
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Membership;
 use annulus_cluster::data_plane::event::Now;
-use annulus_cluster::rebalance::replica_states::Holdings;
+use annulus_cluster::rebalance::replica_states::ReplicaStates;
 
 use super::names::{self, Answer, Names, Wanted};
 use crate::env::driver;
@@ -41,7 +41,12 @@ pub trait Host {
     /// Stores the membership map durably.
     fn write_members(&mut self, map: &Membership) -> io::Result<()>;
     /// The stored replica states, if there are any.
-    fn read_holdings(&mut self, own: NodeId, partitions: u16, copies: u8) -> Result<Option<Holdings>, HoldingsError>;
+    fn read_holdings(
+        &mut self,
+        own: NodeId,
+        partitions: u16,
+        copies: u8,
+    ) -> Result<Option<ReplicaStates>, HoldingsError>;
     /// Moves stored replica states that cannot be read out of the way.
     fn set_holdings_aside(&mut self);
     /// Stores the encoded replica states durably.
@@ -113,7 +118,12 @@ impl Host for SystemHost {
         members_file::write(&self.node.config.data, map)
     }
 
-    fn read_holdings(&mut self, own: NodeId, partitions: u16, copies: u8) -> Result<Option<Holdings>, HoldingsError> {
+    fn read_holdings(
+        &mut self,
+        own: NodeId,
+        partitions: u16,
+        copies: u8,
+    ) -> Result<Option<ReplicaStates>, HoldingsError> {
         replica_states_file::read(&self.node.config.data, own, partitions, copies)
     }
 

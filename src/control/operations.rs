@@ -14,11 +14,11 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::node::{Heard, MapChange, NodeEvent, Refusal, Removal};
 
 use super::{Control, Host, plan};
-use crate::node::shared::admin_request::{Fulfilled, Manner, Wish};
+use crate::node::shared::admin_request::{AdminMode, AdminRequest, Fulfilled};
 use crate::peers::core_inbox::CoreEvent;
 
 /// Members say what their map is several times a second, each to a few others. A node that has begun is told everything as soon.
-const PATIENCE_US: u64 = 4_000_000;
+const TIMEOUT_US: u64 = 4_000_000;
 
 /// Who is to be told what became of an operator's wish.
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +43,7 @@ enum Until {
 #[derive(Debug, Default)]
 pub(super) struct Operations {
     /// Asked for before this node knew what goes on, and until when that is waited for.
-    early: Vec<(Asker, Wish, u64)>,
+    early: Vec<(Asker, AdminRequest, u64)>,
     /// What is left to wait for, one after the other.
     made: Vec<(Asker, VecDeque<Until>)>,
     /// Of the change that was made last.
@@ -64,22 +64,22 @@ impl Operations {
 
 impl<H: Host> Control<H> {
     /// An operator wants something.
-    pub(super) fn operate(&mut self, asker: Asker, wish: Wish) {
+    pub(super) fn operate(&mut self, asker: Asker, wish: AdminRequest) {
         let has_seeds = self.node.config.cluster.as_ref().is_some_and(|cluster| !cluster.seeds.is_empty());
         let knows_others = self.control.map().stamps().any(|(other, _)| other != self.own);
         if (has_seeds || knows_others) && !self.control.is_introduced() {
-            self.operations.early.push((asker, wish, self.now().steady_us + PATIENCE_US));
+            self.operations.early.push((asker, wish, self.now().steady_us + TIMEOUT_US));
         } else {
             self.judge(asker, &wish);
         }
     }
 
-    fn judge(&mut self, asker: Asker, wish: &Wish) {
-        if let Manner::Flush | Manner::FlushAlone = wish.manner {
-            return self.flushing.want(asker, wish.manner == Manner::FlushAlone);
+    fn judge(&mut self, asker: Asker, wish: &AdminRequest) {
+        if let AdminMode::Flush | AdminMode::FlushAlone = wish.manner {
+            return self.flushing.want(asker, wish.manner == AdminMode::FlushAlone);
         }
         let done = self.may_operate(wish).and_then(|()| match wish.manner {
-            Manner::Plan => Ok(Some(Fulfilled::Planned(Box::new(self.plan(&wish.changes)?)))),
+            AdminMode::Plan => Ok(Some(Fulfilled::Planned(Box::new(self.plan(&wish.changes)?)))),
             _ => self.make(asker, wish).map(|()| None),
         });
         if let Some(answer) = done.transpose() {
@@ -88,9 +88,9 @@ impl<H: Host> Control<H> {
     }
 
     /// Whether all of it may be done now.
-    fn may_operate(&self, wish: &Wish) -> Result<(), Refusal> {
+    fn may_operate(&self, wish: &AdminRequest) -> Result<(), Refusal> {
         let copies = usize::from(self.node.config.quorums.copies);
-        if let Manner::AsPlanned(planned) = wish.manner
+        if let AdminMode::AsPlanned(planned) = wish.manner
             && planned != plan::mark(self.control.map())
         {
             return Err(Refusal::PlanIsOld);
@@ -98,19 +98,19 @@ impl<H: Host> Control<H> {
         for (node, change) in &wish.changes {
             self.control.may_change(*node, *change, copies)?;
             if *change == MapChange::Forget {
-                self.control.may_forget(*node, wish.manner == Manner::GivesUp)?;
+                self.control.may_forget(*node, wish.manner == AdminMode::GivesUp)?;
             }
         }
         self.control.may_change_all(self.now().steady_us, &wish.changes)
     }
 
     /// Makes the changes. Who is told that a node has left may stop it, and this one as well, so others have to hear of it first.
-    fn make(&mut self, asker: Asker, wish: &Wish) -> Result<(), Refusal> {
+    fn make(&mut self, asker: Asker, wish: &AdminRequest) -> Result<(), Refusal> {
         let mut changes = wish.changes.clone();
         // While some leave, others own what they had already.
         changes.sort_by_key(|(_, change)| matches!(change, MapChange::Leave | MapChange::Remove));
-        let waits = matches!(wish.manner, Manner::Waits | Manner::AsPlanned(_));
-        let mut until = VecDeque::from([Until::Heard { until_us: self.now().steady_us + PATIENCE_US }]);
+        let waits = matches!(wish.manner, AdminMode::Waits | AdminMode::AsPlanned(_));
+        let mut until = VecDeque::from([Until::Heard { until_us: self.now().steady_us + TIMEOUT_US }]);
         for (node, change) in changes {
             self.operations.last = None;
             self.event(NodeEvent::Operate { node, change });

@@ -149,13 +149,13 @@ impl<H: Host> Control<H> {
     /// Gossips another address as this node's own, if the present one does not work.
     pub(super) fn follow_own_name(&mut self, now_us: u64) {
         let detector = self.control.detector();
-        if self.wishes.own_address.is_none() {
+        if self.joiner.own_address.is_none() {
             return;
         }
-        let mut peers = self.wishes.seed_addresses().chain(detector.members().map(|member| member.address()));
+        let mut peers = self.joiner.seed_addresses().chain(detector.members().map(|member| member.address()));
         let remote = peers.find(|peer| !peer.ip().is_loopback());
         drop(peers);
-        let Some(own) = &mut self.wishes.own_address else { return };
+        let Some(own) = &mut self.joiner.own_address else { return };
         let (current, arrivals) = (detector.identity().address(), detector.arrivals());
         let is_lookup_due = own.take_lookup(now_us, arrivals);
         if is_lookup_due {

@@ -60,7 +60,7 @@ impl<H: Host> Control<H> {
         self.go_on_flushing();
         self.look_for_twin();
         let identity = self.control.detector().identity();
-        if self.contest.is_deaf(self.now().steady_us, (identity.generation(), identity.session())) {
+        if self.id_conflict.is_deaf(self.now().steady_us, (identity.generation(), identity.session())) {
             self.take_generation(identity.generation());
         }
         if !self.is_leaving {
@@ -74,7 +74,7 @@ impl<H: Host> Control<H> {
 
     /// Logs a second process with this node's id, and ends this process if the members hear the other one.
     fn look_for_twin(&mut self) {
-        match self.contest.new_twin(self.control.detector().twin()) {
+        match self.id_conflict.new_twin(self.control.detector().twin()) {
             Some(Twin::Duplicate(other)) => tracing::warn!(
                 address = %other.address(),
                 "another process runs on a copied data directory of this node; the members ignore it"
@@ -174,10 +174,10 @@ impl<H: Host> Control<H> {
 
     /// This node has something else to say of itself.
     pub(super) fn announce(&mut self, change: impl FnOnce(&mut Announced)) {
-        let mut announced = self.wishes.announced().clone();
+        let mut announced = self.joiner.announced().clone();
         change(&mut announced);
         // First: what follows may have more to say.
-        self.wishes.set_announced(announced.clone());
+        self.joiner.set_announced(announced.clone());
         self.event(NodeEvent::Announce(&announced));
     }
 
@@ -217,8 +217,8 @@ impl<H: Host> Control<H> {
                 self.routing.note_holdings();
                 self.outgoing.holdings_changed();
             }
-            // Founders become members one after the other: nobody owns anything until all are, see `wishes`.
-            NodeEffect::RingChanged if self.wishes.announced().founding > 0 => {}
+            // Founders become members one after the other: nobody owns anything until all are, see `joiner`.
+            NodeEffect::RingChanged if self.joiner.announced().founding > 0 => {}
             NodeEffect::Liveness { node, up } => {
                 tracing::info!(%node, up, "a member has gone down or come up");
                 self.on_liveness(*node, *up);
@@ -266,7 +266,7 @@ impl<H: Host> Control<H> {
 
     /// The cluster remembers a greater incarnation of this node than it does itself (rule S1).
     fn take_incarnation(&mut self, above: u16) {
-        if self.contest.is_claimed(self.now().steady_us) {
+        if self.id_conflict.is_announced_too_often(self.now().steady_us) {
             return self.fail(Fatal::Twice(self.own));
         }
         tracing::warn!(

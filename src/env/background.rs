@@ -13,7 +13,7 @@ use glommio::{Latency, Shares, TaskQueueHandle};
 
 use super::disk::RingDisk;
 use super::helper::Helper;
-use super::pulse::Gate;
+use super::watchdog::Gate;
 use crate::limits;
 use crate::node::files::snapshot::{self, Desk};
 

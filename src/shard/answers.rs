@@ -73,7 +73,7 @@ impl WayBack<'_> {
                 }
             }
             ReplyTo::Emptying { emptying } => {
-                if let Some((to, whole)) = self.routing.on_emptying_answer(core, self.links, emptying, reply) {
+                if let Some((to, whole)) = self.routing.on_flushdb_answer(core, self.links, emptying, reply) {
                     self.reply(core, to, &whole);
                 }
             }

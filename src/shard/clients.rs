@@ -8,11 +8,14 @@
 //! keeps its place: else it would later find another client there.
 
 pub mod input;
-pub mod promises;
+pub mod pending_acks;
 pub mod replies;
 pub mod session;
 pub mod sessions;
 mod subscribers;
+
+#[doc(hidden)]
+pub use crate::compat::in_clients::*;
 
 use std::net::SocketAddr;
 

@@ -1,7 +1,7 @@
 //! Which clients of this core have subscribed to which names.
 //!
 //! Invariant: a subscription stands in three places, and is changed here in all of them: with its client, with its core, and with
-//! the node's [`Audience`](crate::node::shared::subscriptions::Audience). A client's subscriptions end before its index is given to another one.
+//! the node's [`NodeSubscriptions`](crate::node::shared::subscriptions::Audience). A client's subscriptions end before its index is given to another one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

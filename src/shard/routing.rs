@@ -14,8 +14,8 @@
 //! Invariant: whatever waits here for parts of a command has a reply reserved somewhere, and ends once.
 
 pub mod dispatch;
-pub mod emptying;
 pub(crate) mod flow_control;
+pub mod flushdb;
 pub mod forwarded;
 pub mod gather;
 pub mod mesh;
@@ -25,6 +25,9 @@ pub mod peer_parts;
 pub mod remote;
 pub mod rounds;
 pub mod wide;
+
+#[doc(hidden)]
+pub use crate::compat::in_routing::*;
 
 use std::collections::VecDeque;
 
@@ -37,7 +40,7 @@ use crate::commands::Args;
 use crate::commands::consistency::Asker;
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
-use emptying::Emptying;
+use flushdb::FlushDb;
 use gather::Gather;
 use mesh::{Mesh, RequestFlags};
 use peer_parts::PeerParts;
@@ -52,7 +55,7 @@ pub struct Routing {
     /// SCANs over the cluster.
     walks: Slab<Walk>,
     /// FLUSHDBs.
-    emptyings: Slab<Emptying>,
+    emptyings: Slab<FlushDb>,
     /// Transactions and their like, and those of which a round has ended, with its replies.
     rounds: Slab<Rounds>,
     ended_rounds: VecDeque<(u32, Vec<ReplyBytes>)>,

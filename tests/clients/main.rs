@@ -12,7 +12,7 @@ use support::figures::status;
 use support::local_cluster::LocalCluster;
 use support::node::{Node, Options, free_ports};
 use support::resp::{Client, Reply};
-use support::{PATIENCE, machine, wait_until};
+use support::{TIMEOUT, machine, wait_until};
 
 fn node(name: &str) -> (Directory, Node) {
     let directory = Directory::new(name);
@@ -202,7 +202,7 @@ fn a_cluster_client_goes_on_when_a_node_dies() {
     });
     let mut connection = client.get_connection().expect("two nodes answer");
     let mut doubts = 0;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for key in &keys[300..] {
         // A busy machine may take a second over a write, which is then in doubt. It can be sent again: the key has one value only.
         while let Err(error) = connection.set::<_, _, ()>(key, key) {

@@ -71,7 +71,7 @@ fn open_damaged(directory: &Directory, what: &str) -> Outcome {
         if node.has_ended() {
             break false;
         }
-        assert!(started.elapsed() < support::PATIENCE, "{what}: neither ready nor ended:\n{said}");
+        assert!(started.elapsed() < support::TIMEOUT, "{what}: neither ready nor ended:\n{said}");
         std::thread::sleep(std::time::Duration::from_millis(2));
     };
     if !ready {

@@ -9,7 +9,7 @@ use support::resp::{Client, Reply, encode};
 
 const KEYS: usize = 2_000;
 const VALUE_BYTES: usize = 64 << 10;
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn value(number: usize) -> Vec<u8> {
     let mut value = format!("{number}:").into_bytes();
@@ -44,7 +44,7 @@ fn is_loading(reply: &Reply) -> bool {
 /// What one new client is told by a node that starts; `None` when nobody listens, or when it is let go before it is answered.
 fn told(port: u16, number: usize) -> Option<bool> {
     let mut client = Client::try_connect(port).ok()?;
-    client.set_patience(PATIENCE);
+    client.set_patience(TIMEOUT);
     let ping = client.try_command(&[b"PING"]).ok()?;
     let was_loading = is_loading(&ping);
     assert!(was_loading || ping.to_string() == "+PONG", "{ping}");
@@ -63,7 +63,7 @@ fn told(port: u16, number: usize) -> Option<bool> {
 
 fn ready_says(http: u16) -> Option<String> {
     let mut stream = std::net::TcpStream::connect(("127.0.0.1", http)).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     stream.write_all(b"GET /health/ready HTTP/1.1\r\nHost: localhost\r\n\r\n").ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
@@ -74,7 +74,7 @@ fn ready_says(http: u16) -> Option<String> {
 fn ask_until_served(node: &mut Node, http: u16, health: &mut BTreeSet<String>) -> usize {
     let ports: Vec<u16> = (0..=node.cores).map(|offset| node.port + u16::try_from(offset).expect("few")).collect();
     let (mut loading, mut served) = (0, 0);
-    let deadline = Instant::now() + support::PATIENCE;
+    let deadline = Instant::now() + support::TIMEOUT;
     for turn in 0.. {
         assert!(Instant::now() < deadline, "not served:\n{}", node.said());
         health.extend(ready_says(http).map(|said| said.split(':').next().unwrap_or_default().to_owned()));

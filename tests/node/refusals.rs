@@ -194,7 +194,7 @@ fn health_and_metrics() {
     let mut node = options.argument("--http").argument(&format!("127.0.0.1:{http}")).start();
     for (path, word) in [("/health/live", ""), ("/health/ready", ""), ("/metrics", "annulus_")] {
         let mut stream = std::net::TcpStream::connect(("127.0.0.1", http)).expect("HTTP is served");
-        stream.set_read_timeout(Some(support::PATIENCE)).expect("a positive timeout");
+        stream.set_read_timeout(Some(support::TIMEOUT)).expect("a positive timeout");
         write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("it reads");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("it answers and closes");

@@ -22,11 +22,11 @@ pub mod writers;
 use std::time::{Duration, Instant};
 
 /// How long anything that has no reason to fail may take before the test gives up, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Polls `condition` until it holds; panics with `what` when it has not within `PATIENCE`.
+/// Polls `condition` until it holds; panics with `what` when it has not within `TIMEOUT`.
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "gave up waiting: {what}");
         std::thread::sleep(Duration::from_millis(2));

@@ -1,7 +1,7 @@
 //! `annulus dev`: a local cluster whose nodes are ended by the process that started them.
 
 use super::node::binary;
-use super::{PATIENCE, wait_until};
+use super::{TIMEOUT, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ impl LocalCluster {
             let lines = BufReader::new(stdout).lines().map_while(Result::ok);
             lines.filter(|line| line.starts_with("ready ")).for_each(|line| drop(sender.send(line)));
         });
-        cluster.ready = ready.recv_timeout(PATIENCE).unwrap_or_else(|error| panic!("the nodes do not serve: {error}"));
+        cluster.ready = ready.recv_timeout(TIMEOUT).unwrap_or_else(|error| panic!("the nodes do not serve: {error}"));
         cluster
     }
 

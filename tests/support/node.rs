@@ -4,7 +4,7 @@
 //! still running when its handle is dropped is killed: a failing test leaves no process behind.
 
 use super::resp::Client;
-use super::{PATIENCE, tool, wait_until};
+use super::{TIMEOUT, tool, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;
@@ -180,9 +180,9 @@ impl Node {
 
     /// Waits for the `ready` line and returns it.
     pub fn wait_ready(&mut self) -> String {
-        match self.ready.recv_timeout(PATIENCE) {
+        match self.ready.recv_timeout(TIMEOUT) {
             Ok(line) => line,
-            Err(RecvTimeoutError::Timeout) => panic!("not ready within {PATIENCE:?}:\n{}", self.said()),
+            Err(RecvTimeoutError::Timeout) => panic!("not ready within {TIMEOUT:?}:\n{}", self.said()),
             Err(RecvTimeoutError::Disconnected) => panic!("ended before it was ready:\n{}", self.said()),
         }
     }
@@ -246,7 +246,7 @@ impl Node {
         let mut status = None;
         wait_until(&format!("process {} to end", self.child.id()), || {
             status = self.child.try_wait().expect("our own child");
-            if status.is_none() && started.elapsed() + std::time::Duration::from_secs(1) > PATIENCE {
+            if status.is_none() && started.elapsed() + std::time::Duration::from_secs(1) > TIMEOUT {
                 panic!("the process did not end:\n{}", self.said());
             }
             status.is_some()

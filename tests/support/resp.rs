@@ -130,8 +130,8 @@ impl Client {
     pub fn try_connect(port: u16) -> io::Result<Self> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(super::PATIENCE))?;
-        stream.set_write_timeout(Some(super::PATIENCE))?;
+        stream.set_read_timeout(Some(super::TIMEOUT))?;
+        stream.set_write_timeout(Some(super::TIMEOUT))?;
         Ok(Client { stream, buffer: Vec::new(), start: 0 })
     }
 
@@ -208,8 +208,8 @@ impl Client {
     }
 
     /// Sets how long a read may take.
-    pub fn set_patience(&self, patience: Duration) {
-        self.stream.set_read_timeout(Some(patience)).expect("a positive timeout");
+    pub fn set_patience(&self, timeout: Duration) {
+        self.stream.set_read_timeout(Some(timeout)).expect("a positive timeout");
     }
 
     fn line(&mut self) -> io::Result<Vec<u8>> {

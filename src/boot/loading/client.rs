@@ -22,7 +22,7 @@ pub(super) const INPUT_BYTES_MAX: usize = 64 << 10;
 /// Bytes of replies that may wait before the next command is answered.
 const OUTPUT_BYTES_MAX: usize = 16 << 10;
 /// How long a client that was closed may take to notice.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes that are received at a time.
 const READ_BYTES: usize = 16 << 10;
 
@@ -112,7 +112,7 @@ impl Client {
 
     /// Answers nothing more; what is to be sent is sent, and then the client is told that nothing follows.
     pub fn leave(&mut self, now: Instant) {
-        self.leaves.get_or_insert(now + LEAVE_PATIENCE);
+        self.leaves.get_or_insert(now + LEAVE_TIMEOUT);
         self.input = Vec::new();
         self.shut();
     }

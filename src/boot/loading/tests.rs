@@ -10,7 +10,7 @@ use rustix::fs::OFlags;
 use super::*;
 use crate::config::{Config, Environment, Sources};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node that loads: its sockets as the cores would have them, and the thread.
 struct Node {
@@ -47,8 +47,8 @@ impl Node {
 
 fn connect(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(TIMEOUT)).unwrap();
     stream
 }
 
@@ -217,7 +217,7 @@ fn clients_are_bounded() {
         assert_eq!(rest(&connect(*address)), "-ERR max number of clients reached\r\n");
     }
     drop(clients.pop());
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let client = node.connect();
         (&client).write_all(b"QUIT\r\n").unwrap();
@@ -247,7 +247,7 @@ fn the_end_is_prompt_and_lets_everybody_go() {
     let begun = Instant::now();
     node.loading.stop();
     node.loading.stop();
-    assert!(begun.elapsed() < END_PATIENCE + Duration::from_secs(2), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < END_TIMEOUT + Duration::from_secs(2), "{:?}", begun.elapsed());
     for client in idle.iter().chain([&midway]) {
         assert_eq!(rest(client), "");
     }

@@ -31,7 +31,7 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
 use crate::base::timers::Timers;
 use crate::data_plane::event::Now;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{
     ExchangeMessage, ExchangeRefusal, HashList, Header, KeyList, Message, SumList, write_hash, write_key,
 };
@@ -76,14 +76,14 @@ fn cut_in_use(cut: u64) -> u64 {
 }
 
 /// Whether this node had deletes in its tree that are at or below its floor: some may have come late.
-pub(crate) fn leaves_out(turn: &mut Turn<'_>, partition: PartitionId) -> bool {
+pub(crate) fn leaves_out(turn: &mut EventContext<'_>, partition: PartitionId) -> bool {
     let floor = turn.store.floor(partition);
     floor > Clock::ZERO && turn.store.leave_out(partition, floor)
 }
 
 /// Whether this replica has acknowledged a version up to a clock that its tree lacks. Its root then proves nothing: the hint that
 /// brought the version may be dropped already, so that no hint watermark protects it either (rule F9).
-pub(crate) fn has_unwritten(turn: &Turn<'_>, partition: PartitionId, up_to: Clock) -> bool {
+pub(crate) fn has_unwritten(turn: &EventContext<'_>, partition: PartitionId, up_to: Clock) -> bool {
     turn.store.has_unwritten(partition, up_to) && !mutated(Mutation::FloorOverUnwritten)
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Exchanges {
     comparisons: Slab<Comparison>,
     timers: Timers,
     catch_ups: Slab<CatchUp>,
-    errand_timers: Timers,
+    task_timers: Timers,
     answers: Answers,
     supply: Supply,
     batches: Batches,
@@ -116,7 +116,7 @@ impl Exchanges {
             comparisons: Slab::new(Kind::Exchange, limits.exchanges_max),
             timers: Timers::new(),
             catch_ups: Slab::new(Kind::CatchUp, limits.errands_max),
-            errand_timers: Timers::new(),
+            task_timers: Timers::new(),
             answers: Answers::default(),
             supply: Supply::new(limits),
             batches: Batches::new(limits),
@@ -143,7 +143,7 @@ impl Exchanges {
     }
 
     /// Time has passed: what was not answered has failed, what waited goes on, and the next pairs begin.
-    pub(crate) fn on_tick(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         let limits = &turn.common.limits;
         let (epoch, bits) = (epoch_of(turn.now, limits), limits.exchange_epoch_bits);
         turn.store.open_epoch(epoch, bits);
@@ -153,7 +153,7 @@ impl Exchanges {
             }
         }
         self.supply.go_on(turn);
-        self.on_errands_tick(turn);
+        self.on_catch_ups_tick(turn);
         self.damage.on_tick(turn);
         for slot in 0..self.comparisons.slots() {
             let Some(handle) = self.comparisons.at(slot) else { continue };
@@ -169,7 +169,7 @@ impl Exchanges {
     }
 
     /// Begins the next exchange; false where none is due.
-    fn begin(&mut self, turn: &mut Turn<'_>) -> bool {
+    fn begin(&mut self, turn: &mut EventContext<'_>) -> bool {
         let mut dirty = std::mem::take(&mut turn.common.dirty);
         let is_owner = |partition, node: NodeId| turn.routes.owners(partition).contains(&node);
         let worth = |partition, node| is_owner(partition, node) && is_owner(partition, turn.common.node);
@@ -185,7 +185,7 @@ impl Exchanges {
         true
     }
 
-    fn start(&mut self, turn: &mut Turn<'_>, pair: (PartitionId, NodeId), is_dirty: bool) {
+    fn start(&mut self, turn: &mut EventContext<'_>, pair: (PartitionId, NodeId), is_dirty: bool) {
         let handle = self.comparisons.claim().expect("there is room for one");
         let cut = cut_of(epoch_of(turn.now, &turn.common.limits));
         let comparison = self.comparisons.get(handle).expect("claimed just now");
@@ -201,7 +201,7 @@ impl Exchanges {
         self.comparisons.iter().any(|comparison| (comparison.partition, comparison.peer) == (partition, Some(node)))
     }
 
-    fn ask_root(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn ask_root(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let comparison = self.comparisons.get(handle).expect("it is under way");
         let (partition, cut) = (comparison.partition, comparison.cut);
         let root = turn.store.root_at(partition, cut_in_use(cut));
@@ -210,7 +210,7 @@ impl Exchanges {
         self.ask(turn, handle, &ExchangeMessage::RootRead { cut, root, floor });
     }
 
-    fn ask(&mut self, turn: &mut Turn<'_>, handle: Handle, question: &ExchangeMessage<'_>) {
+    fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, question: &ExchangeMessage<'_>) {
         // What was asked before and is answered twice is no answer to this.
         let handle = self.comparisons.renew(handle);
         let comparison = self.comparisons.get(handle).expect("it is under way");
@@ -222,7 +222,7 @@ impl Exchanges {
     }
 
     /// The next step of an exchange, if there is something left to spend on it.
-    fn go_on(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn go_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let limits = &turn.common.limits;
         let has_room = self.supply.has_room(limits, 2 * limits.exchange_keys_per_message);
         let may_go_on = self.sums.has_any(turn.now) && self.keys.has_any(turn.now) && has_room;
@@ -250,7 +250,7 @@ impl Exchanges {
     /// Another owner asks, and this core is the other side.
     pub(crate) fn on_question(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
         question: &ExchangeMessage<'_>,
     ) {
@@ -262,7 +262,8 @@ impl Exchanges {
                 return;
             }
             ExchangeMessage::Gone { floor, keys } => {
-                let is_known = turn.is_whole_owner(asked.partition, from) && floor >= turn.store.floor(asked.partition);
+                let is_known =
+                    turn.is_complete_replica(asked.partition, from) && floor >= turn.store.floor(asked.partition);
                 for (hash, left) in keys.iter().filter(|_| is_known) {
                     left.copy_to(&mut self.other);
                     turn.store.bury(asked.partition, hash, floor, &self.other);
@@ -270,12 +271,12 @@ impl Exchanges {
                 return;
             }
             ExchangeMessage::Offer { round } => {
-                turn.with_custody(|custody, turn| custody.on_offer(turn, (from, asked), round));
-                return self.begin_errands(turn);
+                turn.with_custody(|rebalancer, turn| rebalancer.on_offer(turn, (from, asked), round));
+                return self.begin_catch_ups(turn);
             }
             ExchangeMessage::Promise { round } => {
                 if asked.session == turn.common.session || mutated(Mutation::StaleReplyAccepted) {
-                    turn.with_custody(|custody, turn| custody.on_promise(turn, (asked.partition, from), round));
+                    turn.with_custody(|rebalancer, turn| rebalancer.on_promise(turn, (asked.partition, from), round));
                 }
                 return;
             }
@@ -298,7 +299,7 @@ impl Exchanges {
     /// The other side of an exchange has answered.
     pub(crate) fn on_answer(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         handle: Handle,
         from: NodeId,
         answer: &ExchangeMessage<'_>,
@@ -341,7 +342,7 @@ impl Exchanges {
         }
     }
 
-    fn on_sums(&mut self, turn: &mut Turn<'_>, handle: Handle, others: SumList<'_>) {
+    fn on_sums(&mut self, turn: &mut EventContext<'_>, handle: Handle, others: SumList<'_>) {
         let comparison = self.comparisons.get(handle).expect("it is under way");
         comparison.read_sums(&*turn.store, &mut self.own_sums);
         self.sums.spend(self.own_sums.len());
@@ -352,7 +353,7 @@ impl Exchanges {
         }
     }
 
-    fn on_keys(&mut self, turn: &mut Turn<'_>, handle: Handle, next: Option<u64>, keys: KeyList<'_>) {
+    fn on_keys(&mut self, turn: &mut EventContext<'_>, handle: Handle, next: Option<u64>, keys: KeyList<'_>) {
         let comparison = self.comparisons.get(handle).expect("it is under way");
         let partition = comparison.partition;
         let Some(told) = comparison.told(next, keys) else {
@@ -396,7 +397,7 @@ impl Exchanges {
     /// Up to this node's floor what is not here is over, and so is what the other has not whose floor is the same.
     fn join(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         (partition, end): (PartitionId, u64),
         (floor, is_level): (Clock, bool),
         keys: KeyList<'_>,
@@ -438,14 +439,20 @@ impl Exchanges {
     }
 
     /// An object that another owner lacks was read.
-    pub(crate) fn on_loaded(&mut self, turn: &mut Turn<'_>, handle: Handle, key: (&[u8], u128), object: Option<&[u8]>) {
+    pub(crate) fn on_loaded(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        handle: Handle,
+        key: (&[u8], u128),
+        object: Option<&[u8]>,
+    ) {
         self.supply.on_loaded(turn, handle, key, object);
     }
 
     /// Records that another node has asked for were read.
     pub(crate) fn on_records_read(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         token: StoreToken,
         (records, next): (Option<&[u8]>, Option<u64>),
     ) {
@@ -453,10 +460,10 @@ impl Exchanges {
     }
 
     /// A node will not answer.
-    pub(crate) fn on_unreachable(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         self.supply.on_unreachable(node);
         self.batches.on_unreachable(node);
-        self.on_errands_unreachable(turn, node);
+        self.on_catch_ups_unreachable(turn, node);
         for slot in 0..self.comparisons.slots() {
             let Some(handle) = self.comparisons.at(slot) else { continue };
             if self.comparisons.get(handle).is_some_and(|comparison| comparison.peer == Some(node)) {
@@ -466,7 +473,7 @@ impl Exchanges {
     }
 
     /// Not compared to the end; a pair that is known to differ comes up again.
-    fn fail(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn fail(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         turn.common.counters.exchanges_failed += 1;
         let comparison = self.comparisons.get(handle).expect("it is under way");
         let pair = (comparison.partition, comparison.peer.expect("every exchange has another side"));

@@ -49,7 +49,7 @@ macro_rules! mutations {
             /// Of these, the bugs between a client's connection and the protocol. Only runs of whole nodes find them.
             pub const OF_NODES: &'static [Mutation] = &[$(Mutation::$nodes_name,)+];
             /// Those of the data plane that break no promise and only cost work, or break one too seldom for the simulator to
-            /// find: `tests/data_plane` finds each, or the tests of `holdings` and `custody`.
+            /// find: `tests/data_plane` finds each, or the tests of `holdings` and `rebalancer`.
             pub const NARROW: &'static [Mutation] = &[$(Mutation::$narrow_name,)+];
             /// Those of the membership map and the ring: `tests/control/bugs.rs` names the story that finds each.
             pub const MAP: &'static [Mutation] = &[$(Mutation::$map_name,)+];

@@ -22,7 +22,7 @@ pub(crate) enum Kind {
     Taking,
     Floor,
     Claim,
-    Bundle,
+    DigestBatch,
 }
 
 impl Kind {
@@ -39,7 +39,7 @@ impl Kind {
         Kind::Taking,
         Kind::Floor,
         Kind::Claim,
-        Kind::Bundle,
+        Kind::DigestBatch,
     ];
 }
 

@@ -17,7 +17,7 @@
 //! | 5 Entries | here they are; flag 1: an answer to Compare, flag 2: the last of an answer | node (6), bytes (4), the entry each |
 //! | 6 Probe, 7 ProbeReply | do you answer? I do | number (8) |
 //! | 8 AskHoldings | what does this node hold? I know what it said up to then | node (6), epoch (8), newest (8) |
-//! | 9 Holdings | it has said this | see [`crate::rebalance::replica_states`] |
+//! | 9 ReplicaStates | it has said this | see [`crate::rebalance::replica_states`] |
 //! | 10 Health | this works at my node | a report of the server's control plane, which takes it out with [`health_report`] |
 //!
 //! Kinds 8 and 9 are sent to nodes of protocol version 2 and later only, and kind 10 from version 7 on: earlier ones drop the connection on a kind that they do not

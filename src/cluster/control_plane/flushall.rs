@@ -100,19 +100,19 @@ pub fn is_by_birth(marker: Clock) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leading {
     question: Stamp,
-    step: Step,
+    step: FlushStep,
     /// Deletes nothing if there are keys of other databases than 0.
     only_alone: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum FlushStep {
     /// What everybody has stamped is to be found out.
     Finding,
     /// It is known, and everybody is to stamp above it.
     Lifting,
     /// It is dead.
-    Telling,
+    DigestReply,
 }
 
 /// How far it has come.
@@ -137,7 +137,7 @@ impl Leading {
     pub fn begin(own: NodeId, clock: Clock, flush: &mut Flush, only_alone: bool) -> Self {
         assert!(clock > flush.asks, "a question is newer than the one before");
         flush.asks = clock;
-        let mut leading = Self { question: Stamp { clock, author: own }, step: Step::Finding, only_alone };
+        let mut leading = Self { question: Stamp { clock, author: own }, step: FlushStep::Finding, only_alone };
         if mutated(Mutation::FlushWithoutLifting) {
             leading.tell(flush);
         }
@@ -153,7 +153,7 @@ impl Leading {
     /// Whether it will come to its end, whatever happens.
     #[must_use]
     pub fn is_decided(&self) -> bool {
-        self.step == Step::Telling
+        self.step == FlushStep::DigestReply
     }
 
     /// Goes on by what all members say now, this one too. `members`: all that may stamp, or have old data. `latest`: the latest clock
@@ -165,7 +165,7 @@ impl Leading {
         members: impl Iterator<Item = NodeId> + Clone,
         said: impl Fn(NodeId) -> Flush,
     ) -> Going {
-        if self.step == Step::Telling {
+        if self.step == FlushStep::DigestReply {
             let late = members.clone().find(|node| said(*node).gone < self.question.clock);
             return late.map_or(Going::Done, Going::Waits);
         }
@@ -181,12 +181,12 @@ impl Leading {
         }
         let newest = members.map(|node| (said(node).stamped, node)).max();
         let (newest, node) = newest.expect("the leader is a member");
-        if self.step == Step::Finding && newest > latest {
+        if self.step == FlushStep::Finding && newest > latest {
             return Going::Ahead(node);
         }
-        if self.step == Step::Finding && newest > self.question.clock {
+        if self.step == FlushStep::Finding && newest > self.question.clock {
             let newest = if is_by_birth(self.question.clock) { by_birth(newest) } else { newest };
-            (self.question.clock, self.step) = (newest, Step::Lifting);
+            (self.question.clock, self.step) = (newest, FlushStep::Lifting);
             flush.asks = newest;
         } else {
             self.tell(flush);
@@ -195,7 +195,7 @@ impl Leading {
     }
 
     fn tell(&mut self, flush: &mut Flush) {
-        self.step = Step::Telling;
+        self.step = FlushStep::DigestReply;
         flush.dead = flush.dead.max(self.question.clock);
     }
 }

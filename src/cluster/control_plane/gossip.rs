@@ -23,7 +23,7 @@ use crate::control_plane::datagram::News;
 use crate::control_plane::membership::{EntryStamp, MapDigest};
 
 /// Pieces of news that wait at most: where there are more, maps differ so much that they are compared.
-const TELLINGS_MAX: usize = 256;
+const RUMORS_MAX: usize = 256;
 /// Entries that one comparison brings from which on they are not told one by one, and another comparison follows soon.
 const BULK: usize = 32;
 
@@ -34,7 +34,7 @@ const AWAITED_US: u64 = 500_000;
 
 /// To be told some more times.
 #[derive(Debug)]
-struct Telling {
+struct Rumor {
     news: News,
     told: u8,
 }
@@ -52,7 +52,7 @@ struct Pulled {
 pub struct Gossip {
     limits: ControlLimits,
     /// Newest in front; what was told goes to the back.
-    tellings: VecDeque<Telling>,
+    rumors: VecDeque<Rumor>,
     pulls: BTreeMap<NodeId, Pulled>,
     /// Since when maps were seen to differ, and when last. Our map's changes begin it anew.
     differs_us: Option<(u64, u64)>,
@@ -73,7 +73,7 @@ impl Gossip {
     pub fn new(limits: &ControlLimits, random: Random) -> Self {
         Self {
             limits: limits.clone(),
-            tellings: VecDeque::new(),
+            rumors: VecDeque::new(),
             pulls: BTreeMap::new(),
             differs_us: None,
             compared_us: 0,
@@ -88,25 +88,25 @@ impl Gossip {
     /// Pieces of news that wait to be told.
     #[must_use]
     pub fn backlog(&self) -> usize {
-        self.tellings.len()
+        self.rumors.len()
     }
 
     /// An entry of our map has a new state.
     pub fn tell(&mut self, news: News) {
-        self.tellings.retain(|telling| telling.news.node != news.node);
-        self.tellings.push_front(Telling { news, told: 0 });
-        self.tellings.truncate(TELLINGS_MAX);
+        self.rumors.retain(|rumor| rumor.news.node != news.node);
+        self.rumors.push_front(Rumor { news, told: 0 });
+        self.rumors.truncate(RUMORS_MAX);
     }
 
     /// The next piece of news for a datagram. `budget` counts down, so that no piece is twice in one datagram; it begins with
     /// [`Gossip::backlog`]. Each piece is told so many `times`.
     pub fn next_news(&mut self, budget: &mut usize, times: u8) -> Option<News> {
         *budget = budget.checked_sub(1)?;
-        let mut telling = self.tellings.pop_front()?;
-        let news = telling.news;
-        telling.told += 1;
-        if telling.told < times {
-            self.tellings.push_back(telling);
+        let mut rumor = self.rumors.pop_front()?;
+        let news = rumor.news;
+        rumor.told += 1;
+        if rumor.told < times {
+            self.rumors.push_back(rumor);
         }
         Some(news)
     }
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(datagram(&mut gossip, 9), [1, 4], "newer news of a node replaces older news");
         assert_eq!((datagram(&mut gossip, 9), datagram(&mut gossip, 9), gossip.backlog()), (vec![1], vec![], 0));
         (1..1000).for_each(|node| gossip.tell(news(node, 1, 1)));
-        assert_eq!(gossip.backlog(), super::TELLINGS_MAX);
+        assert_eq!(gossip.backlog(), super::RUMORS_MAX);
     }
 
     #[test]

@@ -32,7 +32,7 @@ use crate::placement::Member;
 
 pub use codec::{MapError, UnverifiedMembership};
 pub use entry::{Entry, Register, Stamp};
-pub use fields::{Announced, Endpoint, HOST_BYTES_MAX, Holdings, Role, WEIGHT_MAX, Weight, ZONE_BYTES_MAX, Zone};
+pub use fields::{Announced, Endpoint, HOST_BYTES_MAX, ReplicaSummary, Role, WEIGHT_MAX, Weight, ZONE_BYTES_MAX, Zone};
 
 /// "annulus: " and "members"; only for telling maps apart.
 const DIGEST_KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x6d65_6d62_6572_7300);

@@ -38,7 +38,7 @@ use crate::control_plane::gossip::Gossip;
 use crate::control_plane::membership::{Announced, Membership, Role};
 use crate::control_plane::reachability::{Change, Outcome, Reachability};
 use crate::data_plane::event::Now;
-use crate::rebalance::replica_states::Holdings;
+use crate::rebalance::replica_states::ReplicaStates;
 pub use absent::{Brake, Removal};
 use changes::Contact;
 pub use changes::{MapChange, Refusal};
@@ -59,7 +59,7 @@ pub struct NodeSetup {
     /// What this node says of itself. What it holds is taken from `holdings`.
     pub announced: Announced,
     /// Who holds what, as it was stored; of no partition where nobody keeps data.
-    pub holdings: Holdings,
+    pub holdings: ReplicaStates,
     /// What the cluster's datagrams are signed with.
     pub secrets: Secrets,
     /// For everything that is left to chance. Differs from node to node.
@@ -88,7 +88,7 @@ pub struct ControlNode {
     own: NodeId,
     map: Membership,
     announced: Announced,
-    holdings: Holdings,
+    holdings: ReplicaStates,
     /// Of each core: see [`ControlNode::decided`].
     decided: Vec<u64>,
     asking: replica_states::Asking,

@@ -24,8 +24,8 @@ use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::control_plane::membership::{Membership, Zone};
 use crate::control_plane::node::NodeEffect;
 use crate::placement::ring::{Move, Ring};
-use crate::placement::route::{Routes, Standing, has_whole_seat};
-use crate::rebalance::replica_states::{self, Holdings};
+use crate::placement::route::{PartitionState, Routes, serves_complete};
+use crate::rebalance::replica_states::{self, ReplicaStates};
 
 /// How many nodes stand in for the owners of a partition at most, beside this one.
 pub const FALLBACKS_MAX: usize = 16;
@@ -50,7 +50,7 @@ pub struct RouteTable {
     nodes: Vec<NodeId>,
     rows: Vec<Row>,
     /// Of which partitions this node is a whole owner. Each question of another node asks that, and would miss the cache twice in a row.
-    is_own_whole: Vec<bool>,
+    is_own_complete: Vec<bool>,
     /// Nodes that answer, ascending, whether they own anything or not.
     up: Vec<NodeId>,
 }
@@ -66,16 +66,16 @@ struct Row {
     guests: u16,
     /// The first of the guests.
     successors: u16,
-    standing: Standing,
+    standing: PartitionState,
 }
 
 impl Row {
-    fn ghosts_from(self) -> usize {
+    fn former_from(self) -> usize {
         self.start as usize + usize::from(self.owners)
     }
 
-    fn guests_from(self) -> usize {
-        self.ghosts_from() + usize::from(self.ghosts)
+    fn non_serving_from(self) -> usize {
+        self.former_from() + usize::from(self.ghosts)
     }
 }
 
@@ -83,21 +83,21 @@ impl RouteTable {
     /// The table of the node `own`, of those others that are `up`, where the ring's owners have everything.
     #[must_use]
     pub fn new(own: NodeId, ring: &Ring, up: &BTreeSet<NodeId>) -> Self {
-        Self::with_holdings(own, ring, &Holdings::settled(own, ring), up)
+        Self::with_holdings(own, ring, &ReplicaStates::settled(own, ring), up)
     }
 
     /// The same, where those have the data that `holdings` says, which knows this ring.
     #[must_use]
-    pub fn with_holdings(own: NodeId, ring: &Ring, holdings: &Holdings, up: &BTreeSet<NodeId>) -> Self {
+    pub fn with_holdings(own: NodeId, ring: &Ring, holdings: &ReplicaStates, up: &BTreeSet<NodeId>) -> Self {
         Self::after(None, (own, ring, up), holdings)
     }
 
     /// The same, with the rows that have not changed since an earlier table of this ring and these nodes, and its holdings. While
     /// partitions move, a table is made many times a second for a few new rows.
     fn after(
-        earlier: Option<(&Self, &Holdings)>,
+        earlier: Option<(&Self, &ReplicaStates)>,
         (own, ring, up): (NodeId, &Ring, &BTreeSet<NodeId>),
-        holdings: &Holdings,
+        holdings: &ReplicaStates,
     ) -> Self {
         let partitions = usize::from(ring.partitions());
         let mut table = Self {
@@ -109,12 +109,12 @@ impl RouteTable {
             knows_ends: holdings.knows_ends(),
             knows_claims: holdings.knows_claims(),
             knows_conflicts: holdings.knows_conflicts(),
-            cores: holdings.cores_for_bundles().collect(),
+            cores: holdings.cores_for_digests().collect(),
             members: ring.loads().map(|(member, _)| member.node).collect(),
             keepers: holdings.keepers().collect(),
             nodes: Vec::with_capacity(partitions * (ring.copies() + FALLBACKS_MAX.min(up.len() + 1))),
             rows: Vec::with_capacity(partitions),
-            is_own_whole: Vec::new(),
+            is_own_complete: Vec::new(),
             up: up.iter().copied().filter(|node| *node != own).collect(),
         };
         // By place in the ring.
@@ -128,7 +128,8 @@ impl RouteTable {
                 _ => table.add_row(ring, partition, holdings.row(partition), (&is_up, &mut ranked)),
             }
         }
-        table.is_own_whole = (0..ring.partitions()).map(|partition| has_whole_seat(&table, partition, own)).collect();
+        table.is_own_complete =
+            (0..ring.partitions()).map(|partition| serves_complete(&table, partition, own)).collect();
         table
     }
 
@@ -160,7 +161,7 @@ impl RouteTable {
     ) {
         let (start, first) = (self.nodes.len(), self.next_place());
         // To itself no node is a ghost: it can keep a hint.
-        if let Some(at) = row.ghosts.iter().position(|ghost| *ghost == self.own) {
+        if let Some(at) = row.ghosts.iter().position(|former| *former == self.own) {
             row.ghosts.remove(at);
             row.guests.push(self.own);
         }
@@ -226,12 +227,12 @@ impl RouteTable {
 impl Routes for RouteTable {
     fn owners(&self, partition: PartitionId) -> &[NodeId] {
         let row = self.place(partition);
-        &self.nodes[row.start as usize..row.ghosts_from()]
+        &self.nodes[row.start as usize..row.former_from()]
     }
 
     fn fallbacks(&self, partition: PartitionId) -> &[NodeId] {
         let row = self.place(partition);
-        &self.nodes[row.guests_from()..row.end as usize]
+        &self.nodes[row.non_serving_from()..row.end as usize]
     }
 
     fn has(&self, partition: PartitionId) -> bool {
@@ -245,7 +246,7 @@ impl Routes for RouteTable {
 
     fn guests(&self, partition: PartitionId) -> &[NodeId] {
         let row = self.place(partition);
-        &self.nodes[row.guests_from()..row.guests_from() + usize::from(row.guests)]
+        &self.nodes[row.non_serving_from()..row.non_serving_from() + usize::from(row.guests)]
     }
 
     fn successors(&self, partition: PartitionId) -> &[NodeId] {
@@ -254,15 +255,19 @@ impl Routes for RouteTable {
 
     fn ghosts(&self, partition: PartitionId) -> &[NodeId] {
         let row = self.place(partition);
-        &self.nodes[row.ghosts_from()..row.guests_from()]
+        &self.nodes[row.former_from()..row.non_serving_from()]
     }
 
-    fn standing(&self, partition: PartitionId) -> Standing {
+    fn standing(&self, partition: PartitionId) -> PartitionState {
         self.place(partition).standing
     }
 
-    fn is_whole_owner(&self, partition: PartitionId, node: NodeId) -> bool {
-        if node == self.own { self.is_own_whole[usize::from(partition)] } else { has_whole_seat(self, partition, node) }
+    fn is_complete_replica(&self, partition: PartitionId, node: NodeId) -> bool {
+        if node == self.own {
+            self.is_own_complete[usize::from(partition)]
+        } else {
+            serves_complete(self, partition, node)
+        }
     }
 
     fn is_mixed(&self) -> bool {
@@ -281,7 +286,7 @@ impl Routes for RouteTable {
         self.knows_conflicts
     }
 
-    fn core_for_bundles(&self, node: NodeId, partition: PartitionId) -> Option<u16> {
+    fn core_for_digests(&self, node: NodeId, partition: PartitionId) -> Option<u16> {
         let at = self.cores.binary_search_by_key(&node, |(node, _)| *node).ok()?;
         let partitions = u32::try_from(self.rows.len()).expect("at most 2^14 rows");
         Some(annulus_object::core_among(partition, partitions, self.cores[at].1))
@@ -323,7 +328,7 @@ pub struct Routing {
     up: BTreeSet<NodeId>,
     table: Arc<RouteTable>,
     /// What `table` was made of; `None` once the ring or who answers has changed.
-    holdings: Option<Holdings>,
+    holdings: Option<ReplicaStates>,
     is_stale: bool,
 }
 
@@ -389,7 +394,7 @@ impl Routing {
 
     /// The table of now, made anew if anything has changed: to be called when all effects of an event were told. Those have the data
     /// that `holdings` says, which knows the ring of now.
-    pub fn table(&mut self, holdings: &Holdings) -> &Arc<RouteTable> {
+    pub fn table(&mut self, holdings: &ReplicaStates) -> &Arc<RouteTable> {
         if std::mem::take(&mut self.is_stale) {
             let earlier = self.holdings.as_ref().map(|holdings| (&*self.table, holdings));
             let table = RouteTable::after(earlier, (self.own, &self.ring, &self.up), holdings);

@@ -23,7 +23,7 @@ use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::dot_assignment::NotNow;
 use crate::data_plane::event::Key;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::store::Versions;
 
 /// A client's write, borrowed from wherever it is.
@@ -131,7 +131,7 @@ pub(crate) enum Obstacle {
 /// Stamps a write and puts its object into `object`; with a `ballot` the write was stamped when its key was claimed. `seen` is what was
 /// learned of other owners (rule S7), `loaded` what was read of this node's homes.
 pub(crate) fn compose(
-    turn: &mut Turn<'_>,
+    turn: &mut EventContext<'_>,
     write: &WriteRef<'_>,
     (seen, loaded): (&Context, Option<ObjectView<'_>>),
     (is_owner, ballot): (bool, Option<Dot>),
@@ -143,7 +143,7 @@ pub(crate) fn compose(
     if !common.limits.takes_value(write.wanted.value) {
         return Err(Obstacle::TooLarge);
     }
-    if is_owner && common.custody.is_closed(write.key.partition) {
+    if is_owner && common.rebalancer.is_closed(write.key.partition) {
         return Err(Obstacle::NotNow);
     }
     common.held.look_up(&*turn.store, &write.key);
@@ -191,7 +191,7 @@ pub(crate) fn compose(
     let stamped = match ballot.filter(|_| !mutated(Mutation::BallotIsNoDot)) {
         Some(ballot) if ballot.clock > above => Ok(ballot),
         Some(_) => Err(NotNow),
-        None => common.stamping.stamp(turn.store, at, place, turn.effects),
+        None => common.dots.stamp(turn.store, at, place, turn.effects),
     };
     let mut dot = stamped.map_err(|NotNow| Obstacle::NotNow)?;
     if ballot.is_some() && !mutated(Mutation::OlderBallotStays) {

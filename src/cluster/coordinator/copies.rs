@@ -29,7 +29,7 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::data_plane::effect::{Effect, Span};
 use crate::data_plane::event::{Key, Quorum};
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{Message, WRITE_KEY_AT};
 use crate::data_plane::quorum::{Keeping, SlotState, Verdict, WriteTally};
 use crate::replica::is_young;
@@ -78,16 +78,16 @@ pub(crate) struct Copies {
 
 impl Copies {
     /// Whether as many nodes answer as the write needs. Nothing is sent.
-    pub(crate) fn is_possible(turn: &Turn<'_>, partition: u16, quorum: Quorum) -> bool {
+    pub(crate) fn is_possible(turn: &EventContext<'_>, partition: u16, quorum: Quorum) -> bool {
         Self::is_enough(turn, partition, quorum, |node| node == turn.common.node || turn.routes.is_up(node))
     }
 
     /// Whether as many have answered in time of late.
-    pub(crate) fn is_likely(turn: &Turn<'_>, partition: u16, quorum: Quorum) -> bool {
+    pub(crate) fn is_likely(turn: &EventContext<'_>, partition: u16, quorum: Quorum) -> bool {
         Self::is_enough(turn, partition, quorum, |node| turn.is_usable(node))
     }
 
-    fn is_enough(turn: &Turn<'_>, partition: u16, quorum: Quorum, answers: impl Fn(NodeId) -> bool) -> bool {
+    fn is_enough(turn: &EventContext<'_>, partition: u16, quorum: Quorum, answers: impl Fn(NodeId) -> bool) -> bool {
         let list = turn.preference_list(partition, quorum.n);
         let owners = list.owners.iter().filter(|owner| answers(**owner)).count();
         let all = owners + list.fallbacks().filter(|fallback| answers(*fallback)).count();
@@ -105,7 +105,7 @@ impl Copies {
     /// Sends the object, which is in `object` already, to all owners.
     pub(crate) fn start(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         key: &Key<'_>,
         (quorum, deadline_us): (Quorum, u64),
@@ -158,7 +158,7 @@ impl Copies {
     }
 
     /// Decides which owners count for PW.
-    fn count_strictly(&mut self, turn: &Turn<'_>, pw: u8) {
+    fn count_strictly(&mut self, turn: &EventContext<'_>, pw: u8) {
         let standing = turn.routes.standing(self.partition);
         let whole = standing.whole & ((1 << self.owners.len()) - 1);
         let counted =
@@ -176,16 +176,16 @@ impl Copies {
     }
 
     /// Sends the object to those that are no owners, and may be the next.
-    fn tell_successors(&self, turn: &mut Turn<'_>, key: &Key<'_>) {
+    fn tell_successors(&self, turn: &mut EventContext<'_>, key: &Key<'_>) {
         let guests = turn.routes.successors(self.partition);
         if guests.is_empty() {
             return;
         }
         let repair = Message::Repair { hash: self.hash, key: key.bytes, object: &self.object };
         let message = turn.write_message(self.partition, RequestId::NONE, &repair);
-        for &guest in guests {
-            if guest != turn.common.node && turn.routes.is_up(guest) {
-                turn.send(guest, self.partition, &message);
+        for &holder in guests {
+            if holder != turn.common.node && turn.routes.is_up(holder) {
+                turn.send(holder, self.partition, &message);
             }
         }
     }
@@ -196,7 +196,7 @@ impl Copies {
     }
 
     /// This node is no owner and has stamped nevertheless: what it stamps it keeps (rule S4), for an owner that is missing.
-    fn stand_in_itself(&mut self, turn: &mut Turn<'_>, id: Handle, message: &Span) {
+    fn stand_in_itself(&mut self, turn: &mut EventContext<'_>, id: Handle, message: &Span) {
         assert!(!self.owners.contains(&turn.common.node), "an owner keeps its own copy");
         let is_missing = |owner: &NodeId| !self.tally.was_asked(*owner);
         let is_avoided = |owner: &NodeId| turn.is_avoided(*owner);
@@ -209,7 +209,7 @@ impl Copies {
     }
 
     /// The next healthy node is asked to keep the slot's copy, with a hint for its owner; false when there is none.
-    fn stand_in(&mut self, turn: &mut Turn<'_>, id: Handle, slot: usize) -> bool {
+    fn stand_in(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) -> bool {
         let Some(node) = self.next_fallback(turn, slot) else {
             self.tally.close(slot);
             if !self.tally.is_waiting(slot) {
@@ -229,7 +229,7 @@ impl Copies {
 
     /// The next node that may stand in: one that answers. When none is left and no answer is awaited, one that was silent a short
     /// while ago.
-    fn next_fallback(&mut self, turn: &Turn<'_>, slot: usize) -> Option<NodeId> {
+    fn next_fallback(&mut self, turn: &EventContext<'_>, slot: usize) -> Option<NodeId> {
         let list = turn.preference_list(self.partition, self.n);
         // The ring may have changed meanwhile: one of the owners may be among the fallbacks now.
         let is_new = |node: &NodeId| !self.tally.was_asked(*node) && !self.owners.contains(node);
@@ -244,7 +244,7 @@ impl Copies {
     }
 
     /// No other node keeps the slot's copy for its owner: this node does, beside its own copy.
-    fn hint_here(&mut self, turn: &mut Turn<'_>, id: Handle, slot: usize) {
+    fn hint_here(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) {
         let (bit, target) = (1 << slot, self.owners[slot]);
         if self.own_hints & bit != 0 || self.tally.is_kept(slot) {
             return;
@@ -265,14 +265,14 @@ impl Copies {
         turn.store_object(id.token(OWN_HINT | slot as u8), home, self.hash, (key, object));
     }
 
-    fn give_up(&self, turn: &mut Turn<'_>, node: NodeId) {
+    fn give_up(&self, turn: &mut EventContext<'_>, node: NodeId) {
         turn.common.counters.dirty += 1;
         turn.note_dirty(self.partition, node);
         turn.effects.push(Effect::Dirty { partition: self.partition, node });
     }
 
     /// This node's own copy, or one of its own hints, is stored or not.
-    pub(crate) fn on_stored(&mut self, turn: &mut Turn<'_>, id: Handle, part: u8, is_stored: bool) {
+    pub(crate) fn on_stored(&mut self, turn: &mut EventContext<'_>, id: Handle, part: u8, is_stored: bool) {
         if part == OWN_COPY {
             assert!(self.is_own_open, "the own copy ends once");
             self.is_own_open = false;
@@ -306,7 +306,7 @@ impl Copies {
     /// A node keeps its copy, or has refused to.
     pub(crate) fn on_outcome(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         (node, mark): (NodeId, Fingerprint),
         is_stored: bool,
@@ -330,12 +330,12 @@ impl Copies {
         if !is_stored && !self.tally.is_kept(slot) && !self.is_stood_in_for(slot, node) {
             self.stand_in(turn, id, slot);
         } else if self.tally.is_unconfirmed(slot) {
-            self.ask_for_seat(turn, id, slot);
+            self.ask_if_serving(turn, id, slot);
         }
     }
 
     /// The slot's owner keeps the write, and goes by other routes.
-    fn ask_for_seat(&mut self, turn: &mut Turn<'_>, id: Handle, slot: usize) {
+    fn ask_if_serving(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) {
         self.asked_us[slot] = turn.now.steady_us;
         if turn.routes.is_up(self.owners[slot]) {
             let read = Message::VersionRead { hash: self.hash, key: &self.key };
@@ -345,7 +345,7 @@ impl Copies {
     }
 
     /// A node has said that it has a seat, at a time when it had the write.
-    pub(crate) fn on_seated(&mut self, node: NodeId) {
+    pub(crate) fn on_serving(&mut self, node: NodeId) {
         self.tally.confirm(node);
     }
 
@@ -357,12 +357,12 @@ impl Copies {
     }
 
     /// Sends copies again that were lost some time ago and that no node keeps, and asks owners again that knew of no seat then.
-    pub(crate) fn send_again(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    pub(crate) fn send_again(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         for slot in 0..self.owners.len() {
             let owner = self.owners[slot];
             let is_due = self.due_us(turn, slot) <= turn.now.steady_us;
             if is_due && self.tally.is_unconfirmed(slot) {
-                self.ask_for_seat(turn, id, slot);
+                self.ask_if_serving(turn, id, slot);
             } else if is_due && self.tally.is_lost(slot) && !self.tally.is_kept(slot) && turn.routes.is_up(owner) {
                 self.tally.ask_again(slot);
                 self.asked_us[slot] = turn.now.steady_us;
@@ -374,13 +374,13 @@ impl Copies {
     }
 
     /// When the node that was asked for a slot last has had time to answer.
-    fn due_us(&self, turn: &Turn<'_>, slot: usize) -> u64 {
+    fn due_us(&self, turn: &EventContext<'_>, slot: usize) -> u64 {
         self.asked_us[slot] + turn.common.limits.reroute_after_us + carrying_us(self.object.len())
     }
 
     /// Asks another node for every slot that no node keeps and whose answer is late. In a hurry a hint takes the place of an
     /// answer that may still come.
-    pub(crate) fn reroute(&mut self, turn: &mut Turn<'_>, id: Handle, hurries: bool) {
+    pub(crate) fn reroute(&mut self, turn: &mut EventContext<'_>, id: Handle, hurries: bool) {
         for slot in 0..self.owners.len() {
             if self.tally.is_kept(slot) || self.own_hints >> slot & 1 == 1 {
                 continue;
@@ -401,7 +401,7 @@ impl Copies {
     }
 
     /// When a slot has to be looked at again: as long as one is waited for, or, with `sends_again`, to be asked for again.
-    pub(crate) fn next_reroute_us(&self, turn: &Turn<'_>, sends_again: bool) -> Option<u64> {
+    pub(crate) fn next_reroute_us(&self, turn: &EventContext<'_>, sends_again: bool) -> Option<u64> {
         let soon_us = turn.now.steady_us + 1;
         let next_us = |(slot, state): (usize, SlotState)| {
             let due_us = self.due_us(turn, slot);
@@ -420,7 +420,7 @@ impl Copies {
     }
 
     /// The deadline has passed: this node keeps a hint for every owner of which no copy is known.
-    pub(crate) fn give_hints(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    pub(crate) fn give_hints(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         for slot in 0..self.owners.len() {
             // Its own copy may still arrive.
             if self.owners[slot] != turn.common.node || !self.is_own_open {
@@ -457,7 +457,7 @@ impl Copies {
         ObjectView::check(&self.object).is_ok_and(|object| object.has_ends())
     }
 
-    fn write_message(&self, turn: &mut Turn<'_>, id: Handle, target: Option<NodeId>) -> Span {
+    fn write_message(&self, turn: &mut EventContext<'_>, id: Handle, target: Option<NodeId>) -> Span {
         let remaining_us = self.deadline_us.saturating_sub(turn.now.steady_us);
         let is_claimed = self.is_claimed && target.is_none();
         let (hash, key, object) = (self.hash, &self.key, &self.object);
@@ -478,7 +478,7 @@ impl Copies {
 
 /// Which owners count for PW, one bit each: those that have everything. Where they are fewer than PW, all do: what owners lost cannot keep
 /// others from writing.
-fn counted_owners(turn: &Turn<'_>, partition: u16, (owners, pw): (usize, u8)) -> u32 {
+fn counted_owners(turn: &EventContext<'_>, partition: u16, (owners, pw): (usize, u8)) -> u32 {
     let all = (1 << owners) - 1;
     let whole = turn.routes.standing(partition).whole & all;
     let is_enough = whole.count_ones() >= u32::from(pw) && !mutated(Mutation::PartOwnerCountsForPw);

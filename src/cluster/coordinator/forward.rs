@@ -28,7 +28,7 @@ use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::{PutCommand, Repetition};
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
-use crate::data_plane::event_context::{Origin, Turn};
+use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
 
 pub(crate) mod once;
@@ -57,7 +57,7 @@ pub(crate) struct Forward {
     is_put: bool,
     saved: SavedWrite,
     own_last: Option<Dot>,
-    /// Of [`Patience::writes`](crate::data_plane::retry_budget::Patience::writes), when the client asked.
+    /// Of [`RetryBudget::writes`](crate::data_plane::retry_budget::Patience::writes), when the client asked.
     writes: u32,
     quorum: Quorum,
     deadline_us: u64,
@@ -135,13 +135,13 @@ impl Forward {
     }
 
     /// The command stands before whatever the client sends from now on.
-    pub(crate) fn note_writes(&mut self, turn: &Turn<'_>) {
-        self.writes = turn.common.patience.writes(self.key().hash);
+    pub(crate) fn note_writes(&mut self, turn: &EventContext<'_>) {
+        self.writes = turn.common.retry_budget.writes(self.key().hash);
     }
 
     /// Whether a client of this core has written the key since: perhaps the same one, behind this command.
-    pub(crate) fn is_overtaken(&self, turn: &Turn<'_>) -> bool {
-        turn.common.patience.writes(self.key().hash) != self.writes
+    pub(crate) fn is_overtaken(&self, turn: &EventContext<'_>) -> bool {
+        turn.common.retry_budget.writes(self.key().hash) != self.writes
     }
 
     fn key(&self) -> Key<'_> {
@@ -149,7 +149,7 @@ impl Forward {
     }
 
     /// Sends it to the next owner that answers.
-    pub(crate) fn send_on(&mut self, turn: &mut Turn<'_>, id: Handle, number: &mut u64) -> Next {
+    pub(crate) fn send_on(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         let Some((owner, share_us)) = self.next_owner(turn) else { return self.end_of_list(turn) };
         assert!(owner != turn.common.node, "a command is passed to another node");
         assert!(!self.tried.contains(&owner), "an owner is asked once, or it could carry a write out twice (rule S8)");
@@ -161,13 +161,13 @@ impl Forward {
         assert!(self.ends_us <= self.deadline_us, "an owner's share of the time is over before the client's");
         turn.wait_for(owner, id.request());
         self.send(turn, id, owner, number);
-        let patience_us = turn.common.limits.reroute_after_us + carrying_us(self.bytes);
-        self.wake_us = self.ends_us.min(turn.now.steady_us + patience_us);
+        let timeout_us = turn.common.limits.reroute_after_us + carrying_us(self.bytes);
+        self.wake_us = self.ends_us.min(turn.now.steady_us + timeout_us);
         Next::Wait
     }
 
     /// The owner that is asked next, and its share of the time that is left.
-    fn next_owner(&self, turn: &Turn<'_>) -> Option<(NodeId, u64)> {
+    fn next_owner(&self, turn: &EventContext<'_>) -> Option<(NodeId, u64)> {
         let list = turn.preference_list(self.key().partition, self.quorum.n);
         let is_left =
             |owner: &NodeId| *owner != turn.common.node && turn.routes.is_up(*owner) && !self.tried.contains(owner);
@@ -187,7 +187,7 @@ impl Forward {
     }
 
     /// All owners were asked, or none answers.
-    fn end_of_list(&mut self, turn: &Turn<'_>) -> Next {
+    fn end_of_list(&mut self, turn: &EventContext<'_>) -> Next {
         if self.may_be_answered && !Copies::is_likely(turn, self.key().partition, self.quorum) {
             (self.ends_us, self.wake_us) = (self.deadline_us, self.deadline_us);
             return Next::Wait;
@@ -201,11 +201,11 @@ impl Forward {
     }
 
     /// Whether it is worth while to ask another owner.
-    fn has_time_left(&self, turn: &Turn<'_>) -> bool {
+    fn has_time_left(&self, turn: &EventContext<'_>) -> bool {
         turn.now.steady_us + 2 * turn.common.limits.reroute_after_us <= self.deadline_us
     }
 
-    fn send(&self, turn: &mut Turn<'_>, id: Handle, owner: NodeId, number: &mut u64) {
+    fn send(&self, turn: &mut EventContext<'_>, id: Handle, owner: NodeId, number: &mut u64) {
         assert!(self.current == Some(owner), "an answer is expected from whom the command is sent to");
         let remaining_ms = self.deadline_us.saturating_sub(turn.now.steady_us) / 1000;
         let deadline_ms = turn.common.clock.read(turn.now) + remaining_ms;
@@ -234,14 +234,14 @@ impl Forward {
     }
 
     /// Sends it to the same owner once more.
-    pub(crate) fn send_again(&self, turn: &mut Turn<'_>, id: Handle, number: &mut u64) {
+    pub(crate) fn send_again(&self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) {
         self.send(turn, id, self.current.expect("an owner was asked"), number);
     }
 
     /// What an owner has made of it.
     pub(crate) fn on_outcome(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         outcome: &ForwardOutcome<'_>,
@@ -296,7 +296,7 @@ impl Forward {
 
     /// Whether what an owner has refused is worth another try: that one is cut off from the others; or it has too much to do, or
     /// did not get to a write in time, and the client could not be told that nothing was done.
-    fn may_be_served_elsewhere(&self, turn: &Turn<'_>, failure: Failure) -> bool {
+    fn may_be_served_elsewhere(&self, turn: &EventContext<'_>, failure: Failure) -> bool {
         let is_meant = match failure {
             Failure::NoReplicas => true,
             Failure::ReadTimeout => !self.is_put,
@@ -312,7 +312,7 @@ impl Forward {
     }
 
     /// The owner that was asked is gone, or does not know what became of it.
-    pub(crate) fn on_unreachable(&mut self, turn: &mut Turn<'_>, id: Handle, number: &mut u64) -> Next {
+    pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         if !self.may_be_repeated() {
             self.fail(turn, Failure::InDoubt);
             return Next::Done;
@@ -329,12 +329,12 @@ impl Forward {
         self.send_on(turn, id, number)
     }
 
-    fn fail(&self, turn: &mut Turn<'_>, failure: Failure) {
+    fn fail(&self, turn: &mut EventContext<'_>, failure: Failure) {
         turn.answer_failed((self.origin, self.key().partition), self.repetition.refusal(failure));
     }
 
     /// Its time has come.
-    pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>, id: Handle, number: &mut u64) -> Next {
+    pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         if turn.now.steady_us >= self.deadline_us {
             self.fail(turn, if self.is_put { Failure::InDoubt } else { Failure::ReadTimeout });
             return Next::Done;

@@ -31,14 +31,14 @@ use crate::base::slab::Handle;
 use crate::coordinator::compose::shrink;
 use crate::coordinator::put::{NODES_RETRY_US, merge_into, next_retry_us};
 use crate::coordinator::read_repair::repair;
-use crate::coordinator::read_resolver::{Evidence, Nodes, encode_versions};
+use crate::coordinator::read_resolver::{Nodes, ReadResolver, encode_versions};
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
-use crate::data_plane::event_context::{Origin, Turn};
-use crate::data_plane::message::{Message, Telling};
+use crate::data_plane::event_context::{EventContext, Origin};
+use crate::data_plane::message::{DigestReply, Message};
 use crate::data_plane::quorum::{Knowing, ReadTally, Verdict};
 use crate::data_plane::versions::VersionsView;
-use crate::placement::route::Standing;
+use crate::placement::route::PartitionState;
 use crate::replica::counts_as_owner;
 
 /// How far a read is.
@@ -79,7 +79,7 @@ pub(crate) struct GetCommand<'a> {
     pub(crate) own_last: Option<Dot>,
     pub(crate) quorum: Quorum,
     pub(crate) deadline_us: u64,
-    /// Of [`Patience::writes`](crate::data_plane::retry_budget::Patience::writes), when the client asked.
+    /// Of [`RetryBudget::writes`](crate::data_plane::retry_budget::Patience::writes), when the client asked.
     pub(crate) writes: u32,
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct Begun {
 
 impl Begun {
     /// Now.
-    pub(crate) fn new(turn: &Turn<'_>, owners: &[NodeId], standing: &Standing) -> Self {
+    pub(crate) fn new(turn: &EventContext<'_>, owners: &[NodeId], standing: &PartitionState) -> Self {
         let owners = u8::try_from(owners.len()).expect("a key has few owners");
         Self { at_us: turn.now.steady_us, mark: standing.mark, owners, are_all: !standing.is_elsewhere }
     }
@@ -120,13 +120,13 @@ pub(crate) struct Get {
     quorum: Quorum,
     /// When the client gives up.
     pub(crate) deadline_us: u64,
-    /// What the read counts owners by: see [`crate::placement::route::Standing`].
+    /// What the read counts owners by: see [`crate::placement::route::PartitionState`].
     ring: Fingerprint,
     /// Whether this node is an owner, and whether what it knows counts as an owner's word.
     is_owner: bool,
     counts: bool,
     tally: ReadTally,
-    evidence: Evidence,
+    resolver: ReadResolver,
     /// Whether something was read, or there is nothing to read.
     has_object: bool,
     /// The store has just said that it cannot give the own object at once.
@@ -151,7 +151,7 @@ pub(crate) struct Get {
 
 impl Get {
     /// Takes the read on.
-    pub(crate) fn begin(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>) {
+    pub(crate) fn begin(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
         let key = command.key;
         self.origin = command.origin;
         (self.partition, self.hash) = (key.partition, key.hash);
@@ -170,7 +170,7 @@ impl Get {
     }
 
     /// The read's turn has come.
-    pub(crate) fn start(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         assert!(self.phase != Phase::Reading, "a read starts when it waits");
         assert!(self.loads == 0 && !self.is_answered, "nothing of it is under way");
         self.phase = Phase::Reading;
@@ -193,16 +193,16 @@ impl Get {
         self.start_counting(turn, Begun::new(turn, list.owners, &turn.routes.standing(self.partition)));
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
         turn.common.held.look_up(&*turn.store, &key);
-        self.evidence.start(&turn.common.held.versions, self.own_last);
+        self.resolver.start(&turn.common.held.versions, self.own_last);
         if turn.common.held.homes.is_empty() {
             self.tally.answer(node, Knowing::Absent, self.counts);
-            self.has_object = self.evidence.see_object(node, &[]);
+            self.has_object = self.resolver.see_object(node, &[]);
         } else {
             let homes: SmallVec<[Home; 2]> = turn.common.held.homes.clone();
             let store = &mut *turn.store;
             let is_here = !is_cold
                 && homes.len() == 1
-                && self.evidence.see_own(node, |object| store.object_at_once(homes[0], &key, object));
+                && self.resolver.see_own(node, |object| store.object_at_once(homes[0], &key, object));
             if is_here {
                 self.tally.answer(node, Knowing::Found, self.counts);
                 self.has_object = true;
@@ -213,7 +213,7 @@ impl Get {
             }
         }
         let wanted = usize::from(self.quorum.r.max(self.quorum.pr).max(1)) - usize::from(self.counts);
-        if self.own_last.is_some_and(|own| !self.evidence.began_with(own)) {
+        if self.own_last.is_some_and(|own| !self.resolver.began_with(own)) {
             self.ask_all(turn, id);
         } else if wanted > 0 {
             self.ask_enough(turn, id, wanted);
@@ -223,7 +223,7 @@ impl Get {
         self.proceed(turn, id);
     }
 
-    fn start_counting(&mut self, turn: &Turn<'_>, begun: Begun) {
+    fn start_counting(&mut self, turn: &EventContext<'_>, begun: Begun) {
         let limits = &turn.common.limits;
         self.ring = begun.mark;
         (self.all_us, self.late_us) = (begun.at_us + limits.ask_all_after_us, begun.at_us + limits.reroute_after_us);
@@ -233,13 +233,13 @@ impl Get {
     }
 
     /// The read has begun in a bundle: this node was a whole owner, had this object, and has asked `peer`.
-    pub(crate) fn resume(&mut self, turn: &Turn<'_>, (peer, begun): (NodeId, Begun), object: &[u8]) {
+    pub(crate) fn resume(&mut self, turn: &EventContext<'_>, (peer, begun): (NodeId, Begun), object: &[u8]) {
         assert!(self.phase == Phase::Done, "a free place holds no read that is under way");
         (self.phase, self.asked) = (Phase::Reading, if begun.owners > 2 { Asked::Enough } else { Asked::All });
         (self.is_owner, self.counts, self.has_object) = (true, true, true);
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
         self.start_counting(turn, begun);
-        self.evidence.start_with(turn.common.node, object, self.own_last);
+        self.resolver.start_with(turn.common.node, object, self.own_last);
         self.tally.answer(turn.common.node, if object.is_empty() { Knowing::Absent } else { Knowing::Found }, true);
         self.tally.ask(peer, true);
         self.wake_us = self.deadline_us.min(begun.hesitates_us(&turn.common.limits));
@@ -248,17 +248,17 @@ impl Get {
     /// A node has answered the question that a bundle had about the `own` object. True when the read is due at once.
     pub(crate) fn on_telling(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
-        (from, telling): (NodeId, Telling<'_>),
+        (from, telling): (NodeId, DigestReply<'_>),
         own: &[u8],
     ) -> bool {
         match telling {
-            Telling::Unknown => return self.on_unreachable(from),
-            Telling::Versions { is_owner, mark, versions } => {
+            DigestReply::Unknown => return self.on_unreachable(from),
+            DigestReply::Versions { is_owner, mark, versions } => {
                 self.on_versions(turn, id, (from, mark), (is_owner, versions));
             }
-            Telling::Same => {
+            DigestReply::Same => {
                 let mut versions = Vec::new();
                 encode_versions(own, &mut versions);
                 self.on_versions(turn, id, (from, self.ring), (true, VersionsView::checked_before(&versions)));
@@ -269,7 +269,7 @@ impl Get {
 
     /// Asks so many other owners for their versions: those that were not late lately, if there is a choice. All of them while one
     /// is silent.
-    fn ask_enough(&mut self, turn: &mut Turn<'_>, id: Handle, wanted: usize) {
+    fn ask_enough(&mut self, turn: &mut EventContext<'_>, id: Handle, wanted: usize) {
         let list = turn.preference_list(self.partition, self.quorum.n);
         let node = turn.common.node;
         let mut others: Nodes = list.owners.iter().copied().filter(|owner| *owner != node).collect();
@@ -288,7 +288,7 @@ impl Get {
     }
 
     /// Asks all other owners for their versions that were not asked yet, and fallbacks in place of those that are down.
-    fn ask_all(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn ask_all(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         self.asked = Asked::All;
         let list = turn.preference_list(self.partition, self.quorum.n);
         let node = turn.common.node;
@@ -308,7 +308,7 @@ impl Get {
         self.ask_fallbacks(turn, id, missing);
     }
 
-    fn ask_fallbacks(&mut self, turn: &mut Turn<'_>, id: Handle, most: usize) {
+    fn ask_fallbacks(&mut self, turn: &mut EventContext<'_>, id: Handle, most: usize) {
         if most == 0 {
             return;
         }
@@ -327,7 +327,7 @@ impl Get {
     /// Another node has told its versions.
     pub(crate) fn on_versions(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         (from, mark): (NodeId, Fingerprint),
         (is_owner, versions): (bool, VersionsView<'_>),
@@ -340,8 +340,8 @@ impl Get {
             turn.common.counters.late_replies += 1;
             return;
         }
-        self.evidence.see(from, versions);
-        if self.asked == Asked::Enough && self.evidence.is_disputed() {
+        self.resolver.see(from, versions);
+        if self.asked == Asked::Enough && self.resolver.is_disputed() {
             // The answer does not wait for the rest. They are asked so that those that lack something are repaired.
             self.ask_all(turn, id);
         }
@@ -349,14 +349,14 @@ impl Get {
     }
 
     /// One of this node's homes was read.
-    pub(crate) fn on_loaded(&mut self, turn: &mut Turn<'_>, id: Handle, object: Option<&[u8]>) {
+    pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         assert!(self.loads > 0, "a read of the store ends once");
         self.loads -= 1;
         let object = object.or_else(|| mutated(Mutation::LoadFailureAsAbsent).then_some(&[][..]));
         let node = turn.common.node;
         let is_only = self.loads == 0 && self.own.as_ref().is_some_and(Vec::is_empty);
         let is_seen = if is_only {
-            object.is_some_and(|object| self.evidence.see_object(node, object))
+            object.is_some_and(|object| self.resolver.see_object(node, object))
         } else {
             let merged = self.own.as_mut().zip(object).is_some_and(|(own, object)| merge_into(own, object));
             if !merged {
@@ -365,7 +365,7 @@ impl Get {
             if self.loads > 0 {
                 return;
             }
-            self.own.as_ref().is_some_and(|own| self.evidence.see_object(node, own))
+            self.own.as_ref().is_some_and(|own| self.resolver.see_object(node, own))
         };
         // While the disk was read, this node may have handed its copy over.
         let is_seen = is_seen && (!self.counts || counts_as_owner(turn, self.partition));
@@ -375,12 +375,18 @@ impl Get {
     }
 
     /// Another node has given its object.
-    pub(crate) fn on_object(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, object: (bool, Option<&[u8]>)) {
+    pub(crate) fn on_object(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        id: Handle,
+        from: NodeId,
+        object: (bool, Option<&[u8]>),
+    ) {
         if self.phase != Phase::Reading {
             turn.common.counters.late_replies += 1;
             return;
         }
-        if self.evidence.see_fetched(from, object) {
+        if self.resolver.see_fetched(from, object) {
             self.has_object = true;
         } else {
             self.lose(from);
@@ -391,7 +397,7 @@ impl Get {
     /// A node cannot give what it told of.
     fn lose(&mut self, node: NodeId) {
         self.tally.withdraw(node);
-        self.evidence.lose(node);
+        self.resolver.lose(node);
     }
 
     /// A node will not answer; true when that changes something, at once.
@@ -400,7 +406,7 @@ impl Get {
             return false;
         }
         let was_waiting = self.tally.answer(node, Knowing::Failed, true);
-        let was_fetched = self.evidence.is_fetched(node);
+        let was_fetched = self.resolver.is_fetched(node);
         if was_fetched {
             self.lose(node);
         }
@@ -408,7 +414,7 @@ impl Get {
     }
 
     /// Its time has come, or a node is gone.
-    pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if self.phase == Phase::Done {
             return;
         }
@@ -433,7 +439,7 @@ impl Get {
     }
 
     /// One of the few that were asked takes longer than usual, or is gone: the others are asked as well.
-    fn on_hesitation(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn on_hesitation(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let node = turn.common.node;
         let late: Nodes = self.tally.waiting().filter(|late| *late != node).collect();
         if turn.now.steady_us >= self.all_us {
@@ -446,7 +452,7 @@ impl Get {
     }
 
     /// Some have been silent for long: fallbacks may know more, and the own disk is not waited for.
-    fn on_late(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn on_late(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         self.is_late = true;
         self.wake_us = self.deadline_us;
         let node = turn.common.node;
@@ -463,20 +469,20 @@ impl Get {
     }
 
     /// Reads the object elsewhere while the own disk does not tell.
-    fn hedge(&mut self, turn: &mut Turn<'_>, id: Handle) {
-        if let Some(other) = self.evidence.instead_of(turn.common.node) {
+    fn hedge(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+        if let Some(other) = self.resolver.instead_of(turn.common.node) {
             self.fetch(turn, id, other);
         }
     }
 
-    fn fetch(&self, turn: &mut Turn<'_>, id: Handle, node: NodeId) {
+    fn fetch(&self, turn: &mut EventContext<'_>, id: Handle, node: NodeId) {
         let read = Message::ObjectRead { hash: self.hash, key: &self.key };
         let message = turn.write_message(self.partition, id.request(), &read);
         turn.send(node, self.partition, &message);
     }
 
     /// Does what can be done with what is known now.
-    fn proceed(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn proceed(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if !self.has_object {
             // The own disk is late, and another node has answered since.
             if self.is_late {
@@ -485,7 +491,7 @@ impl Get {
             return;
         }
         // What is missing is waited for.
-        if let Some(nodes) = self.evidence.missing(turn.common.node) {
+        if let Some(nodes) = self.resolver.missing(turn.common.node) {
             turn.common.counters.merged_reads += u64::from(!nodes.is_empty());
             nodes.into_iter().for_each(|node| self.fetch(turn, id, node));
             return;
@@ -514,11 +520,11 @@ impl Get {
     }
 
     /// Lets the read wait until more nodes may answer, if there is time for that.
-    fn begins_anew(&mut self, turn: &Turn<'_>) -> bool {
+    fn begins_anew(&mut self, turn: &EventContext<'_>) -> bool {
         let at_us = turn.now.steady_us + self.retry_us;
         // A node that passed a read on asks another owner. A read of the own disk that has not ended belongs to this attempt.
         let may = !self.origin.is_forward() && self.loads == 0 && at_us < self.deadline_us && !self.is_overtaken(turn);
-        if may && (self.is_counted || turn.common.patience.has_room(&turn.common.limits, 0)) {
+        if may && (self.is_counted || turn.common.retry_budget.has_room(&turn.common.limits, 0)) {
             (self.phase, self.wake_us, self.retry_us) = (Phase::Waiting, at_us, next_retry_us(self.retry_us));
         }
         self.phase == Phase::Waiting
@@ -533,43 +539,43 @@ impl Get {
     }
 
     /// Whether what is read from now on may be what the same client has written after it asked.
-    fn is_overtaken(&self, turn: &Turn<'_>) -> bool {
-        turn.common.patience.writes(self.hash) != self.writes
+    fn is_overtaken(&self, turn: &EventContext<'_>) -> bool {
+        turn.common.retry_budget.writes(self.hash) != self.writes
     }
 
     /// Whether the client's own last write is in it.
     fn has_own(&self) -> bool {
-        self.own_last.is_none_or(|own| self.evidence.covers(own)) || mutated(Mutation::ReadIgnoresOwnLast)
+        self.own_last.is_none_or(|own| self.resolver.covers(own)) || mutated(Mutation::ReadIgnoresOwnLast)
     }
 
-    fn answer(&mut self, turn: &mut Turn<'_>) {
+    fn answer(&mut self, turn: &mut EventContext<'_>) {
         assert!(!self.is_answered && self.has_object, "a client is answered once, with what was read");
         self.is_answered = true;
         let reach = if self.tally.has_owners() && self.has_own() { Reach::Owners } else { Reach::Nodes };
-        turn.answer_found((self.origin, self.partition), &self.evidence.answer(turn.routes), reach);
+        turn.answer_found((self.origin, self.partition), &self.resolver.answer(turn.routes), reach);
     }
 
     /// Not enough have answered, and no more will.
-    fn answer_what_is_known(&mut self, turn: &mut Turn<'_>) {
+    fn answer_what_is_known(&mut self, turn: &mut EventContext<'_>) {
         assert!(!self.is_answered && self.has_object, "a client is answered once, with what was read");
         let is_anything_known = self.tally.counted().1 > 0;
         if is_anything_known && self.tally.has_primaries() {
             self.is_answered = true;
             let is_met = self.tally.verdict() == Verdict::Met;
             let reach = if is_met { Reach::Nodes } else { Reach::Fewer };
-            turn.answer_found((self.origin, self.partition), &self.evidence.answer(turn.routes), reach);
+            turn.answer_found((self.origin, self.partition), &self.resolver.answer(turn.routes), reach);
         } else {
             self.fail(turn, Failure::ReadTimeout);
         }
     }
 
     /// The deadline has passed.
-    fn finish(&mut self, turn: &mut Turn<'_>) {
+    fn finish(&mut self, turn: &mut EventContext<'_>) {
         if self.phase == Phase::Queued {
             self.fail(turn, Failure::Busy);
         } else if !self.is_answered && self.has_object {
             if !mutated(Mutation::ReadAnswersWithoutTold) {
-                self.evidence.lose_missing().into_iter().for_each(|node| self.tally.withdraw(node));
+                self.resolver.lose_missing().into_iter().for_each(|node| self.tally.withdraw(node));
             }
             self.answer_what_is_known(turn);
         } else if !self.is_answered {
@@ -581,7 +587,7 @@ impl Get {
         self.phase = Phase::Done;
     }
 
-    fn fail(&mut self, turn: &mut Turn<'_>, failure: Failure) {
+    fn fail(&mut self, turn: &mut EventContext<'_>, failure: Failure) {
         assert!(!self.is_answered, "a client is answered once");
         assert!(failure != Failure::InDoubt, "a read changes nothing");
         self.is_answered = true;
@@ -590,35 +596,35 @@ impl Get {
     }
 
     /// Owners that lack some of the answer get it.
-    fn repair(&mut self, turn: &mut Turn<'_>) {
+    fn repair(&mut self, turn: &mut EventContext<'_>) {
         // Those too whose word does not count yet, because they have lost their disk.
         let owners = turn.preference_list(self.partition, self.quorum.n).owners;
-        let stale = self.evidence.stale(self.tally.told().filter(|node| owners.contains(node)));
+        let stale = self.resolver.stale(self.tally.told().filter(|node| owners.contains(node)));
         if !stale.is_empty() {
             let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
-            repair(turn, &key, &self.evidence.answer(turn.routes), stale.into_iter());
+            repair(turn, &key, &self.resolver.answer(turn.routes), stale.into_iter());
         }
     }
 
     /// The end: large buffers go back.
     pub(crate) fn shrink(&mut self, keep: usize) {
-        self.evidence.shrink(keep);
+        self.resolver.shrink(keep);
         self.own.iter_mut().for_each(|own| shrink(own, keep));
     }
 }
 
 /// The other owner that a read asks where one is enough; `None` while one of them is silent.
-pub(crate) fn first_to_ask(turn: &Turn<'_>, owners: &[NodeId]) -> Option<NodeId> {
+pub(crate) fn first_to_ask(turn: &EventContext<'_>, owners: &[NodeId]) -> Option<NodeId> {
     let others = || owners.iter().copied().filter(|owner| *owner != turn.common.node);
     others().all(|owner| answers(turn, owner)).then(|| others().min_by_key(|owner| rank(turn, *owner)))?
 }
 
-fn answers(turn: &Turn<'_>, owner: NodeId) -> bool {
+fn answers(turn: &EventContext<'_>, owner: NodeId) -> bool {
     turn.is_usable(owner) && !turn.is_doubted(owner)
 }
 
 /// The place of an owner among those that a read may ask, the lowest first: late ones last, and else another one in each period.
-fn rank(turn: &Turn<'_>, owner: NodeId) -> (bool, u64) {
+fn rank(turn: &EventContext<'_>, owner: NodeId) -> (bool, u64) {
     let mixed = (owner.raw() ^ (turn.now.steady_us / PREFERENCE_US)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (turn.was_late(owner), mixed.rotate_left(32).wrapping_mul(0xbf58_476d_1ce4_e5b9))
 }

@@ -19,7 +19,7 @@ use crate::base::slab::Handle;
 
 /// The lines of a core, by their keys' hashes.
 #[derive(Debug, Default)]
-pub(crate) struct Line {
+pub(crate) struct KeyQueue {
     keys: KeyMap<Row>,
     /// Keys whose line moves up with the next event.
     moving: VecDeque<u128>,
@@ -39,7 +39,7 @@ impl Row {
     }
 }
 
-impl Line {
+impl KeyQueue {
     /// Whether a command for the key has to wait.
     pub(crate) fn is_taken(&self, hash: u128) -> bool {
         self.keys.get(&hash).is_some_and(Row::is_taken)
@@ -145,20 +145,20 @@ mod tests {
         let mut slab: Slab<()> = Slab::new(Kind::Put, 8);
         let mut handle = || slab.claim().unwrap();
         let (first, second, third, other) = (handle(), handle(), handle(), handle());
-        let mut line = Line::default();
-        line.enter(1, first);
-        line.wait(1, second);
-        line.wait(1, third);
-        assert!(line.is_taken(1) && !line.is_taken(2));
-        line.enter(2, other);
-        line.leave(1, first);
-        assert!(line.is_taken(1), "until the next event");
-        assert_eq!((line.moving(), line.take_moving(), line.take_moving()), (1, Some(1), None));
-        assert_eq!(line.next(1), Some(second));
-        line.enter(1, second);
-        line.leave(1, third);
-        line.leave(1, second);
-        line.leave(2, other);
-        assert!(line.is_empty(), "the third gave up");
+        let mut queue = KeyQueue::default();
+        queue.enter(1, first);
+        queue.wait(1, second);
+        queue.wait(1, third);
+        assert!(queue.is_taken(1) && !queue.is_taken(2));
+        queue.enter(2, other);
+        queue.leave(1, first);
+        assert!(queue.is_taken(1), "until the next event");
+        assert_eq!((queue.moving(), queue.take_moving(), queue.take_moving()), (1, Some(1), None));
+        assert_eq!(queue.next(1), Some(second));
+        queue.enter(1, second);
+        queue.leave(1, third);
+        queue.leave(1, second);
+        queue.leave(2, other);
+        assert!(queue.is_empty(), "the third gave up");
     }
 }

@@ -24,7 +24,7 @@ use crate::coordinator::compose::{Composed, Obstacle, SavedWrite, WriteRef, comp
 use crate::coordinator::copies::{Copies, OWN_COPY};
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event::{Quorum, StoreFailure};
-use crate::data_plane::event_context::{Origin, Turn};
+use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{Message, WriteOutcome};
 use crate::data_plane::quorum::{Knowing, ReadTally, Verdict};
 use crate::data_plane::versions::VersionsView;
@@ -135,7 +135,7 @@ enum Lack {
 
 impl Put {
     /// Takes the write on.
-    pub(crate) fn begin(&mut self, turn: &mut Turn<'_>, command: &PutCommand<'_>) {
+    pub(crate) fn begin(&mut self, turn: &mut EventContext<'_>, command: &PutCommand<'_>) {
         let key = command.write.key;
         self.origin = command.origin;
         (self.partition, self.hash) = (key.partition, key.hash);
@@ -158,7 +158,7 @@ impl Put {
     }
 
     /// The write's turn has come; with `fresh` it needs no copy of the command.
-    pub(crate) fn start(&mut self, turn: &mut Turn<'_>, id: Handle, fresh: Option<&WriteRef<'_>>) {
+    pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle, fresh: Option<&WriteRef<'_>>) {
         let write = fresh.copied().unwrap_or_else(|| self.saved.borrowed());
         let is_plain_delete =
             write.context.is_none() && write.wanted.value.is_none() && !mutated(Mutation::DeleteDoesNotRead);
@@ -175,7 +175,7 @@ impl Put {
     }
 
     /// Asks the other owners what they have, so that the delete replaces it (rule S7).
-    fn gather(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn gather(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         self.phase = Phase::Gathering;
         let pr = if mutated(Mutation::DeleteReadsAnybody) { 0 } else { self.quorum.pr };
         let list = turn.preference_list(self.partition, self.quorum.n);
@@ -211,14 +211,14 @@ impl Put {
     /// What another owner has.
     pub(crate) fn on_versions(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         (from, mark): (NodeId, Fingerprint),
         (is_owner, versions): (bool, VersionsView<'_>),
     ) {
         // An answer that has not seen the write is a late one of a delete's gathering.
         if self.stamped.is_some_and(|stamped| is_owner && versions.context().covers(stamped.dot)) {
-            self.copies.on_seated(from);
+            self.copies.on_serving(from);
             return self.settle(turn, id);
         }
         let knowing = if versions.context().is_empty() { Knowing::Absent } else { Knowing::Found };
@@ -233,7 +233,7 @@ impl Put {
         self.on_gathered(turn, id);
     }
 
-    fn on_gathered(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn on_gathered(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         match self.gathered.verdict() {
             Verdict::Pending => {}
             Verdict::Met => self.stamp(turn, id, None),
@@ -242,7 +242,7 @@ impl Put {
     }
 
     /// Stamps and sends, if nothing is in the way.
-    fn stamp(&mut self, turn: &mut Turn<'_>, id: Handle, fresh: Option<&WriteRef<'_>>) {
+    fn stamp(&mut self, turn: &mut EventContext<'_>, id: Handle, fresh: Option<&WriteRef<'_>>) {
         if turn.now.steady_us >= self.deadline_us && !mutated(Mutation::StampAfterDeadline) {
             // A node that was stopped for a while must not write what its client has given up (rule S8).
             self.refuse(turn, Failure::Busy);
@@ -295,8 +295,8 @@ impl Put {
 
     /// Too few nodes answer. Clients send again by themselves what they are told to, and then it may be carried out twice: so this
     /// node tries again for them, as long as they wait. The node that passed a write on finds another owner sooner.
-    fn await_nodes(&mut self, turn: &mut Turn<'_>, fresh: Option<&WriteRef<'_>>) {
-        let may_wait = self.is_counted || turn.common.patience.has_room(&turn.common.limits, self.bytes);
+    fn await_nodes(&mut self, turn: &mut EventContext<'_>, fresh: Option<&WriteRef<'_>>) {
+        let may_wait = self.is_counted || turn.common.retry_budget.has_room(&turn.common.limits, self.bytes);
         if self.origin.is_forward() || self.grant.is_some() || !may_wait || turn.now.steady_us >= self.deadline_us {
             self.refuse(turn, Failure::NoReplicas);
             return;
@@ -312,7 +312,7 @@ impl Put {
     }
 
     /// Reads what stays beside the write.
-    fn load(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn load(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         (self.phase, self.wake_us) = (Phase::Loading, self.deadline_us);
         self.loaded.clear();
         let homes: SmallVec<[Home; 2]> = turn.common.held.homes.clone();
@@ -323,7 +323,7 @@ impl Put {
     }
 
     /// One of this node's homes was read.
-    pub(crate) fn on_loaded(&mut self, turn: &mut Turn<'_>, id: Handle, object: Option<&[u8]>) {
+    pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         assert!(self.phase == Phase::Loading && self.loads > 0, "reads end while they are waited for");
         self.loads -= 1;
         if !object.is_some_and(|object| merge_into(&mut self.loaded, object)) {
@@ -335,13 +335,19 @@ impl Put {
     }
 
     /// This node's own copy, or a hint that it keeps, is stored or not.
-    pub(crate) fn on_stored(&mut self, turn: &mut Turn<'_>, id: Handle, part: u8, result: Result<(), StoreFailure>) {
+    pub(crate) fn on_stored(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        id: Handle,
+        part: u8,
+        result: Result<(), StoreFailure>,
+    ) {
         let stamped = self.stamped.expect("what is stored was stamped");
         assert!(self.phase == Phase::Copying, "a write does not end before its own copy has");
         let is_stored = result.is_ok();
         if part == OWN_COPY && !is_stored && self.grant.is_none() && !mutated(Mutation::SameActorAfterFailedAppend) {
             // Others have the write, and this node forgets it: its next stamp would seem to have seen it (rule S1).
-            turn.common.stamping.retire(stamped.dot.actor, turn.effects);
+            turn.common.dots.retire(stamped.dot.actor, turn.effects);
         }
         self.copies.on_stored(turn, id, part, is_stored);
         self.settle(turn, id);
@@ -350,7 +356,7 @@ impl Put {
     /// A replica has stored its copy or refused it.
     pub(crate) fn on_outcome(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         from: (NodeId, Fingerprint),
         outcome: WriteOutcome,
@@ -395,13 +401,13 @@ impl Put {
     }
 
     /// It waits no longer for more nodes.
-    pub(crate) fn give_up(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn give_up(&mut self, turn: &mut EventContext<'_>) {
         assert!(self.awaits_nodes(), "what is under way is not given up");
         self.refuse(turn, Failure::NoReplicas);
     }
 
     /// Its time has come, or a node is gone. Where it is crowded, what was answered does not wait for copies that are late.
-    pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>, id: Handle, is_crowded: bool) {
+    pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle, is_crowded: bool) {
         let is_over = turn.now.steady_us >= self.deadline_us;
         match self.phase {
             Phase::Done => {}
@@ -428,7 +434,7 @@ impl Put {
     }
 
     /// Answers when it is time to, and ends when nothing is left to do.
-    fn settle(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn settle(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let is_over = turn.now.steady_us >= self.deadline_us;
         if is_over {
             // Whichever comes first at the deadline, a last answer or the time itself: no owner is left without a hint.
@@ -459,7 +465,7 @@ impl Put {
         self.wake_us = if is_over { u64::MAX } else { next_us };
     }
 
-    fn answer_written(&mut self, turn: &mut Turn<'_>) {
+    fn answer_written(&mut self, turn: &mut EventContext<'_>) {
         assert!(!self.is_answered, "a client is answered once");
         self.is_answered = true;
         let Composed { dot, is_alone, beside } = self.stamped.expect("what is kept was stamped");
@@ -484,7 +490,7 @@ impl Put {
     }
 
     /// Nothing was sent.
-    fn refuse(&mut self, turn: &mut Turn<'_>, failure: Failure) {
+    fn refuse(&mut self, turn: &mut EventContext<'_>, failure: Failure) {
         assert!(self.stamped.is_none() && !self.is_answered, "what was sent is not refused");
         assert!(failure != Failure::InDoubt, "nothing was sent");
         self.is_answered = true;

@@ -11,26 +11,31 @@ use crate::base::ids::{Home, RequestId};
 use crate::base::ids::{NodeId, StoreToken};
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::event::Key;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::Message;
-use crate::gc::purged_versions::{Left, without_strays};
+use crate::gc::purged_versions::{Left, without_purged};
 
 /// Sends the object to owners that lack some of it, this node among them.
-pub(crate) fn repair(turn: &mut Turn<'_>, key: &Key<'_>, object: &[u8], stale: impl Iterator<Item = NodeId>) {
+pub(crate) fn repair(turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8], stale: impl Iterator<Item = NodeId>) {
     send(turn, key, object, stale, |turn| turn.common.repairs.take(turn.now));
 }
 
 /// The same beyond the rate, for a claim that waits for it.
-pub(crate) fn repair_now(turn: &mut Turn<'_>, key: &Key<'_>, object: &[u8], stale: impl Iterator<Item = NodeId>) {
+pub(crate) fn repair_now(
+    turn: &mut EventContext<'_>,
+    key: &Key<'_>,
+    object: &[u8],
+    stale: impl Iterator<Item = NodeId>,
+) {
     send(turn, key, object, stale, |_| true);
 }
 
 fn send(
-    turn: &mut Turn<'_>,
+    turn: &mut EventContext<'_>,
     key: &Key<'_>,
     object: &[u8],
     stale: impl Iterator<Item = NodeId>,
-    may: fn(&mut Turn<'_>) -> bool,
+    may: fn(&mut EventContext<'_>) -> bool,
 ) {
     let is_tombstone = || ObjectView::check(object).is_ok_and(|view| view.siblings().all(|one| one.value.is_none()));
     if mutated(Mutation::RepairSkipped) || (mutated(Mutation::RepairSkipsTombstones) && is_tombstone()) {
@@ -54,7 +59,7 @@ fn send(
                 continue;
             }
             let mut rest = Vec::new();
-            let (Left::Object(object) | Left::Others(object)) = without_strays(&*turn.store, key, object, &mut rest);
+            let (Left::Object(object) | Left::Others(object)) = without_purged(&*turn.store, key, object, &mut rest);
             if object.is_empty() {
                 continue;
             }

@@ -31,7 +31,7 @@ struct Witness {
 
 /// What is known.
 #[derive(Debug, Default)]
-pub(crate) struct Evidence {
+pub(crate) struct ReadResolver {
     /// Encoded versions that this node had at the start, and the nodes that have just these.
     reference: Vec<u8>,
     same: Nodes,
@@ -47,7 +47,7 @@ pub(crate) struct Evidence {
     encoded: Vec<u8>,
 }
 
-impl Evidence {
+impl ReadResolver {
     /// Begins with what this node's store says of the key.
     pub(crate) fn start(&mut self, versions: &Versions, own_last: Option<Dot>) {
         self.own_last = own_last;

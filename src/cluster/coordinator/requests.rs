@@ -17,19 +17,19 @@ use crate::base::timers::Timers;
 use crate::coordinator::copies::Copies;
 use crate::coordinator::forward::{Forward, Next};
 use crate::coordinator::get::{Get, GetCommand, Phase as GetPhase};
-use crate::coordinator::key_queue::Line;
+use crate::coordinator::key_queue::KeyQueue;
 use crate::coordinator::put::{Phase as PutPhase, Put, PutCommand};
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event::{Now, StoreFailure};
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ForwardOutcome, NotCarriedOut, WriteOutcome};
 use crate::data_plane::versions::VersionsView;
-use crate::paxos::proposer::Claim;
+use crate::paxos::proposer::Proposer;
 
 mod digest_reads;
 mod paxos_rounds;
 
-use digest_reads::{Bundles, LongWay};
+use digest_reads::{DigestReads, SlowPath};
 
 /// All commands of a core.
 pub(crate) struct Requests {
@@ -37,12 +37,12 @@ pub(crate) struct Requests {
     put_timers: Timers,
     gets: Slab<Get>,
     get_timers: Timers,
-    bundles: Bundles,
-    claims: Slab<Claim>,
-    claim_timers: Timers,
+    bundles: DigestReads,
+    proposers: Slab<Proposer>,
+    proposer_timers: Timers,
     forwards: Slab<Forward>,
     forward_timers: Timers,
-    line: Line,
+    queue: KeyQueue,
     /// Of the last write that was passed on.
     number: u64,
 }
@@ -55,47 +55,47 @@ impl Requests {
             put_timers: Timers::new(),
             gets: Slab::new(Kind::Get, max),
             get_timers: Timers::new(),
-            bundles: Bundles::new(limits),
-            claims: Slab::new(Kind::Claim, max),
-            claim_timers: Timers::new(),
+            bundles: DigestReads::new(limits),
+            proposers: Slab::new(Kind::Claim, max),
+            proposer_timers: Timers::new(),
             forwards: Slab::new(Kind::Forward, max),
             forward_timers: Timers::new(),
-            line: Line::default(),
+            queue: KeyQueue::default(),
             number: 0,
         }
     }
 
     /// Commands under way.
     pub(crate) fn len(&self) -> usize {
-        self.puts.len() + self.gets.len() + self.bundles.reads + self.claims.len() + self.forwards.len()
+        self.puts.len() + self.gets.len() + self.bundles.reads + self.proposers.len() + self.forwards.len()
     }
 
     /// Whether one more command with so many bytes may be taken on.
-    pub(crate) fn has_room(&self, turn: &Turn<'_>, bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, turn: &EventContext<'_>, bytes: usize) -> bool {
         let limits = &turn.common.limits;
         self.len() < limits.requests_max && turn.common.request_bytes + bytes <= limits.request_bytes_max
     }
 
     /// Whether this node coordinates such a write as an owner now.
-    pub(crate) fn is_put_coordinator(turn: &mut Turn<'_>, command: &PutCommand<'_>) -> bool {
+    pub(crate) fn is_put_coordinator(turn: &mut EventContext<'_>, command: &PutCommand<'_>) -> bool {
         let partition = command.write.key.partition;
         let is_owner = turn.preference_list(partition, command.quorum.n).owners.contains(&turn.common.node);
         let takes = command.write.wanted.value.is_none() || turn.store.takes_writes();
-        let takes = takes && !turn.common.custody.is_closed(partition);
+        let takes = takes && !turn.common.rebalancer.is_closed(partition);
         let unix_ms = turn.now.unix_ms;
         let common = &mut *turn.common;
-        is_owner && takes && common.stamping.is_possible(turn.store, unix_ms, partition, turn.effects)
+        is_owner && takes && common.dots.is_possible(turn.store, unix_ms, partition, turn.effects)
     }
 
     /// Whether so many commands are under way that those which were answered have to end early.
-    fn is_crowded(&self, turn: &Turn<'_>) -> bool {
+    fn is_crowded(&self, turn: &EventContext<'_>) -> bool {
         let limits = &turn.common.limits;
         self.len() * 2 > limits.requests_max || turn.common.request_bytes * 2 > limits.request_bytes_max
     }
 
     /// A client of this node writes.
-    pub(crate) fn on_put(&mut self, turn: &mut Turn<'_>, command: &PutCommand<'_>) {
-        turn.common.patience.note_write(command.write.key.hash);
+    pub(crate) fn on_put(&mut self, turn: &mut EventContext<'_>, command: &PutCommand<'_>) {
+        turn.common.retry_budget.note_write(command.write.key.hash);
         let bytes = command.write.key.bytes.len() + command.write.wanted.value.map_or(0, <[u8]>::len);
         if !turn.common.limits.takes_value(command.write.wanted.value) {
             turn.answer_failed((command.origin, command.write.key.partition), Failure::TooLarge);
@@ -109,7 +109,7 @@ impl Requests {
     }
 
     /// A client of this node reads.
-    pub(crate) fn on_get(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>) {
+    pub(crate) fn on_get(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
         let list = turn.preference_list(command.key.partition, command.quorum.n);
         if !self.has_room(turn, 0) {
             turn.answer_failed((command.origin, command.key.partition), Failure::Busy);
@@ -121,7 +121,7 @@ impl Requests {
     }
 
     /// Passes a command to an owner.
-    fn pass_on(&mut self, turn: &mut Turn<'_>, hash: u128, begin: impl FnOnce(&mut Forward)) {
+    fn pass_on(&mut self, turn: &mut EventContext<'_>, hash: u128, begin: impl FnOnce(&mut Forward)) {
         self.bundles.send_before_write(turn, hash);
         self.make_way(turn, hash);
         let id = self.forwards.claim().expect("there is room");
@@ -134,7 +134,7 @@ impl Requests {
     }
 
     /// Coordinates a write here.
-    pub(crate) fn coordinate_put(&mut self, turn: &mut Turn<'_>, command: &PutCommand<'_>) {
+    pub(crate) fn coordinate_put(&mut self, turn: &mut EventContext<'_>, command: &PutCommand<'_>) {
         let Some(id) = self.puts.claim() else {
             turn.answer_failed(
                 (command.origin, command.write.key.partition),
@@ -149,9 +149,9 @@ impl Requests {
         put.begin(turn, command);
         turn.common.request_bytes += put.bytes;
         let hash = put.hash;
-        if self.line.is_taken(hash) {
+        if self.queue.is_taken(hash) {
             put.queue(command);
-            self.line.wait(hash, id);
+            self.queue.wait(hash, id);
         } else {
             put.start(turn, id, Some(&command.write));
         }
@@ -159,10 +159,10 @@ impl Requests {
     }
 
     /// Coordinates a read here.
-    pub(crate) fn coordinate_get(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>) {
+    pub(crate) fn coordinate_get(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
         self.make_way(turn, command.key.hash);
-        let is_behind = self.line.is_taken(command.key.hash);
-        let Err(why) = (if is_behind { Err(LongWay::IsUnusual) } else { self.bundles.begin(turn, command) }) else {
+        let is_behind = self.queue.is_taken(command.key.hash);
+        let Err(why) = (if is_behind { Err(SlowPath::IsUnusual) } else { self.bundles.begin(turn, command) }) else {
             return;
         };
         let Some(id) = self.gets.claim() else {
@@ -172,10 +172,10 @@ impl Requests {
         let get = self.gets.get(id).expect("claimed just now");
         assert!(get.phase == GetPhase::Done, "a free place holds no read that is under way");
         get.begin(turn, command);
-        get.is_cold = why == LongWay::IsCold;
+        get.is_cold = why == SlowPath::IsCold;
         if is_behind {
             get.queue();
-            self.line.wait(get.hash, id);
+            self.queue.wait(get.hash, id);
         } else {
             get.start(turn, id);
         }
@@ -183,8 +183,8 @@ impl Requests {
     }
 
     /// Another command for the key has come: what waits for more nodes waits no longer.
-    fn make_way(&mut self, turn: &mut Turn<'_>, hash: u128) {
-        let Some(id) = self.line.ahead(hash) else { return };
+    fn make_way(&mut self, turn: &mut EventContext<'_>, hash: u128) {
+        let Some(id) = self.queue.ahead(hash) else { return };
         let put = self.puts.get(id).expect("it is on its way");
         if put.awaits_nodes() {
             put.give_up(turn);
@@ -194,16 +194,16 @@ impl Requests {
 
     /// Lines of keys that move up with this event: what earlier ones have written is carried out.
     pub(crate) fn lines(&self) -> usize {
-        self.line.moving()
+        self.queue.moving()
     }
 
     /// The first so many lines move up, each by one write at most.
-    pub(crate) fn move_up(&mut self, turn: &mut Turn<'_>, lines: usize) {
+    pub(crate) fn move_up(&mut self, turn: &mut EventContext<'_>, lines: usize) {
         for _ in 0..lines {
-            let hash = self.line.take_moving().expect("counted just now");
-            while let Some(id) = self.line.next(hash) {
+            let hash = self.queue.take_moving().expect("counted just now");
+            while let Some(id) = self.queue.next(hash) {
                 assert!(
-                    !self.line.is_taken(hash) || mutated(Mutation::LineMovesAtOnce),
+                    !self.queue.is_taken(hash) || mutated(Mutation::LineMovesAtOnce),
                     "a command goes on when no write of its key is on the way to its stamp (rule S2)"
                 );
                 if id.kind == Kind::Put {
@@ -212,13 +212,13 @@ impl Requests {
                     if mutated(Mutation::LineMovesAtOnce) {
                         continue;
                     }
-                    self.line.hold(hash);
+                    self.queue.hold(hash);
                     break;
                 }
                 if id.kind == Kind::Claim {
-                    self.claims.get(id).expect("it waits").start(turn, id);
-                    self.after_claim(turn, id);
-                    if self.line.is_taken(hash) {
+                    self.proposers.get(id).expect("it waits").start(turn, id);
+                    self.after_round(turn, id);
+                    if self.queue.is_taken(hash) {
                         break;
                     }
                     continue;
@@ -230,19 +230,19 @@ impl Requests {
     }
 
     /// Sets a write's next deadline, or ends it.
-    fn after_put(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn after_put(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let put = self.puts.get(id).expect("it is under way");
-        if put.awaits_nodes() && self.line.has_behind(put.hash) {
+        if put.awaits_nodes() && self.queue.has_behind(put.hash) {
             put.give_up(turn);
         }
         let waits = put.awaits_nodes();
-        turn.common.patience.count(&mut put.is_counted, waits, put.bytes);
+        turn.common.retry_budget.count(&mut put.is_counted, waits, put.bytes);
         if put.is_unstamped() {
             if put.phase != PutPhase::Queued {
-                self.line.enter(put.hash, id);
+                self.queue.enter(put.hash, id);
             }
-        } else if !self.line.is_empty() {
-            self.line.leave(put.hash, id);
+        } else if !self.queue.is_empty() {
+            self.queue.leave(put.hash, id);
         }
         if put.phase == PutPhase::Done {
             assert!(turn.common.request_bytes >= put.bytes, "what a request took is given back once");
@@ -260,13 +260,13 @@ impl Requests {
         }
     }
 
-    fn after_get(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn after_get(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let get = self.gets.get(id).expect("it is under way");
         let waits = get.phase == GetPhase::Waiting;
-        turn.common.patience.count(&mut get.is_counted, waits, 0);
+        turn.common.retry_budget.count(&mut get.is_counted, waits, 0);
         if get.phase == GetPhase::Done {
-            if !self.line.is_empty() {
-                self.line.leave(get.hash, id);
+            if !self.queue.is_empty() {
+                self.queue.leave(get.hash, id);
             }
             get.shrink(turn.common.limits.buffer_keep_bytes);
             self.get_timers.clear(id.slot());
@@ -280,7 +280,7 @@ impl Requests {
     /// Something that the store was asked for on behalf of a write has ended.
     pub(crate) fn on_stored(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         (id, part): (Handle, u8),
         result: Result<(), StoreFailure>,
     ) {
@@ -291,16 +291,16 @@ impl Requests {
     }
 
     /// A read of the store has ended.
-    pub(crate) fn on_loaded(&mut self, turn: &mut Turn<'_>, id: Handle, object: Option<&[u8]>) {
+    pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         if id.kind == Kind::Put {
             if let Some(put) = self.puts.get(id) {
                 put.on_loaded(turn, id, object);
                 self.after_put(turn, id);
             }
         } else if id.kind == Kind::Claim {
-            if let Some(claim) = self.claims.get(id) {
-                claim.on_loaded(turn, id, object);
-                self.after_claim(turn, id);
+            if let Some(proposer) = self.proposers.get(id) {
+                proposer.on_loaded(turn, id, object);
+                self.after_round(turn, id);
             }
         } else if let Some(get) = self.gets.get(id) {
             get.on_loaded(turn, id, object);
@@ -311,7 +311,7 @@ impl Requests {
     /// A replica has answered a write.
     pub(crate) fn on_outcome(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         from: (NodeId, Fingerprint),
         outcome: WriteOutcome,
@@ -328,7 +328,7 @@ impl Requests {
     /// A node has told its versions.
     pub(crate) fn on_versions(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         from: (NodeId, Fingerprint),
         versions: (bool, VersionsView<'_>),
@@ -342,20 +342,26 @@ impl Requests {
                 self.gets.get(id).expect("it is there").on_versions(turn, id, from, versions);
                 self.after_get(turn, id);
             }
-            Kind::Claim if self.claims.get(id).is_some() => {
-                self.claims.get(id).expect("it is there").on_versions(turn, id, from, versions);
-                self.after_claim(turn, id);
+            Kind::Claim if self.proposers.get(id).is_some() => {
+                self.proposers.get(id).expect("it is there").on_versions(turn, id, from, versions);
+                self.after_round(turn, id);
             }
             _ => turn.common.counters.late_replies += 1,
         }
     }
 
     /// A node has given its object.
-    pub(crate) fn on_object(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, object: (bool, Option<&[u8]>)) {
+    pub(crate) fn on_object(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        id: Handle,
+        from: NodeId,
+        object: (bool, Option<&[u8]>),
+    ) {
         match id.kind {
-            Kind::Claim if self.claims.get(id).is_some() => {
-                self.claims.get(id).expect("it is there").on_object(turn, id, from, object);
-                self.after_claim(turn, id);
+            Kind::Claim if self.proposers.get(id).is_some() => {
+                self.proposers.get(id).expect("it is there").on_object(turn, id, from, object);
+                self.after_round(turn, id);
             }
             Kind::Get if self.gets.get(id).is_some() => {
                 self.gets.get(id).expect("it is there").on_object(turn, id, from, object);
@@ -366,9 +372,9 @@ impl Requests {
     }
 
     /// A node will not answer: whatever waits for it is due at once.
-    pub(crate) fn on_unreachable(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         let is_up = turn.routes.is_up(node);
-        self.lose_bundles_of(turn, node);
+        self.lose_digest_batches_of(turn, node);
         for slot in 0..self.puts.slots() {
             if self.puts.at(slot).and_then(|id| self.puts.get(id)).is_some_and(|put| put.on_unreachable(node, is_up)) {
                 self.put_timers.set(slot, 0);
@@ -379,7 +385,7 @@ impl Requests {
                 self.get_timers.set(slot, 0);
             }
         }
-        self.wake_claims(|claim| claim.on_unreachable(node));
+        self.wake_proposers(|proposer| proposer.on_unreachable(node));
         for slot in 0..self.forwards.slots() {
             let Some(id) = self.forwards.at(slot) else { continue };
             let forward = self.forwards.get(id).expect("it is there");
@@ -402,12 +408,12 @@ impl Requests {
                 self.get_timers.set(slot, 0);
             }
         }
-        self.wake_claims(Claim::hurry);
+        self.wake_proposers(Proposer::hurry);
     }
 
     /// A node that is there was not sent what a command wanted of it. A copy of a write is sent again when its time comes; a
     /// read, or a command that was to be passed on, goes to another node at once.
-    pub(crate) fn on_unsent(&mut self, turn: &mut Turn<'_>, id: Handle, node: NodeId) {
+    pub(crate) fn on_unsent(&mut self, turn: &mut EventContext<'_>, id: Handle, node: NodeId) {
         match id.kind {
             Kind::Put => {
                 let is_due = |put: &mut Put| put.on_unreachable(node, true) && put.phase != PutPhase::Copying;
@@ -420,10 +426,10 @@ impl Requests {
                     self.get_timers.set(id.slot(), 0);
                 }
             }
-            Kind::Bundle => self.lose_bundle(turn, id),
+            Kind::DigestBatch => self.lose_digest_batch(turn, id),
             Kind::Claim => {
-                if self.claims.get(id).is_some_and(|claim| claim.on_unreachable(node)) {
-                    self.claim_timers.set(id.slot(), 0);
+                if self.proposers.get(id).is_some_and(|proposer| proposer.on_unreachable(node)) {
+                    self.proposer_timers.set(id.slot(), 0);
                 }
             }
             _ => {
@@ -434,9 +440,9 @@ impl Requests {
     }
 
     /// Whatever is due, until enough was written for one event.
-    pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>) {
         let Now { steady_us, .. } = turn.now;
-        let has_room = |turn: &Turn<'_>| turn.effects.byte_count() < turn.common.limits.turn_bytes_max;
+        let has_room = |turn: &EventContext<'_>| turn.effects.byte_count() < turn.common.limits.turn_bytes_max;
         while has_room(turn)
             && let Some(slot) = self.put_timers.pop_due(steady_us)
         {
@@ -450,7 +456,7 @@ impl Requests {
             );
             self.after_put(turn, id);
         }
-        self.bundles_on_time(turn);
+        self.digest_batches_on_time(turn);
         while has_room(turn)
             && let Some(slot) = self.get_timers.pop_due(steady_us)
         {
@@ -472,9 +478,9 @@ impl Requests {
             assert!(next != Next::Wait || forward.wake_us > steady_us, "what is due again at once would never end");
             self.after_forward_of_many(turn, id, next);
         }
-        self.claims_on_time(turn);
+        self.rounds_on_time(turn);
         let is_idle = self.len() == 0;
-        assert!(!is_idle || !self.line.has_commands(), "a key would stay locked for ever");
+        assert!(!is_idle || !self.queue.has_commands(), "a key would stay locked for ever");
         let has_bytes = self.puts.len() + self.forwards.len() > 0;
         assert!(
             has_bytes || turn.common.request_bytes == 0,
@@ -485,7 +491,7 @@ impl Requests {
     /// An owner has dealt with a command that was passed to it.
     pub(crate) fn on_forward_outcome(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         outcome: &ForwardOutcome<'_>,
@@ -500,7 +506,7 @@ impl Requests {
     }
 
     /// Waits on, or ends what is over.
-    fn after_forward(&mut self, turn: &mut Turn<'_>, mut id: Handle, next: Next) {
+    fn after_forward(&mut self, turn: &mut EventContext<'_>, mut id: Handle, next: Next) {
         if next == Next::Again {
             id = self.forwards.renew(id);
             self.forwards.get(id).expect("it is under way").send_again(turn, id, &mut self.number);
@@ -524,18 +530,18 @@ impl Requests {
 
     /// The same for one of many that go on in one event. It may have stamped a write of the key already: the next one has to
     /// see what that has stored, which shows from the next event on (rule S2).
-    fn after_forward_of_many(&mut self, turn: &mut Turn<'_>, id: Handle, next: Next) {
+    fn after_forward_of_many(&mut self, turn: &mut EventContext<'_>, id: Handle, next: Next) {
         if next == Next::Coordinate
             && !mutated(Mutation::ReturnedPutsStampedAtOnce)
             && let Some(hash) = self.forwards.get(id).and_then(|forward| forward.hash_of_put())
         {
-            self.line.hold(hash);
+            self.queue.hold(hash);
         }
         self.after_forward(turn, id, next);
     }
 
     /// No owner is left that could be asked.
-    fn coordinate_as_fallback(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn coordinate_as_fallback(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         // Taken out, since what it becomes is in another slab.
         let forward = std::mem::take(self.forwards.get(id).expect("it is under way"));
         if forward.is_put() {

@@ -19,14 +19,14 @@ const NODES_MAX: usize = 64;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct SilentNodes {
-    silent: SmallVec<[SilentNode; 4]>,
+pub(crate) struct AvoidedNodes {
+    silent: SmallVec<[AvoidedNode; 4]>,
     /// Nodes that were late, and until when that counts.
     late: SmallVec<[(NodeId, u64); 4]>,
 }
 
 #[derive(Debug)]
-struct SilentNode {
+struct AvoidedNode {
     node: NodeId,
     until_us: u64,
     /// The request that tries it.
@@ -35,7 +35,7 @@ struct SilentNode {
     heard_us: Option<u64>,
 }
 
-impl SilentNodes {
+impl AvoidedNodes {
     /// No request waits for this node for a while.
     pub(crate) fn add(&mut self, node: NodeId, now_us: u64, limits: &Limits) {
         let heard_us = self.silent.iter().find(|silent| silent.node == node).and_then(|silent| silent.heard_us);
@@ -43,7 +43,7 @@ impl SilentNodes {
         if self.silent.len() == NODES_MAX {
             self.silent.remove(0);
         }
-        self.silent.push(SilentNode { node, until_us: now_us + limits.avoid_us, trial: None, heard_us });
+        self.silent.push(AvoidedNode { node, until_us: now_us + limits.avoid_us, trial: None, heard_us });
     }
 
     /// It is up.
@@ -72,13 +72,13 @@ impl SilentNodes {
     /// Whether it is not known yet that a node answers again which did not.
     pub(crate) fn is_doubted(&self, node: NodeId, now_us: u64, limits: &Limits) -> bool {
         // Where no request comes that could try the node, it is not doubted for ever.
-        let last_us = |silent: &SilentNode| silent.until_us + limits.doubt_us;
+        let last_us = |silent: &AvoidedNode| silent.until_us + limits.doubt_us;
         self.silent.iter().any(|silent| silent.node == node && now_us < last_us(silent))
     }
 
     /// Whether the node answers, though too late to be waited for: it, or the way to it, is slow.
     pub(crate) fn is_slow(&self, node: NodeId, now_us: u64, limits: &Limits) -> bool {
-        let was_heard = |silent: &SilentNode| silent.heard_us.is_some_and(|at_us| now_us < at_us + limits.avoid_us);
+        let was_heard = |silent: &AvoidedNode| silent.heard_us.is_some_and(|at_us| now_us < at_us + limits.avoid_us);
         self.silent.iter().any(|silent| silent.node == node && was_heard(silent))
     }
 
@@ -92,7 +92,7 @@ impl SilentNodes {
 
     /// A node has answered a request.
     pub(crate) fn on_answer(&mut self, node: NodeId, request: RequestId, now_us: u64) {
-        let is_trial = |silent: &SilentNode| silent.trial == Some(request) && now_us < silent.until_us;
+        let is_trial = |silent: &AvoidedNode| silent.trial == Some(request) && now_us < silent.until_us;
         self.silent.retain(|silent| silent.node != node || !is_trial(silent));
         self.silent.iter_mut().filter(|silent| silent.node == node).for_each(|silent| silent.heard_us = Some(now_us));
     }
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn one_request_tries_a_node_that_was_silent() {
-        let (limits, mut nodes) = (limits(), SilentNodes::default());
+        let (limits, mut nodes) = (limits(), AvoidedNodes::default());
         nodes.on_asked(NODE, RequestId(1), 0, &limits);
         assert!(!nodes.is_avoided(NODE, 0) && !nodes.is_doubted(NODE, 0, &limits), "it never was silent");
         nodes.add(NODE, 0, &limits);
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_comes_late_is_none() {
-        let (limits, mut nodes) = (limits(), SilentNodes::default());
+        let (limits, mut nodes) = (limits(), AvoidedNodes::default());
         nodes.add(NODE, 0, &limits);
         nodes.on_asked(NODE, RequestId(3), 1000, &limits);
         nodes.add(NODE, 1100, &limits);
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn doubt_outlasts_avoiding_and_ends() {
-        let (limits, mut nodes) = (limits(), SilentNodes::default());
+        let (limits, mut nodes) = (limits(), AvoidedNodes::default());
         nodes.add(NODE, 0, &limits);
         assert!(!nodes.is_avoided(NODE, 1000) && nodes.is_doubted(NODE, 5999, &limits));
         assert!(!nodes.is_doubted(NODE, 6000, &limits), "nobody has tried it");
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn there_is_a_limit() {
-        let (limits, mut nodes) = (limits(), SilentNodes::default());
+        let (limits, mut nodes) = (limits(), AvoidedNodes::default());
         (1..=1 + NODES_MAX as u64).for_each(|number| nodes.add(NodeId::new(number), 0, &limits));
         assert!(!nodes.is_avoided(NodeId::new(1), 0) && nodes.is_avoided(NodeId::new(2), 0));
     }

@@ -5,7 +5,7 @@
 //! a hint that it stamped as a fallback and has handed over, or a whole partition that it gave up. Then the actor is retired, and
 //! the node asks for a new incarnation. Until the store stamps with that, nothing is stamped.
 //!
-//! Invariant: a dot that [`Stamping::stamp`] yields is of an actor that remembers all its dots of that partition.
+//! Invariant: a dot that [`DotAssigner::stamp`] yields is of an actor that remembers all its dots of that partition.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub(crate) struct NotNow;
 
 /// Which actors stamp no more.
 #[derive(Debug)]
-pub(crate) struct Stamping {
+pub(crate) struct DotAssigner {
     node: NodeId,
     /// The newest actor that must not stamp again, and all before it.
     retired: Option<Actor>,
@@ -37,7 +37,7 @@ pub(crate) struct Stamping {
     needed: u64,
 }
 
-impl Stamping {
+impl DotAssigner {
     /// `earlier`: the actor, if this life goes on with one of an earlier life.
     pub(crate) fn new(node: NodeId, earlier: Option<Actor>) -> Self {
         assert!(earlier.is_none_or(|actor| actor.node() == node.raw()), "an earlier life was one of this node");
@@ -45,7 +45,7 @@ impl Stamping {
     }
 
     /// A new dot above `above`, if this node may stamp for the partition now. `lost_by`: the incarnation that gave the partition up
-    /// last, see [`crate::placement::route::Standing`].
+    /// last, see [`crate::placement::route::PartitionState`].
     pub(crate) fn stamp(
         &mut self,
         store: &mut dyn Store,
@@ -136,64 +136,64 @@ mod tests {
         Actor::new(5, incarnation)
     }
 
-    fn stamps(stamping: &mut Stamping, incarnation: u16, partition: PartitionId, is_owner: bool) -> (bool, usize) {
+    fn stamps(dots: &mut DotAssigner, incarnation: u16, partition: PartitionId, is_owner: bool) -> (bool, usize) {
         let mut effects = Effects::default();
-        let mut store = Stamps(actor(incarnation), stamping.last.map_or(10, |dot| dot.clock.raw()));
-        let result = stamping.stamp(&mut store, (0, Clock::ZERO), (partition, is_owner, 0), &mut effects);
-        assert_eq!(stamping.is_possible(&mut store, 0, partition, &mut effects), result.is_ok() || is_owner);
+        let mut store = Stamps(actor(incarnation), dots.last.map_or(10, |dot| dot.clock.raw()));
+        let result = dots.stamp(&mut store, (0, Clock::ZERO), (partition, is_owner, 0), &mut effects);
+        assert_eq!(dots.is_possible(&mut store, 0, partition, &mut effects), result.is_ok() || is_owner);
         (result.is_ok(), effects.list().len())
     }
 
     #[test]
     fn a_retired_actor_never_stamps_again_and_its_successor_does() {
-        let mut stamping = Stamping::new(NodeId::new(5), None);
-        assert_eq!(stamps(&mut stamping, 2, 7, true), (true, 0));
+        let mut dots = DotAssigner::new(NodeId::new(5), None);
+        assert_eq!(stamps(&mut dots, 2, 7, true), (true, 0));
         let mut effects = Effects::default();
-        stamping.retire(actor(2), &mut effects);
-        stamping.retire(actor(2), &mut effects);
+        dots.retire(actor(2), &mut effects);
+        dots.retire(actor(2), &mut effects);
         assert_eq!(effects.list(), [Effect::NeedIncarnation], "asked for once");
         let mut store = Stamps(actor(2), 100);
-        assert!(!stamping.is_possible(&mut store, 0, 7, &mut effects));
-        assert_eq!(stamping.stamp(&mut store, (0, Clock::ZERO), (7, true, 0), &mut effects), Err(NotNow));
-        assert_eq!(stamps(&mut stamping, 3, 7, true), (true, 0));
+        assert!(!dots.is_possible(&mut store, 0, 7, &mut effects));
+        assert_eq!(dots.stamp(&mut store, (0, Clock::ZERO), (7, true, 0), &mut effects), Err(NotNow));
+        assert_eq!(stamps(&mut dots, 3, 7, true), (true, 0));
     }
 
     #[test]
     fn a_fallback_that_forgot_a_stamp_needs_a_new_actor_for_that_partition() {
-        let mut stamping = Stamping::new(NodeId::new(5), None);
+        let mut dots = DotAssigner::new(NodeId::new(5), None);
         let mut context = Context::default();
         context.insert(Dot::new(Clock::from_raw(9).unwrap(), Actor::new(6, 1)));
-        stamping.forget(7, &context);
-        assert_eq!(stamps(&mut stamping, 2, 7, false), (true, 0), "nothing of its own");
+        dots.forget(7, &context);
+        assert_eq!(stamps(&mut dots, 2, 7, false), (true, 0), "nothing of its own");
         context.insert(Dot::new(Clock::from_raw(8).unwrap(), actor(2)));
-        stamping.forget(7, &context);
-        assert_eq!(stamps(&mut stamping, 2, 8, false), (true, 0), "another partition");
+        dots.forget(7, &context);
+        assert_eq!(stamps(&mut dots, 2, 8, false), (true, 0), "another partition");
         let mut effects = Effects::default();
         let mut store = Stamps(actor(2), 100);
-        assert_eq!(stamping.stamp(&mut store, (0, Clock::ZERO), (7, false, 0), &mut effects), Err(NotNow));
-        assert_eq!((effects.list(), stamping.needed()), (&[Effect::NeedIncarnation][..], 1));
-        assert_eq!(stamps(&mut stamping, 3, 7, false), (true, 0));
+        assert_eq!(dots.stamp(&mut store, (0, Clock::ZERO), (7, false, 0), &mut effects), Err(NotNow));
+        assert_eq!((effects.list(), dots.needed()), (&[Effect::NeedIncarnation][..], 1));
+        assert_eq!(stamps(&mut dots, 3, 7, false), (true, 0));
     }
 
     #[test]
     fn an_actor_that_has_forgotten_a_stamp_does_not_outlive_the_process() {
-        let mut stamping = Stamping::new(NodeId::new(5), Some(actor(2)));
-        assert!(stamping.may_keep_actor(actor(2)));
+        let mut dots = DotAssigner::new(NodeId::new(5), Some(actor(2)));
+        assert!(dots.may_keep_actor(actor(2)));
         let mut context = Context::default();
         context.insert(Dot::new(Clock::from_raw(8).unwrap(), actor(2)));
-        stamping.forget(7, &context);
-        assert!(!stamping.may_keep_actor(actor(2)) && stamping.may_keep_actor(actor(3)));
-        stamping.retire(actor(3), &mut Effects::default());
-        assert!(!stamping.may_keep_actor(actor(3)) && stamping.may_keep_actor(actor(4)));
+        dots.forget(7, &context);
+        assert!(!dots.may_keep_actor(actor(2)) && dots.may_keep_actor(actor(3)));
+        dots.retire(actor(3), &mut Effects::default());
+        assert!(!dots.may_keep_actor(actor(3)) && dots.may_keep_actor(actor(4)));
     }
 
     #[test]
     fn an_actor_of_an_earlier_life_stamps_as_owner_only() {
-        let mut stamping = Stamping::new(NodeId::new(5), Some(actor(2)));
-        assert_eq!(stamps(&mut stamping, 2, 7, true), (true, 0));
+        let mut dots = DotAssigner::new(NodeId::new(5), Some(actor(2)));
+        assert_eq!(stamps(&mut dots, 2, 7, true), (true, 0));
         let mut effects = Effects::default();
         let mut store = Stamps(actor(2), 100);
-        assert_eq!(stamping.stamp(&mut store, (0, Clock::ZERO), (7, false, 0), &mut effects), Err(NotNow));
+        assert_eq!(dots.stamp(&mut store, (0, Clock::ZERO), (7, false, 0), &mut effects), Err(NotNow));
         assert_eq!(effects.list(), [Effect::NeedIncarnation]);
     }
 }

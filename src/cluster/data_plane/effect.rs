@@ -164,7 +164,7 @@ pub enum Effect {
         partition: PartitionId,
         /// What was found out.
         finding: Finding,
-        /// By which routes: [`crate::placement::route::Standing::mark`].
+        /// By which routes: [`crate::placement::route::PartitionState::mark`].
         mark: Fingerprint,
         /// Ascends; one that is repeated has its number again.
         number: u64,

@@ -96,7 +96,7 @@ pub enum Event<'a> {
     /// read; [`Event::ClaimedPut`] or [`Event::Release`] follows soon.
     Claim(Get<'a>),
     /// The same for a client that will write a tombstone or nothing. It is served also when all acceptors' disks are full.
-    ClaimToDelete(Get<'a>),
+    PrepareToDelete(Get<'a>),
     /// The client writes what it has claimed, with the context that it was given. Where the claim does not hold any more, the answer is
     /// [`crate::data_plane::effect::Failure::NotCoordinating`], and nothing was sent.
     ClaimedPut {

@@ -13,17 +13,17 @@ use crate::base::ids::{ClientToken, Home, NodeId, PartitionId, RequestId, Sessio
 use crate::base::limits::Limits;
 use crate::base::mutation::{Mutation, mutated};
 use crate::coordinator::read_resolver::Nodes;
-use crate::data_plane::avoided_nodes::SilentNodes;
-use crate::data_plane::dot_assignment::Stamping;
+use crate::data_plane::avoided_nodes::AvoidedNodes;
+use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Answer, Effect, Effects, Failure, Reach, Span};
 use crate::data_plane::event::{Key, Now};
-use crate::data_plane::local_versions::Held;
+use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{ForwardOutcome, Header, Message, NotCarriedOut, Unverified};
-use crate::data_plane::retry_budget::Patience;
+use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
-use crate::paxos::acceptor::Promises;
+use crate::paxos::acceptor::Acceptor;
 use crate::placement::route::{PreferenceList, Routes};
-use crate::rebalance::handoff::Custody;
+use crate::rebalance::handoff::Rebalancer;
 
 /// What the requests of a core share.
 #[derive(Debug)]
@@ -32,35 +32,35 @@ pub(crate) struct Common {
     pub(crate) session: Session,
     pub(crate) limits: Limits,
     pub(crate) counters: Counters,
-    pub(crate) stamping: Stamping,
-    pub(crate) promises: Promises,
+    pub(crate) dots: DotAssigner,
+    pub(crate) promises: Acceptor,
     /// The core has just begun, and most members have not told it the time yet.
     pub(crate) awaits_clocks: bool,
     /// Guards that have left a claim unanswered, until they are heard again. Claims do not go by `silent`: a guard that is only slow would
     /// lose some nodes' claims and keep others, and two coordinators of a key put each other's writes in doubt.
-    pub(crate) silent_guards: Nodes,
+    pub(crate) silent_acceptors: Nodes,
     pub(crate) repairs: Budget,
     pub(crate) clock: HybridTime,
     /// Nodes that did not answer.
-    pub(crate) silent: SilentNodes,
+    pub(crate) silent: AvoidedNodes,
     /// Bytes that requests under way hold.
     pub(crate) request_bytes: usize,
     /// Of these requests, those that wait until more nodes answer.
-    pub(crate) patience: Patience,
+    pub(crate) retry_budget: RetryBudget,
     /// Owners that are known to lack something.
     pub(crate) dirty: DirtyPairs,
     /// Partitions that this node is to have all of, or none.
-    pub(crate) custody: Custody,
+    pub(crate) rebalancer: Rebalancer,
     /// Records that come to the disk in batches.
     pub(crate) taking: Taking,
     /// What is remembered of exchanges.
     pub(crate) pair_facts: PairFacts,
     /// Scratch.
-    pub(crate) held: Held,
+    pub(crate) held: LocalVersions,
 }
 
 /// One event's work.
-pub(crate) struct Turn<'a> {
+pub(crate) struct EventContext<'a> {
     pub(crate) now: Now,
     pub(crate) store: &'a mut dyn Store,
     pub(crate) routes: &'a dyn Routes,
@@ -89,7 +89,7 @@ impl Origin {
     }
 }
 
-impl<'a> Turn<'a> {
+impl<'a> EventContext<'a> {
     /// The nodes that are asked for a key of this partition, in order.
     pub(crate) fn preference_list(&self, partition: PartitionId, n: u8) -> PreferenceList<'a> {
         PreferenceList::new(self.routes, partition, n)
@@ -159,10 +159,10 @@ impl<'a> Turn<'a> {
     }
 
     /// Lets the keeper of partitions do something that takes a turn.
-    pub(crate) fn with_custody<T>(&mut self, run: impl FnOnce(&mut Custody, &mut Self) -> T) -> T {
-        let mut custody = std::mem::take(&mut self.common.custody);
-        let result = run(&mut custody, self);
-        self.common.custody = custody;
+    pub(crate) fn with_custody<T>(&mut self, run: impl FnOnce(&mut Rebalancer, &mut Self) -> T) -> T {
+        let mut rebalancer = std::mem::take(&mut self.common.rebalancer);
+        let result = run(&mut rebalancer, self);
+        self.common.rebalancer = rebalancer;
         result
     }
 
@@ -173,8 +173,8 @@ impl<'a> Turn<'a> {
     }
 
     /// Whether a node is an owner that has all of a partition, as far as this one knows.
-    pub(crate) fn is_whole_owner(&self, partition: PartitionId, node: NodeId) -> bool {
-        self.routes.is_whole_owner(partition, node)
+    pub(crate) fn is_complete_replica(&self, partition: PartitionId, node: NodeId) -> bool {
+        self.routes.is_complete_replica(partition, node)
     }
 
     /// Whether a node has some of a partition or shall, as far as this one knows.
@@ -187,7 +187,7 @@ impl<'a> Turn<'a> {
 
     /// Whether this node takes what owners are sent.
     pub(crate) fn takes(&self, partition: PartitionId) -> bool {
-        self.is_holder(partition) && !self.common.custody.is_closed(partition)
+        self.is_holder(partition) && !self.common.rebalancer.is_closed(partition)
     }
 
     /// Remembers something of comparing a partition with another node.
@@ -242,7 +242,7 @@ impl<'a> Turn<'a> {
             "a hint for this node itself would be handed to nobody"
         );
         if let Home::Owned(partition) = home {
-            self.common.custody.on_taken(partition, self.now);
+            self.common.rebalancer.on_taken(partition, self.now);
         }
         self.effects.push(Effect::Store { token, home, key, hash, object });
     }

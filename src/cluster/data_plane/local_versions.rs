@@ -14,7 +14,7 @@ use crate::data_plane::store::{Store, Targets, Versions};
 
 /// What was found; reused from key to key.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct LocalVersions {
     /// Of all homes together.
     pub(crate) versions: Versions,
     /// Where the objects are that have these versions.
@@ -23,7 +23,7 @@ pub(crate) struct Held {
     targets: Targets,
 }
 
-impl Held {
+impl LocalVersions {
     /// Looks a key up.
     pub(crate) fn look_up(&mut self, store: &dyn Store, key: &Key<'_>) {
         self.homes.clear();

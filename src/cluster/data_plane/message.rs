@@ -33,7 +33,7 @@ mod exchange;
 mod tests;
 
 pub use decode::Unverified;
-pub use digests::{QUESTIONS_MAX, Question, QuestionList, Telling, TellingList};
+pub use digests::{DigestReplies, DigestReply, DigestRequest, DigestRequests, QUESTIONS_MAX};
 pub(crate) use encode::WRITE_KEY_AT;
 pub use exchange::{ExchangeMessage, ExchangeRefusal, HashList, KeyList, NodeList, SumList, ToldVersions};
 pub(crate) use exchange::{STEP_BITS, write_hash, write_key, write_nodes};
@@ -120,9 +120,9 @@ pub enum Message<'a> {
         versions: &'a [u8],
     },
     /// Have you just these versions of these keys? The header names the partition of the first. Since version 6.
-    BundleRead(QuestionList<'a>),
+    BundleRead(DigestRequests<'a>),
     /// The answer to each.
-    BundleReply(TellingList<'a>),
+    BundleReply(DigestReplies<'a>),
     /// All of a key, values included.
     ObjectRead {
         /// The key's keyed hash.
@@ -383,18 +383,18 @@ mod kind {
     // Up to 23, and 28: `exchange`.
     pub(super) const CLOCK_READ: u8 = 24;
     pub(super) const CLOCK_REPLY: u8 = 25;
-    pub(super) const LOW_READ: u8 = 26;
-    pub(super) const LOW_REPLY: u8 = 27;
-    pub(super) const CLAIM: u8 = 29;
+    pub(super) const HINT_WATERMARK_READ: u8 = 26;
+    pub(super) const HINT_WATERMARK_REPLY: u8 = 27;
+    pub(super) const PREPARE: u8 = 29;
     pub(super) const AHEAD: u8 = 30;
     pub(super) const RELEASE: u8 = 31;
-    pub(super) const BUNDLE_READ: u8 = 32;
-    pub(super) const BUNDLE_REPLY: u8 = 33;
+    pub(super) const DIGEST_READ: u8 = 32;
+    pub(super) const DIGEST_REPLY: u8 = 33;
 }
 
 /// Bits of the flags; each kind uses some.
 mod flag {
-    pub(super) const IS_CLAIMED: u8 = 1;
+    pub(super) const IS_ACCEPT: u8 = 1;
     pub(super) const IS_OWNER: u8 = 1;
     pub(super) const IS_PRESENT: u8 = 2;
     pub(super) const IS_DURABLE: u8 = 1;
@@ -404,7 +404,7 @@ mod flag {
     pub(super) const HAS_OWN: u8 = 4;
     pub(super) const OWN_IS_ALONE: u8 = 8;
     pub(super) const HAS_VALUE_DOT: u8 = 16;
-    pub(super) const IS_FOR_CLAIM: u8 = 32;
+    pub(super) const IS_PREPARE: u8 = 32;
     pub(super) const IS_LAST_RESORT: u8 = 64;
     pub(super) const IS_ALONE: u8 = 1;
     /// Of the nodes that have told of a read some stand in for owners, or they are fewer than R. Never both.

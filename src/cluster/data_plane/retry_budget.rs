@@ -16,19 +16,19 @@ const GROUPS: usize = 16 << 10;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Patience {
+pub(crate) struct RetryBudget {
     commands: usize,
     bytes: usize,
     writes: Vec<u32>,
 }
 
-impl Default for Patience {
+impl Default for RetryBudget {
     fn default() -> Self {
         Self { commands: 0, bytes: 0, writes: vec![0; GROUPS] }
     }
 }
 
-impl Patience {
+impl RetryBudget {
     /// Whether one more command with a value of so many bytes may wait.
     pub(crate) fn has_room(&self, limits: &Limits, bytes: usize) -> bool {
         self.commands < limits.waiting_max && self.bytes + bytes <= limits.waiting_bytes_max
@@ -70,16 +70,16 @@ mod tests {
     #[test]
     fn few_wait_and_small_ones() {
         let limits = Limits { waiting_max: 2, waiting_bytes_max: 10, ..Limits::default() };
-        let mut patience = Patience::default();
+        let mut retry_budget = RetryBudget::default();
         let (mut first, mut second) = (false, false);
-        assert!(patience.has_room(&limits, 10) && !patience.has_room(&limits, 11));
-        patience.count(&mut first, true, 8);
-        patience.count(&mut first, true, 8);
-        assert!(patience.has_room(&limits, 2) && !patience.has_room(&limits, 3));
-        patience.count(&mut second, true, 0);
-        assert!(!patience.has_room(&limits, 0));
-        patience.count(&mut first, false, 8);
-        patience.count(&mut second, false, 0);
-        assert!(patience.has_room(&limits, 10));
+        assert!(retry_budget.has_room(&limits, 10) && !retry_budget.has_room(&limits, 11));
+        retry_budget.count(&mut first, true, 8);
+        retry_budget.count(&mut first, true, 8);
+        assert!(retry_budget.has_room(&limits, 2) && !retry_budget.has_room(&limits, 3));
+        retry_budget.count(&mut second, true, 0);
+        assert!(!retry_budget.has_room(&limits, 0));
+        retry_budget.count(&mut first, false, 8);
+        retry_budget.count(&mut second, false, 0);
+        assert!(retry_budget.has_room(&limits, 10));
     }
 }

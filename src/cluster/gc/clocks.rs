@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use crate::base::ids::{NodeId, RequestId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::event::Now;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::Message;
 
 /// Between two questions, while some member has not told its time, and then.
@@ -45,7 +45,7 @@ pub(crate) struct MemberClocks {
 
 impl MemberClocks {
     /// Time has passed: tells the store what time it is for most members, and asks them when that is due.
-    pub(crate) fn on_tick(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         if !turn.routes.knows_ends() {
             *self = Self::default();
             turn.common.awaits_clocks = false;
@@ -94,7 +94,7 @@ impl MemberClocks {
         common_ms.filter(|common_ms| common_ms.abs_diff(now.unix_ms) > APART_MS).unwrap_or(now.unix_ms)
     }
 
-    fn ask(&mut self, turn: &mut Turn<'_>) {
+    fn ask(&mut self, turn: &mut EventContext<'_>) {
         let own = turn.common.node;
         let others = turn.routes.members().iter().copied().filter(|node| *node != own);
         let have_all_told = others.clone().all(|node| self.ahead_ms.contains_key(&node));

@@ -31,7 +31,7 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
 use crate::base::timers::Timers;
 use crate::coordinator::read_resolver::Nodes;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, Message};
 use crate::placement::route::Routes;
 
@@ -44,12 +44,12 @@ const MARK_KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x6b65_6570_6572_7300);
 
 /// What is waited for.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum HorizonStep {
     #[default]
     Lows,
     Trees,
     /// The floor is raised here, and the others hear of it.
-    Telling,
+    DigestReply,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ struct Round {
     partition: PartitionId,
     /// By which the same owners count.
     mark: Fingerprint,
-    step: Step,
+    step: HorizonStep,
     waiting: Nodes,
     cut: u64,
     /// The least that was told so far; then the floor.
@@ -65,7 +65,7 @@ struct Round {
 }
 
 /// See the module.
-pub(crate) struct Floors {
+pub(crate) struct Horizons {
     rounds: Slab<Round>,
     timers: Timers,
     /// Where the looks at all partitions are, and their pace.
@@ -76,7 +76,7 @@ pub(crate) struct Floors {
     next_us: u64,
 }
 
-impl Floors {
+impl Horizons {
     pub(crate) fn new() -> Self {
         Self {
             rounds: Slab::new(Kind::Floor, ROUNDS_MAX),
@@ -90,7 +90,7 @@ impl Floors {
     }
 
     /// Time has passed: rounds that were not answered are over, and the next partitions are looked at.
-    pub(crate) fn on_tick(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         while let Some(slot) = self.timers.pop_due(turn.now.steady_us) {
             if let Some(handle) = self.rounds.at(slot) {
                 self.end(handle);
@@ -114,7 +114,7 @@ impl Floors {
         }
     }
 
-    fn end_pass(&mut self, turn: &Turn<'_>) {
+    fn end_pass(&mut self, turn: &EventContext<'_>) {
         let interval_us = turn.common.limits.floor_interval_us;
         self.spacing_us = interval_us / self.looked.max(1);
         let next_us = self.began_us.map_or(0, |began_us| began_us + interval_us).max(turn.now.steady_us);
@@ -123,7 +123,7 @@ impl Floors {
     }
 
     /// Begins a round if this node looks after the partition and there is something to forget.
-    fn look(&mut self, turn: &mut Turn<'_>, partition: PartitionId) {
+    fn look(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
         let is_first = turn.routes.owners(partition).first() == Some(&turn.common.node);
         if !is_first || !is_quiet(turn, partition) || !turn.store.has_forgettable(partition, Clock::MAX) {
             return;
@@ -148,7 +148,7 @@ impl Floors {
         *round = Round {
             partition,
             mark: turn.routes.standing(partition).mark,
-            step: Step::Lows,
+            step: HorizonStep::Lows,
             waiting: others,
             cut: 0,
             floor: low,
@@ -158,7 +158,7 @@ impl Floors {
     }
 
     /// Asks everybody who is waited for.
-    fn ask(&mut self, turn: &mut Turn<'_>, handle: Handle, question: &Message<'_>) {
+    fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, question: &Message<'_>) {
         let round = self.rounds.get(handle).expect("it is under way");
         let (partition, waiting) = (round.partition, round.waiting.clone());
         let message = turn.write_message(partition, handle.request(), question);
@@ -167,9 +167,15 @@ impl Floors {
     }
 
     /// Up to which clock a node has no hints. `keepers`: whom it would have asked.
-    pub(crate) fn on_low(&mut self, turn: &mut Turn<'_>, handle: Handle, from: NodeId, (low, keepers): (Clock, u64)) {
+    pub(crate) fn on_hint_watermark(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        handle: Handle,
+        from: NodeId,
+        (low, keepers): (Clock, u64),
+    ) {
         let is_same = keepers == mark_of(turn.routes);
-        let Some(round) = self.rounds.get(handle).filter(|round| round.step == Step::Lows) else { return };
+        let Some(round) = self.rounds.get(handle).filter(|round| round.step == HorizonStep::Lows) else { return };
         if !is_same {
             // One of the two knows of a member of which the other does not.
             return self.end(handle);
@@ -182,12 +188,12 @@ impl Floors {
     /// Another owner has compared its tree; `is_same`: by what both know the same owners count.
     pub(crate) fn on_answer(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         handle: Handle,
         (from, is_same): (NodeId, bool),
         answer: &ExchangeMessage<'_>,
     ) {
-        let Some(round) = self.rounds.get(handle).filter(|round| round.step != Step::Lows) else { return };
+        let Some(round) = self.rounds.get(handle).filter(|round| round.step != HorizonStep::Lows) else { return };
         if *answer != ExchangeMessage::Equal || !is_same {
             let partition = round.partition;
             self.end(handle);
@@ -201,7 +207,7 @@ impl Floors {
     }
 
     /// The next step, if nobody is waited for.
-    fn go_on(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn go_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let round = self.rounds.get(handle).expect("it is under way");
         if !round.waiting.is_empty() {
             return;
@@ -211,7 +217,7 @@ impl Floors {
             return self.end(handle);
         }
         match round.step {
-            Step::Lows => {
+            HorizonStep::Lows => {
                 let limits = &turn.common.limits;
                 round.cut = cut_of(epoch_of(turn.now, limits));
                 round.floor = round.floor.min(end_of(round.cut, limits));
@@ -221,25 +227,25 @@ impl Floors {
                 if has_unwritten(turn, partition, round.floor) {
                     return self.end(handle);
                 }
-                round.step = Step::Trees;
+                round.step = HorizonStep::Trees;
                 leaves_out(turn, partition);
                 if mutated(Mutation::FloorWithoutRoots) {
                     return self.go_on(turn, handle);
                 }
             }
-            Step::Trees if has_unwritten(turn, partition, round.floor) => return self.end(handle),
-            Step::Trees => {
+            HorizonStep::Trees if has_unwritten(turn, partition, round.floor) => return self.end(handle),
+            HorizonStep::Trees => {
                 // Another owner may have told of a higher one meanwhile.
                 turn.store.raise_floor(partition, round.floor);
                 turn.common.counters.floors_raised += 1;
-                round.step = Step::Telling;
+                round.step = HorizonStep::DigestReply;
             }
-            Step::Telling => return self.end(handle),
+            HorizonStep::DigestReply => return self.end(handle),
         }
         self.compare(turn, handle);
     }
 
-    fn compare(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn compare(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let own = turn.common.node;
         let round = self.rounds.get(handle).expect("it is under way");
         let (partition, cut) = (round.partition, round.cut);
@@ -268,11 +274,11 @@ impl Floors {
 }
 
 /// Whether nobody but its owners has anything of a partition, and each of them has all of it.
-fn is_quiet(turn: &Turn<'_>, partition: PartitionId) -> bool {
+fn is_quiet(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     let (routes, standing) = (turn.routes, turn.routes.standing(partition));
-    let are_whole = (0..routes.owners(partition).len()).all(|seat| standing.whole >> seat & 1 == 1);
+    let are_complete = (0..routes.owners(partition).len()).all(|seat| standing.whole >> seat & 1 == 1);
     let are_alone = routes.guests(partition).is_empty() && routes.ghosts(partition).is_empty();
-    are_whole && are_alone && !standing.is_elsewhere && !standing.is_moving && !standing.is_part
+    are_complete && are_alone && !standing.is_elsewhere && !standing.is_moving && !standing.is_part
 }
 
 /// What the nodes are recognised by that may keep hints, as somebody knows them.

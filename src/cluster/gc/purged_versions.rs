@@ -22,7 +22,7 @@ pub(crate) enum Left<'a> {
 }
 
 /// Takes strays out of an object that was checked. `rest` is scratch.
-pub(crate) fn without_strays<'a>(
+pub(crate) fn without_purged<'a>(
     store: &dyn Store,
     key: &Key<'_>,
     object: &'a [u8],

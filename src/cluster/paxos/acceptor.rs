@@ -13,7 +13,7 @@
 //!
 //! Why two cannot succeed side by side: of the guards that promise the newer ballot one has the older write, and tells of it, or it refuses
 //! that write from then on. Whoever promises and whoever stores have to know the same guards, and since when each of them has everything:
-//! the mark of the partition says so ([`crate::placement::route::Standing::mark`]). So the guards may change in between. Hints, and owners that are
+//! the mark of the partition says so ([`crate::placement::route::PartitionState::mark`]). So the guards may change in between. Hints, and owners that are
 //! being filled, get the write and never count.
 //!
 //! A write that ended in doubt may lie on one guard that the next claim does not hear. It must not come back beside that claim's write. So
@@ -33,7 +33,7 @@ use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
 use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::event::Quorum;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::store::Store;
 use crate::placement::route::Routes;
 use crate::replica::counts_as_owner;
@@ -44,16 +44,16 @@ const KEPT_MAX: usize = 1 << 14;
 const AHEAD_MS: u64 = 250;
 
 /// How many of `n` copies are most of them.
-pub(crate) fn most_of(n: u8) -> u8 {
+pub(crate) fn majority_of(n: u8) -> u8 {
     n / 2 + 1 - u8::from(mutated(Mutation::PromisesOfFewer))
 }
 
 /// The guards of a key that answer, this node among them.
-pub(crate) fn guards(turn: &Turn<'_>, partition: PartitionId, n: u8) -> Nodes {
-    guards_by(turn.routes, turn.common.node, partition, n)
+pub(crate) fn acceptors(turn: &EventContext<'_>, partition: PartitionId, n: u8) -> Nodes {
+    acceptors_by(turn.routes, turn.common.node, partition, n)
 }
 
-fn guards_by(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> Nodes {
+fn acceptors_by(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> Nodes {
     let whole = routes.standing(partition).whole;
     let owners = routes.owners(partition).iter().copied().enumerate().take(usize::from(n));
     let answers = |node: NodeId| node == own || routes.is_up(node);
@@ -63,19 +63,19 @@ fn guards_by(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) ->
 /// Whether as many guards answer as have to promise a key of `n` copies.
 #[must_use]
 pub fn are_enough(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> bool {
-    guards_by(routes, own, partition, n).len() >= usize::from(most_of(n))
+    acceptors_by(routes, own, partition, n).len() >= usize::from(majority_of(n))
 }
 
 /// How many acceptors must promise a key for a request: a majority, and as many as its read and its write need. One that
 /// has not promised may refuse the write, which would then be in doubt.
 pub(crate) fn promises_needed(Quorum { n, r, pr, w, pw, .. }: Quorum) -> u8 {
-    most_of(n).max(r).max(pr).max(w).max(pw)
+    majority_of(n).max(r).max(pr).max(w).max(pw)
 }
 
 /// Whether as many acceptors answer as must promise a key for a request with this quorum.
 #[must_use]
 pub fn can_prepare(routes: &dyn Routes, own: NodeId, partition: PartitionId, quorum: Quorum) -> bool {
-    guards_by(routes, own, partition, quorum.n).len() >= usize::from(promises_needed(quorum))
+    acceptors_by(routes, own, partition, quorum.n).len() >= usize::from(promises_needed(quorum))
 }
 
 /// Whether a read that R owners have answered shows that a majority of acceptors answers, whatever this node has heard of
@@ -97,7 +97,7 @@ pub fn has_claimed(object: &[u8]) -> bool {
 }
 
 /// Whether this node is a guard of a partition, for somebody who goes by the guards of this mark.
-pub(crate) fn is_guard(turn: &mut Turn<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
+pub(crate) fn is_acceptor(turn: &mut EventContext<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
     let is_same = turn.routes.standing(partition).mark == mark || mutated(Mutation::PromisesToOtherGuards);
     is_same && turn.takes(partition) && counts_as_owner(turn, partition)
 }
@@ -114,12 +114,12 @@ impl Grant {
     /// Whether nothing has come in between, and so many guards answer.
     pub(crate) fn holds(
         &self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         (partition, hash): (PartitionId, u128),
         (n, needed): (u8, u8),
     ) -> bool {
-        is_guard(turn, partition, self.mark)
-            && guards(turn, partition, n).len() >= usize::from(needed)
+        is_acceptor(turn, partition, self.mark)
+            && acceptors(turn, partition, n).len() >= usize::from(needed)
             && turn.common.promises.give((&*turn.store, turn.now.unix_ms), hash, self.ballot).is_ok()
     }
 }
@@ -134,14 +134,14 @@ struct Promise {
 
 /// What one core has promised.
 #[derive(Debug, Default)]
-pub(crate) struct Promises {
+pub(crate) struct Acceptor {
     newer: KeyMap<Promise>,
     older: KeyMap<Promise>,
     /// At or below this everything may have been promised to others.
     forgotten: Option<Clock>,
 }
 
-impl Promises {
+impl Acceptor {
     /// The clock up to which everything may have been promised. The first call fixes it: earlier lives have promised
     /// nothing above it, and the later it comes, the further ballots are pushed ahead of the wall clock.
     pub(crate) fn begin(&mut self, store: &dyn Store, unix_ms: u64) -> Clock {
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn an_older_ballot_is_refused_also_when_its_promise_is_forgotten() {
-        let (store, mut promises) = (Stamps(Actor::new(1, 1), 100), Promises::default());
+        let (store, mut promises) = (Stamps(Actor::new(1, 1), 100), Acceptor::default());
         let ahead = |clock: u64| Err(Clock::from_raw(clock).unwrap());
         assert_eq!(promises.give((&store, 0), 7, ballot(100, 1)), ahead(100), "before the start");
         assert_eq!(promises.give((&store, 0), 7, ballot(110, 2)), Ok(()));
@@ -230,12 +230,12 @@ mod tests {
     #[test]
     fn a_start_that_forgets_promises_grants_an_older_ballot() {
         let _on = crate::base::mutation::switch(Some(Mutation::PromisesForgotten));
-        assert_eq!(Promises::default().give((&Stamps(Actor::new(1, 1), 100), 0), 7, ballot(100, 1)), Ok(()));
+        assert_eq!(Acceptor::default().give((&Stamps(Actor::new(1, 1), 100), 0), 7, ballot(100, 1)), Ok(()));
     }
 
     #[test]
     fn a_promise_holds_while_newer_ballots_of_other_keys_are_forgotten() {
-        let (store, mut promises) = (Stamps(Actor::new(1, 1), 100), Promises::default());
+        let (store, mut promises) = (Stamps(Actor::new(1, 1), 100), Acceptor::default());
         let mut give = |key: usize, clock| promises.give((&store, 0), key as u128, ballot(clock, 1));
         assert!((1..2 * KEPT_MAX).all(|key| give(key, 900).is_ok()));
         assert_eq!(give(0, 110), Ok(()));

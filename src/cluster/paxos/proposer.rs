@@ -25,14 +25,14 @@ use crate::coordinator::compose::shrink;
 use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::{NODES_RETRY_US, PutCommand, merge_into, next_retry_us};
 use crate::coordinator::read_repair::repair_now;
-use crate::coordinator::read_resolver::{Evidence, Nodes};
+use crate::coordinator::read_resolver::{Nodes, ReadResolver};
 use crate::data_plane::dot_assignment::NotNow;
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
-use crate::data_plane::event_context::{Origin, Turn};
+use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
 use crate::data_plane::versions::VersionsView;
-use crate::paxos::acceptor::{Grant, guards, is_guard};
+use crate::paxos::acceptor::{Grant, acceptors, is_acceptor};
 
 /// So many ballots are tried at once; then it waits a while.
 const TRIES_MAX: u8 = 8;
@@ -63,9 +63,9 @@ pub(crate) enum Phase {
 
 /// One claim.
 #[derive(Debug, Default)]
-pub(crate) struct Claim {
+pub(crate) struct Proposer {
     pub(crate) phase: Phase,
-    /// When [`Claim::on_time`] is next due.
+    /// When [`Proposer::on_time`] is next due.
     pub(crate) wake_us: u64,
     pub(crate) hash: u128,
     origin: Origin,
@@ -94,7 +94,7 @@ pub(crate) struct Claim {
     /// Guards that have promised, and those that have not answered.
     promised: Nodes,
     waiting: Nodes,
-    evidence: Evidence,
+    resolver: ReadResolver,
     /// Whether this node's own copy is among the evidence; if not, so many reads of it are under way, and this is what they gave, or
     /// nothing once one could not tell.
     has_object: bool,
@@ -109,7 +109,7 @@ pub(crate) struct Claim {
     pub(crate) is_counted: bool,
 }
 
-impl Claim {
+impl Proposer {
     /// Takes the claim on. With the quorum come as many guards as have to promise.
     pub(crate) fn begin(&mut self, command: &GetCommand<'_>, deletes: bool) {
         let key = command.key;
@@ -129,7 +129,7 @@ impl Claim {
     }
 
     /// Asks the guards for their promises and versions, or has the first of them do it.
-    pub(crate) fn start(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let is_new = matches!(self.phase, Phase::Done | Phase::Queued | Phase::Again);
         assert!(is_new, "a claim starts when it waits");
         let node = turn.common.node;
@@ -139,12 +139,13 @@ impl Claim {
             self.awaits_store = true;
             return;
         }
-        if self.deletes && !self.is_last_resort && turn.routes.knows_conflicts() && self.first_guard(turn).is_none() {
+        if self.deletes && !self.is_last_resort && turn.routes.knows_conflicts() && self.first_acceptor(turn).is_none()
+        {
             self.is_last_resort = true;
             self.refused_by.clear();
         }
         self.through =
-            if self.origin.is_forward() { None } else { self.first_guard(turn).filter(|first| *first != node) };
+            if self.origin.is_forward() { None } else { self.first_acceptor(turn).filter(|first| *first != node) };
         if let Some(first) = self.through {
             return self.pass_on(turn, id, first);
         }
@@ -154,12 +155,12 @@ impl Claim {
         self.waiting.clear();
         // What is so old and not here was replaced or deleted: nobody is asked for it.
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
-        let is_able = is_guard(turn, self.partition, self.mark) && self.has_disk(turn);
+        let is_able = is_acceptor(turn, self.partition, self.mark) && self.has_disk(turn);
         if !is_able && self.origin.is_forward() {
             return self.fail(turn, Failure::NotCoordinating);
         }
-        let guards = guards(turn, self.partition, self.quorum.n);
-        if !is_able || guards.len() < self.needed() {
+        let acceptors = acceptors(turn, self.partition, self.quorum.n);
+        if !is_able || acceptors.len() < self.needed() {
             return self.wait();
         }
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
@@ -171,15 +172,15 @@ impl Claim {
         };
         // The own disk works while the others are asked.
         (self.phase, self.awaits_store) = (Phase::Asking, !turn.store.keep_clock(ballot.clock));
-        self.evidence.start(&turn.common.held.versions, self.own_last);
+        self.resolver.start(&turn.common.held.versions, self.own_last);
         self.promised.push(node);
         self.read_own(turn, id);
         let claim = Message::Claim { ballot, hash: self.hash, key: &self.key };
         let message = turn.write_message(self.partition, id.request(), &claim);
-        for guard in guards.into_iter().filter(|guard| *guard != node) {
-            self.waiting.push(guard);
-            turn.wait_for(guard, id.request());
-            turn.send(guard, self.partition, &message);
+        for acceptor in acceptors.into_iter().filter(|acceptor| *acceptor != node) {
+            self.waiting.push(acceptor);
+            turn.wait_for(acceptor, id.request());
+            turn.send(acceptor, self.partition, &message);
         }
         self.late_us = turn.now.steady_us + turn.common.limits.reroute_after_us;
         self.wake_us = self.deadline_us.min(self.late_us);
@@ -187,19 +188,20 @@ impl Claim {
     }
 
     /// Whether this node's disk lets it propose.
-    fn has_disk(&self, turn: &Turn<'_>) -> bool {
+    fn has_disk(&self, turn: &EventContext<'_>) -> bool {
         if self.is_last_resort { turn.store.takes_promises() } else { turn.store.takes_writes() }
     }
 
     /// The first guard that answers, in an order on which all nodes agree, but for those that have refused.
-    fn first_guard(&self, turn: &Turn<'_>) -> Option<NodeId> {
-        let guards = guards(turn, self.partition, self.quorum.n);
-        let is_able = |guard: &NodeId| *guard != turn.common.node || self.has_disk(turn);
-        let left = || guards.iter().copied().filter(|guard| !self.refused_by.contains(guard) && is_able(guard));
-        left().find(|guard| !turn.common.silent_guards.contains(guard)).or_else(|| left().next())
+    fn first_acceptor(&self, turn: &EventContext<'_>) -> Option<NodeId> {
+        let acceptors = acceptors(turn, self.partition, self.quorum.n);
+        let is_able = |acceptor: &NodeId| *acceptor != turn.common.node || self.has_disk(turn);
+        let left =
+            || acceptors.iter().copied().filter(|acceptor| !self.refused_by.contains(acceptor) && is_able(acceptor));
+        left().find(|acceptor| !turn.common.silent_acceptors.contains(acceptor)).or_else(|| left().next())
     }
 
-    fn pass_on(&mut self, turn: &mut Turn<'_>, id: Handle, first: NodeId) {
+    fn pass_on(&mut self, turn: &mut EventContext<'_>, id: Handle, first: NodeId) {
         (self.phase, self.awaits_store) = (Phase::Asking, false);
         self.waiting.clear();
         self.waiting.push(first);
@@ -220,7 +222,7 @@ impl Claim {
     }
 
     /// The guard that coordinates it has answered.
-    pub(crate) fn on_outcome(&mut self, turn: &mut Turn<'_>, from: NodeId, outcome: &ForwardOutcome<'_>) {
+    pub(crate) fn on_outcome(&mut self, turn: &mut EventContext<'_>, from: NodeId, outcome: &ForwardOutcome<'_>) {
         if self.through != Some(from) || !self.waiting.contains(&from) {
             turn.common.counters.late_replies += 1;
             return;
@@ -253,12 +255,12 @@ impl Claim {
     }
 
     /// A ballot that this node promises itself, above all that it knows of the key.
-    fn stamp(&mut self, turn: &mut Turn<'_>) -> Option<Dot> {
+    fn stamp(&mut self, turn: &mut EventContext<'_>) -> Option<Dot> {
         let lost_by = turn.routes.standing(self.partition).lost_by;
         let common = &mut *turn.common;
         for _ in 0..TRIES_MAX {
             let at = (turn.now.unix_ms, self.above.max(common.held.versions.context.highest()));
-            let stamped = common.stamping.stamp(turn.store, at, (self.partition, true, lost_by), turn.effects);
+            let stamped = common.dots.stamp(turn.store, at, (self.partition, true, lost_by), turn.effects);
             let ballot = stamped.map_err(|NotNow| ()).ok()?;
             self.ballot = Some(ballot);
             match common.promises.give((&*turn.store, turn.now.unix_ms), self.hash, ballot) {
@@ -270,14 +272,14 @@ impl Claim {
     }
 
     /// Reads what this node has.
-    fn read_own(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    fn read_own(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let node = turn.common.node;
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
         let homes: SmallVec<[Home; 2]> = turn.common.held.homes.clone();
         let store = &mut *turn.store;
         self.has_object = match homes[..] {
-            [] => self.evidence.see_object(node, &[]),
-            [home] => self.evidence.see_own(node, |object| store.object_at_once(home, &key, object)),
+            [] => self.resolver.see_object(node, &[]),
+            [home] => self.resolver.see_own(node, |object| store.object_at_once(home, &key, object)),
             _ => false,
         };
         if !self.has_object {
@@ -300,19 +302,19 @@ impl Claim {
     /// A guard has promised and told its versions; or it is none, as it sees things.
     pub(crate) fn on_versions(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         (from, mark): (NodeId, Fingerprint),
-        (is_guard, versions): (bool, VersionsView<'_>),
+        (is_acceptor, versions): (bool, VersionsView<'_>),
     ) {
         if !self.is_answered_by(from) {
             turn.common.counters.late_replies += 1;
             return;
         }
-        if is_guard && (mark == self.mark || mutated(Mutation::PromisesToOtherGuards)) {
+        if is_acceptor && (mark == self.mark || mutated(Mutation::PromisesToOtherGuards)) {
             self.promised.push(from);
         }
-        self.evidence.see(from, versions);
+        self.resolver.see(from, versions);
         self.proceed(turn, id);
     }
 
@@ -323,7 +325,7 @@ impl Claim {
     }
 
     /// A guard has promised a newer ballot.
-    pub(crate) fn on_ahead(&mut self, turn: &mut Turn<'_>, from: NodeId, clock: Clock) {
+    pub(crate) fn on_ahead(&mut self, turn: &mut EventContext<'_>, from: NodeId, clock: Clock) {
         if self.is_answered_by(from) {
             turn.common.counters.claims_again += 1;
             self.begin_anew(clock);
@@ -338,7 +340,7 @@ impl Claim {
     }
 
     /// One of this node's homes was read.
-    pub(crate) fn on_loaded(&mut self, turn: &mut Turn<'_>, id: Handle, object: Option<&[u8]>) {
+    pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         assert!(self.loads > 0, "a read of the store ends once");
         self.loads -= 1;
         let merged = self.own.as_mut().zip(object).is_some_and(|(own, object)| merge_into(own, object));
@@ -349,17 +351,23 @@ impl Claim {
             return;
         }
         let node = turn.common.node;
-        self.has_object = self.evidence.see_fetched(node, (turn.is_holder(self.partition), self.own.as_deref()));
+        self.has_object = self.resolver.see_fetched(node, (turn.is_holder(self.partition), self.own.as_deref()));
         if self.has_object { self.proceed(turn, id) } else { self.fail(turn, Failure::NotCoordinating) }
     }
 
     /// Another node has given its object.
-    pub(crate) fn on_object(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, object: (bool, Option<&[u8]>)) {
+    pub(crate) fn on_object(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        id: Handle,
+        from: NodeId,
+        object: (bool, Option<&[u8]>),
+    ) {
         if self.phase != Phase::Asking {
             turn.common.counters.late_replies += 1;
             return;
         }
-        if !self.evidence.see_fetched(from, object) {
+        if !self.resolver.see_fetched(from, object) {
             self.lose(from);
         }
         self.proceed(turn, id);
@@ -368,14 +376,14 @@ impl Claim {
     /// A node cannot give what it told of.
     fn lose(&mut self, node: NodeId) {
         self.promised.retain(|promised| *promised != node);
-        self.evidence.lose(node);
+        self.resolver.lose(node);
     }
 
     /// A node will not answer; true when that changes something, at once.
     pub(crate) fn on_unreachable(&mut self, node: NodeId) -> bool {
         let was_written = self.phase == Phase::Writing && self.waiting.contains(&node);
         let was_waiting = self.is_answered_by(node) || was_written;
-        let was_fetched = self.phase == Phase::Asking && self.evidence.is_fetched(node);
+        let was_fetched = self.phase == Phase::Asking && self.resolver.is_fetched(node);
         if was_fetched {
             self.lose(node);
         }
@@ -388,12 +396,12 @@ impl Claim {
     }
 
     /// Does what can be done with what is known now.
-    fn proceed(&mut self, turn: &mut Turn<'_>, id: Handle) {
-        if let Some(guard) = self.through.filter(|_| self.phase == Phase::Asking) {
+    fn proceed(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+        if let Some(acceptor) = self.through.filter(|_| self.phase == Phase::Asking) {
             if self.waiting.is_empty() {
-                self.refused_by.push(guard);
-                turn.common.silent_guards.retain(|silent| *silent != guard && turn.routes.is_up(*silent));
-                turn.common.silent_guards.push(guard);
+                self.refused_by.push(acceptor);
+                turn.common.silent_acceptors.retain(|silent| *silent != acceptor && turn.routes.is_up(*silent));
+                turn.common.silent_acceptors.push(acceptor);
                 self.begin_anew(Clock::ZERO);
             }
             return;
@@ -408,24 +416,24 @@ impl Claim {
         if !self.has_object || self.phase != Phase::Asking || self.awaits_store {
             return;
         }
-        if let Some(nodes) = self.evidence.missing(turn.common.node) {
+        if let Some(nodes) = self.resolver.missing(turn.common.node) {
             let read = Message::ObjectRead { hash: self.hash, key: &self.key };
             let message = turn.write_message(self.partition, id.request(), &read);
             nodes.into_iter().for_each(|node| turn.send(node, self.partition, &message));
             return;
         }
-        let object = self.evidence.object();
+        let object = self.resolver.object();
         let seen = ObjectView::check(object).map_or(Clock::ZERO, |object| object.context().highest());
         if self.ballot.is_some_and(|ballot| seen >= ballot.clock) {
             return self.begin_anew(seen);
         }
-        let has_own = self.own_last.is_none_or(|own| self.evidence.covers(own));
+        let has_own = self.own_last.is_none_or(|own| self.resolver.covers(own));
         if self.promised.len() >= self.needed() && (has_own || self.waiting.is_empty()) {
             if !mutated(Mutation::PlainValueNotSpread) && self.spread_plain_values(turn) {
                 return self.begin_anew(Clock::ZERO);
             }
             let reach = if has_own && self.is_committed(turn) { Reach::Owners } else { Reach::Nodes };
-            turn.answer_found((self.origin, self.partition), &self.evidence.answer(turn.routes), reach);
+            turn.answer_found((self.origin, self.partition), &self.resolver.answer(turn.routes), reach);
             turn.common.counters.claims += 1;
             self.hold(turn);
         } else if self.waiting.is_empty() {
@@ -438,8 +446,8 @@ impl Claim {
     ///
     /// Copies on a majority do not prove that of a Paxos write: repair stores it without asking for promises, so a
     /// write with a higher ballot that has not seen it may still replace it. Only its coordinator knows.
-    fn is_committed(&self, turn: &Turn<'_>) -> bool {
-        let (object, floor) = (self.evidence.object(), turn.store.floor(self.partition));
+    fn is_committed(&self, turn: &EventContext<'_>) -> bool {
+        let (object, floor) = (self.resolver.object(), turn.store.floor(self.partition));
         let is_committed = |sibling: SiblingRef<'_>| match sibling.dot.actor {
             Actor::CLAIMS if !mutated(Mutation::EqualCopiesCommit) => {
                 turn.common.promises.is_committed(self.hash, sibling.dot.clock)
@@ -450,15 +458,15 @@ impl Claim {
     }
 
     fn is_on_majority(&self, dot: Dot) -> bool {
-        self.promised.iter().filter(|node| self.evidence.was_seen_by(**node, dot)).count() >= self.needed()
+        self.promised.iter().filter(|node| self.resolver.was_seen_by(**node, dot)).count() >= self.needed()
     }
 
     /// Sends plain values that fewer than most guards have to the others; false if there are none.
     ///
     /// The claim's write replaces such a value. If that write ends in doubt, a later claim may miss both and replace the write in turn. The
     /// value would then be gone, and no client would have seen it.
-    fn spread_plain_values(&self, turn: &mut Turn<'_>) -> bool {
-        let (object, floor) = (self.evidence.object(), turn.store.floor(self.partition));
+    fn spread_plain_values(&self, turn: &mut EventContext<'_>) -> bool {
+        let (object, floor) = (self.resolver.object(), turn.store.floor(self.partition));
         let is_rare = |value: &SiblingRef<'_>| {
             let is_plain = value.dot.actor != Actor::CLAIMS && value.is_live(turn.now.unix_ms);
             is_plain && value.dot.clock > floor && !self.is_on_majority(value.dot)
@@ -466,7 +474,7 @@ impl Claim {
         let rare = (!object.is_empty()).then(|| ObjectView::checked_before(object).siblings().find(is_rare));
         let Some(rare) = rare.flatten() else { return false };
         // The ring may have changed since they promised.
-        let lacking = self.promised.iter().copied().filter(|node| !self.evidence.was_seen_by(*node, rare.dot));
+        let lacking = self.promised.iter().copied().filter(|node| !self.resolver.was_seen_by(*node, rare.dot));
         let owners: Nodes = lacking.filter(|node| turn.routes.owners(self.partition).contains(node)).collect();
         repair_now(
             turn,
@@ -477,7 +485,7 @@ impl Claim {
         true
     }
 
-    fn hold(&mut self, turn: &Turn<'_>) {
+    fn hold(&mut self, turn: &EventContext<'_>) {
         (self.phase, self.wake_us) = (Phase::Held, turn.now.steady_us + turn.common.limits.claim_us);
     }
 
@@ -490,7 +498,7 @@ impl Claim {
     }
 
     /// When it begins anew: to be set when it has begun to wait.
-    pub(crate) fn schedule(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn schedule(&mut self, turn: &EventContext<'_>) {
         if self.phase == Phase::Waiting && self.wake_us == 0 {
             self.tries = 0;
             let wait_us = if self.awaits_store { STORE_RETRY_US } else { self.retry_us };
@@ -505,7 +513,7 @@ impl Claim {
     }
 
     /// Too many commands wait for nodes.
-    pub(crate) fn give_up(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn give_up(&mut self, turn: &mut EventContext<'_>) {
         assert!(self.awaits_nodes(), "what goes on is not given up");
         self.fail(turn, Failure::NoReplicas);
     }
@@ -519,7 +527,7 @@ impl Claim {
     }
 
     /// Its time has come, or a node is gone.
-    pub(crate) fn on_time(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let now_us = turn.now.steady_us;
         match self.phase {
             Phase::Done | Phase::Again => {}
@@ -553,8 +561,8 @@ impl Claim {
     }
 
     /// Whether it is the claim of this client, or of this core of another node.
-    pub(crate) fn is_of(&self, claimant: Origin) -> bool {
-        match (self.origin, claimant) {
+    pub(crate) fn is_of(&self, requester: Origin) -> bool {
+        match (self.origin, requester) {
             (Origin::Client(own), Origin::Client(other)) => own == other,
             (Origin::Forward { from, session, .. }, Origin::Forward { from: node, session: other, .. }) => {
                 from == node && session == other
@@ -574,13 +582,19 @@ impl Claim {
     }
 
     /// Sends the write through the guard that holds the claim, once: that may have carried it out when it does not answer.
-    pub(crate) fn write_through(&mut self, turn: &mut Turn<'_>, id: Handle, command: &PutCommand<'_>, number: u64) {
-        let guard = self.through.expect("another guard holds it");
+    pub(crate) fn write_through(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        id: Handle,
+        command: &PutCommand<'_>,
+        number: u64,
+    ) {
+        let acceptor = self.through.expect("another guard holds it");
         assert!(self.phase == Phase::Held, "a claim is written once");
         (self.phase, self.origin, self.deadline_us) = (Phase::Writing, command.origin, command.deadline_us);
         self.wake_us = self.deadline_us;
         self.waiting.clear();
-        self.waiting.push(guard);
+        self.waiting.push(acceptor);
         let mut context = Vec::new();
         command.write.context.expect("a client writes what it has read").encode(&mut context);
         let put = Message::ForwardPut(ForwardPut {
@@ -596,12 +610,12 @@ impl Claim {
             is_claimed: true,
         });
         let message = turn.write_message(self.partition, id.request(), &put);
-        turn.wait_for(guard, id.request());
-        turn.send(guard, self.partition, &message);
+        turn.wait_for(acceptor, id.request());
+        turn.send(acceptor, self.partition, &message);
     }
 
     /// The client writes nothing, or the node that passed the claim on waits for it no longer.
-    pub(crate) fn release(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    pub(crate) fn release(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if self.phase == Phase::Held {
             self.phase = Phase::Done;
             self.send_release(turn, id);
@@ -610,15 +624,15 @@ impl Claim {
         }
     }
 
-    fn send_release(&self, turn: &mut Turn<'_>, id: Handle) {
-        if let Some(guard) = self.through {
+    fn send_release(&self, turn: &mut EventContext<'_>, id: Handle) {
+        if let Some(acceptor) = self.through {
             let message = turn.write_message(self.partition, id.request(), &Message::Release { hash: self.hash });
-            turn.send(guard, self.partition, &message);
+            turn.send(acceptor, self.partition, &message);
         }
     }
 
     /// Nothing was written.
-    fn fail(&mut self, turn: &mut Turn<'_>, failure: Failure) {
+    fn fail(&mut self, turn: &mut EventContext<'_>, failure: Failure) {
         assert!(self.phase != Phase::Held, "a client is answered once");
         self.phase = Phase::Done;
         turn.answer_failed((self.origin, self.partition), failure);
@@ -626,12 +640,12 @@ impl Claim {
 
     /// The end: large buffers go back.
     pub(crate) fn shrink(&mut self, keep: usize) {
-        self.evidence.shrink(keep);
+        self.resolver.shrink(keep);
         self.own.iter_mut().for_each(|own| shrink(own, keep));
     }
 }
 
 /// A deadline of this core on the hybrid clock, as other nodes understand it.
-fn deadline_ms(turn: &mut Turn<'_>, deadline_us: u64) -> u64 {
+fn deadline_ms(turn: &mut EventContext<'_>, deadline_us: u64) -> u64 {
     turn.common.clock.read(turn.now) + deadline_us.saturating_sub(turn.now.steady_us) / 1000
 }

@@ -10,7 +10,7 @@ use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 
 /// How a partition's data stands.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct PartitionState {
     /// Equal on nodes by whose knowledge the same owners count.
     pub mark: Fingerprint,
     /// Which of the owners have everything, one bit each.
@@ -69,13 +69,13 @@ pub trait Routes {
     }
 
     /// How the partition's data stands. Unless told, owners have all of it.
-    fn standing(&self, _partition: PartitionId) -> Standing {
-        Standing { mark: self.fingerprint(), whole: u32::MAX, ..Standing::default() }
+    fn standing(&self, _partition: PartitionId) -> PartitionState {
+        PartitionState { mark: self.fingerprint(), whole: u32::MAX, ..PartitionState::default() }
     }
 
     /// Whether a node is an owner that has all of a partition.
-    fn is_whole_owner(&self, partition: PartitionId, node: NodeId) -> bool {
-        has_whole_seat(self, partition, node)
+    fn is_complete_replica(&self, partition: PartitionId, node: NodeId) -> bool {
+        serves_complete(self, partition, node)
     }
 
     /// Whether some member speaks protocol version 1, and does not know what came after that.
@@ -99,7 +99,7 @@ pub trait Routes {
     }
 
     /// The core of another node that has a partition, if that node answers bundles of questions: since protocol version 6.
-    fn core_for_bundles(&self, _node: NodeId, _partition: PartitionId) -> Option<u16> {
+    fn core_for_digests(&self, _node: NodeId, _partition: PartitionId) -> Option<u16> {
         None
     }
 
@@ -120,8 +120,8 @@ pub trait Routes {
     fn fingerprint(&self) -> Fingerprint;
 }
 
-/// See [`Routes::is_whole_owner`].
-pub(crate) fn has_whole_seat(routes: &(impl Routes + ?Sized), partition: PartitionId, node: NodeId) -> bool {
+/// See [`Routes::is_complete_replica`].
+pub(crate) fn serves_complete(routes: &(impl Routes + ?Sized), partition: PartitionId, node: NodeId) -> bool {
     let seat = routes.owners(partition).iter().position(|owner| *owner == node);
     seat.is_some_and(|seat| routes.standing(partition).whole >> seat & 1 == 1)
 }

@@ -23,7 +23,7 @@ use crate::base::ids::{Fingerprint, NodeId, PartitionId, RequestId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::effect::Effect;
 use crate::data_plane::event::Now;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, Header, Message};
 use crate::rebalance::replica_states::{Finding, Nodes};
 
@@ -47,7 +47,7 @@ const LOOKS_MAX: usize = 256;
 
 /// A node with which this one is to catch up.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Errand {
+pub(crate) struct CatchUpTask {
     pub(crate) partition: PartitionId,
     pub(crate) peer: NodeId,
     /// It has offered what it has, and waits for a promise.
@@ -66,7 +66,7 @@ pub(crate) struct Offer {
 
 /// A partition of which this node lacks something.
 #[derive(Debug)]
-struct Filling {
+struct Bootstrap {
     mark: Fingerprint,
     /// With whom it has caught up while the same ones counted.
     covered: Nodes,
@@ -79,8 +79,8 @@ struct Filling {
 
 /// A partition that this node shall not own any more.
 #[derive(Debug)]
-struct Leaving {
-    step: Step,
+struct Handoff {
+    step: HandoffStep,
     round: u64,
     promised: Nodes,
     until_us: u64,
@@ -88,11 +88,11 @@ struct Leaving {
     /// All heirs have what it had by these routes, and are too few for it to be given up.
     copied: Option<Fingerprint>,
     /// It rests because an heir is not whole, or is away.
-    awaits_heirs: bool,
+    awaits_targets: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum HandoffStep {
     /// Until `until_us` nothing is offered.
     Resting,
     /// Heirs catch up, and it still takes writes.
@@ -116,11 +116,11 @@ struct Report {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Custody {
+pub(crate) struct Rebalancer {
     /// It knows what this core is to do by the routes of now.
     has_begun: bool,
-    filling: BTreeMap<PartitionId, Filling>,
-    leaving: BTreeMap<PartitionId, Leaving>,
+    filling: BTreeMap<PartitionId, Bootstrap>,
+    leaving: BTreeMap<PartitionId, Handoff>,
     /// Partitions of `filling` whose last errand has brought their data. Their next errand goes first. Otherwise all partitions
     /// would become whole at the end of a move, and all would be handed over and erased at once.
     begun: BTreeSet<PartitionId>,
@@ -133,19 +133,19 @@ pub(crate) struct Custody {
     rounds: u64,
     reported: u64,
     /// Where the looks at what is filled and what is left go on.
-    next_filling: PartitionId,
+    next_bootstrap: PartitionId,
     next_leaving: PartitionId,
 }
 
-impl Step {
+impl HandoffStep {
     fn is_closed(self) -> bool {
         matches!(self, Self::Closed | Self::Asking | Self::Released)
     }
 }
 
-impl Custody {
+impl Rebalancer {
     /// The routes are others. The node has decided on this core's reports up to `decided`.
-    pub(crate) fn follow(&mut self, turn: &mut Turn<'_>, decided: u64) {
+    pub(crate) fn follow(&mut self, turn: &mut EventContext<'_>, decided: u64) {
         self.has_begun = true;
         for (partition, _) in self.reports.extract_if(.., |_, report| report.number <= decided) {
             // Where the node has refused it, it waits for news of others.
@@ -162,7 +162,7 @@ impl Custody {
         self.count_closed();
     }
 
-    fn follow_one(&mut self, turn: &mut Turn<'_>, partition: PartitionId) {
+    fn follow_one(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
         let is_undecided = self.reports.contains_key(&partition);
         let is_target = turn.routes.heirs(partition).contains(&turn.common.node);
         if !is_target {
@@ -170,7 +170,8 @@ impl Custody {
         }
         if !turn.is_holder(partition) {
             self.filling.remove(&partition);
-            let is_released = self.leaving.remove(&partition).is_some_and(|leaving| leaving.step == Step::Released);
+            let is_released =
+                self.leaving.remove(&partition).is_some_and(|leaving| leaving.step == HandoffStep::Released);
             if is_released && !mutated(Mutation::DeletedBeforeStored) {
                 turn.effects.push(Effect::Drop { partition });
             } else if !is_released && !is_undecided && turn.store.has_any(partition) {
@@ -186,7 +187,7 @@ impl Custody {
         let standing = turn.routes.standing(partition);
         if is_target && standing.is_part {
             let (mark, is_repeat) = (standing.mark, self.completed.contains(&partition));
-            let filling = Filling { mark, covered: Nodes::new(), not_before_us: 0, failures: 0, is_repeat };
+            let filling = Bootstrap { mark, covered: Nodes::new(), not_before_us: 0, failures: 0, is_repeat };
             let known = self.filling.entry(partition).or_insert(filling);
             if known.mark != mark {
                 (known.mark, known.not_before_us) = (mark, 0);
@@ -199,12 +200,12 @@ impl Custody {
             self.leaving.remove(&partition);
             return;
         }
-        let leaving = self.leaving.entry(partition).or_insert_with(Leaving::new);
-        if leaving.awaits_heirs && may_be_copied(turn, partition) {
+        let leaving = self.leaving.entry(partition).or_insert_with(Handoff::new);
+        if leaving.awaits_targets && may_be_copied(turn, partition) {
             // Partitions are offered at the pace at which they arrive. Their pauses began together, and would end together.
-            (leaving.awaits_heirs, leaving.until_us, leaving.pause_us) = (false, 0, PAUSE_US.0);
+            (leaving.awaits_targets, leaving.until_us, leaving.pause_us) = (false, 0, PAUSE_US.0);
         }
-        if leaving.step == Step::Released && !is_undecided {
+        if leaving.step == HandoffStep::Released && !is_undecided {
             // The node has refused it: somebody else counts by now, or shall own it.
             leaving.rest(turn.now);
         }
@@ -221,7 +222,7 @@ impl Custody {
 
     /// Whether all heirs have a partition, so that what this node tells of it counts no more.
     pub(crate) fn is_released(&self, partition: PartitionId) -> bool {
-        self.closed > 0 && self.leaving.get(&partition).is_some_and(|leaving| leaving.step == Step::Released)
+        self.closed > 0 && self.leaving.get(&partition).is_some_and(|leaving| leaving.step == HandoffStep::Released)
     }
 
     /// This node takes something new of a partition: what it was promised does not cover that.
@@ -231,7 +232,7 @@ impl Custody {
         }
         if let Some(leaving) = self.leaving.get_mut(&partition).filter(|leaving| leaving.step.is_closed()) {
             assert!(
-                leaving.step != Step::Released,
+                leaving.step != HandoffStep::Released,
                 "what all heirs have promised to keep takes nothing new (invariant I3)"
             );
             leaving.rest(now);
@@ -250,7 +251,7 @@ impl Custody {
     }
 
     /// Time has passed.
-    pub(crate) fn on_tick(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         if !self.has_begun {
             self.follow(turn, 0);
         }
@@ -261,14 +262,14 @@ impl Custody {
                 turn.effects.push(report.effect(*partition));
             }
         }
-        let released = self.leaving.values().filter(|leaving| leaving.step == Step::Released).count();
-        let busy = self.leaving.values().filter(|leaving| leaving.step != Step::Resting).count();
+        let released = self.leaving.values().filter(|leaving| leaving.step == HandoffStep::Released).count();
+        let busy = self.leaving.values().filter(|leaving| leaving.step != HandoffStep::Resting).count();
         let mut room = OFFERED_MAX.saturating_sub(busy - released.min(RELEASED_MAX));
         let mut due: SmallVec<[PartitionId; OFFERED_MAX]> = SmallVec::new();
         let round = self.leaving.range(self.next_leaving..).chain(self.leaving.range(..self.next_leaving));
         for (&partition, leaving) in round.take(LOOKS_MAX) {
             self.next_leaving = partition.wrapping_add(1);
-            let is_resting = leaving.step == Step::Resting;
+            let is_resting = leaving.step == HandoffStep::Resting;
             if !is_resting || (room > 0 && now_us >= leaving.until_us) {
                 room -= usize::from(is_resting);
                 due.push(partition);
@@ -281,47 +282,47 @@ impl Custody {
     }
 
     /// The next step of giving a partition up.
-    fn go_on(&mut self, turn: &mut Turn<'_>, partition: PartitionId) {
+    fn go_on(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
         let (may, standing) = (may_be_copied(turn, partition), turn.routes.standing(partition));
         let leaving = self.leaving.get_mut(&partition).expect("it is being given up");
         let is_over = turn.now.steady_us >= leaving.until_us;
-        leaving.awaits_heirs = !may && leaving.step != Step::Released;
+        leaving.awaits_targets = !may && leaving.step != HandoffStep::Released;
         match leaving.step {
-            Step::Released => {}
+            HandoffStep::Released => {}
             _ if !may => leaving.rest(turn.now),
-            Step::Resting if leaving.copied == Some(standing.mark) => leaving.rest(turn.now),
-            Step::Resting => self.offer(turn, partition, Step::Offered),
+            HandoffStep::Resting if leaving.copied == Some(standing.mark) => leaving.rest(turn.now),
+            HandoffStep::Resting => self.offer(turn, partition, HandoffStep::Offered),
             // While there are fewer members than copies nobody gives anything up.
-            Step::Offered if leaving.has_all(turn, partition) && !standing.can_take_over => {
+            HandoffStep::Offered if leaving.has_all(turn, partition) && !standing.can_take_over => {
                 leaving.copied = Some(standing.mark);
                 leaving.rest(turn.now);
                 self.report(turn, partition, Finding::Copied);
             }
-            Step::Offered if leaving.has_all(turn, partition) => {
+            HandoffStep::Offered if leaving.has_all(turn, partition) => {
                 if is_over || is_first_to_go(turn, partition) {
-                    leaving.step = Step::Closed;
+                    leaving.step = HandoffStep::Closed;
                     leaving.until_us = turn.now.steady_us + CLOSED_US_MAX;
                 }
             }
             // Who has much to get takes long; it is asked again for the case that it did not hear.
-            Step::Offered if is_over => self.offer(turn, partition, Step::Offered),
-            Step::Closed | Step::Asking if is_over => leaving.rest(turn.now),
-            Step::Closed if !turn.store.is_arriving(partition) && !turn.common.taking.has_any(partition) => {
-                self.offer(turn, partition, Step::Asking)
+            HandoffStep::Offered if is_over => self.offer(turn, partition, HandoffStep::Offered),
+            HandoffStep::Closed | HandoffStep::Asking if is_over => leaving.rest(turn.now),
+            HandoffStep::Closed if !turn.store.is_arriving(partition) && !turn.common.taking.has_any(partition) => {
+                self.offer(turn, partition, HandoffStep::Asking)
             }
-            Step::Asking if leaving.has_all(turn, partition) => {
-                leaving.step = Step::Released;
+            HandoffStep::Asking if leaving.has_all(turn, partition) => {
+                leaving.step = HandoffStep::Released;
                 self.report(turn, partition, Finding::Released);
                 if mutated(Mutation::DeletedBeforeStored) {
                     turn.effects.push(Effect::Drop { partition });
                 }
             }
-            Step::Offered | Step::Closed | Step::Asking => {}
+            HandoffStep::Offered | HandoffStep::Closed | HandoffStep::Asking => {}
         }
     }
 
     /// Asks all heirs to promise that they keep everything that this node has.
-    fn offer(&mut self, turn: &mut Turn<'_>, partition: PartitionId, step: Step) {
+    fn offer(&mut self, turn: &mut EventContext<'_>, partition: PartitionId, step: HandoffStep) {
         let leaving = self.leaving.get_mut(&partition).expect("it is being given up");
         let is_again = leaving.step == step;
         if !is_again {
@@ -330,24 +331,31 @@ impl Custody {
             leaving.promised.clear();
         }
         // The last round has the time for which the partition is closed.
-        if step == Step::Offered {
+        if step == HandoffStep::Offered {
             leaving.until_us = turn.now.steady_us + leaving.pause_us;
             leaving.pause_us = (2 * leaving.pause_us).min(PAUSE_US.1);
         }
         let offer = ExchangeMessage::Offer { round: leaving.round };
         let message = turn.write_message(partition, RequestId::NONE, &Message::Exchange(offer));
-        for heir in turn.routes.heirs(partition).iter().filter(|heir| !leaving.promised.contains(heir)) {
-            turn.send(*heir, partition, &message);
+        for target_replica in
+            turn.routes.heirs(partition).iter().filter(|target_replica| !leaving.promised.contains(target_replica))
+        {
+            turn.send(*target_replica, partition, &message);
         }
     }
 
     /// An heir has everything that this node had when it made an offer, and will keep it.
-    pub(crate) fn on_promise(&mut self, turn: &mut Turn<'_>, (partition, from): (PartitionId, NodeId), round: u64) {
+    pub(crate) fn on_promise(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        (partition, from): (PartitionId, NodeId),
+        round: u64,
+    ) {
         let leaving = self.leaving.get_mut(&partition);
         match leaving.filter(|leaving| leaving.round == round && !leaving.promised.contains(&from)) {
             Some(leaving) => {
                 leaving.promised.push(from);
-                if leaving.step == Step::Offered && leaving.has_all(turn, partition) {
+                if leaving.step == HandoffStep::Offered && leaving.has_all(turn, partition) {
                     leaving.until_us = turn.now.steady_us + TURN_US;
                 }
                 self.go_on(turn, partition);
@@ -358,7 +366,7 @@ impl Custody {
     }
 
     /// A node would give up what it has of a partition that this one shall own.
-    pub(crate) fn on_offer(&mut self, turn: &Turn<'_>, (from, asked): (NodeId, &Header), round: u64) {
+    pub(crate) fn on_offer(&mut self, turn: &EventContext<'_>, (from, asked): (NodeId, &Header), round: u64) {
         let partition = asked.partition;
         let offer = Offer { from, asked: *asked, round, until_us: turn.now.steady_us + CLOSED_US_MAX };
         if !keeps_all(turn, partition) {
@@ -372,12 +380,12 @@ impl Custody {
 
     /// The next node to catch up with: one that waits for a promise, or with `may_fill` one that has what this node lacks.
     /// `is_under_way` tells of a partition whether that is done with some node now.
-    pub(crate) fn next_errand(
+    pub(crate) fn next_catch_up(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         may_fill: bool,
         is_under_way: impl Fn(PartitionId) -> bool,
-    ) -> Option<Errand> {
+    ) -> Option<CatchUpTask> {
         // Whom requests avoid because it is slow is not avoided here: nobody else can give what it has.
         let is_due = |(partition, offer): &(PartitionId, Offer)| {
             !is_under_way(*partition) && turn.routes.is_up(offer.from) && knows_its_turn(turn, *partition)
@@ -385,20 +393,24 @@ impl Custody {
         self.offers.retain(|(_, offer)| turn.now.steady_us < offer.until_us);
         if let Some(index) = self.offers.iter().position(is_due) {
             let (partition, offer) = self.offers.remove(index);
-            return Some(Errand { partition, peer: offer.from, offer: Some(offer) });
+            return Some(CatchUpTask { partition, peer: offer.from, offer: Some(offer) });
         }
         if may_fill { self.next_to_fill(turn, is_under_way) } else { None }
     }
 
     /// The next errand for a partition that this node lacks something of: one that is begun, or each in turn.
-    fn next_to_fill(&mut self, turn: &mut Turn<'_>, is_under_way: impl Fn(PartitionId) -> bool) -> Option<Errand> {
+    fn next_to_fill(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        is_under_way: impl Fn(PartitionId) -> bool,
+    ) -> Option<CatchUpTask> {
         let now_us = turn.now.steady_us;
-        let is_ready = |partition, filling: &Filling| now_us >= filling.not_before_us && !is_under_way(partition);
+        let is_ready = |partition, filling: &Bootstrap| now_us >= filling.not_before_us && !is_under_way(partition);
         let mut begun = self.begun.iter().copied().take(LOOKS_MAX).collect::<SmallVec<[_; 16]>>().into_iter();
         for _ in 0..begun.len() + LOOKS_MAX.min(self.filling.len()) {
             let partition = begun.next().or_else(|| {
-                let (&partition, _) = self.filling.range(self.next_filling..).chain(&self.filling).next()?;
-                self.next_filling = partition.wrapping_add(1);
+                let (&partition, _) = self.filling.range(self.next_bootstrap..).chain(&self.filling).next()?;
+                self.next_bootstrap = partition.wrapping_add(1);
                 Some(partition)
             })?;
             let filling = self.filling.get(&partition).expect("what is begun is being filled");
@@ -408,18 +420,18 @@ impl Custody {
             self.begun.remove(&partition);
             let peer = filling.next_peer(turn, partition);
             // It may be that nobody else could have any of it.
-            if !self.end_filling(turn, partition)
+            if !self.end_bootstrap(turn, partition)
                 && let Some(peer) = peer
             {
-                return Some(Errand { partition, peer, offer: None });
+                return Some(CatchUpTask { partition, peer, offer: None });
             }
         }
         None
     }
 
     /// This node has everything that another had when the errand began. `is_same`: the same ones count by what both know.
-    pub(crate) fn on_caught_up(&mut self, turn: &mut Turn<'_>, errand: Errand, is_same: bool) {
-        let Errand { partition, peer, offer } = errand;
+    pub(crate) fn on_caught_up(&mut self, turn: &mut EventContext<'_>, task: CatchUpTask, is_same: bool) {
+        let CatchUpTask { partition, peer, offer } = task;
         if let Some(offer) = offer.filter(|_| keeps_all(turn, partition)) {
             // Whoever promises relies on no promise that is older.
             if let Some(leaving) = self.leaving.get_mut(&partition) {
@@ -437,13 +449,13 @@ impl Custody {
         if !filling.covered.contains(&peer) {
             filling.covered.push(peer);
         }
-        if self.end_filling(turn, partition) {
+        if self.end_bootstrap(turn, partition) {
             turn.common.counters.partitions_refilled += 1;
         }
     }
 
     /// Says that this node has all of a partition, as soon as it may. False where it has to be compared with others first.
-    fn end_filling(&mut self, turn: &mut Turn<'_>, partition: PartitionId) -> bool {
+    fn end_bootstrap(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) -> bool {
         let is_enough = self.filling.get(&partition).is_some_and(|filling| filling.is_enough(turn, partition));
         if is_enough && !turn.routes.standing(partition).waits_for_seat {
             self.completed.insert(partition);
@@ -453,8 +465,8 @@ impl Custody {
     }
 
     /// The other node did not answer, or could not give everything.
-    pub(crate) fn on_failed(&mut self, turn: &Turn<'_>, errand: Errand) {
-        if let Some(filling) = self.filling.get_mut(&errand.partition).filter(|_| errand.offer.is_none()) {
+    pub(crate) fn on_failed(&mut self, turn: &EventContext<'_>, task: CatchUpTask) {
+        if let Some(filling) = self.filling.get_mut(&task.partition).filter(|_| task.offer.is_none()) {
             filling.not_before_us = turn.now.steady_us + PAUSE_US.0;
             filling.failures += 1;
         }
@@ -465,7 +477,7 @@ impl Custody {
         self.filling.values_mut().for_each(|filling| filling.covered.clear());
     }
 
-    fn report(&mut self, turn: &mut Turn<'_>, partition: PartitionId, finding: Finding) {
+    fn report(&mut self, turn: &mut EventContext<'_>, partition: PartitionId, finding: Finding) {
         self.reported += 1;
         let mark = turn.routes.standing(partition).mark;
         let report = Report { finding, mark, number: self.reported, at_us: turn.now.steady_us };
@@ -481,16 +493,16 @@ impl Report {
     }
 }
 
-impl Leaving {
+impl Handoff {
     /// A partition that may be offered at once.
     fn new() -> Self {
-        let (step, promised) = (Step::Resting, Nodes::new());
-        Self { step, round: 0, promised, until_us: 0, pause_us: PAUSE_US.0, copied: None, awaits_heirs: false }
+        let (step, promised) = (HandoffStep::Resting, Nodes::new());
+        Self { step, round: 0, promised, until_us: 0, pause_us: PAUSE_US.0, copied: None, awaits_targets: false }
     }
 
     /// Not now: it takes writes again, and is offered later.
     fn rest(&mut self, now: Now) {
-        self.step = Step::Resting;
+        self.step = HandoffStep::Resting;
         self.promised.clear();
         self.round = 0;
         self.until_us = now.steady_us + self.pause_us;
@@ -498,21 +510,21 @@ impl Leaving {
     }
 
     /// Whether all heirs have promised.
-    fn has_all(&self, turn: &Turn<'_>, partition: PartitionId) -> bool {
+    fn has_all(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
         let mut heirs = turn.routes.heirs(partition).iter();
         match mutated(Mutation::OnePromiseIsEnough) {
             true => !self.promised.is_empty(),
-            false => heirs.all(|heir| self.promised.contains(heir)),
+            false => heirs.all(|target_replica| self.promised.contains(target_replica)),
         }
     }
 }
 
-impl Filling {
+impl Bootstrap {
     /// The next node that counts; or where too few do, the next that may have something.
-    fn next_peer(&self, turn: &Turn<'_>, partition: PartitionId) -> Option<NodeId> {
+    fn next_peer(&self, turn: &EventContext<'_>, partition: PartitionId) -> Option<NodeId> {
         let is_left =
             |node: &NodeId| *node != turn.common.node && !self.covered.contains(node) && turn.routes.is_up(*node);
-        let whole: Nodes = whole_owners(turn, partition).filter(is_left).collect();
+        let whole: Nodes = complete_replicas(turn, partition).filter(is_left).collect();
         // Not all partitions at once from the same node.
         if !whole.is_empty() {
             return Some(whole[(usize::from(partition) + self.failures) % whole.len()]);
@@ -522,9 +534,9 @@ impl Filling {
     }
 
     /// Whether of every majority of owners one was among them; or everybody who may have something.
-    fn is_enough(&self, turn: &Turn<'_>, partition: PartitionId) -> bool {
+    fn is_enough(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
         let has = |node: &NodeId| *node == turn.common.node || self.covered.contains(node);
-        let whole = whole_owners(turn, partition).filter(|node| self.covered.contains(node)).count();
+        let whole = complete_replicas(turn, partition).filter(|node| self.covered.contains(node)).count();
         whole >= enough(turn.routes.owners(partition).len()) && self.is_confirmed(turn, partition)
             || holders(turn, partition).all(|node| has(&node))
             || mutated(Mutation::WholeByAnyOne)
@@ -532,21 +544,23 @@ impl Filling {
 
     /// Whether a repeated bootstrap has compared with every complete replica that is up. Two target replicas could else
     /// demote each other for ever: each completes by stale news that the other is complete, then takes its place unchecked.
-    fn is_confirmed(&self, turn: &Turn<'_>, partition: PartitionId) -> bool {
+    fn is_confirmed(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
         let is_compared = |node| self.covered.contains(&node) || !turn.routes.is_up(node);
-        !self.is_repeat || whole_owners(turn, partition).all(is_compared) || mutated(Mutation::ReplicasDemoteEachOther)
+        !self.is_repeat
+            || complete_replicas(turn, partition).all(is_compared)
+            || mutated(Mutation::ReplicasDemoteEachOther)
     }
 }
 
 /// Other owners that are whole.
-fn whole_owners<'a>(turn: &Turn<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
+fn complete_replicas<'a>(turn: &EventContext<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
     let (whole, own) = (turn.routes.standing(partition).whole, turn.common.node);
     let owners = turn.routes.owners(partition).iter().copied().enumerate();
     owners.filter(move |(seat, node)| whole >> seat & 1 == 1 && *node != own).map(|(_, node)| node)
 }
 
 /// Everybody who may have some of a partition.
-fn holders<'a>(turn: &Turn<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
+fn holders<'a>(turn: &EventContext<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
     let routes = turn.routes;
     let lists: SmallVec<[&[NodeId]; 3]> =
         SmallVec::from([routes.owners(partition), routes.guests(partition), routes.ghosts(partition)]);
@@ -562,25 +576,26 @@ pub(crate) fn enough(owners: usize) -> usize {
 }
 
 /// Whether this node shall own a partition, and has all of it.
-fn keeps_all(turn: &Turn<'_>, partition: PartitionId) -> bool {
+fn keeps_all(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     let is_target = turn.routes.heirs(partition).contains(&turn.common.node);
     is_target && turn.is_holder(partition) && !turn.routes.standing(partition).is_part
 }
 
 /// Whether this node knows which heir takes the seat that a handover frees. One that had not heard of an heir that was whole earlier
 /// would take the same seat, and strict quorums of the two need not meet.
-fn knows_its_turn(turn: &Turn<'_>, partition: PartitionId) -> bool {
+fn knows_its_turn(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     turn.routes.standing(partition).are_heirs_whole || mutated(Mutation::PromisesOutOfTurn)
 }
 
 /// Whether all that shall own a partition are whole and there.
-fn may_be_copied(turn: &Turn<'_>, partition: PartitionId) -> bool {
+fn may_be_copied(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     let heirs = turn.routes.heirs(partition);
-    turn.routes.standing(partition).are_heirs_whole && heirs.iter().all(|heir| turn.routes.is_up(*heir))
+    turn.routes.standing(partition).are_heirs_whole
+        && heirs.iter().all(|target_replica| turn.routes.is_up(*target_replica))
 }
 
 /// Of those that hold a partition and are no heirs one closes after the other, so that writes find enough owners.
-fn is_first_to_go(turn: &Turn<'_>, partition: PartitionId) -> bool {
+fn is_first_to_go(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     let heirs = turn.routes.heirs(partition);
     let goes = |node: &NodeId| !heirs.contains(node) && turn.routes.is_up(*node);
     holders(turn, partition).filter(goes).min() == Some(turn.common.node)
@@ -602,11 +617,11 @@ mod tests {
     fn stays_closed() -> bool {
         let (partition, now) = (3, Now { unix_ms: 1, steady_us: 1 });
         let promised = Nodes::from_slice(&[NodeId::new(7)]);
-        let leaving = Leaving { step: Step::Asking, round: 5, promised, until_us: 9, ..Leaving::new() };
-        let mut custody = Custody { leaving: [(partition, leaving)].into(), closed: 1, ..Custody::default() };
-        custody.on_taken(partition, now);
-        assert_eq!(custody.is_closed(partition), !custody.leaving[&partition].promised.is_empty());
-        custody.is_closed(partition)
+        let leaving = Handoff { step: HandoffStep::Asking, round: 5, promised, until_us: 9, ..Handoff::new() };
+        let mut rebalancer = Rebalancer { leaving: [(partition, leaving)].into(), closed: 1, ..Rebalancer::default() };
+        rebalancer.on_taken(partition, now);
+        assert_eq!(rebalancer.is_closed(partition), !rebalancer.leaving[&partition].promised.is_empty());
+        rebalancer.is_closed(partition)
     }
 
     #[test]

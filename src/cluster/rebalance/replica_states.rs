@@ -171,7 +171,7 @@ impl Member {
 
 /// See the module.
 #[derive(Debug, Clone)]
-pub struct Holdings {
+pub struct ReplicaStates {
     own: NodeId,
     /// Copies that are wanted.
     wanted: usize,
@@ -189,7 +189,7 @@ pub struct Holdings {
     awaits_others: bool,
 }
 
-impl Holdings {
+impl ReplicaStates {
     /// Nobody holds anything.
     #[must_use]
     pub fn new(own: NodeId, partitions: u16, wanted: u8) -> Self {
@@ -250,7 +250,7 @@ impl Holdings {
         (self.copies, self.ring) = (ring.copies(), ring.fingerprint());
     }
 
-    /// Takes note of a map and a ring, and says nothing: [`Holdings::begin`] follows.
+    /// Takes note of a map and a ring, and says nothing: [`ReplicaStates::begin`] follows.
     pub fn take_up(&mut self, map: &Membership, ring: &Ring) {
         self.members = self.members_of(map);
         self.take_ring(ring);
@@ -280,11 +280,11 @@ impl Holdings {
         let member = |node: NodeId, entry: &membership::Entry| {
             let announced = entry.announced();
             let is_silent = announced.is_some_and(|announced| announced.version < SAYS_SINCE_VERSION);
-            let is_filling = announced.is_some_and(|announced| announced.holdings.pending > 0);
+            let is_bootstrapping = announced.is_some_and(|announced| announced.holdings.pending > 0);
             Member {
                 is_removed: entry.role() == Role::Removed,
                 returned: entry.removed_at(node).unwrap_or(Clock::ZERO),
-                silent: is_silent.then_some(if is_filling { State::Part } else { State::Whole }),
+                silent: is_silent.then_some(if is_bootstrapping { State::Part } else { State::Whole }),
                 digest: announced.map_or(0, |announced| announced.holdings.digest),
                 announced: entry.announced_at().map_or(Clock::ZERO, |stamp| stamp.clock),
                 incarnation: entry.incarnation_most(),
@@ -350,19 +350,23 @@ impl Holdings {
         incarnation: u16,
         clocks: &mut Clocks<'_>,
     ) -> bool {
-        let (state, is_heir) = (self.own_state(partition), self.heirs(partition).contains(&self.own));
+        let (state, is_target_replica) = (self.own_state(partition), self.heirs(partition).contains(&self.own));
         let row = self.row(partition);
         let is_same = row.standing.mark == mark;
         let next = match finding {
             Finding::Found if state == State::None => State::Part,
-            Finding::Whole if state == State::Part && is_heir && is_same && self.may_be_whole(partition, &row) => {
+            Finding::Whole
+                if state == State::Part && is_target_replica && is_same && self.may_be_complete(partition, &row) =>
+            {
                 State::Whole
             }
-            Finding::Copied if state.is_any() && !is_heir && is_same => {
+            Finding::Copied if state.is_any() && !is_target_replica && is_same => {
                 self.partitions[usize::from(partition)].is_copied = true;
                 return true;
             }
-            Finding::Released if state.is_any() && !is_heir && is_same && row.standing.can_take_over => State::None,
+            Finding::Released if state.is_any() && !is_target_replica && is_same && row.standing.can_take_over => {
+                State::None
+            }
             _ => return false,
         };
         if next == State::None {
@@ -376,7 +380,7 @@ impl Holdings {
     /// Whether whoever was compared with enough others is whole. Where too few count, this node must have heard what every member has by
     /// now. Removed ones may have burnt, and are waited for only where nobody counts: else one that returns with its old map would take
     /// the partition for its own as well.
-    fn may_be_whole(&self, partition: PartitionId, row: &Row) -> bool {
+    fn may_be_complete(&self, partition: PartitionId, row: &Row) -> bool {
         let others = self.counted(partition).iter().filter(|node| **node != self.own).count();
         let is_known = |node| {
             others > 0 && self.members.get(&node).is_some_and(|member| member.is_removed)
@@ -401,14 +405,14 @@ impl Holdings {
 
     /// In short, for the membership map.
     #[must_use]
-    pub fn summary(&self) -> membership::Holdings {
-        let mut summary = membership::Holdings::default();
+    pub fn summary(&self) -> membership::ReplicaSummary {
+        let mut summary = membership::ReplicaSummary::default();
         for partition in self.all() {
-            let is_heir = self.heirs(partition).contains(&self.own);
+            let is_target_replica = self.heirs(partition).contains(&self.own);
             match self.own_state(partition) {
                 State::None => {}
-                State::Part if is_heir => summary.pending += 1,
-                State::Whole if is_heir => summary.active += 1,
+                State::Part if is_target_replica => summary.pending += 1,
+                State::Whole if is_target_replica => summary.active += 1,
                 State::Part | State::Whole if self.partitions[usize::from(partition)].is_copied => {}
                 State::Part | State::Whole => summary.draining += 1,
             }
@@ -471,7 +475,7 @@ impl Holdings {
     }
 
     /// The members that answer bundles of questions, ascending, and how many cores each has.
-    pub(crate) fn cores_for_bundles(&self) -> impl Iterator<Item = (NodeId, u16)> {
+    pub(crate) fn cores_for_digests(&self) -> impl Iterator<Item = (NodeId, u16)> {
         let answers = |(_, member): &(&NodeId, &Member)| member.version >= BUNDLES_SINCE_VERSION && member.cores > 0;
         self.members.iter().filter(answers).map(|(node, member)| (*node, member.cores))
     }
@@ -603,16 +607,16 @@ impl Holdings {
     fn look_at(&mut self, partition: PartitionId, clocks: &mut Clocks<'_>) {
         loop {
             let (own, state) = (self.own, self.own_state(partition));
-            let is_heir = self.heirs(partition).contains(&own);
+            let is_target_replica = self.heirs(partition).contains(&own);
             let counted = self.counted(partition);
             let before = &self.partitions[usize::from(partition)].counted;
-            let has_seat = counted.contains(&own);
-            let is_new = has_seat && !before.contains(&own);
+            let is_serving = counted.contains(&own);
+            let is_new = is_serving && !before.contains(&own);
             let next = match state {
-                State::None if is_heir => State::Part,
-                State::Part if is_heir && self.is_only_holder(partition) => State::Whole,
+                State::None if is_target_replica => State::Part,
+                State::Part if is_target_replica && self.is_only_holder(partition) => State::Whole,
                 // It would move up later without what those that leave have given to the heirs only.
-                State::Whole if !is_heir && !has_seat && !mutated(Mutation::SpareStaysWhole) => State::Part,
+                State::Whole if !is_target_replica && !is_serving && !mutated(Mutation::SpareStaysWhole) => State::Part,
                 State::Whole
                     if is_new && !self.is_next(partition, &counted) && !mutated(Mutation::MovesUpUncompared) =>
                 {
@@ -639,7 +643,9 @@ impl Holdings {
     /// Whether this node, which is among the `counted` from now on, has all that those had whose seat it takes. They must have handed
     /// over. All heirs were whole then: one that is not any more may have had the seat meanwhile.
     fn is_next(&self, partition: PartitionId, counted: &Nodes) -> bool {
-        let is_whole = |heir: &NodeId| counted.contains(heir) || self.said_of(partition, *heir) == Some(State::Whole);
+        let is_whole = |target_replica: &NodeId| {
+            counted.contains(target_replica) || self.said_of(partition, *target_replica) == Some(State::Whole)
+        };
         let mut gone = self.partitions[usize::from(partition)].counted.iter().filter(|node| !counted.contains(node));
         gone.all(|node| self.has_handed_over(partition, *node) && self.heirs(partition).iter().all(is_whole))
     }
@@ -690,8 +696,11 @@ impl Holdings {
             holder.state == State::Whole && is_member && !member.is_removed && member.silent.is_none() && is_valid
         };
         let mut whole: SmallVec<[(Clock, NodeId); 4]> = holders.filter(counts).map(|of| (of.since, of.node)).collect();
-        let silent = self.heirs(partition).iter().filter(|heir| self.silent_state(**heir) == Some(State::Whole));
-        whole.extend(silent.map(|heir| (Clock::ZERO, *heir)));
+        let silent = self
+            .heirs(partition)
+            .iter()
+            .filter(|target_replica| self.silent_state(**target_replica) == Some(State::Whole));
+        whole.extend(silent.map(|target_replica| (Clock::ZERO, *target_replica)));
         if mutated(Mutation::HeirsCountFirst) {
             let heirs = self.heirs(partition);
             whole.sort_unstable_by_key(|(since, node)| (!heirs.contains(node), *since, *node));

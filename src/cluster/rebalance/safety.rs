@@ -10,8 +10,8 @@
 use std::collections::BTreeSet;
 
 use crate::base::ids::{NodeId, PartitionId};
-use crate::placement::route::{Routes, Standing};
-use crate::rebalance::replica_states::Holdings;
+use crate::placement::route::{PartitionState, Routes};
+use crate::rebalance::replica_states::ReplicaStates;
 
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Safety {
 
     /// The same of what the control plane knows.
     #[must_use]
-    pub fn of_holdings(holdings: &Holdings, is_up: impl Fn(NodeId) -> bool) -> Self {
+    pub fn of_holdings(holdings: &ReplicaStates, is_up: impl Fn(NodeId) -> bool) -> Self {
         let mut safety = Self::default();
         for partition in 0..holdings.partitions() {
             let (partition, row): (PartitionId, _) = (partition, holdings.row(partition));
@@ -63,7 +63,7 @@ impl Safety {
         safety
     }
 
-    fn add(&mut self, heirs: &[NodeId], owners: &[NodeId], standing: &Standing, is_up: impl Fn(NodeId) -> bool) {
+    fn add(&mut self, heirs: &[NodeId], owners: &[NodeId], standing: &PartitionState, is_up: impl Fn(NodeId) -> bool) {
         if owners.is_empty() {
             return;
         }
@@ -75,7 +75,7 @@ impl Safety {
         self.partitions += 1;
         self.copies = copies;
         self.unreachable += usize::from(count == 0);
-        self.moving += usize::from(standing.is_moving && heirs.iter().all(|heir| is_up(*heir)));
+        self.moving += usize::from(standing.is_moving && heirs.iter().all(|target_replica| is_up(*target_replica)));
         if count <= enough {
             self.needed.extend(answering);
         }
@@ -114,9 +114,9 @@ mod tests {
             &[]
         }
 
-        fn standing(&self, partition: PartitionId) -> Standing {
+        fn standing(&self, partition: PartitionId) -> PartitionState {
             let whole = self.rows[&partition].1;
-            Standing { whole, is_moving: whole != 0b111, ..Standing::default() }
+            PartitionState { whole, is_moving: whole != 0b111, ..PartitionState::default() }
         }
 
         fn is_up(&self, node: NodeId) -> bool {

@@ -25,10 +25,10 @@ use crate::base::timers::Timers;
 use crate::coordinator::compose::shrink;
 use crate::data_plane::effect::Effect;
 use crate::data_plane::event::{Key, StoreFailure};
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{Message, Refusal, WriteOutcome};
 use crate::data_plane::store::{HintCursor, Versions};
-use crate::gc::purged_versions::{Left, without_strays};
+use crate::gc::purged_versions::{Left, without_purged};
 use annulus_object::ObjectView;
 
 /// The token's part that means this node's own copy, where it is one of the owners.
@@ -57,7 +57,7 @@ struct Replay {
 
 impl Replay {
     /// Nothing goes to the target for a while, longer each time.
-    fn pause(&mut self, turn: &Turn<'_>) {
+    fn pause(&mut self, turn: &EventContext<'_>) {
         self.window = 1;
         // All that fail together are one failure.
         if turn.now.steady_us >= self.not_before_us {
@@ -113,7 +113,7 @@ impl Hints {
     }
 
     /// Time has passed: hints that were not acknowledged count as not handed over, and new passes begin.
-    pub(crate) fn on_tick(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         while let Some(slot) = self.timers.pop_due(turn.now.steady_us) {
             if let Some(handle) = self.handovers.at(slot) {
                 self.fail(turn, handle);
@@ -129,7 +129,7 @@ impl Hints {
     }
 
     /// Finds the targets, and begins a new pass of those whose last one has ended.
-    fn scan(&mut self, turn: &mut Turn<'_>) {
+    fn scan(&mut self, turn: &mut EventContext<'_>) {
         let replays = &mut self.replays;
         replays.retain(|replay| replay.in_flight > 0 || turn.store.hint_count(replay.target) > 0);
         let pause_us = turn.common.limits.hint_backoff_us.0;
@@ -164,7 +164,7 @@ impl Hints {
     }
 
     /// A node answers again.
-    pub(crate) fn on_up(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn on_up(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         if let Ok(index) = self.replays.binary_search_by_key(&node, |replay| replay.target) {
             let replay = &mut self.replays[index];
             (replay.not_before_us, replay.pause_us) = (0, turn.common.limits.hint_backoff_us.0);
@@ -173,7 +173,7 @@ impl Hints {
     }
 
     /// Hands over the next hints of a target, as many as may be under way.
-    fn go_on(&mut self, turn: &mut Turn<'_>, index: usize) {
+    fn go_on(&mut self, turn: &mut EventContext<'_>, index: usize) {
         let mut looks = LOOKS_MAX;
         if mutated(Mutation::HintNeverReplayed) {
             return;
@@ -218,7 +218,7 @@ impl Hints {
     }
 
     /// Begins to hand a hint over, if its nodes answer; false when nothing more may be under way.
-    fn start(&mut self, turn: &mut Turn<'_>, index: usize, partition: PartitionId, hash: u128) -> bool {
+    fn start(&mut self, turn: &mut EventContext<'_>, index: usize, partition: PartitionId, hash: u128) -> bool {
         let target = self.replays[index].target;
         if receivers(turn, partition, target).is_none() {
             self.replays[index].has_failed = true;
@@ -242,7 +242,7 @@ impl Hints {
     /// A hint was read: until now it was known by its name, from here on by its key's hash.
     pub(crate) fn on_loaded(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         handle: Handle,
         (key, hash): (&[u8], u128),
         object: Option<&[u8]>,
@@ -281,15 +281,15 @@ impl Hints {
         let remaining_us = turn.common.limits.hint_timeout_us + carrying_us(object.len());
         let write = Message::Write { target: None, hash, remaining_us, key, object, is_claimed: false };
         let message = turn.write_message(partition, handle.request(), &write);
-        let mut is_stray = false;
+        let mut is_purged = false;
         for &node in handover.waiting.iter().filter(|_| !is_forgotten) {
             if node != turn.common.node {
                 turn.send(node, partition, &message);
                 continue;
             }
             let (own, mut rest) = (Key { bytes: key, partition, hash }, Vec::new());
-            match without_strays(&*turn.store, &own, object, &mut rest) {
-                Left::Others(_) => is_stray = true,
+            match without_purged(&*turn.store, &own, object, &mut rest) {
+                Left::Others(_) => is_purged = true,
                 Left::Object(left) => {
                     let key = turn.effects.write(|out| out.extend_from_slice(key));
                     let object = turn.effects.write(|out| out.extend_from_slice(left));
@@ -301,20 +301,26 @@ impl Hints {
         if is_forgotten || mutated(Mutation::HintForgottenWhenSent) {
             self.forget(turn, handle);
             self.end(turn, handle);
-        } else if is_stray {
+        } else if is_purged {
             let own = turn.common.node;
             self.on_receipt(turn, handle, own, true);
         }
     }
 
     /// This node is one of the owners, and has stored its copy or not.
-    pub(crate) fn on_stored(&mut self, turn: &mut Turn<'_>, handle: Handle, result: Result<(), StoreFailure>) {
+    pub(crate) fn on_stored(&mut self, turn: &mut EventContext<'_>, handle: Handle, result: Result<(), StoreFailure>) {
         let node = turn.common.node;
         self.on_receipt(turn, handle, node, result.is_ok());
     }
 
     /// An owner has stored a hint, or refused it.
-    pub(crate) fn on_outcome(&mut self, turn: &mut Turn<'_>, handle: Handle, from: NodeId, outcome: WriteOutcome) {
+    pub(crate) fn on_outcome(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        handle: Handle,
+        from: NodeId,
+        outcome: WriteOutcome,
+    ) {
         // What has been replaced or deleted for good the receiver need not have.
         let is_over = matches!(
             outcome,
@@ -323,7 +329,7 @@ impl Hints {
         self.on_receipt(turn, handle, from, is_over);
     }
 
-    fn on_receipt(&mut self, turn: &mut Turn<'_>, handle: Handle, from: NodeId, is_stored: bool) {
+    fn on_receipt(&mut self, turn: &mut EventContext<'_>, handle: Handle, from: NodeId, is_stored: bool) {
         let Some(handover) = self.handovers.get(handle) else {
             turn.common.counters.late_replies += 1;
             return;
@@ -347,7 +353,7 @@ impl Hints {
     }
 
     /// All receivers have the hint. It is forgotten if it is still what was handed over.
-    fn forget(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn forget(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let handover = self.handovers.get(handle).expect("it has just been acknowledged");
         assert!(
             handover.waiting.is_empty()
@@ -372,14 +378,14 @@ impl Hints {
         }
         turn.store.versions(Home::Owned(partition), &key, &mut self.kept);
         if !self.kept.includes(&handover.handed) {
-            turn.common.stamping.forget(partition, &handover.handed.context);
+            turn.common.dots.forget(partition, &handover.handed.context);
         }
         let span = turn.effects.write(|out| out.extend_from_slice(&handover.key));
         turn.effects.push(Effect::Forget { home, key: span, hash, dot });
     }
 
     /// A node will not answer.
-    pub(crate) fn on_unreachable(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         for slot in 0..self.handovers.slots() {
             let Some(handle) = self.handovers.at(slot) else { continue };
             let handover = self.handovers.get(handle).expect("it is there");
@@ -390,7 +396,7 @@ impl Hints {
     }
 
     /// Not handed over: again in another pass, after a pause.
-    fn fail(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn fail(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         turn.common.counters.hint_failures += 1;
         let handover = self.handovers.get(handle).expect("it is under way");
         let target = handover.target.expect("every handover has a target");
@@ -403,7 +409,7 @@ impl Hints {
         self.end(turn, handle);
     }
 
-    fn end(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn end(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let handover = self.handovers.get(handle).expect("it is under way");
         shrink(&mut handover.key, turn.common.limits.buffer_keep_bytes);
         let target = handover.target.expect("every handover has a target");
@@ -419,20 +425,20 @@ impl Hints {
 
 /// Drops a hint whose record is damaged. It can never be handed over, and would stop tombstone GC in the whole cluster. Anti-entropy
 /// brings its target the write from the other replicas.
-fn drop_if_damaged(turn: &mut Turn<'_>, target: NodeId, name: &Key<'_>) {
+fn drop_if_damaged(turn: &mut EventContext<'_>, target: NodeId, name: &Key<'_>) {
     let (home, mut lost) = (Home::Hinted { partition: name.partition, target }, Versions::default());
     if !turn.store.is_damaged(home, name) {
         return;
     }
     turn.store.versions(home, name, &mut lost);
     let Some(newest) = lost.siblings.last() else { return };
-    turn.common.stamping.forget(name.partition, &lost.context);
+    turn.common.dots.forget(name.partition, &lost.context);
     let key = turn.effects.write(|_| {});
     turn.effects.push(Effect::Forget { home, key, hash: name.hash, dot: newest.dot });
 }
 
 /// The nodes that get a hint, all at once, and whether they are others than its target; `None` while one of them does not answer.
-fn receivers(turn: &Turn<'_>, partition: PartitionId, target: NodeId) -> Option<(SmallVec<[NodeId; 4]>, bool)> {
+fn receivers(turn: &EventContext<'_>, partition: PartitionId, target: NodeId) -> Option<(SmallVec<[NodeId; 4]>, bool)> {
     let (owners, heirs) = (turn.routes.owners(partition), turn.routes.heirs(partition));
     if mutated(Mutation::HintToAnyOwner) {
         let any = owners.iter().find(|owner| **owner != turn.common.node && turn.is_usable(**owner));

@@ -10,7 +10,7 @@ mod conflicts;
 mod damage;
 mod exchanges;
 mod facts;
-mod floors;
+mod horizons;
 mod merging;
 mod once;
 mod oracle;

@@ -12,13 +12,13 @@ use super::AdminError;
 use super::value::Value;
 
 /// How long connecting may take, for each address of the host.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the node may be silent before it has answered.
-pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for `status --check`: a monitor has to learn soon that the node is frozen.
-pub(super) const CHECK_PATIENCE: Duration = Duration::from_secs(4);
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 /// The same when the node does something that takes as long as its disk needs to copy the log.
-const LONG_PATIENCE: Duration = Duration::from_secs(6 * 3600);
+const LONG_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// Between two looks at how far that has come.
 const WATCH_EVERY: Duration = Duration::from_secs(5);
 /// Bytes of one reply at most.
@@ -28,22 +28,22 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 pub(super) struct Client {
     endpoint: String,
     stream: TcpStream,
-    patience: Duration,
+    timeout: Duration,
     received: Vec<u8>,
 }
 
 impl Client {
-    /// Connects to `HOST:PORT`, by whichever of the host's addresses answers. The node may be silent for `patience`.
-    pub fn connect(endpoint: &str, patience: Duration) -> Result<Self, AdminError> {
-        let stream = connect(endpoint, patience);
+    /// Connects to `HOST:PORT`, by whichever of the host's addresses answers. The node may be silent for `timeout`.
+    pub fn connect(endpoint: &str, timeout: Duration) -> Result<Self, AdminError> {
+        let stream = connect(endpoint, timeout);
         let stream = stream.map_err(|error| AdminError::Connect { endpoint: endpoint.to_owned(), error })?;
-        Ok(Self { endpoint: endpoint.to_owned(), stream, patience, received: Vec::new() })
+        Ok(Self { endpoint: endpoint.to_owned(), stream, timeout, received: Vec::new() })
     }
 
     /// Lets what is asked next take long.
     pub fn be_patient(&mut self) -> Result<(), AdminError> {
-        self.patience = LONG_PATIENCE;
-        self.stream.set_read_timeout(Some(self.patience)).map_err(|error| self.broken(error))
+        self.timeout = LONG_TIMEOUT;
+        self.stream.set_read_timeout(Some(self.timeout)).map_err(|error| self.broken(error))
     }
 
     /// Sends a command and gives its reply; an error reply is an error.
@@ -89,7 +89,7 @@ impl Client {
                 Ok(0) => return Err(self.broken(io::Error::other("it closed the connection"))),
                 Ok(count) => self.received.extend_from_slice(&bytes[..count]),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock && began.elapsed() < self.patience => {
+                Err(error) if error.kind() == ErrorKind::WouldBlock && began.elapsed() < self.timeout => {
                     match &mut watch {
                         Some(watch) => watch(),
                         None => return Err(self.broken(error)),
@@ -102,20 +102,20 @@ impl Client {
 
     fn broken(&self, error: io::Error) -> AdminError {
         let error = match error.kind() {
-            ErrorKind::WouldBlock => io::Error::other(format!("nothing came for {} s", self.patience.as_secs())),
+            ErrorKind::WouldBlock => io::Error::other(format!("nothing came for {} s", self.timeout.as_secs())),
             _ => error,
         };
         AdminError::Exchange { endpoint: self.endpoint.clone(), error }
     }
 }
 
-fn connect(endpoint: &str, patience: Duration) -> io::Result<TcpStream> {
+fn connect(endpoint: &str, timeout: Duration) -> io::Result<TcpStream> {
     let mut last = io::Error::other("the host has no address");
     for address in endpoint.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, CONNECT_PATIENCE.min(patience)) {
+        match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT.min(timeout)) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(patience))?;
-                stream.set_write_timeout(Some(patience))?;
+                stream.set_read_timeout(Some(timeout))?;
+                stream.set_write_timeout(Some(timeout))?;
                 return Ok(stream);
             }
             Err(error) => last = error,

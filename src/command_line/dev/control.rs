@@ -18,8 +18,8 @@ use super::command::Command;
 use super::state::State;
 
 /// For a line, either way. A node that is healed may have to start first.
-const ASK_PATIENCE: Duration = Duration::from_secs(2);
-const ANSWER_PATIENCE: Duration = Duration::from_secs(90);
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
 /// Of a line.
 const LINE_BYTES_MAX: u64 = 4096;
 
@@ -38,8 +38,8 @@ pub(super) fn serve(
 }
 
 fn answer(mut stream: TcpStream, token: &str, carry_out: &dyn Fn(Command) -> Result<(), String>) -> io::Result<()> {
-    stream.set_read_timeout(Some(ASK_PATIENCE))?;
-    stream.set_write_timeout(Some(ASK_PATIENCE))?;
+    stream.set_read_timeout(Some(ASK_TIMEOUT))?;
+    stream.set_write_timeout(Some(ASK_TIMEOUT))?;
     let mut line = String::new();
     BufReader::new(Read::take(&stream, LINE_BYTES_MAX)).read_line(&mut line)?;
     let done = match line.trim_end().split_once(' ') {
@@ -69,8 +69,8 @@ pub(super) fn tell(directory: &Path, command: Command) -> Result<(), DevError> {
 }
 
 fn exchange(control: SocketAddr, line: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&control, ASK_PATIENCE)?;
-    stream.set_read_timeout(Some(ANSWER_PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&control, ASK_TIMEOUT)?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     stream.write_all(line.as_bytes())?;
     let mut answer = String::new();
     BufReader::new(stream).read_line(&mut answer)?;

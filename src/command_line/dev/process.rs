@@ -65,9 +65,9 @@ impl NodeProcess {
         kill_process(id, signal).map_err(io::Error::from)
     }
 
-    /// Waits until it has ended; after `patience` it is killed.
-    pub fn wait(&mut self, patience: Duration) -> io::Result<ExitStatus> {
-        let deadline = Instant::now() + patience;
+    /// Waits until it has ended; after `timeout` it is killed.
+    pub fn wait(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             if let Some(status) = self.ended() {
                 return Ok(status);

@@ -28,9 +28,9 @@ use crate::boot::check::DataLock;
 use crate::config::Environment;
 
 /// A node ends within this after SIGTERM, or is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// A node that is started again serves within this.
-const START_PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two looks at the nodes.
 const LOOK: Duration = Duration::from_millis(100);
 /// Between two tables.
@@ -61,7 +61,7 @@ pub fn run(options: &Options) -> Result<(), DevError> {
     let plan = plan::nodes(options)?;
     let environment = Environment::detect().map_err(DevError::Failed)?;
     let _lock = DataLock::acquire(&options.directory).map_err(|error| DevError::Held(error.to_string()))?;
-    directory::take_over(&options.directory, plan.len(), STOP_PATIENCE)?;
+    directory::take_over(&options.directory, plan.len(), STOP_TIMEOUT)?;
     directory::probe_ports(&plan, options)?;
     let secret = directory::secret(&options.directory)?;
     let listener = TcpListener::bind("127.0.0.1:0").map_err(|error| DevError::Failed(error.to_string()))?;
@@ -168,7 +168,7 @@ impl Cluster {
     fn kill(&mut self, node: usize) -> io::Result<()> {
         if let Some(process) = self.nodes[node].running() {
             process.signal(Signal::KILL)?;
-            process.wait(STOP_PATIENCE)?;
+            process.wait(STOP_TIMEOUT)?;
         }
         self.nodes[node].is_paused = false;
         self.nodes[node].is_mourned = true;
@@ -191,7 +191,7 @@ impl Cluster {
             return Ok(());
         }
         self.start(node)?;
-        let deadline = Instant::now() + START_PATIENCE;
+        let deadline = Instant::now() + START_TIMEOUT;
         while Standing::ask(self.plan[node].listen).is_none() {
             let has_ended = self.nodes[node].running().is_none();
             if has_ended || Instant::now() > deadline {
@@ -212,7 +212,7 @@ impl Cluster {
             let _ = process.signal(Signal::TERM);
         }
         for process in running {
-            let _ = process.wait(STOP_PATIENCE);
+            let _ = process.wait(STOP_TIMEOUT);
         }
     }
 

@@ -16,7 +16,7 @@ use crate::commands::Args;
 use crate::commands::data::parse_integer;
 use crate::commands::session::{Answer, SessionCommand};
 use crate::commands::table::Command;
-use crate::node::shared::admin_request::{Manner, Plan, Wish};
+use crate::node::shared::admin_request::{AdminMode, AdminRequest, Plan};
 use crate::node::view::cluster_view::{ClusterView, MemberView, SharedView};
 
 /// The most changes of one command: every member once, and some again.
@@ -39,10 +39,10 @@ pub(super) fn run(command: Command, context: &mut SessionCommand<'_>, args: Args
     }
 }
 
-fn parse_request(view: &ClusterView, command: Command, words: &[&[u8]]) -> Result<Wish, String> {
+fn parse_request(view: &ClusterView, command: Command, words: &[&[u8]]) -> Result<AdminRequest, String> {
     let one = |words: &[&[u8]], change, manner| match words {
-        [] => Ok(Wish { changes: vec![(view.own, change)], manner }),
-        [name] => Ok(Wish { changes: vec![(find(view, name)?, change)], manner }),
+        [] => Ok(AdminRequest { changes: vec![(view.own, change)], manner }),
+        [name] => Ok(AdminRequest { changes: vec![(find(view, name)?, change)], manner }),
         _ => Err("ERR name one node, by its id or its address".to_owned()),
     };
     // Who is to go for good is named.
@@ -59,17 +59,19 @@ fn parse_request(view: &ClusterView, command: Command, words: &[&[u8]]) -> Resul
     }
     let has = |option: &str| options.contains(&option);
     let request = match command {
-        Command::DynAdminJoin => one(words, MapChange::Join, Manner::Plain),
-        Command::DynAdminLeave => one(words, MapChange::Leave, if has("wait") { Manner::Waits } else { Manner::Plain }),
-        Command::DynAdminRemove => other(words, MapChange::Remove, Manner::Waits),
+        Command::DynAdminJoin => one(words, MapChange::Join, AdminMode::Plain),
+        Command::DynAdminLeave => {
+            one(words, MapChange::Leave, if has("wait") { AdminMode::Waits } else { AdminMode::Plain })
+        }
+        Command::DynAdminRemove => other(words, MapChange::Remove, AdminMode::Waits),
         Command::DynAdminForget => {
-            other(words, MapChange::Forget, if has("give-up-data") { Manner::GivesUp } else { Manner::Plain })
+            other(words, MapChange::Forget, if has("give-up-data") { AdminMode::GivesUp } else { AdminMode::Plain })
         }
         Command::DynAdminWeight => match words {
-            [name, weight] => other(&[name], MapChange::Weight(parse_weight(weight)?), Manner::Plain),
+            [name, weight] => other(&[name], MapChange::Weight(parse_weight(weight)?), AdminMode::Plain),
             _ => Err("ERR name a node, and then its weight: 100 is the usual one".to_owned()),
         },
-        Command::DynAdminPlan => Ok(Wish { changes: several(view, words)?, manner: Manner::Plan }),
+        Command::DynAdminPlan => Ok(AdminRequest { changes: several(view, words)?, manner: AdminMode::Plan }),
         Command::DynAdminApply => {
             let (mark, words) = words.split_first().ok_or("ERR give the number of a plan, and its changes")?;
             let number = std::str::from_utf8(mark).ok().and_then(|mark| u64::from_str_radix(mark, 16).ok());
@@ -77,12 +79,12 @@ fn parse_request(view: &ClusterView, command: Command, words: &[&[u8]]) -> Resul
                 let given = String::from_utf8_lossy(mark);
                 format!("ERR {given} is no plan's number: `annulus admin plan` prints the whole command")
             })?;
-            Ok(Wish { changes: several(view, words)?, manner: Manner::AsPlanned(mark) })
+            Ok(AdminRequest { changes: several(view, words)?, manner: AdminMode::AsPlanned(mark) })
         }
         other => unreachable!("{other:?} changes no member"),
     }?;
     match too_few_remain(view, &request.changes) {
-        Some(remain) if request.manner != Manner::Plan && !has("force") => Err(format!(
+        Some(remain) if request.manner != AdminMode::Plan && !has("force") => Err(format!(
             "ERR fewer members would remain ({remain}) than a key has copies ({}): let another node join first, or accept fewer \
              copies with --force (FORCE at the end of the command)",
             view.wanted
@@ -294,7 +296,7 @@ mod tests {
         assert_eq!(forgotten(), [true, false, false, false]);
     }
 
-    fn parsed(command: Command, words: &str) -> Result<Wish, String> {
+    fn parsed(command: Command, words: &str) -> Result<AdminRequest, String> {
         let members: Vec<MemberView> = (1..=3).map(|number| example::member(number, 1, Role::Active, true)).collect();
         parse_request(
             &example::view(1, 1, 8, 3, &members),
@@ -308,26 +310,26 @@ mod tests {
         let node = NodeId::new;
         let weight = MapChange::Weight(Weight::new(200).unwrap());
         for (command, words, changes, manner) in [
-            (Command::DynAdminJoin, "", vec![(node(1), MapChange::Join)], Manner::Plain),
-            (Command::DynAdminLeave, "2 WAIT FORCE", vec![(node(2), MapChange::Leave)], Manner::Waits),
-            (Command::DynAdminLeave, "force wait", vec![(node(1), MapChange::Leave)], Manner::Waits),
-            (Command::DynAdminRemove, "10.0.0.3:7379", vec![(node(3), MapChange::Remove)], Manner::Waits),
-            (Command::DynAdminForget, "3 give-up-data", vec![(node(3), MapChange::Forget)], Manner::GivesUp),
-            (Command::DynAdminWeight, "3 200", vec![(node(3), weight)], Manner::Plain),
+            (Command::DynAdminJoin, "", vec![(node(1), MapChange::Join)], AdminMode::Plain),
+            (Command::DynAdminLeave, "2 WAIT FORCE", vec![(node(2), MapChange::Leave)], AdminMode::Waits),
+            (Command::DynAdminLeave, "force wait", vec![(node(1), MapChange::Leave)], AdminMode::Waits),
+            (Command::DynAdminRemove, "10.0.0.3:7379", vec![(node(3), MapChange::Remove)], AdminMode::Waits),
+            (Command::DynAdminForget, "3 give-up-data", vec![(node(3), MapChange::Forget)], AdminMode::GivesUp),
+            (Command::DynAdminWeight, "3 200", vec![(node(3), weight)], AdminMode::Plain),
             (
                 Command::DynAdminPlan,
                 "JOIN 1 leave 2 weight 3 200",
                 vec![(node(1), MapChange::Join), (node(2), MapChange::Leave), (node(3), weight)],
-                Manner::Plan,
+                AdminMode::Plan,
             ),
             (
                 Command::DynAdminApply,
                 "00000000000000ff leave 2 3 force",
                 vec![(node(2), MapChange::Leave), (node(3), MapChange::Leave)],
-                Manner::AsPlanned(255),
+                AdminMode::AsPlanned(255),
             ),
         ] {
-            assert_eq!(parsed(command, words), Ok(Wish { changes, manner }), "{words}");
+            assert_eq!(parsed(command, words), Ok(AdminRequest { changes, manner }), "{words}");
         }
     }
 

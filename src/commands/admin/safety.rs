@@ -321,7 +321,7 @@ mod tests {
         for (draining, is_doubted) in [(1, true), (0, false)] {
             let announced = view.members[1].announced.as_mut().unwrap();
             announced.holdings =
-                annulus_cluster::control_plane::membership::Holdings { draining, ..Default::default() };
+                annulus_cluster::control_plane::membership::ReplicaSummary { draining, ..Default::default() };
             assert_eq!(view.doubted_member().is_some(), is_doubted);
         }
     }

@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::node::core_map::CoreMap;
 use crate::node::files::members_file;
 use crate::node::files::secrets::ClusterSecrets;
-use crate::node::shared::admin_request::{Fulfilled, Manner, Operation, Wish};
+use crate::node::shared::admin_request::{AdminMode, AdminRequest, Fulfilled, Operation};
 use crate::node::shared::control_inbox::ToControl;
 use crate::node::shared::flushes::CoreFlush;
 use crate::node::telemetry::control_counts::ControlCounts;
@@ -31,7 +31,7 @@ use crate::node_meta::{self, MetaFile, NodeMeta, SharedMeta};
 use crate::peers::core_inbox::{CoreEvent, CoreInbox};
 
 /// How long something may take that happens at last.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &[u8] = b"the secret of the tests";
 
 /// How a node is started.
@@ -198,7 +198,7 @@ impl World {
 
     /// Waits until something holds, and fails where it never does.
     pub fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !holds(self) {
             assert!(Instant::now() < deadline, "never: {what}");
             std::thread::sleep(Duration::from_millis(5));
@@ -302,18 +302,18 @@ impl World {
 
     /// An operator at one place wants a change of another.
     pub fn wish(&mut self, at: usize, of: usize, change: MapChange) {
-        self.wish_of(at, self.id(of), change);
+        self.admin_request_of(at, self.id(of), change);
     }
 
-    fn wish_of(&mut self, at: usize, node: NodeId, change: MapChange) {
-        self.wish_in(at, (node, change), Manner::Plain);
+    fn admin_request_of(&mut self, at: usize, node: NodeId, change: MapChange) {
+        self.admin_request_in(at, (node, change), AdminMode::Plain);
     }
 
-    fn wish_in(&mut self, at: usize, change: (NodeId, MapChange), manner: Manner) {
-        self.send_wish(at, Wish { changes: vec![change], manner });
+    fn admin_request_in(&mut self, at: usize, change: (NodeId, MapChange), manner: AdminMode) {
+        self.send_admin_request(at, AdminRequest { changes: vec![change], manner });
     }
 
-    fn send_wish(&mut self, at: usize, wish: Wish) {
+    fn send_admin_request(&mut self, at: usize, wish: AdminRequest) {
         self.next_token += 1;
         self.tokens.insert(at, self.next_token);
         self.tell(at, ToControl::Operate { core: 0, operation: Operation { token: self.next_token, wish } });
@@ -321,7 +321,7 @@ impl World {
 
     /// A client at a place wants everything deleted.
     pub fn flush(&mut self, at: usize) {
-        self.send_wish(at, Wish { changes: Vec::new(), manner: Manner::Flush });
+        self.send_admin_request(at, AdminRequest { changes: Vec::new(), manner: AdminMode::Flush });
     }
 
     /// The cores of a place do what the view wants of them. `stamped`: by its newest stamp so far.
@@ -342,25 +342,25 @@ impl World {
     }
 
     pub fn operate_on(&mut self, at: usize, node: NodeId, change: MapChange) -> Result<(), Refusal> {
-        self.wish_of(at, node, change);
+        self.admin_request_of(at, node, change);
         self.until("an operator is answered", |world| world.answer(at).is_some());
         self.answer(at).unwrap()
     }
 
     /// An operator has a node forgotten with all that only it has.
     pub fn give_up(&mut self, at: usize, node: NodeId) -> Result<(), Refusal> {
-        self.wish_in(at, (node, MapChange::Forget), Manner::GivesUp);
+        self.admin_request_in(at, (node, MapChange::Forget), AdminMode::GivesUp);
         self.until("an operator is answered", |world| world.answer(at).is_some());
         self.answer(at).unwrap()
     }
 
     /// What a plan would mean, by its mark; then the same is applied.
     pub fn plan_and_apply(&mut self, at: usize, changes: &[(NodeId, MapChange)]) {
-        let wish = |manner| Wish { changes: changes.to_vec(), manner };
-        self.send_wish(at, wish(Manner::Plan));
+        let wish = |manner| AdminRequest { changes: changes.to_vec(), manner };
+        self.send_admin_request(at, wish(AdminMode::Plan));
         self.until("there is a plan", |world| world.cores.lock().unwrap().plan.is_some());
         let mark = self.cores.lock().unwrap().plan.take().unwrap();
-        self.send_wish(at, wish(Manner::AsPlanned(mark)));
+        self.send_admin_request(at, wish(AdminMode::AsPlanned(mark)));
     }
 
     /// What the core of a place was told to stamp by.

@@ -12,7 +12,7 @@ fn a_call_that_hangs_fails_alone() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     mknodat(CWD, path("pipe"), FileType::Fifo, Mode::RWXU, 0).unwrap();
-    let pulse = crate::env::pulse::Pulse::start(1).unwrap();
+    let pulse = crate::env::watchdog::Watchdog::start(1).unwrap();
     let gate = pulse.gate(0);
     gate.attach();
     glommio::LocalExecutor::default().run(async {

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::rebalance::replica_states::{BadHoldings, Holdings};
+use annulus_cluster::rebalance::replica_states::{BadHoldings, ReplicaStates};
 
 use crate::node::files::atomic_file::{self, Kind, WholeFileError};
 
@@ -45,9 +45,14 @@ pub enum HoldingsError {
 pub const FILE_NAME: &str = KIND.name;
 
 /// What is stored in `directory`; `None` where nothing is.
-pub fn read(directory: &Path, own: NodeId, partitions: u16, wanted: u8) -> Result<Option<Holdings>, HoldingsError> {
+pub fn read(
+    directory: &Path,
+    own: NodeId,
+    partitions: u16,
+    wanted: u8,
+) -> Result<Option<ReplicaStates>, HoldingsError> {
     let Some(bytes) = atomic_file::read(directory, &KIND)? else { return Ok(None) };
-    Ok(Some(Holdings::decode(own, partitions, wanted, &bytes)?))
+    Ok(Some(ReplicaStates::decode(own, partitions, wanted, &bytes)?))
 }
 
 /// The same without decoding.

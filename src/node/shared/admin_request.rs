@@ -11,16 +11,16 @@ use annulus_cluster::control_plane::node::{MapChange, Refusal};
 
 /// What is wanted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wish {
+pub struct AdminRequest {
     /// Which nodes are to be changed, and how: all of them, or none.
     pub changes: Vec<(NodeId, MapChange)>,
     /// What goes with it.
-    pub manner: Manner,
+    pub manner: AdminMode,
 }
 
 /// How a wish is carried out, and answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Manner {
+pub enum AdminMode {
     /// Answered when other members have heard of it.
     Plain,
     /// Of one node: answered when the node that leaves holds nothing any more, or the one that is removed is.
@@ -43,7 +43,7 @@ pub struct Operation {
     /// Comes back with the answer, to the same core.
     pub token: u64,
     /// What is wanted.
-    pub wish: Wish,
+    pub wish: AdminRequest,
 }
 
 /// What became of a wish.

@@ -30,14 +30,14 @@ pub type Name = Arc<[u8]>;
 
 /// See the module.
 #[derive(Debug)]
-pub struct Audience {
+pub struct NodeSubscriptions {
     /// Clients of each core that subscribe to anything.
     clients: Box<[AtomicUsize]>,
     /// How many clients subscribe to each name, by [`Kind`]. Locked for one lookup or change, or to list the names.
     names: Mutex<[BTreeMap<Name, usize>; 3]>,
 }
 
-impl Audience {
+impl NodeSubscriptions {
     /// Nobody listens yet.
     pub fn new(cores: u16) -> Self {
         Self { clients: (0..cores).map(|_| AtomicUsize::new(0)).collect(), names: Mutex::default() }
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn names_are_there_as_long_as_somebody_listens() {
-        let (audience, name) = (Audience::new(3), Name::from(&b"news"[..]));
+        let (audience, name) = (NodeSubscriptions::new(3), Name::from(&b"news"[..]));
         assert_eq!((audience.cores().count(), audience.clients()), (0, 0));
         for core in [2, 0] {
             audience.add_client(core);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: of a node of a cluster no address is a wildcard.
 
-use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings};
+use annulus_cluster::control_plane::membership::{Announced, Endpoint, ReplicaSummary};
 
 use crate::config::Config;
 use crate::peers::Offered;
@@ -23,6 +23,6 @@ pub fn announced(config: &Config, incarnation: u16, cores: u16) -> Announced {
         incarnation,
         version: (*Offered::here().versions.end()).into(),
         founding: 0,
-        holdings: Holdings::default(),
+        holdings: ReplicaSummary::default(),
     }
 }

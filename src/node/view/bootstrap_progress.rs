@@ -16,13 +16,13 @@ use annulus_cluster::base::ids::PartitionId;
 
 /// See the module.
 #[derive(Debug)]
-pub struct Refilling {
+pub struct BootstrapProgress {
     is_under_way: AtomicBool,
     /// By partition: the view from which on this node may lack some of it; 0 where nothing was lost in this life.
     since: Box<[AtomicU64]>,
 }
 
-impl Refilling {
+impl BootstrapProgress {
     /// Nothing is lacking.
     pub fn new(partitions: u32) -> Self {
         Self { is_under_way: AtomicBool::new(false), since: (0..partitions).map(|_| AtomicU64::new(0)).collect() }
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn what_is_lacking_is_seen_once_with_its_view() {
-        let refilling = Refilling::new(8);
+        let refilling = BootstrapProgress::new(8);
         assert!(!refilling.is_under_way());
         refilling.begin(2, 5);
         refilling.begin(6, 7);

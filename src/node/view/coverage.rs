@@ -103,12 +103,15 @@ impl Coverage {
 
     /// The owner in one seat of each partition, or else the node that answers for the partition. `None` if more than
     /// `missing_max` owners of a partition are down.
-    pub(crate) fn of_seat(view: &ClusterView, map: &CoreMap, seat: usize, missing_max: usize) -> Option<Self> {
+    pub(crate) fn of_replica(view: &ClusterView, map: &CoreMap, replica: usize, missing_max: usize) -> Option<Self> {
         let is_up = |node: &NodeId| answers(view, map.partitions(), *node);
         let of_partition = |partition| {
             let owners = view.routes.owners(partition);
-            let node =
-                owners.get(seat).copied().filter(is_up).unwrap_or_else(|| first_up(view, map.partitions(), partition));
+            let node = owners
+                .get(replica)
+                .copied()
+                .filter(is_up)
+                .unwrap_or_else(|| first_up(view, map.partitions(), partition));
             (owners.iter().filter(|owner| !is_up(owner)).count() <= missing_max)
                 .then(|| core_at(view, map, node, partition))
         };

@@ -9,7 +9,7 @@ use annulus_net::limits::Limits as RespLimits;
 use annulus_net::resp::{Parser, Passing};
 use annulus_net::ring::ConnectionId;
 
-use super::promises::{Promise, Promises};
+use super::pending_acks::{PendingAck, PendingAcks};
 use super::replies::{Replies, Says};
 use crate::commands::client_state::{Buffers, ClientState, Listed};
 use crate::limits;
@@ -72,7 +72,7 @@ pub struct Requester {
     /// Replies in order.
     pub replies: Replies,
     /// Whether one of its writes is in doubt, and which replies wait to tell.
-    pub promises: Promises,
+    pub promises: PendingAcks,
     /// A FLUSHDB, a FLUSHALL of the cluster, or a command in several rounds is under way: nothing else is run.
     pub alone: Option<Alone>,
     /// The earlier commands that later ones wait for.
@@ -101,7 +101,7 @@ impl Requester {
     }
 
     /// Answers with what holds only if no earlier write is in doubt.
-    pub fn promise(&mut self, promise: Promise) {
+    pub fn promise(&mut self, promise: PendingAck) {
         if !self.client.is_muted() {
             self.promises.give(&mut self.replies, promise);
         }
@@ -194,7 +194,7 @@ impl Session {
                 connection: connection.index(),
                 client,
                 replies: Replies::default(),
-                promises: Promises::default(),
+                promises: PendingAcks::default(),
                 alone: None,
                 barriers: Barriers::default(),
                 closing: false,

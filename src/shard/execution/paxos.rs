@@ -176,7 +176,7 @@ impl<D: Disk> Execution<D> {
         let token = round.tasks[0].command.with(|request| {
             let token = self.operations.begin_round(request, WriteFacts::default());
             let get = Get { deadline_us, ..get_request(core, token, request, own) };
-            let prepare = if deletes { Event::ClaimToDelete } else { Event::Claim };
+            let prepare = if deletes { Event::PrepareToDelete } else { Event::Claim };
             self.tell(core, if is_paxos { prepare(get) } else { Event::Get(get) });
             token
         });

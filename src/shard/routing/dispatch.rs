@@ -17,12 +17,12 @@ use crate::commands::table::{self, Command, Gather as GatherKind, Route, Row, Se
 use crate::commands::{Args, dynamo, messages, scripts, transactions};
 use crate::config::QuorumConfig;
 use crate::limits;
-use crate::node::shared::admin_request::{Manner, NotDone, Operation, Wish};
+use crate::node::shared::admin_request::{AdminMode, AdminRequest, NotDone, Operation};
 use crate::node::slot;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::view::coverage::{CursorForm, Extent, Position};
 use crate::node::view::topology;
-use crate::shard::clients::promises::Promise;
+use crate::shard::clients::pending_acks::PendingAck;
 use crate::shard::clients::replies::Says;
 use crate::shard::clients::session::Requester;
 use crate::shard::core::{Core, Lone};
@@ -408,7 +408,7 @@ impl<D: Disk> Dispatch<'_, D> {
         match session::run(command, &mut context, args) {
             Answer::Done => self.answer_with(command, &out),
             Answer::Promise(broken) => {
-                self.requester.promise(Promise { kept: ReplyBytes::from_slice(&out), broken });
+                self.requester.promise(PendingAck { kept: ReplyBytes::from_slice(&out), broken });
             }
             Answer::Close => {
                 self.answer_with(command, &out);
@@ -438,19 +438,19 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// Has the control plane carry out a wish, and answer.
-    pub(super) fn operate(&mut self, wish: Wish) {
+    pub(super) fn operate(&mut self, wish: AdminRequest) {
         if !self.routing.may_operate() {
             return self.refuse(&NotDone::Busy.to_string());
         }
         let client = &self.requester.client;
-        if wish.manner != Manner::Plan {
+        if wish.manner != AdminMode::Plan {
             let (id, peer) = (client.id, &client.peer);
             tracing::info!(client = id, %peer, changes = ?wish.changes, manner = ?wish.manner, "a change of the cluster is wanted");
         }
         let (to, protocol) = (self.requester.reserve(), self.requester.client.protocol);
         let token = self.routing.begin_operation(to, protocol);
         let operation = Operation { token, wish };
-        if operation.wish.manner != Manner::Flush {
+        if operation.wish.manner != AdminMode::Flush {
             return self.core.outbox.operations.push(operation);
         }
         self.requester.run_alone(Lone::Operation(operation));

@@ -24,7 +24,7 @@ use crate::commands::session::syntax_error;
 use crate::commands::table::{Command, Gather as GatherKind, Row};
 use crate::commands::{Args, scan_options};
 use crate::limits;
-use crate::node::shared::admin_request::{Manner, Wish};
+use crate::node::shared::admin_request::{AdminMode, AdminRequest};
 use crate::node::view::coverage::{BaseScan, Coverage, CursorForm, Extent, Position, ScanStep};
 use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyTo, Request};
@@ -93,7 +93,7 @@ impl<D: Disk> Dispatch<'_, D> {
     pub(super) fn route_wide(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) {
         if row.command() == Some(Command::FlushAll) {
             return match may_flush_with(&args[1..]) {
-                true => self.operate(Wish { changes: Vec::new(), manner: Manner::Flush }),
+                true => self.operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Flush }),
                 false => self.reply(syntax_error),
             };
         }

@@ -6,7 +6,7 @@ use annulus_cluster::control_plane::node::{MapChange, Refusal};
 
 use super::*;
 use crate::limits;
-use crate::node::shared::admin_request::{Fulfilled, Manner, NotDone, Operation};
+use crate::node::shared::admin_request::{AdminMode, Fulfilled, NotDone, Operation};
 use crate::node::view::cluster_view::example;
 
 const OWN: u8 = 77;
@@ -143,7 +143,7 @@ fn all_members_together_delete_everything() {
     let answers =
         [Ok(Fulfilled::Made), Err(Refusal::FlushUnheard(node).into()), Err(Refusal::FlushUnderWay(node).into())];
     cluster.say(client, "PING; FLUSHALL; FLUSHDB ASYNC; FLUSHALL; PING");
-    for (answer, manner) in answers.into_iter().zip([Manner::Flush, Manner::FlushAlone, Manner::Flush]) {
+    for (answer, manner) in answers.into_iter().zip([AdminMode::Flush, AdminMode::FlushAlone, AdminMode::Flush]) {
         cluster.settle();
         let wanted = operations(&mut cluster, 1);
         assert!(wanted.len() == 1 && wanted[0].wish.manner == manner, "nothing is run beside it: {wanted:?}");

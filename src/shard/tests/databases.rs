@@ -7,7 +7,7 @@ use annulus_object::Database;
 
 use super::nodes::{Fleet, node_id};
 use super::*;
-use crate::node::shared::admin_request::{Fulfilled, Manner};
+use crate::node::shared::admin_request::{AdminMode, Fulfilled};
 
 /// The keys that KEYS has told, ascending.
 fn keys(reply: &str) -> Vec<String> {
@@ -191,7 +191,7 @@ fn every_node_of_a_cluster_serves_every_database() {
     assert_eq!(fleet.ask((1, clients[1]), "FLUSHDB; DBSIZE; SELECT 0; DBSIZE"), ["+OK|", ":0|", "+OK|", ":120|"]);
     assert_eq!(fleet.ask((2, clients[2]), "DBSIZE; SET last five; SELECT 0; FLUSHDB")[..2], [":0|", "+OK|"]);
     let wanted = std::mem::take(&mut fleet.nodes[2].operations);
-    assert!(wanted.len() == 1 && wanted[0].1.wish.manner == Manner::FlushAlone, "{wanted:?}");
+    assert!(wanted.len() == 1 && wanted[0].1.wish.manner == AdminMode::FlushAlone, "{wanted:?}");
     fleet.nodes[2].cores[1].shard.on_operated(wanted[0].1.token, Ok(Fulfilled::Shared));
     assert_eq!(fleet.ask((2, clients[2]), "DBSIZE; SELECT 5; DBSIZE"), ["+OK|", ":0|", "+OK|", ":1|"]);
     assert_eq!(fleet.ask((3, clients[3]), "SELECT 0; FLUSHDB; PING"), ["+OK|"], "nothing runs beside it");

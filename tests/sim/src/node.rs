@@ -13,7 +13,7 @@ use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::effect::Effects;
 use annulus_cluster::data_plane::event::{Event, Key, Now, StoreFailure};
 use annulus_cluster::data_plane::store::Store;
-use annulus_cluster::rebalance::replica_states::Holdings;
+use annulus_cluster::rebalance::replica_states::ReplicaStates;
 use annulus_object::{Actor, Clock, Dot, Object};
 
 use crate::clock::Instant;
@@ -242,7 +242,7 @@ pub struct Known {
     /// Who shall own what.
     pub ring: Rc<Ring>,
     /// Who holds what.
-    pub holdings: Holdings,
+    pub holdings: ReplicaStates,
 }
 
 /// What a message says: words, the writes that it carries, words.

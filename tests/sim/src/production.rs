@@ -11,7 +11,7 @@ use annulus_cluster::base::ids::{NodeId, Session};
 use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::data_plane::effect::Effects;
 use annulus_cluster::data_plane::event::{Event, Now};
-use annulus_cluster::data_plane::message::{ExchangeMessage, Message, Telling, Unverified};
+use annulus_cluster::data_plane::message::{DigestReply, ExchangeMessage, Message, Unverified};
 use annulus_cluster::data_plane::store::{Store, Versions, VersionsView};
 use annulus_cluster::shard::{Shard, Start};
 use annulus_object::{Dot, Object};
@@ -161,9 +161,9 @@ fn describe(message: &Message<'_>) -> Described {
         }
         Message::BundleReply(tellings) => {
             let word = |telling| match telling {
-                Telling::Same => "the same".to_owned(),
-                Telling::Unknown => "cannot tell".to_owned(),
-                Telling::Versions { is_owner, versions, .. } => {
+                DigestReply::Same => "the same".to_owned(),
+                DigestReply::Unknown => "cannot tell".to_owned(),
+                DigestReply::Versions { is_owner, versions, .. } => {
                     format!("{:?}{}", dots_of(versions.bytes()), if is_owner { "" } else { " (no owner)" })
                 }
             };

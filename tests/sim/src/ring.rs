@@ -3,7 +3,7 @@
 //! Invariant: nodes are named by their place in the world here; node `i` has the id `i + 1`.
 
 use annulus_cluster::base::ids::{NodeId, PartitionId};
-use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings, Membership, Role, Weight, Zone};
+use annulus_cluster::control_plane::membership::{Announced, Endpoint, Membership, ReplicaSummary, Role, Weight, Zone};
 use annulus_cluster::placement::Member;
 use annulus_cluster::placement::ring::Ring as Placed;
 use annulus_cluster::rebalance::replica_states::ENDS_SINCE_VERSION;
@@ -109,7 +109,7 @@ impl Ring {
 
     /// The same with what nodes announce: when, their incarnations, and what they hold.
     #[must_use]
-    pub fn map_with(&self, holdings: impl Iterator<Item = (usize, (Clock, u16), Holdings)>) -> Membership {
+    pub fn map_with(&self, holdings: impl Iterator<Item = (usize, (Clock, u16), ReplicaSummary)>) -> Membership {
         let mut map = self.map.clone();
         for (node, (clock, incarnation), holdings) in holdings {
             let announced = announced(incarnation, self.version, holdings);
@@ -170,11 +170,11 @@ impl Ring {
 fn introduce(map: &mut Membership, node: usize, clock: Clock, version: u32) {
     let is_known = map.get(node_id(node)).is_some_and(|entry| entry.announced().is_some());
     if version >= ENDS_SINCE_VERSION && !is_known {
-        map.announce(node_id(node), clock, announced(1, version, Holdings::default())).expect("it is in the map");
+        map.announce(node_id(node), clock, announced(1, version, ReplicaSummary::default())).expect("it is in the map");
     }
 }
 
-fn announced(incarnation: u16, version: u32, holdings: Holdings) -> Announced {
+fn announced(incarnation: u16, version: u32, holdings: ReplicaSummary) -> Announced {
     let endpoint = || Endpoint { host: "n".into(), port: 1 };
     Announced { peers: endpoint(), clients: endpoint(), cores: 1, incarnation, version, founding: 0, holdings }
 }

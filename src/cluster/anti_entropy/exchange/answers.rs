@@ -12,7 +12,7 @@ use annulus_object::Clock;
 use super::catch_up::NO_CUT;
 use super::{CUT_LAG, cut_in_use, end_of, epoch_of, has_unwritten};
 use crate::base::ids::{NodeId, PartitionId};
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{
     ExchangeMessage, ExchangeRefusal, Header, KeyList, Message, NodeList, SumList, write_key,
 };
@@ -31,7 +31,7 @@ impl Answers {
     /// Answers a root, sums or keys, which are not refused; how many sums and keys that took.
     pub(super) fn answer(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
         question: &ExchangeMessage<'_>,
     ) -> (usize, usize) {
@@ -67,7 +67,7 @@ impl Answers {
 
     fn sums(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
         cut: u64,
         (parent_bits, bits): (u32, u32),
@@ -86,7 +86,12 @@ impl Answers {
         self.sums.len()
     }
 
-    fn keys(&mut self, turn: &mut Turn<'_>, (from, asked): (NodeId, &Header), (first, to): (u64, u64)) -> usize {
+    fn keys(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        (from, asked): (NodeId, &Header),
+        (first, to): (u64, u64),
+    ) -> usize {
         let bytes = &mut self.bytes;
         bytes.clear();
         let (mut count, mut last, mut cut_off) = (0, None, None);
@@ -115,7 +120,7 @@ impl Answers {
 /// Whether this node's tree has the same root. What another owner has forgotten this one need not remember; and if the rest is the same,
 /// it takes over the other one's floor (rule S6).
 fn is_equal(
-    turn: &mut Turn<'_>,
+    turn: &mut EventContext<'_>,
     (partition, from): (PartitionId, NodeId),
     (cut, root): (u64, u128),
     floor: Clock,
@@ -125,9 +130,9 @@ fn is_equal(
     }
     let has_floor = floor > Clock::ZERO
         && cut != NO_CUT
-        && turn.is_whole_owner(partition, from)
+        && turn.is_complete_replica(partition, from)
         && floor <= end_of(cut, &turn.common.limits);
-    let is_same = |turn: &Turn<'_>| turn.store.root_at(partition, cut_in_use(cut)) == root;
+    let is_same = |turn: &EventContext<'_>| turn.store.root_at(partition, cut_in_use(cut)) == root;
     let is_equal = is_same(turn) || (has_floor && turn.store.leave_out(partition, floor) && is_same(turn));
     if is_equal && has_floor && floor > turn.store.floor(partition) {
         turn.store.raise_floor(partition, floor);
@@ -143,14 +148,14 @@ pub(super) fn nodes_below(node: u32, parent_bits: u32, bits: u32) -> Range<u32> 
 }
 
 /// Says why there is no answer.
-pub(super) fn refuse(turn: &mut Turn<'_>, (from, asked): (NodeId, &Header), why: ExchangeRefusal) {
+pub(super) fn refuse(turn: &mut EventContext<'_>, (from, asked): (NodeId, &Header), why: ExchangeRefusal) {
     let epoch = epoch_of(turn.now, &turn.common.limits);
     turn.reply(from, asked, &Message::Exchange(ExchangeMessage::Refused { why, epoch }));
 }
 
 /// Why another is not answered, if so.
 pub(super) fn refusal(
-    turn: &Turn<'_>,
+    turn: &EventContext<'_>,
     (from, asked): (NodeId, &Header),
     question: &ExchangeMessage<'_>,
 ) -> Option<ExchangeRefusal> {

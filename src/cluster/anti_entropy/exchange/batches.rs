@@ -19,7 +19,7 @@ use crate::base::ids::{NodeId, PartitionId, StoreToken};
 use crate::base::limits::Limits;
 use crate::base::slab::{Handle, Kind, Slab};
 use crate::data_plane::effect::Effect;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, ExchangeRefusal, Header, Message};
 
 /// Nodes that wait for a read to begin; more are refused.
@@ -55,7 +55,7 @@ impl Batches {
     }
 
     /// A node asks for the records from a place on.
-    pub(super) fn add(&mut self, turn: &mut Turn<'_>, (node, asked): (NodeId, &Header), from: u64) {
+    pub(super) fn add(&mut self, turn: &mut EventContext<'_>, (node, asked): (NodeId, &Header), from: u64) {
         let until_us = turn.now.steady_us + turn.common.limits.batch_timeout_us();
         let asker = Asker { node, asked: *asked, from, until_us };
         if self.asks_again(asker) {
@@ -91,7 +91,7 @@ impl Batches {
     }
 
     /// Reads what may be read now.
-    fn go_on(&mut self, turn: &mut Turn<'_>) {
+    fn go_on(&mut self, turn: &mut EventContext<'_>) {
         self.waiting.retain(|asker| turn.now.steady_us < asker.until_us);
         while !self.waiting.is_empty() {
             let Some(handle) = self.reads.claim() else { return };
@@ -105,7 +105,7 @@ impl Batches {
     /// The disk has given a batch, or has not.
     pub(super) fn on_read(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         token: StoreToken,
         records: Option<&[u8]>,
         next: Option<u64>,

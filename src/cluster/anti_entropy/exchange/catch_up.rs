@@ -26,10 +26,10 @@ use crate::base::limits::Limits;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::data_plane::effect::Effect;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, ExchangeRefusal, HashList, KeyList, Message, write_hash};
 use crate::data_plane::store::{Store, Versions};
-use crate::rebalance::handoff::Errand;
+use crate::rebalance::handoff::CatchUpTask;
 
 /// Trees as they are now.
 pub(super) const NO_CUT: u64 = u64::MAX;
@@ -45,7 +45,7 @@ const OFFERED_TIMEOUTS: u8 = 2;
 
 /// How far an errand is.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum CatchUpStep {
     /// It asks for the batch from this place on.
     Batches(u64),
     /// No more batches come. The last ones are on their way to the disk.
@@ -60,8 +60,8 @@ enum Step {
 /// One errand.
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
-    errand: Option<Errand>,
-    step: Step,
+    task: Option<CatchUpTask>,
+    step: CatchUpStep,
     walk: Comparison,
     /// By all answers the same owners count for both sides.
     is_same: bool,
@@ -77,12 +77,12 @@ pub(super) struct CatchUp {
 impl CatchUp {
     /// Whether it could ask for its next batch, but for room.
     fn waits_for_room(&self) -> bool {
-        !self.awaits && matches!(self.step, Step::Batches(_))
+        !self.awaits && matches!(self.step, CatchUpStep::Batches(_))
     }
 
     /// After so many timeouts of a batch the walk begins without it; `filling` where nobody waits for the errand.
     fn batch_timeouts(&self, filling: u8) -> u8 {
-        if self.errand.is_some_and(|errand| errand.offer.is_some()) { OFFERED_TIMEOUTS } else { filling }
+        if self.task.is_some_and(|task| task.offer.is_some()) { OFFERED_TIMEOUTS } else { filling }
     }
 
     /// Forgets what has come meanwhile.
@@ -109,26 +109,31 @@ fn has(store: &dyn Store, partition: PartitionId, hash: u128, told: &Versions) -
 
 /// Whether a partition takes batches. Their records are stored as they come, so they could bring back what was forgotten below a floor
 /// (rule S6). A partition with a floor has been whole, and the walk brings the little that it may lack.
-fn takes_batches(turn: &Turn<'_>, partition: PartitionId) -> bool {
+fn takes_batches(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     turn.store.floor(partition) == Clock::ZERO
 }
 
 /// Hands a batch that was asked for to the store. What the errand does next.
-fn take_batch(turn: &mut Turn<'_>, partition: PartitionId, from: u64, answer: &ExchangeMessage<'_>) -> Step {
+fn take_batch(
+    turn: &mut EventContext<'_>,
+    partition: PartitionId,
+    from: u64,
+    answer: &ExchangeMessage<'_>,
+) -> CatchUpStep {
     // Refused: the walk brings everything.
-    let ExchangeMessage::Records { next, records } = *answer else { return Step::Taking };
+    let ExchangeMessage::Records { next, records } = *answer else { return CatchUpStep::Taking };
     if !records.is_empty() {
         // A partition that is being given up takes nothing new.
         let may_take = turn.takes(partition) && takes_batches(turn, partition);
         let token = if may_take { turn.common.taking.begin(partition, records.len()) } else { None };
-        let Some(token) = token else { return Step::Taking };
+        let Some(token) = token else { return CatchUpStep::Taking };
         let records = turn.effects.write(|out| out.extend_from_slice(records));
         turn.effects.push(Effect::TakeRecords { token, partition, records });
     }
     match next {
-        Some(next) if next != from => Step::Batches(next),
-        None if mutated(Mutation::BatchesAreEnough) => Step::Walked,
-        _ => Step::Taking,
+        Some(next) if next != from => CatchUpStep::Batches(next),
+        None if mutated(Mutation::BatchesAreEnough) => CatchUpStep::Walked,
+        _ => CatchUpStep::Taking,
     }
 }
 
@@ -138,49 +143,48 @@ fn missing_max(limits: &Limits) -> usize {
 
 impl Exchanges {
     /// Begins errands, as many as may be under way.
-    pub(crate) fn begin_errands(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn begin_catch_ups(&mut self, turn: &mut EventContext<'_>) {
         while self.catch_ups.len() < turn.common.limits.errands_max {
-            let is_under_way = |partition| {
-                self.catch_ups.iter().any(|one| one.errand.is_some_and(|errand| errand.partition == partition))
-            };
+            let is_under_way =
+                |partition| self.catch_ups.iter().any(|one| one.task.is_some_and(|task| task.partition == partition));
             // One place is left for those that wait for a promise: they take no writes meanwhile.
             let may_fill = self.catch_ups.len() + 1 < turn.common.limits.errands_max.max(2)
                 && self.catch_ups.iter().all(|one| !one.waits_for_room());
-            let errand = turn.with_custody(|custody, turn| custody.next_errand(turn, may_fill, is_under_way));
-            let Some(errand) = errand else { return };
+            let task = turn.with_custody(|rebalancer, turn| rebalancer.next_catch_up(turn, may_fill, is_under_way));
+            let Some(task) = task else { return };
             assert!(
-                errand.peer != turn.common.node,
+                task.peer != turn.common.node,
                 "a node that catches up with itself would count as whole (rule S11)"
             );
             let handle = self.catch_ups.claim().expect("there is room for one");
             let one = self.catch_ups.get(handle).expect("claimed just now");
-            one.errand = Some(errand);
+            one.task = Some(task);
             let asks_for_batches = turn.common.limits.batches_read_max > 0
                 && !turn.routes.is_mixed()
-                && takes_batches(turn, errand.partition);
-            one.step = if asks_for_batches { Step::Batches(0) } else { Step::Taking };
-            one.walk.start((errand.partition, errand.peer), NO_CUT, false);
+                && takes_batches(turn, task.partition);
+            one.step = if asks_for_batches { CatchUpStep::Batches(0) } else { CatchUpStep::Taking };
+            one.walk.start((task.partition, task.peer), NO_CUT, false);
             (one.is_same, one.awaits, one.tries) = (true, false, 0);
             one.asked_us = turn.now.steady_us;
             one.missing.clear();
             turn.common.counters.errands += 1;
-            self.go_on_with_errand(turn, handle);
+            self.advance_catch_up(turn, handle);
         }
     }
 
     /// Whether one more batch may be asked of a node.
-    fn has_room_for_batch(&self, turn: &Turn<'_>, peer: NodeId) -> bool {
-        let asks = self.catch_ups.iter().filter(|one| one.awaits && matches!(one.step, Step::Batches(_)));
+    fn has_room_for_batch(&self, turn: &EventContext<'_>, peer: NodeId) -> bool {
+        let asks = self.catch_ups.iter().filter(|one| one.awaits && matches!(one.step, CatchUpStep::Batches(_)));
         let (mut asked, mut asked_of_peer) = (0, 0);
-        for errand in asks.filter_map(|one| one.errand) {
+        for task in asks.filter_map(|one| one.task) {
             asked += 1;
-            asked_of_peer += usize::from(errand.peer == peer);
+            asked_of_peer += usize::from(task.peer == peer);
         }
         let taking = &turn.common.taking;
         taking.has_room(&turn.common.limits, asked) && taking.may_ask_node(asked_of_peer)
     }
 
-    fn ask_errand(&mut self, turn: &mut Turn<'_>, handle: Handle, question: &ExchangeMessage<'_>) {
+    fn ask_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle, question: &ExchangeMessage<'_>) {
         let limits = &turn.common.limits;
         let within_us = match question {
             ExchangeMessage::RecordsRead { .. } => limits.batch_timeout_us(),
@@ -189,26 +193,26 @@ impl Exchanges {
         let handle = self.catch_ups.renew(handle);
         let one = self.catch_ups.get(handle).expect("it is under way");
         one.awaits = true;
-        let Errand { partition, peer, .. } = one.errand.expect("it has an errand");
+        let CatchUpTask { partition, peer, .. } = one.task.expect("it has an errand");
         let message = turn.write_message(partition, handle.request(), &Message::Exchange(*question));
         turn.send(peer, partition, &message);
-        self.errand_timers.set(handle.slot(), turn.now.steady_us + within_us);
+        self.task_timers.set(handle.slot(), turn.now.steady_us + within_us);
     }
 
     /// Time has passed: what was not answered has failed, and what has arrived is not waited for any more.
-    pub(super) fn on_errands_tick(&mut self, turn: &mut Turn<'_>) {
-        while let Some(slot) = self.errand_timers.pop_due(turn.now.steady_us) {
+    pub(super) fn on_catch_ups_tick(&mut self, turn: &mut EventContext<'_>) {
+        while let Some(slot) = self.task_timers.pop_due(turn.now.steady_us) {
             let Some(handle) = self.catch_ups.at(slot) else { continue };
             if !self.ask_for_batch_again(turn, handle) {
-                self.fail_errand(turn, handle);
+                self.fail_catch_up(turn, handle);
             }
         }
-        self.go_on_with_errands(turn, |_| true);
-        self.begin_errands(turn);
+        self.advance_catch_ups(turn, |_| true);
+        self.begin_catch_ups(turn);
     }
 
     /// Goes on with some errands: first with those that have asked for nothing for the longest time.
-    fn go_on_with_errands(&mut self, turn: &mut Turn<'_>, which: impl Fn(&CatchUp) -> bool) {
+    fn advance_catch_ups(&mut self, turn: &mut EventContext<'_>, which: impl Fn(&CatchUp) -> bool) {
         let mut handles: SmallVec<[(u64, Handle); 64]> = SmallVec::new();
         for slot in 0..self.catch_ups.slots() {
             let handle = self.catch_ups.at(slot);
@@ -218,14 +222,14 @@ impl Exchanges {
         handles.sort_unstable_by_key(|(asked_us, _)| *asked_us);
         for (_, handle) in handles {
             if self.catch_ups.get(handle).is_some_and(|one| which(one)) {
-                self.go_on_with_errand(turn, handle);
+                self.advance_catch_up(turn, handle);
             }
         }
     }
 
-    fn go_on_with_errand(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn advance_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let one = self.catch_ups.get(handle).expect("it is under way");
-        let Errand { partition, peer, offer } = one.errand.expect("it has an errand");
+        let CatchUpTask { partition, peer, offer } = one.task.expect("it has an errand");
         let before = one.missing.len();
         one.note_arrived(&*turn.store, partition);
         if one.missing.len() < before {
@@ -243,82 +247,84 @@ impl Exchanges {
         let timeouts = u64::from(one.batch_timeouts(TAKING_TIMEOUTS));
         let is_late = turn.now.steady_us >= one.asked_us + timeouts * turn.common.limits.batch_timeout_us();
         match one.step {
-            Step::Batches(from) if may_ask => {
+            CatchUpStep::Batches(from) if may_ask => {
                 one.asked_us = turn.now.steady_us;
                 let has = turn.store.key_count(partition);
-                return self.ask_errand(turn, handle, &ExchangeMessage::RecordsRead { from, has });
+                return self.ask_catch_up(turn, handle, &ExchangeMessage::RecordsRead { from, has });
             }
             // Whoever offers what it has takes no writes meanwhile: the walk does not wait for room.
-            Step::Batches(_) if !is_late && offer.is_none() => return,
-            Step::Taking if taking.has_any(partition) && !is_late && !mutated(Mutation::BatchCountsBeforeTaken) => {
+            CatchUpStep::Batches(_) if !is_late && offer.is_none() => return,
+            CatchUpStep::Taking
+                if taking.has_any(partition) && !is_late && !mutated(Mutation::BatchCountsBeforeTaken) =>
+            {
                 return;
             }
-            Step::Batches(_) | Step::Taking => {
-                one.step = Step::Walking;
+            CatchUpStep::Batches(_) | CatchUpStep::Taking => {
+                one.step = CatchUpStep::Walking;
                 let root = turn.store.root_at(partition, NO_CUT);
                 let question = ExchangeMessage::RootRead { cut: NO_CUT, root, floor: Clock::ZERO };
-                return self.ask_errand(turn, handle, &question);
+                return self.ask_catch_up(turn, handle, &question);
             }
-            Step::Walking if has_room && self.keys.has_any(turn.now) => return self.walk_on(turn, handle),
-            Step::Walked if one.missing.is_empty() && !turn.store.is_at_risk(partition) => {
-                return self.end_errand(turn, handle);
+            CatchUpStep::Walking if has_room && self.keys.has_any(turn.now) => return self.walk_on(turn, handle),
+            CatchUpStep::Walked if one.missing.is_empty() && !turn.store.is_at_risk(partition) => {
+                return self.end_catch_up(turn, handle);
             }
-            Step::Walking | Step::Walked => {}
+            CatchUpStep::Walking | CatchUpStep::Walked => {}
         }
         if !one.missing.is_empty() && turn.now.steady_us >= one.asked_us + turn.common.limits.exchange_timeout_us {
             one.tries += 1;
             if one.tries > TRIES_MAX {
-                return self.fail_errand(turn, handle);
+                return self.fail_catch_up(turn, handle);
             }
             self.ask_for_missing(turn, handle, 0);
         }
     }
 
-    fn walk_on(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn walk_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let one = self.catch_ups.get(handle).expect("it is under way");
         let mut nodes = std::mem::take(&mut self.wanted);
         let question = one.walk.question(&mut nodes);
         let is_over = question.is_none();
         if is_over {
-            one.step = Step::Walked;
+            one.step = CatchUpStep::Walked;
         }
         if let Some(question) = question {
-            self.ask_errand(turn, handle, &question);
+            self.ask_catch_up(turn, handle, &question);
         }
         self.wanted = nodes;
         if is_over {
-            self.go_on_with_errand(turn, handle);
+            self.advance_catch_up(turn, handle);
         }
     }
 
     /// The other side has answered; `is_same`: by what both know the same owners count.
-    pub(crate) fn on_errand_answer(
+    pub(crate) fn on_catch_up_answer(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         handle: Handle,
         (from, is_same): (NodeId, bool),
         answer: &ExchangeMessage<'_>,
     ) {
-        let is_asked = |one: &&mut CatchUp| one.awaits && one.errand.is_some_and(|errand| errand.peer == from);
+        let is_asked = |one: &&mut CatchUp| one.awaits && one.task.is_some_and(|task| task.peer == from);
         let Some(one) = self.catch_ups.get(handle).filter(is_asked) else {
             turn.common.counters.late_replies += 1;
             return;
         };
-        self.errand_timers.clear(handle.slot());
+        self.task_timers.clear(handle.slot());
         one.awaits = false;
-        let partition = one.errand.expect("it has an errand").partition;
-        if let Step::Batches(from) = one.step {
+        let partition = one.task.expect("it has an errand").partition;
+        if let CatchUpStep::Batches(from) = one.step {
             if !is_same && matches!(answer, ExchangeMessage::Refused { why: ExchangeRefusal::Ring, .. }) {
                 // The other side has not heard of the change yet. It gives batches a moment later, and a walk would bring single keys.
-                return self.fail_errand(turn, handle);
+                return self.fail_catch_up(turn, handle);
             }
             one.step = take_batch(turn, partition, from, answer);
             one.tries = 0;
-            return self.go_on_with_errand(turn, handle);
+            return self.advance_catch_up(turn, handle);
         }
         one.is_same &= is_same;
         match *answer {
-            ExchangeMessage::Equal if !one.walk.differs => one.step = Step::Walked,
+            ExchangeMessage::Equal if !one.walk.differs => one.step = CatchUpStep::Walked,
             ExchangeMessage::Differs { leaf_bits, .. } if !one.walk.differs => {
                 let own = turn.store.leaf_bits_at(partition, NO_CUT);
                 one.walk.descend(own.min(u32::from(leaf_bits)));
@@ -326,58 +332,58 @@ impl Exchanges {
             ExchangeMessage::Refused { why: ExchangeRefusal::Behind, .. } if !one.walk.differs => one.walk.descend(0),
             // It has none of it.
             ExchangeMessage::Refused { why: ExchangeRefusal::Ring, .. } if is_same && !one.walk.differs => {
-                one.step = Step::Walked;
+                one.step = CatchUpStep::Walked;
             }
             ExchangeMessage::Sums(sums) => {
                 one.walk.read_sums(&*turn.store, &mut self.own_sums);
                 self.sums.spend(self.own_sums.len());
                 if !one.walk.compare(&self.own_sums, sums.iter()) {
-                    return self.fail_errand(turn, handle);
+                    return self.fail_catch_up(turn, handle);
                 }
             }
             ExchangeMessage::Keys { next, keys } if one.walk.range.is_some() => {
-                if !self.on_errand_keys(turn, handle, next, keys) {
-                    return self.fail_errand(turn, handle);
+                if !self.on_catch_up_keys(turn, handle, next, keys) {
+                    return self.fail_catch_up(turn, handle);
                 }
             }
-            _ => return self.fail_errand(turn, handle),
+            _ => return self.fail_catch_up(turn, handle),
         }
-        self.go_on_with_errand(turn, handle);
+        self.advance_catch_up(turn, handle);
     }
 
     /// A batch has not come in time: many may wait for the other side's disk, or its clients need that. False where it was no batch that
     /// was waited for.
-    fn ask_for_batch_again(&mut self, turn: &mut Turn<'_>, handle: Handle) -> bool {
+    fn ask_for_batch_again(&mut self, turn: &mut EventContext<'_>, handle: Handle) -> bool {
         let one = self.catch_ups.get(handle).expect("it is under way");
-        let Step::Batches(from) = one.step else { return false };
+        let CatchUpStep::Batches(from) = one.step else { return false };
         one.tries += 1;
         if one.tries > one.batch_timeouts(GIVING_TIMEOUTS) {
             // There may be time for the walk nevertheless.
             return self.end_batches(handle);
         }
-        let partition = one.errand.expect("it has an errand").partition;
+        let partition = one.task.expect("it has an errand").partition;
         let has = turn.store.key_count(partition);
-        self.ask_errand(turn, handle, &ExchangeMessage::RecordsRead { from, has });
+        self.ask_catch_up(turn, handle, &ExchangeMessage::RecordsRead { from, has });
         true
     }
 
     /// No more batches are asked for; false where that was over before. One that is still to come comes too late.
     fn end_batches(&mut self, handle: Handle) -> bool {
         let one = self.catch_ups.get(handle).expect("it is under way");
-        let Step::Batches(_) = one.step else { return false };
-        (one.step, one.awaits, one.tries) = (Step::Taking, false, 0);
-        self.errand_timers.clear(handle.slot());
+        let CatchUpStep::Batches(_) = one.step else { return false };
+        (one.step, one.awaits, one.tries) = (CatchUpStep::Taking, false, 0);
+        self.task_timers.clear(handle.slot());
         true
     }
 
     /// A batch is on the disk; or the store did not take all of it, and the walk has to bring the rest.
-    pub(crate) fn on_records_taken(&mut self, turn: &mut Turn<'_>, token: StoreToken, is_taken: bool) {
+    pub(crate) fn on_records_taken(&mut self, turn: &mut EventContext<'_>, token: StoreToken, is_taken: bool) {
         let (partition, bytes) = turn.common.taking.end(token);
         if is_taken {
             turn.common.counters.batches_taken += 1;
             turn.common.counters.batch_bytes_taken += bytes as u64;
         }
-        let is_of = |one: &CatchUp| one.errand.is_some_and(|errand| errand.partition == partition);
+        let is_of = |one: &CatchUp| one.task.is_some_and(|task| task.partition == partition);
         for slot in 0..self.catch_ups.slots() {
             if let Some(handle) = self.catch_ups.at(slot).filter(|_| !is_taken)
                 && self.catch_ups.get(handle).is_some_and(|one| is_of(one))
@@ -385,14 +391,20 @@ impl Exchanges {
                 self.end_batches(handle);
             }
         }
-        self.go_on_with_errands(turn, |one| is_of(one) || one.waits_for_room());
-        self.begin_errands(turn);
+        self.advance_catch_ups(turn, |one| is_of(one) || one.waits_for_room());
+        self.begin_catch_ups(turn);
     }
 
     /// What the other side has of a range; false where it cannot be that.
-    fn on_errand_keys(&mut self, turn: &mut Turn<'_>, handle: Handle, next: Option<u64>, keys: KeyList<'_>) -> bool {
+    fn on_catch_up_keys(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        handle: Handle,
+        next: Option<u64>,
+        keys: KeyList<'_>,
+    ) -> bool {
         let one = self.catch_ups.get(handle).expect("it is under way");
-        let partition = one.errand.expect("it has an errand").partition;
+        let partition = one.task.expect("it has an errand").partition;
         let Some(told) = one.walk.told(next, keys) else {
             turn.common.counters.bad_messages += 1;
             return false;
@@ -414,7 +426,7 @@ impl Exchanges {
     }
 
     /// Asks for the objects that are missing, from one of them on.
-    fn ask_for_missing(&mut self, turn: &mut Turn<'_>, handle: Handle, from: usize) {
+    fn ask_for_missing(&mut self, turn: &mut EventContext<'_>, handle: Handle, from: usize) {
         let one = self.catch_ups.get(handle).expect("it is under way");
         one.asked_us = turn.now.steady_us;
         let mut missing: Vec<u128> = one.missing[from..].iter().map(|(hash, _)| *hash).collect();
@@ -422,7 +434,7 @@ impl Exchanges {
             return;
         }
         missing.sort_unstable();
-        let Errand { partition, peer, .. } = one.errand.expect("it has an errand");
+        let CatchUpTask { partition, peer, .. } = one.task.expect("it has an errand");
         self.wanted.clear();
         missing.into_iter().for_each(|hash| write_hash(hash, &mut self.wanted));
         let wanted = Message::Exchange(ExchangeMessage::Wanted(HashList::written(&self.wanted)));
@@ -430,44 +442,44 @@ impl Exchanges {
         turn.send(peer, partition, &message);
     }
 
-    fn end_errand(&mut self, turn: &mut Turn<'_>, handle: Handle) {
+    fn end_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let one = self.catch_ups.get(handle).expect("it is under way");
-        let (errand, is_same) = (one.errand.take().expect("it has an errand"), one.is_same);
-        self.release_errand(handle);
-        turn.with_custody(|custody, turn| custody.on_caught_up(turn, errand, is_same));
-        self.begin_errands(turn);
+        let (task, is_same) = (one.task.take().expect("it has an errand"), one.is_same);
+        self.release_catch_up(handle);
+        turn.with_custody(|rebalancer, turn| rebalancer.on_caught_up(turn, task, is_same));
+        self.begin_catch_ups(turn);
     }
 
-    fn fail_errand(&mut self, turn: &mut Turn<'_>, handle: Handle) {
-        let errand = self.catch_ups.get(handle).and_then(|one| one.errand.take()).expect("it has an errand");
+    fn fail_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
+        let task = self.catch_ups.get(handle).and_then(|one| one.task.take()).expect("it has an errand");
         turn.common.counters.errands_failed += 1;
-        self.release_errand(handle);
-        turn.with_custody(|custody, turn| custody.on_failed(turn, errand));
+        self.release_catch_up(handle);
+        turn.with_custody(|rebalancer, turn| rebalancer.on_failed(turn, task));
     }
 
-    fn release_errand(&mut self, handle: Handle) {
-        self.errand_timers.clear(handle.slot());
+    fn release_catch_up(&mut self, handle: Handle) {
+        self.task_timers.clear(handle.slot());
         self.catch_ups.release(handle);
     }
 
     /// A node will not answer.
-    pub(super) fn on_errands_unreachable(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(super) fn on_catch_ups_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         for slot in 0..self.catch_ups.slots() {
             let Some(handle) = self.catch_ups.at(slot) else { continue };
-            let is_with = |one: &mut CatchUp| one.errand.is_some_and(|errand| errand.peer == node);
+            let is_with = |one: &mut CatchUp| one.task.is_some_and(|task| task.peer == node);
             if self.catch_ups.get(handle).is_some_and(is_with) {
-                self.fail_errand(turn, handle);
+                self.fail_catch_up(turn, handle);
             }
         }
     }
 
     /// Something that this node seemed to have is lost: what was compared does not count.
-    pub(crate) fn on_store_failed(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_store_failed(&mut self, turn: &mut EventContext<'_>) {
         for slot in 0..self.catch_ups.slots() {
             if let Some(handle) = self.catch_ups.at(slot) {
-                self.fail_errand(turn, handle);
+                self.fail_catch_up(turn, handle);
             }
         }
-        turn.common.custody.on_store_failed();
+        turn.common.rebalancer.on_store_failed();
     }
 }

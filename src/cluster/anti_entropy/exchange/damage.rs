@@ -9,7 +9,7 @@
 use crate::base::ids::{PartitionId, RequestId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::coordinator::read_resolver::Nodes;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, HashList, Message, write_hash};
 
 /// Between two steps of a pass, and between two looks at a store without damage.
@@ -37,7 +37,7 @@ pub(super) struct DamageRepair {
 
 impl DamageRepair {
     /// Time has passed: the next keys are asked for, at most as many as one message of an exchange has.
-    pub(super) fn on_tick(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         if turn.now.steady_us < self.next_us {
             return;
         }
@@ -64,14 +64,14 @@ impl DamageRepair {
     }
 
     /// Asks for the damaged keys of a partition, or lets its damaged files go where it has none.
-    fn repair(&mut self, turn: &mut Turn<'_>, partition: PartitionId) {
+    fn repair(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
         let found = self.hashes.iter().fold(u128::from(partition) + 1, |sum, hash| sum.wrapping_add(*hash));
         self.found = self.found.wrapping_add(found);
         let own = turn.common.node;
         let mut others: Nodes = turn.routes.owners(partition).iter().copied().filter(|owner| *owner != own).collect();
         if self.hashes.is_empty() {
             // A start may have lost records of these files. Until other replicas have made up for that, an operator may need them.
-            let is_complete = turn.is_whole_owner(partition, own) && !turn.routes.standing(partition).is_part;
+            let is_complete = turn.is_complete_replica(partition, own) && !turn.routes.standing(partition).is_part;
             if is_complete && !others.is_empty() || mutated(Mutation::DamageDiscardedEarly) {
                 turn.store.discard_damaged_files(partition);
             }
@@ -86,7 +86,7 @@ impl DamageRepair {
         turn.send(peer, partition, &message);
     }
 
-    fn end_pass(&mut self, turn: &Turn<'_>) {
+    fn end_pass(&mut self, turn: &EventContext<'_>) {
         let found = std::mem::take(&mut self.found);
         let is_stuck = found == std::mem::replace(&mut self.found_before, found);
         (self.partition, self.from) = (0, 0);

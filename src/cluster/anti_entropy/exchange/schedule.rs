@@ -17,7 +17,7 @@ use crate::base::ids::{NodeId, PartitionId};
 use crate::base::limits::Limits;
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::event::Now;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 
 /// Pairs that are looked at in one event.
 const LOOKS_MAX: usize = 256;
@@ -40,7 +40,7 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// A pair whose turn has come, with a node that answers.
-    pub(super) fn next(&mut self, turn: &Turn<'_>) -> Option<(PartitionId, NodeId)> {
+    pub(super) fn next(&mut self, turn: &EventContext<'_>) -> Option<(PartitionId, NodeId)> {
         if self.round_us.is_none() {
             // Cuts lag: before this nothing can be said about what was written since the start.
             let limits = &turn.common.limits;
@@ -69,7 +69,7 @@ impl Schedule {
     }
 
     /// The next partition, and the other one of two owners of which this node is one; `None` at the end.
-    fn step(&mut self, turn: &Turn<'_>) -> Option<(PartitionId, NodeId)> {
+    fn step(&mut self, turn: &EventContext<'_>) -> Option<(PartitionId, NodeId)> {
         loop {
             let from = PartitionId::try_from(self.partition).ok();
             let Some(partition) = from.and_then(|from| turn.store.partition_from(from)) else {
@@ -101,7 +101,7 @@ impl Schedule {
         Some(())
     }
 
-    fn end_round(&mut self, turn: &Turn<'_>) {
+    fn end_round(&mut self, turn: &EventContext<'_>) {
         let interval_us = turn.common.limits.exchange_interval_us;
         self.spacing_us = interval_us / self.pairs.max(1);
         let next_us = (self.round_us.unwrap_or_default() + interval_us).max(turn.now.steady_us);
@@ -111,7 +111,7 @@ impl Schedule {
 }
 
 /// Whether it is this node that begins the exchanges with another owner of a partition.
-fn begins(turn: &Turn<'_>, partition: PartitionId, node: NodeId) -> bool {
+fn begins(turn: &EventContext<'_>, partition: PartitionId, node: NodeId) -> bool {
     let own = turn.common.node;
     assert!(own != node, "of two owners one begins");
     if partition.is_multiple_of(2) { own < node } else { own > node }

@@ -15,7 +15,7 @@ use crate::base::limits::Limits;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
 use crate::data_plane::event::Key;
-use crate::data_plane::event_context::Turn;
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::Message;
 
 /// Reads of objects under way at a time.
@@ -58,7 +58,7 @@ impl Supply {
     /// A node lacks some of these objects.
     pub(super) fn add(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         (node, partition): (NodeId, PartitionId),
         hashes: impl Iterator<Item = u128>,
     ) {
@@ -74,7 +74,7 @@ impl Supply {
     }
 
     /// Reads what may be read now.
-    pub(super) fn go_on(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn go_on(&mut self, turn: &mut EventContext<'_>) {
         while !self.waiting.is_empty() && self.budget.has_any(turn.now) {
             let Some(handle) = self.loads.claim() else { return };
             let lacking = self.waiting.pop_front().expect("one waits");
@@ -88,7 +88,7 @@ impl Supply {
     /// An object was read, and is sent.
     pub(super) fn on_loaded(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         handle: Handle,
         (key, hash): (&[u8], u128),
         object: Option<&[u8]>,
@@ -126,9 +126,9 @@ impl Supply {
 }
 
 /// What a small object takes of the budget.
-fn cost(turn: &Turn<'_>, lacking: &Lacking) -> usize {
+fn cost(turn: &EventContext<'_>, lacking: &Lacking) -> usize {
     let limits = &turn.common.limits;
-    match turn.is_whole_owner(lacking.partition, lacking.node) {
+    match turn.is_complete_replica(lacking.partition, lacking.node) {
         true => (limits.filling_objects_per_second / limits.exchange_objects_per_second) as usize,
         false => 1,
     }

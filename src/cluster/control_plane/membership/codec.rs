@@ -27,7 +27,7 @@
 
 use annulus_object::Clock;
 
-use super::{Announced, Endpoint, Entry, Holdings, Membership, Register, Role, Stamp, Weight, Zone};
+use super::{Announced, Endpoint, Entry, Membership, Register, ReplicaSummary, Role, Stamp, Weight, Zone};
 use crate::base::checked_bytes::CheckedBytes;
 use crate::base::ids::NodeId;
 use crate::base::limits::{CLOCK_LAST, FORGOTTEN_MAX, MEMBERS_MAX};
@@ -338,7 +338,7 @@ impl Reader<'_> {
             incarnation: self.u16()?,
             version: self.u32()?,
             founding: 0,
-            holdings: Holdings {
+            holdings: ReplicaSummary {
                 active: self.u16()?,
                 pending: self.u16()?,
                 draining: self.u16()?,

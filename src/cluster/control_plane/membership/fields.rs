@@ -153,7 +153,7 @@ impl Endpoint {
 
 /// What a node holds, in short: who sees it change asks for the whole.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Holdings {
+pub struct ReplicaSummary {
     /// Partitions that it holds as an owner.
     pub active: u16,
     /// Partitions that it does not have whole yet.
@@ -164,7 +164,7 @@ pub struct Holdings {
     pub digest: u64,
 }
 
-impl Holdings {
+impl ReplicaSummary {
     /// Whether it holds anything of which others rely on it.
     #[must_use]
     pub const fn is_any(&self) -> bool {
@@ -188,7 +188,7 @@ pub struct Announced {
     /// So many empty nodes, this one among them, are to found the cluster; 0: it does not found one.
     pub founding: u8,
     /// What it holds.
-    pub holdings: Holdings,
+    pub holdings: ReplicaSummary,
 }
 
 /// Ends the host of a member that has not been restored yet. No such name resolves (RFC 6761).

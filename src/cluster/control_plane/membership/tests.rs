@@ -21,7 +21,7 @@ fn announced(incarnation: u16) -> Announced {
         version: 1,
         // Some found, and some do not.
         founding: if incarnation == 3 { 5 } else { 0 },
-        holdings: Holdings { active: 512, pending: 1, draining: 2, digest: 0xabcd },
+        holdings: ReplicaSummary { active: 512, pending: 1, draining: 2, digest: 0xabcd },
     }
 }
 

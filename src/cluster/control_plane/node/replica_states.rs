@@ -12,9 +12,9 @@ use annulus_object::Clock;
 use super::{ControlNode, NodeEffect, NodeEffects};
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::control_plane::control_message::{write_ask_holdings, write_holdings};
-use crate::control_plane::membership::{Entry, Holdings as Summary, Membership, Role};
+use crate::control_plane::membership::{Entry, Membership, ReplicaSummary, Role};
 use crate::placement::ring::Ring;
-use crate::rebalance::replica_states::{Clocks, Finding, Holdings, SAYS_SINCE_VERSION, UncheckedHoldings};
+use crate::rebalance::replica_states::{Clocks, Finding, ReplicaStates, SAYS_SINCE_VERSION, UncheckedHoldings};
 
 /// Between two questions for what the same node holds.
 const ASK_EVERY_US: u64 = 1_000_000;
@@ -40,7 +40,7 @@ pub(super) struct Asking {
 
 impl ControlNode {
     /// Who holds what, as far as this node knows.
-    pub const fn holdings(&self) -> &Holdings {
+    pub const fn holdings(&self) -> &ReplicaStates {
         &self.holdings
     }
 
@@ -89,7 +89,7 @@ impl ControlNode {
     }
 
     /// What this node holds, in short. Who owns nothing and keeps copies for others still hands something over.
-    pub(super) fn summary(&self) -> Summary {
+    pub(super) fn summary(&self) -> ReplicaSummary {
         let mut summary = self.holdings.summary();
         if self.keeps_hints && summary.active + summary.pending == 0 {
             summary.draining = summary.draining.max(1);
@@ -235,7 +235,7 @@ impl ControlNode {
         &mut self,
         now_us: u64,
         effects: &mut NodeEffects,
-        change: impl FnOnce(&mut Holdings, &Membership, &mut Clocks<'_>) -> T,
+        change: impl FnOnce(&mut ReplicaStates, &Membership, &mut Clocks<'_>) -> T,
     ) {
         self.clock.observe(self.map.epoch());
         change(&mut self.holdings, &self.map, &mut Clocks { clock: &mut self.clock, unix_ms: self.unix_ms });

@@ -90,7 +90,7 @@ fn map(nodes: u64) -> Membership {
 
 /// Where the ring's owners have everything.
 fn table_of(routing: &mut Routing) -> Arc<RouteTable> {
-    let holdings = Holdings::settled(node(1), routing.ring());
+    let holdings = ReplicaStates::settled(node(1), routing.ring());
     Arc::clone(routing.table(&holdings))
 }
 

@@ -26,8 +26,8 @@ use crate::coordinator::compose::shrink;
 use crate::coordinator::get::{Begun, GetCommand, first_to_ask};
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
-use crate::data_plane::event_context::{Origin, Turn};
-use crate::data_plane::message::{Message, QUESTIONS_MAX, Question, QuestionList, Telling, TellingList};
+use crate::data_plane::event_context::{EventContext, Origin};
+use crate::data_plane::message::{DigestReplies, DigestReply, DigestRequest, DigestRequests, Message, QUESTIONS_MAX};
 use crate::data_plane::store::Targets;
 
 /// A bundle leaves once its keys and objects have so many bytes.
@@ -36,8 +36,8 @@ const BYTES_MAX: usize = 64 << 10;
 const KEEP_BYTES: usize = 32 << 10;
 
 /// The bundles of a core.
-pub(super) struct Bundles {
-    all: Slab<Bundle>,
+pub(super) struct DigestReads {
+    all: Slab<DigestBatch>,
     timers: Timers,
     /// Those that have not left, and the core of the node that each is for.
     open: SmallVec<[(NodeId, u16, Handle); 4]>,
@@ -50,7 +50,7 @@ pub(super) struct Bundles {
 
 /// Reads that ask one core of another node.
 #[derive(Debug, Default)]
-struct Bundle {
+struct DigestBatch {
     peer: Option<NodeId>,
     reads: Vec<Read>,
     /// Each read's object, and its key.
@@ -79,17 +79,17 @@ struct Read {
 
 /// Why a read does not take the short way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LongWay {
+pub(super) enum SlowPath {
     /// The own object has to be read from the disk.
     IsCold,
     /// Siblings, hints, more owners to hear, or owners that are away.
     IsUnusual,
 }
 
-impl Bundles {
+impl DigestReads {
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
-            all: Slab::new(Kind::Bundle, limits.requests_max),
+            all: Slab::new(Kind::DigestBatch, limits.requests_max),
             timers: Timers::new(),
             open: SmallVec::new(),
             reads: 0,
@@ -99,26 +99,26 @@ impl Bundles {
     }
 
     /// Takes a read on, or answers it, if it can go the short way. No write of its key is waiting for its stamp.
-    pub(super) fn begin(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>) -> Result<(), LongWay> {
+    pub(super) fn begin(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
         let (key, node) = (&command.key, turn.common.node);
         let owners = turn.preference_list(key.partition, command.quorum.n).owners;
         let standing = turn.routes.standing(key.partition);
         let is_whole = owners.iter().position(|owner| *owner == node).is_some_and(|at| standing.whole >> at & 1 == 1);
         turn.store.hinted_for(key, &mut self.targets);
-        if !is_whole || turn.common.custody.is_released(key.partition) || !self.targets.is_empty() {
-            return Err(LongWay::IsUnusual);
+        if !is_whole || turn.common.rebalancer.is_released(key.partition) || !self.targets.is_empty() {
+            return Err(SlowPath::IsUnusual);
         }
         match command.quorum.r.max(command.quorum.pr) {
             0 | 1 => self.answer_alone(turn, command),
             2 => {
-                let peer = first_to_ask(turn, owners).ok_or(LongWay::IsUnusual)?;
+                let peer = first_to_ask(turn, owners).ok_or(SlowPath::IsUnusual)?;
                 self.add(turn, command, (peer, Begun::new(turn, owners, &standing)))
             }
-            _ => Err(LongWay::IsUnusual),
+            _ => Err(SlowPath::IsUnusual),
         }
     }
 
-    fn answer_alone(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>) -> Result<(), LongWay> {
+    fn answer_alone(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
         self.object.clear();
         let own = read_own(turn, command, &mut self.object);
         if own.is_ok() {
@@ -130,53 +130,53 @@ impl Bundles {
 
     fn add(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         command: &GetCommand<'_>,
         (peer, begun): (NodeId, Begun),
-    ) -> Result<(), LongWay> {
+    ) -> Result<(), SlowPath> {
         let GetCommand { origin, key, own_last, quorum, deadline_us, writes } = *command;
         let Key { partition, hash, .. } = key;
-        let at = self.open_for(turn, peer, partition).ok_or(LongWay::IsUnusual)?;
-        let bundle = self.all.get(self.open[at].2).expect("it is open");
-        let start = bundle.bytes.len();
-        let dot = read_own(turn, command, &mut bundle.bytes).inspect_err(|_| bundle.bytes.truncate(start))?;
-        let object = start..bundle.bytes.len();
-        bundle.bytes.extend_from_slice(key.bytes);
-        let (key_end, get) = (bundle.bytes.len(), None);
+        let at = self.open_for(turn, peer, partition).ok_or(SlowPath::IsUnusual)?;
+        let batch = self.all.get(self.open[at].2).expect("it is open");
+        let start = batch.bytes.len();
+        let dot = read_own(turn, command, &mut batch.bytes).inspect_err(|_| batch.bytes.truncate(start))?;
+        let object = start..batch.bytes.len();
+        batch.bytes.extend_from_slice(key.bytes);
+        let (key_end, get) = (batch.bytes.len(), None);
         let read = Read { origin, partition, hash, object, key_end, own_last, quorum, deadline_us, writes, begun, get };
-        bundle.reads.push(read);
-        Question { partition, hash, dot }.write(&mut bundle.questions);
+        batch.reads.push(read);
+        DigestRequest { partition, hash, dot }.write(&mut batch.questions);
         self.reads += 1;
-        if bundle.reads.len() == QUESTIONS_MAX || bundle.bytes.len() >= BYTES_MAX {
+        if batch.reads.len() == QUESTIONS_MAX || batch.bytes.len() >= BYTES_MAX {
             self.send(turn, at);
         }
         Ok(())
     }
 
     /// The place of the open bundle for the core of a node that has a partition; `None` where the node takes none, or there is no room.
-    fn open_for(&mut self, turn: &Turn<'_>, peer: NodeId, partition: PartitionId) -> Option<usize> {
-        let core = turn.routes.core_for_bundles(peer, partition)?;
+    fn open_for(&mut self, turn: &EventContext<'_>, peer: NodeId, partition: PartitionId) -> Option<usize> {
+        let core = turn.routes.core_for_digests(peer, partition)?;
         self.open.iter().position(|open| (open.0, open.1) == (peer, core)).or_else(|| {
             let id = self.all.claim()?;
-            let bundle = self.all.get(id).expect("claimed just now");
-            (bundle.peer, bundle.is_late) = (Some(peer), false);
+            let batch = self.all.get(id).expect("claimed just now");
+            (batch.peer, batch.is_late) = (Some(peer), false);
             self.open.push((peer, core, id));
             Some(self.open.len() - 1)
         })
     }
 
-    /// Whether [`Bundles::send_all`] has anything to do.
+    /// Whether [`DigestReads::send_all`] has anything to do.
     pub(super) fn has_open(&self) -> bool {
         !self.open.is_empty()
     }
 
     /// No more reads come for now.
-    pub(super) fn send_all(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn send_all(&mut self, turn: &mut EventContext<'_>) {
         (0..self.open.len()).rev().for_each(|at| self.send(turn, at));
     }
 
     /// A key is about to be written: questions about it leave first. A claim needs no such care, since its write follows in a later turn.
-    pub(super) fn send_before_write(&mut self, turn: &mut Turn<'_>, hash: u128) {
+    pub(super) fn send_before_write(&mut self, turn: &mut EventContext<'_>, hash: u128) {
         for at in (0..self.open.len()).rev() {
             let reads = &self.all.get(self.open[at].2).expect("it is open").reads;
             if reads.iter().any(|read| read.hash == hash) && !mutated(Mutation::WriteOvertakesQuestion) {
@@ -185,139 +185,150 @@ impl Bundles {
         }
     }
 
-    fn send(&mut self, turn: &mut Turn<'_>, at: usize) {
+    fn send(&mut self, turn: &mut EventContext<'_>, at: usize) {
         let (peer, _, id) = self.open.remove(at);
-        let bundle = self.all.get(id).expect("it is open");
-        let Some(first) = bundle.reads.first() else { return self.release(id) };
-        let questions = Message::BundleRead(QuestionList::written(&bundle.questions));
+        let batch = self.all.get(id).expect("it is open");
+        let Some(first) = batch.reads.first() else { return self.release(id) };
+        let questions = Message::BundleRead(DigestRequests::written(&batch.questions));
         let message = turn.write_message(first.partition, id.request(), &questions);
         turn.wait_for(peer, id.request());
         turn.send(peer, first.partition, &message);
         turn.common.counters.bundles += 1;
         let late_us = first.begun.hesitates_us(&turn.common.limits);
-        self.timers.set(id.slot(), bundle.reads.iter().map(|read| read.deadline_us).fold(late_us, u64::min));
+        self.timers.set(id.slot(), batch.reads.iter().map(|read| read.deadline_us).fold(late_us, u64::min));
     }
 
     fn release(&mut self, id: Handle) {
-        let bundle = self.all.get(id).expect("it is under way");
-        bundle.reads.clear();
-        bundle.questions.clear();
-        bundle.bytes.clear();
-        shrink(&mut bundle.bytes, KEEP_BYTES);
+        let batch = self.all.get(id).expect("it is under way");
+        batch.reads.clear();
+        batch.questions.clear();
+        batch.bytes.clear();
+        shrink(&mut batch.bytes, KEEP_BYTES);
         self.timers.clear(id.slot());
         self.all.release(id);
     }
 }
 
 /// Appends this node's object of a key, and gives its only dot; `None` where nothing is known of the key.
-fn read_own(turn: &mut Turn<'_>, command: &GetCommand<'_>, out: &mut Vec<u8>) -> Result<Option<Dot>, LongWay> {
+fn read_own(turn: &mut EventContext<'_>, command: &GetCommand<'_>, out: &mut Vec<u8>) -> Result<Option<Dot>, SlowPath> {
     let (key, start) = (&command.key, out.len());
     if !turn.store.object_at_once(Home::Owned(key.partition), key, out) {
-        return Err(LongWay::IsCold);
+        return Err(SlowPath::IsCold);
     }
     // What is so old and not here was replaced or deleted.
     let own_last = command.own_last.filter(|own| own.clock > turn.store.floor(key.partition));
     if out.len() == start {
         turn.common.held.look_up(&*turn.store, key);
-        return (turn.common.held.versions.is_empty() && own_last.is_none()).then_some(None).ok_or(LongWay::IsUnusual);
+        return (turn.common.held.versions.is_empty() && own_last.is_none()).then_some(None).ok_or(SlowPath::IsUnusual);
     }
     let object = ObjectView::checked_before(&out[start..]);
     let is_plain = object.siblings().len() == 1 && own_last.is_none_or(|own| object.context().covers(own));
-    object.latest().filter(|_| is_plain).map(|only| Some(only.dot)).ok_or(LongWay::IsUnusual)
+    object.latest().filter(|_| is_plain).map(|only| Some(only.dot)).ok_or(SlowPath::IsUnusual)
 }
 
-fn answer(turn: &mut Turn<'_>, asker: (Origin, PartitionId), object: &[u8]) {
+fn answer(turn: &mut EventContext<'_>, asker: (Origin, PartitionId), object: &[u8]) {
     turn.common.counters.gets += 1;
     turn.answer_found(asker, object, Reach::Owners);
 }
 
 impl Requests {
-    /// Whether reads wait for [`Requests::send_bundles`].
-    pub(crate) fn has_open_bundles(&self) -> bool {
+    /// Whether reads wait for [`Requests::send_digest_batches`].
+    pub(crate) fn has_open_digest_batches(&self) -> bool {
         self.bundles.has_open()
     }
 
     /// No more reads come for now.
-    pub(crate) fn send_bundles(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn send_digest_batches(&mut self, turn: &mut EventContext<'_>) {
         self.bundles.send_all(turn);
     }
 
     /// A node has answered a bundle.
-    pub(crate) fn on_bundle_reply(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, tellings: TellingList<'_>) {
+    pub(crate) fn on_digest_reply(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        id: Handle,
+        from: NodeId,
+        tellings: DigestReplies<'_>,
+    ) {
         let is_open = self.bundles.open.iter().any(|open| open.2 == id);
-        let Some(bundle) = self.bundles.all.get(id).filter(|bundle| bundle.peer == Some(from) && !is_open) else {
+        let Some(batch) = self.bundles.all.get(id).filter(|batch| batch.peer == Some(from) && !is_open) else {
             turn.common.counters.late_replies += 1;
             return;
         };
-        if tellings.iter().count() != bundle.reads.len() {
+        if tellings.iter().count() != batch.reads.len() {
             turn.common.counters.bad_messages += 1;
             return;
         }
-        self.end_bundle(turn, id, tellings.iter());
+        self.end_digest_batch(turn, id, tellings.iter());
     }
 
     /// A bundle did not leave.
-    pub(super) fn lose_bundle(&mut self, turn: &mut Turn<'_>, id: Handle) {
+    pub(super) fn lose_digest_batch(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if self.bundles.all.get(id).is_some() {
             self.bundles.open.retain(|open| open.2 != id);
-            self.end_bundle(turn, id, std::iter::repeat(Telling::Unknown));
+            self.end_digest_batch(turn, id, std::iter::repeat(DigestReply::Unknown));
         }
     }
 
     /// A node will not answer what it was sent.
-    pub(super) fn lose_bundles_of(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(super) fn lose_digest_batches_of(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         for slot in 0..self.bundles.all.slots() {
             let Some(id) = self.bundles.all.at(slot) else { continue };
-            if self.bundles.all.get(id).is_some_and(|bundle| bundle.peer == Some(node)) {
-                self.lose_bundle(turn, id);
+            if self.bundles.all.get(id).is_some_and(|batch| batch.peer == Some(node)) {
+                self.lose_digest_batch(turn, id);
             }
         }
     }
 
-    fn end_bundle<'a>(&mut self, turn: &mut Turn<'_>, id: Handle, tellings: impl Iterator<Item = Telling<'a>>) {
-        let bundle = std::mem::take(self.bundles.all.get(id).expect("it is under way"));
-        let peer = bundle.peer.expect("a bundle is for a node");
-        for (read, telling) in bundle.reads.iter().zip(tellings) {
-            if !bundle.is_late && telling == Telling::Same {
+    fn end_digest_batch<'a>(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        id: Handle,
+        tellings: impl Iterator<Item = DigestReply<'a>>,
+    ) {
+        let batch = std::mem::take(self.bundles.all.get(id).expect("it is under way"));
+        let peer = batch.peer.expect("a bundle is for a node");
+        for (read, telling) in batch.reads.iter().zip(tellings) {
+            if !batch.is_late && telling == DigestReply::Same {
                 self.bundles.reads -= 1;
-                answer(turn, (read.origin, read.partition), &bundle.bytes[read.object.clone()]);
+                answer(turn, (read.origin, read.partition), &batch.bytes[read.object.clone()]);
                 continue;
             }
-            let get = if bundle.is_late { read.get } else { self.make_get(turn, (read, peer), &bundle.bytes) };
+            let get = if batch.is_late { read.get } else { self.make_get(turn, (read, peer), &batch.bytes) };
             let Some((get_id, get)) = get.and_then(|id| Some((id, self.gets.get(id)?))) else { continue };
-            let is_due = get.on_telling(turn, get_id, (peer, telling), &bundle.bytes[read.object.clone()]);
+            let is_due = get.on_telling(turn, get_id, (peer, telling), &batch.bytes[read.object.clone()]);
             self.after_get(turn, get_id);
             if is_due {
                 self.get_timers.set(get_id.slot(), 0);
             }
         }
-        *self.bundles.all.get(id).expect("it is under way") = bundle;
+        *self.bundles.all.get(id).expect("it is under way") = batch;
         self.bundles.release(id);
     }
 
     /// The reads of bundles whose answers are late go on by themselves.
-    pub(super) fn bundles_on_time(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn digest_batches_on_time(&mut self, turn: &mut EventContext<'_>) {
         while let Some(slot) = self.bundles.timers.pop_due(turn.now.steady_us) {
             let id = self.bundles.all.at(slot).expect("a deadline is of a bundle under way");
-            let bundle = self.bundles.all.get(id).expect("it is there");
-            if bundle.is_late {
+            let batch = self.bundles.all.get(id).expect("it is there");
+            if batch.is_late {
                 self.bundles.release(id);
                 continue;
             }
-            let mut bundle = std::mem::take(bundle);
-            let peer = bundle.peer.expect("a bundle is for a node");
-            bundle.is_late = true;
-            for read in &mut bundle.reads {
-                read.get = self.make_get(turn, (read, peer), &bundle.bytes);
+            let mut batch = std::mem::take(batch);
+            let peer = batch.peer.expect("a bundle is for a node");
+            batch.is_late = true;
+            for read in &mut batch.reads {
+                read.get = self.make_get(turn, (read, peer), &batch.bytes);
                 read.get.into_iter().for_each(|get| self.after_get(turn, get));
             }
-            self.bundles.timers.set(slot, bundle.reads.iter().map(|read| read.deadline_us).fold(0, u64::max));
-            *self.bundles.all.get(id).expect("it is there") = bundle;
+            self.bundles.timers.set(slot, batch.reads.iter().map(|read| read.deadline_us).fold(0, u64::max));
+            *self.bundles.all.get(id).expect("it is there") = batch;
         }
     }
 
     /// A read goes on as one that has asked `peer` by itself.
-    fn make_get(&mut self, turn: &mut Turn<'_>, (read, peer): (&Read, NodeId), bytes: &[u8]) -> Option<Handle> {
+    fn make_get(&mut self, turn: &mut EventContext<'_>, (read, peer): (&Read, NodeId), bytes: &[u8]) -> Option<Handle> {
         let Read { origin, partition, hash, own_last, quorum, deadline_us, writes, .. } = *read;
         self.bundles.reads -= 1;
         let Some(id) = self.gets.claim() else {

@@ -1,4 +1,4 @@
-//! Paxos rounds (`Claim`) among a core's commands. The rounds of a key wait for each other in a line of their own, which plain commands pass.
+//! Paxos rounds (`Proposer`) among a core's commands. The rounds of a key wait for each other in a line of their own, which plain commands pass.
 //!
 //! Invariant: a round that has its promises is ahead of its line, until its write is stamped or it ends.
 
@@ -10,68 +10,69 @@ use crate::base::slab::Handle;
 use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::PutCommand;
 use crate::data_plane::effect::Failure;
-use crate::data_plane::event_context::{Origin, Turn};
+use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::ForwardOutcome;
-use crate::paxos::proposer::{Claim, Phase};
+use crate::paxos::proposer::{Phase, Proposer};
 
 /// The name of the line of a key's rounds. Plain commands use the hash itself.
-fn line_of(hash: u128) -> u128 {
+fn queue_of(hash: u128) -> u128 {
     !hash
 }
 
 impl Requests {
     /// A client begins a round. One that `deletes` may run on an acceptor whose disk is full.
-    pub(crate) fn on_claim(&mut self, turn: &mut Turn<'_>, command: &GetCommand<'_>, deletes: bool) {
+    pub(crate) fn on_prepare(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>, deletes: bool) {
         let asker = (command.origin, command.key.partition);
-        let id = if self.has_room(turn, 0) { self.claims.claim() } else { None };
+        let id = if self.has_room(turn, 0) { self.proposers.claim() } else { None };
         let Some(id) = id else { return turn.answer_failed(asker, Failure::Busy) };
         let hash = command.key.hash;
         if command.origin.is_forward() {
             // That core has one claim of a key at a time: it has given the other one up.
             self.on_release(turn, command.origin, hash);
         }
-        let claim = self.claims.get(id).expect("claimed just now");
-        assert!(claim.phase == Phase::Done, "a free place holds no claim that is under way");
-        claim.begin(command, deletes);
-        if self.line.is_taken(line_of(hash)) {
-            claim.queue();
-            self.line.wait(line_of(hash), id);
+        let proposer = self.proposers.get(id).expect("claimed just now");
+        assert!(proposer.phase == Phase::Done, "a free place holds no claim that is under way");
+        proposer.begin(command, deletes);
+        if self.queue.is_taken(queue_of(hash)) {
+            proposer.queue();
+            self.queue.wait(queue_of(hash), id);
         } else {
-            claim.start(turn, id);
+            proposer.start(turn, id);
         }
-        self.after_claim(turn, id);
+        self.after_round(turn, id);
     }
 
     /// The client writes what it has claimed.
-    pub(crate) fn on_claimed_put(&mut self, turn: &mut Turn<'_>, claimant: Origin, command: &PutCommand<'_>) {
+    pub(crate) fn on_accept(&mut self, turn: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
         let (hash, asker) = (command.write.key.hash, (command.origin, command.write.key.partition));
-        let claim = self.ahead_of_line(hash, claimant);
-        let Some(claim_id) = claim.filter(|id| self.claims.get(*id).is_some_and(|claim| claim.phase == Phase::Held))
+        let proposer = self.head_of_queue(hash, requester);
+        let Some(round_id) =
+            proposer.filter(|id| self.proposers.get(*id).is_some_and(|proposer| proposer.phase == Phase::Held))
         else {
             return turn.answer_failed(asker, Failure::NotCoordinating);
         };
         let bytes = command.write.key.bytes.len() + command.write.wanted.value.map_or(0, <[u8]>::len);
         if !turn.common.limits.takes_value(command.write.wanted.value) {
-            self.on_release(turn, claimant, hash);
+            self.on_release(turn, requester, hash);
             return turn.answer_failed(asker, Failure::TooLarge);
         }
-        turn.common.patience.note_write(hash);
-        let claim = self.claims.get(claim_id).expect("it is held");
-        let Some(grant) = claim.hand_over() else {
+        turn.common.retry_budget.note_write(hash);
+        let proposer = self.proposers.get(round_id).expect("it is held");
+        let Some(grant) = proposer.hand_over() else {
             // What is answered to the claim is no answer to the write.
-            let id = self.renew_claim(claim_id);
+            let id = self.renew_round(round_id);
             self.number += 1;
-            let claim = self.claims.get(id).expect("it is held");
-            claim.write_through(turn, id, command, self.number);
-            return self.after_claim(turn, id);
+            let proposer = self.proposers.get(id).expect("it is held");
+            proposer.write_through(turn, id, command, self.number);
+            return self.after_round(turn, id);
         };
         if command.write.wanted.value.is_some() && !turn.store.takes_writes() {
-            self.after_claim(turn, claim_id);
+            self.after_round(turn, round_id);
             return turn.answer_failed(asker, Failure::NotCoordinating);
         }
         let put_id = if self.has_room(turn, bytes) { self.puts.claim() } else { None };
         let Some(id) = put_id else {
-            self.after_claim(turn, claim_id);
+            self.after_round(turn, round_id);
             return turn.answer_failed(asker, Failure::Busy);
         };
         let put = self.puts.get(id).expect("claimed just now");
@@ -80,123 +81,123 @@ impl Requests {
         put.grant = Some(grant);
         put.start(turn, id, Some(&command.write));
         assert!(!put.is_unstamped(), "a claimed write is stamped or refused at once");
-        self.after_claim(turn, claim_id);
+        self.after_round(turn, round_id);
         self.after_put(turn, id);
     }
 
     /// The client leaves a key as it is.
-    pub(crate) fn on_release(&mut self, turn: &mut Turn<'_>, claimant: Origin, hash: u128) {
-        if let Some(id) = self.ahead_of_line(hash, claimant) {
-            self.claims.get(id).expect("it is ahead").release(turn, id);
-            self.after_claim(turn, id);
+    pub(crate) fn on_release(&mut self, turn: &mut EventContext<'_>, requester: Origin, hash: u128) {
+        if let Some(id) = self.head_of_queue(hash, requester) {
+            self.proposers.get(id).expect("it is ahead").release(turn, id);
+            self.after_round(turn, id);
         }
     }
 
-    fn ahead_of_line(&mut self, hash: u128, claimant: Origin) -> Option<Handle> {
-        let id = self.line.ahead(line_of(hash))?;
-        self.claims.get(id).is_some_and(|claim| claim.is_of(claimant)).then_some(id)
+    fn head_of_queue(&mut self, hash: u128, requester: Origin) -> Option<Handle> {
+        let id = self.queue.ahead(queue_of(hash))?;
+        self.proposers.get(id).is_some_and(|proposer| proposer.is_of(requester)).then_some(id)
     }
 
     /// The guard that coordinates a claim has answered.
-    pub(crate) fn on_claim_outcome(
+    pub(crate) fn on_round_outcome(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         outcome: &ForwardOutcome<'_>,
     ) {
-        match self.claims.get(id) {
-            Some(claim) => {
-                claim.on_outcome(turn, from, outcome);
-                self.after_claim(turn, id);
+        match self.proposers.get(id) {
+            Some(proposer) => {
+                proposer.on_outcome(turn, from, outcome);
+                self.after_round(turn, id);
             }
             None => turn.common.counters.late_replies += 1,
         }
     }
 
     /// A guard has promised the key to a newer ballot.
-    pub(crate) fn on_ahead(&mut self, turn: &mut Turn<'_>, id: Handle, from: NodeId, clock: Clock) {
-        match self.claims.get(id) {
-            Some(claim) => {
-                claim.on_ahead(turn, from, clock);
-                self.after_claim(turn, id);
+    pub(crate) fn on_ahead(&mut self, turn: &mut EventContext<'_>, id: Handle, from: NodeId, clock: Clock) {
+        match self.proposers.get(id) {
+            Some(proposer) => {
+                proposer.on_ahead(turn, from, clock);
+                self.after_round(turn, id);
             }
             None => turn.common.counters.late_replies += 1,
         }
     }
 
     /// Sets a claim's next deadline, lets it begin anew, or ends it.
-    pub(super) fn after_claim(&mut self, turn: &mut Turn<'_>, mut id: Handle) {
-        while self.claims.get(id).is_some_and(|claim| claim.phase == Phase::Again) {
-            id = self.renew_claim(id);
-            self.claims.get(id).expect("it is under way").start(turn, id);
+    pub(super) fn after_round(&mut self, turn: &mut EventContext<'_>, mut id: Handle) {
+        while self.proposers.get(id).is_some_and(|proposer| proposer.phase == Phase::Again) {
+            id = self.renew_round(id);
+            self.proposers.get(id).expect("it is under way").start(turn, id);
         }
-        let claim = self.claims.get(id).expect("it is under way");
-        claim.schedule(turn);
-        let may_wait = claim.is_counted || turn.common.patience.has_room(&turn.common.limits, 0);
-        if claim.awaits_nodes() && !may_wait {
-            claim.give_up(turn);
+        let proposer = self.proposers.get(id).expect("it is under way");
+        proposer.schedule(turn);
+        let may_wait = proposer.is_counted || turn.common.retry_budget.has_room(&turn.common.limits, 0);
+        if proposer.awaits_nodes() && !may_wait {
+            proposer.give_up(turn);
         }
-        turn.common.patience.count(&mut claim.is_counted, claim.phase == Phase::Waiting, 0);
-        if claim.phase == Phase::Done {
-            if !self.line.is_empty() {
-                self.line.leave(line_of(claim.hash), id);
+        turn.common.retry_budget.count(&mut proposer.is_counted, proposer.phase == Phase::Waiting, 0);
+        if proposer.phase == Phase::Done {
+            if !self.queue.is_empty() {
+                self.queue.leave(queue_of(proposer.hash), id);
             }
-            self.end_claim(turn, id);
+            self.end_round(turn, id);
             return;
         }
-        if claim.phase != Phase::Queued {
-            self.line.enter(line_of(claim.hash), id);
+        if proposer.phase != Phase::Queued {
+            self.queue.enter(queue_of(proposer.hash), id);
         }
-        self.claim_timers.set(id.slot(), claim.wake_us);
+        self.proposer_timers.set(id.slot(), proposer.wake_us);
     }
 
     /// The claim under a new number, in the same place of its line.
-    fn renew_claim(&mut self, id: Handle) -> Handle {
-        let renewed = self.claims.renew(id);
-        let line = line_of(self.claims.get(renewed).expect("it is under way").hash);
-        if self.line.ahead(line) == Some(id) {
-            self.line.pass(line, id, renewed);
+    fn renew_round(&mut self, id: Handle) -> Handle {
+        let renewed = self.proposers.renew(id);
+        let queue = queue_of(self.proposers.get(renewed).expect("it is under way").hash);
+        if self.queue.ahead(queue) == Some(id) {
+            self.queue.pass(queue, id, renewed);
         }
         renewed
     }
 
-    fn end_claim(&mut self, turn: &mut Turn<'_>, id: Handle) {
-        let claim = self.claims.get(id).expect("it is under way");
-        assert!(claim.phase == Phase::Done, "a claim ends once");
-        claim.shrink(turn.common.limits.buffer_keep_bytes);
-        self.claim_timers.clear(id.slot());
-        self.claims.release(id);
+    fn end_round(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+        let proposer = self.proposers.get(id).expect("it is under way");
+        assert!(proposer.phase == Phase::Done, "a claim ends once");
+        proposer.shrink(turn.common.limits.buffer_keep_bytes);
+        self.proposer_timers.clear(id.slot());
+        self.proposers.release(id);
     }
 
     /// Whether a round is in flight whose key passes a test.
     pub(crate) fn has_round(&self, is_meant: impl Fn(&[u8]) -> bool) -> bool {
-        self.claims.iter().any(|claim| is_meant(claim.key()))
+        self.proposers.iter().any(|proposer| is_meant(proposer.key()))
     }
 
     /// Claims that are due.
-    pub(super) fn claims_on_time(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn rounds_on_time(&mut self, turn: &mut EventContext<'_>) {
         while turn.effects.byte_count() < turn.common.limits.turn_bytes_max
-            && let Some(slot) = self.claim_timers.pop_due(turn.now.steady_us)
+            && let Some(slot) = self.proposer_timers.pop_due(turn.now.steady_us)
         {
-            let id = self.claims.at(slot).expect("a deadline is of a claim under way");
-            self.claims.get(id).expect("it is there").on_time(turn, id);
-            self.after_claim(turn, id);
+            let id = self.proposers.at(slot).expect("a deadline is of a claim under way");
+            self.proposers.get(id).expect("it is there").on_time(turn, id);
+            self.after_round(turn, id);
         }
     }
 
     /// Claims that wait for the store's clock are due at once.
     pub(crate) fn resume_promises(&mut self) {
-        if self.claims.len() > 0 {
-            self.wake_claims(|claim| claim.awaits_clock());
+        if self.proposers.len() > 0 {
+            self.wake_proposers(|proposer| proposer.awaits_clock());
         }
     }
 
     /// A node will not answer, or others answer again: claims that this changes are due at once.
-    pub(super) fn wake_claims(&mut self, is_due: impl Fn(&mut Claim) -> bool) {
-        for slot in 0..self.claims.slots() {
-            if self.claims.at(slot).and_then(|id| self.claims.get(id)).is_some_and(&is_due) {
-                self.claim_timers.set(slot, 0);
+    pub(super) fn wake_proposers(&mut self, is_due: impl Fn(&mut Proposer) -> bool) {
+        for slot in 0..self.proposers.slots() {
+            if self.proposers.at(slot).and_then(|id| self.proposers.get(id)).is_some_and(&is_due) {
+                self.proposer_timers.set(slot, 0);
             }
         }
     }

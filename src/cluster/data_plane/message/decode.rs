@@ -3,8 +3,8 @@
 use annulus_object::{Actor, Clock, ContextView, Dot, ObjectView, Write};
 
 use super::{
-    ExchangeMessage, FAILURES, ForwardOutcome, ForwardPut, HEADER_BYTES, Header, Message, MessageError,
-    NOT_CARRIED_OUT, QuestionList, REFUSALS, TellingList, VERSION, WriteOutcome, digests, flag, kind, outcome,
+    DigestReplies, DigestRequests, ExchangeMessage, FAILURES, ForwardOutcome, ForwardPut, HEADER_BYTES, Header,
+    Message, MessageError, NOT_CARRIED_OUT, REFUSALS, VERSION, WriteOutcome, digests, flag, kind, outcome,
 };
 use crate::base::ids::{Fingerprint, NodeId, RequestId, Session};
 use crate::base::limits::CLOCK_LAST;
@@ -38,8 +38,10 @@ impl<'a> Unverified<'a> {
     #[must_use]
     pub fn likely_key(self) -> Option<(u16, u128)> {
         let (header, body) = self.bytes.split_first_chunk::<HEADER_BYTES>()?;
-        let needs_store =
-            matches!(header[1], kind::WRITE | kind::VERSION_READ | kind::CLAIM | kind::FORWARD_PUT | kind::FORWARD_GET);
+        let needs_store = matches!(
+            header[1],
+            kind::WRITE | kind::VERSION_READ | kind::PREPARE | kind::FORWARD_PUT | kind::FORWARD_GET
+        );
         let hash = body.first_chunk().filter(|_| needs_store)?;
         Some((u16::from_le_bytes([header[2], header[3]]), u128::from_le_bytes(*hash)))
     }
@@ -48,13 +50,13 @@ impl<'a> Unverified<'a> {
     #[must_use]
     pub fn likely_bundle(self) -> Option<impl Iterator<Item = (u16, u128)> + Clone> {
         let (header, body) = self.bytes.split_first_chunk::<HEADER_BYTES>()?;
-        (header[1] == kind::BUNDLE_READ).then(|| digests::likely_keys(body))
+        (header[1] == kind::DIGEST_READ).then(|| digests::likely_keys(body))
     }
 
     /// Whether a message seems to need no more of its key than the versions. As [`Unverified::likely_key`], this is only for warming.
     #[must_use]
     pub fn likely_asks_for_versions(self) -> bool {
-        matches!(self.bytes.get(1), Some(&(kind::VERSION_READ | kind::CLAIM)))
+        matches!(self.bytes.get(1), Some(&(kind::VERSION_READ | kind::PREPARE)))
     }
 
     /// Whether a message seems to need its key's stored value. A write replaces that unread. This is only for warming.
@@ -67,8 +69,8 @@ impl<'a> Unverified<'a> {
     #[must_use]
     pub fn likely_paxos(self) -> bool {
         match *self.bytes {
-            [_, kind::CLAIM, ..] => true,
-            [_, kind::WRITE, ..] => self.bytes.get(HEADER_BYTES - 2).is_some_and(|flags| flags & flag::IS_CLAIMED != 0),
+            [_, kind::PREPARE, ..] => true,
+            [_, kind::WRITE, ..] => self.bytes.get(HEADER_BYTES - 2).is_some_and(|flags| flags & flag::IS_ACCEPT != 0),
             _ => false,
         }
     }
@@ -116,7 +118,7 @@ impl<'a> Parts<'a> {
                     0 => None,
                     number => Some(NodeId::checked(number).ok_or(MessageError::Field)?),
                 };
-                let is_claimed = self.flag(flag::IS_CLAIMED);
+                let is_claimed = self.flag(flag::IS_ACCEPT);
                 if is_claimed && target.is_some() {
                     return Err(MessageError::Field);
                 }
@@ -136,8 +138,8 @@ impl<'a> Parts<'a> {
                 check_clock(view.context().highest())?;
                 Ok(Message::VersionReply { is_owner, versions: view.bytes() })
             }
-            kind::BUNDLE_READ => QuestionList::check(self.reader.rest()).map(Message::BundleRead),
-            kind::BUNDLE_REPLY => TellingList::check(self.reader.rest()).map(Message::BundleReply),
+            kind::DIGEST_READ => DigestRequests::check(self.reader.rest()).map(Message::BundleRead),
+            kind::DIGEST_REPLY => DigestReplies::check(self.reader.rest()).map(Message::BundleReply),
             kind::OBJECT_REPLY => {
                 let is_owner = self.flag(flag::IS_OWNER);
                 let is_present = self.flag(flag::IS_PRESENT);
@@ -153,13 +155,13 @@ impl<'a> Parts<'a> {
                 unix_ms if unix_ms <= CLOCK_LAST.unix_ms() => Ok(Message::ClockReply { unix_ms }),
                 _ => Err(MessageError::Clock),
             },
-            kind::LOW_READ => Ok(Message::LowRead),
-            kind::LOW_REPLY => {
+            kind::HINT_WATERMARK_READ => Ok(Message::LowRead),
+            kind::HINT_WATERMARK_REPLY => {
                 let low = Clock::from_raw(self.reader.u64()?).ok_or(MessageError::Clock)?;
                 check_clock(low)?;
                 Ok(Message::LowReply { low, keepers: self.reader.u64()? })
             }
-            kind::CLAIM => {
+            kind::PREPARE => {
                 let hash = self.reader.u128()?;
                 let ballot = self.reader.dot()?.ok_or(MessageError::Field)?;
                 Ok(Message::Claim { ballot, hash, key: self.key()? })
@@ -202,7 +204,7 @@ impl<'a> Parts<'a> {
             true => Some(self.reader.dot()?.ok_or(MessageError::Field)?),
             false => None,
         };
-        let is_claimed = self.flag(flag::IS_FOR_CLAIM);
+        let is_claimed = self.flag(flag::IS_PREPARE);
         let key = self.key()?;
         let context = self.reader.take(context_bytes)?;
         let context = if self.flag(flag::HAS_CONTEXT) {
@@ -235,7 +237,7 @@ impl<'a> Parts<'a> {
         let (hash, deadline_ms) = (self.reader.u128()?, self.reader.u64()?);
         let own_last = self.own()?;
         let quorum = self.quorum()?;
-        let claims = self.flag(flag::IS_FOR_CLAIM);
+        let claims = self.flag(flag::IS_PREPARE);
         let is_last_resort = self.flag(flag::IS_LAST_RESORT);
         Ok(Message::ForwardGet { hash, key: self.key()?, quorum, deadline_ms, own_last, claims, is_last_resort })
     }

@@ -28,7 +28,7 @@ mod tag {
 
 /// Have you just this version of a key?
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Question {
+pub struct DigestRequest {
     /// The key's partition.
     pub partition: PartitionId,
     /// Its keyed hash.
@@ -37,9 +37,9 @@ pub struct Question {
     pub dot: Option<Dot>,
 }
 
-/// The answer to a [`Question`].
+/// The answer to a [`DigestRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Telling<'a> {
+pub enum DigestReply<'a> {
     /// Yes, and that is the word of an owner that has all of the partition.
     Same,
     /// The core that was asked does not have the partition: its node has another number of cores than the asker knows.
@@ -55,15 +55,15 @@ pub enum Telling<'a> {
     },
 }
 
-/// Encoded [`Question`]s.
+/// Encoded [`DigestRequest`]s.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct QuestionList<'a>(pub(super) &'a [u8]);
+pub struct DigestRequests<'a>(pub(super) &'a [u8]);
 
-/// Encoded [`Telling`]s, in the order of the questions.
+/// Encoded [`DigestReply`]s, in the order of the questions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TellingList<'a>(pub(super) &'a [u8]);
+pub struct DigestReplies<'a>(pub(super) &'a [u8]);
 
-impl Question {
+impl DigestRequest {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.partition.to_le_bytes());
         out.extend_from_slice(&self.hash.to_le_bytes());
@@ -75,7 +75,7 @@ impl Question {
     }
 }
 
-impl<'a> Telling<'a> {
+impl<'a> DigestReply<'a> {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match *self {
             Self::Same => out.push(tag::SAME),
@@ -105,35 +105,35 @@ impl<'a> Telling<'a> {
     }
 }
 
-impl<'a> QuestionList<'a> {
-    /// Of what [`Question::write`] has appended.
+impl<'a> DigestRequests<'a> {
+    /// Of what [`DigestRequest::write`] has appended.
     pub(crate) fn written(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
     pub(super) fn check(bytes: &'a [u8]) -> Result<Self, MessageError> {
-        check_all(bytes, Question::read).map(|()| Self(bytes))
+        check_all(bytes, DigestRequest::read).map(|()| Self(bytes))
     }
 
     /// All of them.
-    pub fn iter(self) -> impl Iterator<Item = Question> + 'a {
-        read_all(self.0, Question::read)
+    pub fn iter(self) -> impl Iterator<Item = DigestRequest> + 'a {
+        read_all(self.0, DigestRequest::read)
     }
 }
 
-impl<'a> TellingList<'a> {
-    /// Of what [`Telling::write`] has appended.
+impl<'a> DigestReplies<'a> {
+    /// Of what [`DigestReply::write`] has appended.
     pub(crate) fn written(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
     pub(super) fn check(bytes: &'a [u8]) -> Result<Self, MessageError> {
-        check_all(bytes, Telling::read).map(|()| Self(bytes))
+        check_all(bytes, DigestReply::read).map(|()| Self(bytes))
     }
 
     /// All of them.
-    pub fn iter(self) -> impl Iterator<Item = Telling<'a>> {
-        read_all(self.0, Telling::read)
+    pub fn iter(self) -> impl Iterator<Item = DigestReply<'a>> {
+        read_all(self.0, DigestReply::read)
     }
 }
 

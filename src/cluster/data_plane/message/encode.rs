@@ -20,7 +20,7 @@
 //! claim           hash u128 │ ballot 16                                         no rest
 //! ahead           clock u64                                                     no rest
 //! release         hash u128                                                     no rest
-//! bundle read, bundle reply   nothing                                           rest: see `bundle.rs`
+//! bundle read, bundle reply   nothing                                           rest: see `batch.rs`
 //! ```
 //!
 //! Those of exchanges are in `exchange.rs`.
@@ -67,7 +67,7 @@ impl Message<'_> {
     /// Kind, flags, detail.
     fn head(&self) -> (u8, u8, u8) {
         match self {
-            Message::Write { is_claimed, .. } => (kind::WRITE, if_set(*is_claimed, flag::IS_CLAIMED), 0),
+            Message::Write { is_claimed, .. } => (kind::WRITE, if_set(*is_claimed, flag::IS_ACCEPT), 0),
             Message::Repair { .. } => (kind::REPAIR, 0, 0),
             Message::WriteReply(WriteOutcome::Stored { is_durable }) => {
                 (kind::WRITE_REPLY, if_set(*is_durable, flag::IS_DURABLE), 0)
@@ -80,8 +80,8 @@ impl Message<'_> {
             }
             Message::VersionRead { .. } => (kind::VERSION_READ, 0, 0),
             Message::VersionReply { is_owner, .. } => (kind::VERSION_REPLY, if_set(*is_owner, flag::IS_OWNER), 0),
-            Message::BundleRead(_) => (kind::BUNDLE_READ, 0, 0),
-            Message::BundleReply(_) => (kind::BUNDLE_REPLY, 0, 0),
+            Message::BundleRead(_) => (kind::DIGEST_READ, 0, 0),
+            Message::BundleReply(_) => (kind::DIGEST_REPLY, 0, 0),
             Message::ObjectRead { .. } => (kind::OBJECT_READ, 0, 0),
             Message::ObjectReply { is_owner, object } => {
                 let present = if_set(object.is_some(), flag::IS_PRESENT);
@@ -93,12 +93,12 @@ impl Message<'_> {
                     | if_set(put.own_last.is_some(), flag::HAS_OWN)
                     | if_set(put.own_is_alone, flag::OWN_IS_ALONE)
                     | if_set(put.write.value_dot.is_some(), flag::HAS_VALUE_DOT)
-                    | if_set(put.is_claimed, flag::IS_FOR_CLAIM);
+                    | if_set(put.is_claimed, flag::IS_PREPARE);
                 (kind::FORWARD_PUT, flags, 0)
             }
             Message::ForwardGet { own_last, claims, is_last_resort, .. } => {
                 let flags = if_set(own_last.is_some(), flag::HAS_OWN)
-                    | if_set(*claims, flag::IS_FOR_CLAIM)
+                    | if_set(*claims, flag::IS_PREPARE)
                     | if_set(*is_last_resort, flag::IS_LAST_RESORT);
                 (kind::FORWARD_GET, flags, 0)
             }
@@ -109,9 +109,9 @@ impl Message<'_> {
             Message::Exchange(message) => message.head(),
             Message::ClockRead => (kind::CLOCK_READ, 0, 0),
             Message::ClockReply { .. } => (kind::CLOCK_REPLY, 0, 0),
-            Message::LowRead => (kind::LOW_READ, 0, 0),
-            Message::LowReply { .. } => (kind::LOW_REPLY, 0, 0),
-            Message::Claim { .. } => (kind::CLAIM, 0, 0),
+            Message::LowRead => (kind::HINT_WATERMARK_READ, 0, 0),
+            Message::LowReply { .. } => (kind::HINT_WATERMARK_REPLY, 0, 0),
+            Message::Claim { .. } => (kind::PREPARE, 0, 0),
             Message::Ahead { .. } => (kind::AHEAD, 0, 0),
             Message::Release { .. } => (kind::RELEASE, 0, 0),
         }

@@ -64,13 +64,13 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     visit(Message::ObjectRead { hash, key });
     let (mut questions, mut tellings) = (Vec::new(), Vec::new());
     for (is_owner, dot) in [(false, None), (true, Some(dot(8, 8)))] {
-        Question { partition: 3, hash, dot }.write(&mut questions);
+        DigestRequest { partition: 3, hash, dot }.write(&mut questions);
         let versions = crate::data_plane::versions::VersionsView::check(versions).unwrap();
-        let told = Telling::Versions { is_owner, mark: Fingerprint(9), versions };
-        [Telling::Same, Telling::Unknown, told].iter().for_each(|telling| telling.write(&mut tellings));
+        let told = DigestReply::Versions { is_owner, mark: Fingerprint(9), versions };
+        [DigestReply::Same, DigestReply::Unknown, told].iter().for_each(|telling| telling.write(&mut tellings));
     }
-    visit(Message::BundleRead(QuestionList::written(&questions)));
-    visit(Message::BundleReply(TellingList::written(&tellings)));
+    visit(Message::BundleRead(DigestRequests::written(&questions)));
+    visit(Message::BundleReply(DigestReplies::written(&tellings)));
     for is_owner in [false, true] {
         visit(Message::VersionReply { is_owner, versions });
         for object in [None, Some(&[][..]), Some(object)] {

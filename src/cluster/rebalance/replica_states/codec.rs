@@ -23,7 +23,7 @@
 
 use annulus_object::Clock;
 
-use super::{Holder, Holdings, Known, Nodes, Said, State};
+use super::{Holder, Known, Nodes, ReplicaStates, Said, State};
 use crate::base::checked_bytes::{CheckedBytes, write_node};
 use crate::base::ids::{NodeId, PartitionId};
 use crate::base::limits::{CLOCK_LAST, COPIES_MAX, MEMBERS_MAX};
@@ -104,7 +104,7 @@ fn read_saying<'a>(bytes: &mut CheckedBytes<'a>, partitions: u16) -> Option<Sayi
     Some(Saying { node, epoch, newest, entries })
 }
 
-impl Holdings {
+impl ReplicaStates {
     /// Appends what a node has said, for one that knows what it said up to `newest` of what it began at `epoch`. False where
     /// nothing is known of it.
     pub fn write_saying(&self, node: NodeId, (epoch, newest): (Clock, Clock), out: &mut Vec<u8>) -> bool {
@@ -145,7 +145,7 @@ impl Holdings {
         }
     }
 
-    /// What [`Holdings::encode`] wrote at this node.
+    /// What [`ReplicaStates::encode`] wrote at this node.
     pub fn decode(own: NodeId, partitions: u16, wanted: u8, bytes: &[u8]) -> Result<Self, BadHoldings> {
         let mut holdings = Self::new(own, partitions, wanted);
         let mut bytes = CheckedBytes::new(bytes);

@@ -6,10 +6,10 @@ use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
 
-use super::{Holdings, Known, MARK_KEY, Member, Nodes, Said, State};
+use super::{Known, MARK_KEY, Member, Nodes, ReplicaStates, Said, State};
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::base::mutation::{Mutation, mutated};
-use crate::placement::route::Standing;
+use crate::placement::route::PartitionState;
 
 /// One partition, for whoever routes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,19 +23,20 @@ pub struct Row {
     /// So many of the guests, the first ones, are sent what is written: heirs that have everything, or all where one could count unseen.
     pub successors: u16,
     /// How its data stands.
-    pub standing: Standing,
+    pub standing: PartitionState,
 }
 
-impl Holdings {
+impl ReplicaStates {
     /// How a partition is routed.
     #[must_use]
     pub fn row(&self, partition: PartitionId) -> Row {
         let (known, heirs) = (&self.partitions[usize::from(partition)], self.heirs(partition));
         let counted = self.counted(partition);
         let free = self.wanted.max(self.copies) - counted.len();
-        let missing: Nodes = heirs.iter().copied().filter(|heir| !counted.contains(heir)).take(free).collect();
-        let is_seated = |node: &NodeId| counted.contains(node) || missing.contains(node);
-        let mut row = Row { seats: heirs.iter().copied().filter(is_seated).collect(), ..Row::default() };
+        let missing: Nodes =
+            heirs.iter().copied().filter(|target_replica| !counted.contains(target_replica)).take(free).collect();
+        let is_serving_now = |node: &NodeId| counted.contains(node) || missing.contains(node);
+        let mut row = Row { seats: heirs.iter().copied().filter(is_serving_now).collect(), ..Row::default() };
         row.seats.extend(counted.iter().copied().filter(|node| !heirs.contains(node)));
         assert!(row.seats.len() <= crate::base::limits::COPIES_MAX, "a partition has a bounded number of seats");
         let seats = row.seats.iter().enumerate();
@@ -49,22 +50,26 @@ impl Holdings {
         row.ghosts = ghosts;
         row.ghosts.extend(self.unknown.iter().copied().filter(|node| !row.seats.contains(node)));
         row.guests = guests;
-        let new = heirs.iter().copied().filter(|heir| !row.seats.contains(heir) && !holds(*heir));
-        let new: Nodes = new.filter(|heir| !row.ghosts.contains(heir)).collect();
+        let new = heirs
+            .iter()
+            .copied()
+            .filter(|target_replica| !row.seats.contains(target_replica) && !holds(*target_replica));
+        let new: Nodes = new.filter(|target_replica| !row.ghosts.contains(target_replica)).collect();
         row.guests.extend(new);
-        let is_whole = |heir: &NodeId| {
-            counted.contains(heir) || self.said_of(partition, *heir) == Some(State::Whole) && !is_removed(heir)
+        let is_whole = |target_replica: &NodeId| {
+            counted.contains(target_replica)
+                || self.said_of(partition, *target_replica) == Some(State::Whole) && !is_removed(target_replica)
         };
         // A handover brings a guest what it has missed. There is none before a free seat is taken, or one of a node of version 1.
         let may_count_unseen = counted.len() < row.seats.len() || self.is_mixed;
-        let succeeds = |guest: &NodeId| may_count_unseen || heirs.contains(guest) && is_whole(guest);
+        let succeeds = |holder: &NodeId| may_count_unseen || heirs.contains(holder) && is_whole(holder);
         let (successors, others): (Nodes, Nodes) = row.guests.iter().copied().partition(succeeds);
         row.successors = u16::try_from(successors.len()).expect("a cluster has few nodes");
         row.guests = successors.into_iter().chain(others).collect();
         let are_enough = heirs.len() >= self.wanted || (!heirs.is_empty() && mutated(Mutation::ReleasedToFewer));
         let are_heirs_whole = !self.is_mixed && !heirs.is_empty() && heirs.iter().all(is_whole);
         let can_take_over = are_heirs_whole && are_enough;
-        row.standing = Standing {
+        row.standing = PartitionState {
             mark: self.mark(partition, &row, whole),
             whole,
             is_part: self.own_state(partition) == State::Part,
@@ -82,7 +87,7 @@ impl Holdings {
         row
     }
 
-    /// Tells of a partition whether [`Holdings::row`] would find in `earlier` all that it finds here.
+    /// Tells of a partition whether [`ReplicaStates::row`] would find in `earlier` all that it finds here.
     pub(crate) fn has_rows_of<'a>(&'a self, earlier: &'a Self) -> impl Fn(PartitionId) -> bool {
         // Every field is named, so that a new one is not overlooked.
         let Self { own, wanted, heirs, copies, ring, members, said, partitions, unknown, is_mixed, awaits_others: _ } =
@@ -111,7 +116,7 @@ impl Holdings {
             let holder = holders.iter().find(|holder| holder.node == node && holder.state == State::Whole);
             holder.map_or(0, |holder| holder.since.raw())
         };
-        self.heirs(partition).iter().for_each(|heir| hasher.write_u64(heir.raw()));
+        self.heirs(partition).iter().for_each(|target_replica| hasher.write_u64(target_replica.raw()));
         let mut seats = row.seats.clone();
         seats.sort_unstable();
         for node in &seats {

@@ -1,6 +1,6 @@
 use annulus_object::{Clock, HybridClock};
 
-use super::{Clocks, Finding, Holdings, Row, SAYS_SINCE_VERSION, State, UncheckedHoldings};
+use super::{Clocks, Finding, ReplicaStates, Row, SAYS_SINCE_VERSION, State, UncheckedHoldings};
 use crate::base::ids::NodeId;
 use crate::control_plane::membership::{Announced, Endpoint, Membership, Role};
 use crate::placement::ring::Ring;
@@ -15,12 +15,12 @@ fn node(index: usize) -> NodeId {
 struct Nodes {
     map: Membership,
     clock: HybridClock,
-    holdings: Vec<Holdings>,
+    holdings: Vec<ReplicaStates>,
 }
 
 impl Nodes {
     fn new(count: usize) -> Self {
-        let holdings = (0..count).map(|index| Holdings::new(node(index), PARTITIONS, 3)).collect();
+        let holdings = (0..count).map(|index| ReplicaStates::new(node(index), PARTITIONS, 3)).collect();
         Self { map: Membership::default(), clock: HybridClock::new(Clock::ZERO), holdings }
     }
 
@@ -87,7 +87,7 @@ impl Nodes {
         self.holdings[index].on_finding((partition, mark), finding, 7, &mut clocks)
     }
 
-    fn become_whole(&mut self) {
+    fn become_complete(&mut self) {
         for index in 0..self.holdings.len() {
             for partition in 0..PARTITIONS {
                 self.find(index, partition, Finding::Whole);
@@ -101,7 +101,7 @@ impl Nodes {
         let mut nodes = Self::new(4);
         (0..3).for_each(|index| nodes.give(index, Role::Active));
         nodes.settle();
-        nodes.become_whole();
+        nodes.become_complete();
         nodes.give(3, Role::Active);
         nodes.settle();
         let partition = (0..PARTITIONS).find(|partition| nodes.holdings[0].heirs(*partition).contains(&node(3)));
@@ -126,7 +126,7 @@ fn a_new_heir_waits_until_an_old_holder_has_handed_over() {
     assert_eq!(nodes.holdings[3].row(partition).standing.lost_by, 1, "it may have stood in for the others");
     assert!(!nodes.find(leaver, partition, Finding::Released), "its heirs are not whole");
     assert_eq!(nodes.holdings[0].row(partition).successors, 0, "its filling brings what is written");
-    nodes.become_whole();
+    nodes.become_complete();
     let row = nodes.holdings[0].row(partition);
     assert_eq!(row.guests[..usize::from(row.successors)], [node(3)]);
     assert!(!nodes.holdings[0].row(partition).seats.contains(&node(3)), "whole, and behind the others");
@@ -144,7 +144,7 @@ fn a_new_heir_waits_until_an_old_holder_has_handed_over() {
 /// A holder was removed: what is known then, who it was, and a partition of which node 3 takes its seat.
 fn after_a_removal() -> (Nodes, usize, u16) {
     let (mut nodes, partition) = Nodes::joined();
-    nodes.become_whole();
+    nodes.become_complete();
     let leaver = nodes.leaver(partition);
     let clock = nodes.stamp();
     nodes.map.intend_removal(node(leaver), clock, node(leaver)).unwrap();
@@ -169,10 +169,10 @@ fn who_takes_the_seat_of_a_removed_node_is_compared_again() {
 #[test]
 fn who_moves_up_behind_an_heir_that_lost_its_disk_is_compared_again() {
     let (mut nodes, _) = Nodes::joined();
-    nodes.holdings.push(Holdings::new(node(4), PARTITIONS, 3));
+    nodes.holdings.push(ReplicaStates::new(node(4), PARTITIONS, 3));
     nodes.give(4, Role::Active);
     nodes.settle();
-    nodes.become_whole();
+    nodes.become_complete();
     let has_both = |partition: &u16| (3..5).all(|index| nodes.holdings[0].heirs(*partition).contains(&node(index)));
     let partition = (0..PARTITIONS).find(has_both).unwrap();
     let leaver = nodes.leaver(partition);
@@ -197,7 +197,7 @@ fn a_node_whose_clock_is_behind_its_removal_begins_anew_once() {
 /// A node that is whole, has no seat yet, and shall own nothing any more.
 fn spare_that_leaves() -> State {
     let (mut nodes, partition) = Nodes::joined();
-    nodes.become_whole();
+    nodes.become_complete();
     assert_eq!(nodes.holdings[3].own_state(partition), State::Whole);
     nodes.give(3, Role::Leaving);
     nodes.settle();
@@ -214,7 +214,7 @@ fn leaver_of_three() -> Row {
     let mut nodes = Nodes::new(3);
     (0..3).for_each(|index| nodes.give(index, Role::Active));
     nodes.settle();
-    nodes.become_whole();
+    nodes.become_complete();
     nodes.give(2, Role::Leaving);
     nodes.settle();
     nodes.holdings[2].row(5)
@@ -229,7 +229,7 @@ fn the_last_copies_stay_while_there_are_too_few_members() {
 #[test]
 fn a_member_that_announces_what_it_has_not_told_may_have_anything() {
     let (mut nodes, partition) = Nodes::joined();
-    nodes.holdings.push(Holdings::new(node(4), PARTITIONS, 3));
+    nodes.holdings.push(ReplicaStates::new(node(4), PARTITIONS, 3));
     nodes.give(4, Role::Active);
     nodes.announce(4, SAYS_SINCE_VERSION);
     [0, 4].into_iter().for_each(|index| nodes.hear(index));
@@ -246,13 +246,13 @@ fn what_is_stored_is_what_is_known() {
     for (index, holdings) in nodes.holdings.iter().enumerate() {
         let mut bytes = Vec::new();
         holdings.encode(&mut bytes);
-        let mut read = Holdings::decode(node(index), PARTITIONS, 3, &bytes).unwrap();
+        let mut read = ReplicaStates::decode(node(index), PARTITIONS, 3, &bytes).unwrap();
         let mut clock = HybridClock::new(read.newest());
         let mut clocks = Clocks { clock: &mut clock, unix_ms: 1_000 };
         assert!(!read.resume(&nodes.map, &Ring::of(&nodes.map, PARTITIONS, 3), &mut clocks), "nothing has changed");
         assert!((0..PARTITIONS).all(|partition| read.row(partition) == holdings.row(partition)));
         for cut in 0..bytes.len() {
-            assert!(Holdings::decode(node(index), PARTITIONS, 3, &bytes[..cut]).is_err());
+            assert!(ReplicaStates::decode(node(index), PARTITIONS, 3, &bytes[..cut]).is_err());
         }
     }
 }
@@ -342,8 +342,8 @@ fn whole_before_and_after_hearing() -> (bool, bool) {
     let mut nodes = Nodes::new(2);
     nodes.give(1, Role::Active);
     nodes.settle();
-    nodes.become_whole();
-    nodes.holdings[0] = Holdings::new(node(0), PARTITIONS, 3);
+    nodes.become_complete();
+    nodes.holdings[0] = ReplicaStates::new(node(0), PARTITIONS, 3);
     nodes.give(0, Role::Active);
     nodes.hear(0);
     assert_eq!(nodes.holdings[0].own_state(5), State::Part);
@@ -362,7 +362,7 @@ fn who_has_lost_something_says_so_to_all() {
     let mut nodes = Nodes::new(3);
     (0..3).for_each(|index| nodes.give(index, Role::Active));
     nodes.settle();
-    nodes.become_whole();
+    nodes.become_complete();
     assert_eq!(nodes.holdings[1].row(3).standing.whole, 0b111);
     let mut clocks = Clocks { clock: &mut nodes.clock, unix_ms: 1_000 };
     nodes.holdings[2].on_loss(&mut clocks);
@@ -424,7 +424,7 @@ mod mutations {
     #[test]
     fn heirs_have_seats_before_holders() {
         let (mut nodes, partition) = Nodes::joined();
-        nodes.become_whole();
+        nodes.become_complete();
         let _on = switch(Some(Mutation::HeirsCountFirst));
         assert!(nodes.holdings[0].row(partition).seats.contains(&node(3)), "the leaver has not handed over");
     }

@@ -5,7 +5,7 @@ use annulus_cluster::control_plane::membership::{Announced, Membership, Role, We
 use annulus_cluster::control_plane::node::{ControlNode, Heard, MapChange, NodeEffects, NodeEvent, Refusal};
 use annulus_cluster::data_plane::event::Now;
 use annulus_cluster::placement::ring::Ring;
-use annulus_cluster::rebalance::replica_states::{Clocks, Holdings};
+use annulus_cluster::rebalance::replica_states::{Clocks, ReplicaStates};
 use annulus_object::{Clock, HybridClock};
 
 use super::world::{World, setup};
@@ -253,7 +253,7 @@ fn who_returns_with_a_clock_that_is_behind_is_heard_at_once() {
     map.set_role(own, clock(0), own, Role::Active).unwrap();
     let ring = Ring::of(&map, partitions, 3);
     let mut setup = setup(own, 1, 1, 5);
-    setup.holdings = Holdings::new(own, partitions, 3);
+    setup.holdings = ReplicaStates::new(own, partitions, 3);
     setup.holdings.found(&ring, &mut Clocks { clock: &mut HybridClock::new(clock(0)), unix_ms: 0 });
     // An hour later by the clocks of the others.
     map.intend_removal(own, clock(3600), own).unwrap();
@@ -273,7 +273,7 @@ fn whoever_was_told_of_itself_is_not_alone() {
     let mut map = Membership::default();
     map.set_role(own, at(0), own, Role::Active).unwrap();
     let clock = &mut HybridClock::new(at(1));
-    let mut lacking = |is_told: bool, map: &Membership, holdings: &mut Holdings| {
+    let mut lacking = |is_told: bool, map: &Membership, holdings: &mut ReplicaStates| {
         if is_told {
             holdings.expect_others();
         }
@@ -282,7 +282,7 @@ fn whoever_was_told_of_itself_is_not_alone() {
         holdings.on_ring(&Ring::of(map, partitions, 3), clocks);
         holdings.summary().pending
     };
-    let new = || Holdings::new(own, partitions, 3);
+    let new = || ReplicaStates::new(own, partitions, 3);
     assert_eq!(lacking(false, &map, &mut new()), 0, "nobody else could have anything");
     #[cfg(feature = "mutations")]
     {

@@ -12,7 +12,9 @@ use annulus_cluster::base::limits::ControlLimits;
 use annulus_cluster::base::random::Random;
 use annulus_cluster::control_plane::datagram::Secrets;
 use annulus_cluster::control_plane::failure_detector::Identity;
-use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings, Membership, UnverifiedMembership};
+use annulus_cluster::control_plane::membership::{
+    Announced, Endpoint, Membership, ReplicaSummary, UnverifiedMembership,
+};
 use annulus_cluster::control_plane::node::{ControlNode, MapChange, NodeEffect, NodeEffects, NodeEvent, NodeSetup};
 use annulus_cluster::data_plane::event::Now;
 use annulus_cluster::placement::ring::Ring;
@@ -38,13 +40,13 @@ pub fn announced(node: NodeId, incarnation: u16) -> Announced {
         incarnation,
         version: 1,
         founding: 0,
-        holdings: Holdings::default(),
+        holdings: ReplicaSummary::default(),
     }
 }
 
 pub fn setup(node: NodeId, generation: u32, incarnation: u16, seed: u64) -> NodeSetup {
     NodeSetup {
-        holdings: annulus_cluster::rebalance::replica_states::Holdings::new(node, 0, 3),
+        holdings: annulus_cluster::rebalance::replica_states::ReplicaStates::new(node, 0, 3),
         identity: Identity::new(node, generation, address(node)),
         announced: announced(node, incarnation),
         secrets: Secrets::new(&[[7; 16]]),
@@ -170,7 +172,7 @@ impl World {
             setup.limits.replace_after_us = data.replace_after_us;
             if node.raw() < data.old_from {
                 setup.announced.version = 2;
-                setup.holdings = annulus_cluster::rebalance::replica_states::Holdings::new(node, PARTITIONS, 3);
+                setup.holdings = annulus_cluster::rebalance::replica_states::ReplicaStates::new(node, PARTITIONS, 3);
             }
         }
         let announced = setup.announced.clone();

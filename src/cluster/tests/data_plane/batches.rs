@@ -211,7 +211,7 @@ fn what_batches_leave_out_comes_by_the_walk() {
 }
 
 /// The disk is slow to take the last batch, and then does not take it: whether the node says to have everything, and has it not.
-fn is_whole_too_soon() -> bool {
+fn is_complete_too_soon() -> bool {
     let mut world = one_is_empty();
     for _ in 0..100 {
         world.tick(5);
@@ -231,7 +231,7 @@ fn is_whole_too_soon() -> bool {
 
 #[test]
 fn nothing_counts_before_it_is_on_the_disk() {
-    assert!(!is_whole_too_soon());
+    assert!(!is_complete_too_soon());
 }
 
 #[cfg(feature = "mutations")]
@@ -249,6 +249,6 @@ mod mutations {
     #[test]
     fn a_batch_counts_before_it_is_taken() {
         let _on = switch(Some(Mutation::BatchCountsBeforeTaken));
-        assert!(is_whole_too_soon());
+        assert!(is_complete_too_soon());
     }
 }

@@ -107,7 +107,7 @@ fn a_key_is_claimed_for_a_delete_while_all_disks_are_full() {
         for node in &mut world.nodes {
             (node.ring.knows_conflicts, node.store.takes_writes, node.store.has_reserve) = (true, false, has_reserve);
         }
-        let (delete, other) = (world.claim_to_delete(through, b"k"), world.claim(through, b"n"));
+        let (delete, other) = (world.prepare_to_delete(through, b"k"), world.claim(through, b"n"));
         world.wait(1_100);
         assert_eq!(matches!(world.told[&delete], ClientReply::Found { .. }), has_reserve, "through node {through}");
         assert!(matches!(world.told[&other], ClientReply::Failed(_)), "only deletes use the reserve");

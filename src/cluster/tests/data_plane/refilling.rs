@@ -271,8 +271,8 @@ fn what_is_found_where_nothing_should_be_is_told() {
 fn until_the_node_has_decided() -> Vec<String> {
     let mut world = World::with_limits(2, limits());
     keep(&mut world, 0, b"k", &single(10, 1, Some(b"v")));
-    let heir = world.nodes[0].ring.owners[1];
-    world.nodes.iter_mut().for_each(|node| node.ring.heirs = vec![heir]);
+    let target_replica = world.nodes[0].ring.owners[1];
+    world.nodes.iter_mut().for_each(|node| node.ring.heirs = vec![target_replica]);
     world.follow_all();
     world.story = Some(Vec::new());
     world.wait(2_000);
@@ -289,9 +289,9 @@ fn nothing_is_deleted_before_the_node_has_stored_that_it_has_none() {
 #[test]
 fn few_partitions_are_closed_while_the_node_does_not_decide() {
     let mut world = World::with_limits(2, limits());
-    let heir = world.nodes[0].ring.owners[1];
+    let target_replica = world.nodes[0].ring.owners[1];
     for node in &mut world.nodes {
-        (node.ring.heirs, node.store.last_partition) = (vec![heir], PARTITION + 99);
+        (node.ring.heirs, node.store.last_partition) = (vec![target_replica], PARTITION + 99);
     }
     world.follow_all();
     world.wait(5_000);
@@ -301,8 +301,8 @@ fn few_partitions_are_closed_while_the_node_does_not_decide() {
 #[test]
 fn a_holder_waits_for_the_one_that_goes_before_it_but_not_for_ever() {
     let mut world = World::with_limits(3, limits());
-    let heir = world.nodes[0].ring.owners[2];
-    world.nodes.iter_mut().for_each(|node| node.ring.heirs = vec![heir]);
+    let target_replica = world.nodes[0].ring.owners[2];
+    world.nodes.iter_mut().for_each(|node| node.ring.heirs = vec![target_replica]);
     world.follow_all();
     // Here the first one stays a holder, whatever it reports.
     world.wait(2_000);
@@ -315,9 +315,9 @@ fn a_holder_waits_for_the_one_that_goes_before_it_but_not_for_ever() {
 fn a_partition_is_handed_over_as_soon_as_its_heirs_are_whole() {
     let mut world = World::with_limits(2, limits());
     (0..2).for_each(|index| keep(&mut world, index, b"k", &single(10, 1, Some(b"v"))));
-    let heir = world.nodes[0].ring.owners[1];
-    world.nodes.iter_mut().for_each(|node| node.ring.heirs = vec![heir]);
-    world.nodes[0].ring.lacking.insert(heir);
+    let target_replica = world.nodes[0].ring.owners[1];
+    world.nodes.iter_mut().for_each(|node| node.ring.heirs = vec![target_replica]);
+    world.nodes[0].ring.lacking.insert(target_replica);
     world.follow_all();
     // The pause between two looks has grown to ten seconds.
     world.wait_in_steps(25_000, 100);
@@ -329,18 +329,18 @@ fn a_partition_is_handed_over_as_soon_as_its_heirs_are_whole() {
 }
 
 /// A writes with PW 2 while C is down. B goes by other routes, by which it has a seat after so many milliseconds.
-fn strict_write_among_other_routes(seated_ms: u64) -> ClientReply {
+fn strict_write_among_other_routes(serving_since_ms: u64) -> ClientReply {
     let mut world = World::new(3);
     world.quorum.pw = 2;
     world.set_up(2, false);
     let ring = &mut world.nodes[1].ring;
     (ring.fingerprint, ring.guests) = (2, vec![ring.owners.remove(1)]);
     let client = world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
-    world.wait(seated_ms);
-    assert!(seated_ms >= 1_000 || !world.told.contains_key(&client), "B has no seat");
+    world.wait(serving_since_ms);
+    assert!(serving_since_ms >= 1_000 || !world.told.contains_key(&client), "B has no seat");
     let ring = &mut world.nodes[1].ring;
     ring.owners.append(&mut ring.guests);
-    world.wait(seated_ms.min(150));
+    world.wait(serving_since_ms.min(150));
     world.settle();
     world.told[&client].clone()
 }
@@ -348,8 +348,11 @@ fn strict_write_among_other_routes(seated_ms: u64) -> ClientReply {
 #[test]
 fn an_owner_counts_for_a_strict_write_once_it_knows_of_its_seat() {
     assert_eq!(strict_write_among_other_routes(1_100), ClientReply::Failed(Failure::InDoubt));
-    for seated_ms in [0, 300] {
-        assert!(matches!(strict_write_among_other_routes(seated_ms), ClientReply::Written { .. }), "{seated_ms}");
+    for serving_since_ms in [0, 300] {
+        assert!(
+            matches!(strict_write_among_other_routes(serving_since_ms), ClientReply::Written { .. }),
+            "{serving_since_ms}"
+        );
     }
 }
 

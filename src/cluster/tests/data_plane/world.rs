@@ -300,8 +300,8 @@ impl World {
         self.read(index, key_bytes, None, Event::Claim)
     }
 
-    pub fn claim_to_delete(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
-        self.read(index, key_bytes, None, Event::ClaimToDelete)
+    pub fn prepare_to_delete(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
+        self.read(index, key_bytes, None, Event::PrepareToDelete)
     }
 
     fn read<'a>(

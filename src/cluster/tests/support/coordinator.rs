@@ -33,7 +33,7 @@ impl Routes for Ring {
     fn is_up(&self, _: NodeId) -> bool {
         true
     }
-    fn core_for_bundles(&self, _: NodeId, _: PartitionId) -> Option<u16> {
+    fn core_for_digests(&self, _: NodeId, _: PartitionId) -> Option<u16> {
         Some(0)
     }
     fn fingerprint(&self) -> Fingerprint {

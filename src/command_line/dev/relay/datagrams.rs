@@ -24,8 +24,8 @@ pub(super) fn forward(shared: &Shared, to: usize) {
     while !shared.is_stopped() {
         send_due(shared, to, &mut waiting);
         let next = waiting.first_key_value().map(|((due, _), _)| due.saturating_duration_since(Instant::now()));
-        let patience = next.unwrap_or(LOOK).clamp(Duration::from_millis(1), LOOK);
-        if socket.set_read_timeout(Some(patience)).is_err() {
+        let timeout = next.unwrap_or(LOOK).clamp(Duration::from_millis(1), LOOK);
+        if socket.set_read_timeout(Some(timeout)).is_err() {
             return;
         }
         let Ok((count, source)) = socket.recv_from(&mut bytes) else { continue };

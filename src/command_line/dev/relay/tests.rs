@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::time::Instant;
 
 const SOON: Duration = Duration::from_millis(150);
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An address of the block that no other test of this process uses.
 fn address() -> IpAddr {
@@ -52,15 +52,15 @@ impl Pair {
         let dialled = TcpStream::from(bound);
         let (accepted, _) = self.listeners[1].accept().unwrap();
         for stream in [&dialled, &accepted] {
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         }
         (dialled, accepted)
     }
 }
 
 /// Whether a word arrives, and when it does not at once: whether it does not within a short time.
-fn arrives(stream: &mut TcpStream, word: &[u8], patience: Duration) -> bool {
-    stream.set_read_timeout(Some(patience)).unwrap();
+fn arrives(stream: &mut TcpStream, word: &[u8], timeout: Duration) -> bool {
+    stream.set_read_timeout(Some(timeout)).unwrap();
     let mut bytes = vec![0; word.len()];
     stream.read_exact(&mut bytes).is_ok_and(|()| bytes == word)
 }
@@ -70,21 +70,21 @@ fn streams_are_cut_one_way_and_lose_nothing() {
     let pair = pair();
     let (mut dialled, mut accepted) = pair.dial();
     dialled.write_all(b"one").unwrap();
-    assert!(arrives(&mut accepted, b"one", PATIENCE));
+    assert!(arrives(&mut accepted, b"one", TIMEOUT));
     pair.relay.cut_link(0, 1, true);
     std::thread::sleep(LOOK * 2);
     dialled.write_all(b"two").unwrap();
     accepted.write_all(b"back").unwrap();
-    assert!(arrives(&mut dialled, b"back", PATIENCE), "the other way is whole");
+    assert!(arrives(&mut dialled, b"back", TIMEOUT), "the other way is whole");
     assert!(!arrives(&mut accepted, b"two", SOON));
     pair.relay.cut_link(0, 1, false);
-    assert!(arrives(&mut accepted, b"two", PATIENCE), "what was held arrives");
+    assert!(arrives(&mut accepted, b"two", TIMEOUT), "what was held arrives");
     pair.relay.cut_node(1, true, false);
     std::thread::sleep(LOOK * 2);
     accepted.write_all(b"late").unwrap();
     assert!(!arrives(&mut dialled, b"late", SOON), "out of node 1 nothing comes");
     pair.relay.heal_node(1);
-    assert!(arrives(&mut dialled, b"late", PATIENCE));
+    assert!(arrives(&mut dialled, b"late", TIMEOUT));
     drop(accepted);
     assert_eq!(dialled.read(&mut [0; 8]).unwrap(), 0, "the end is passed on");
 }
@@ -103,7 +103,7 @@ fn a_connection_over_a_cut_link_waits_until_it_is_mended() {
         std::thread::sleep(SOON);
         assert!(established.try_recv().is_err(), "nobody is reached over a link that is cut");
         relay.heal_node(0);
-        established.recv_timeout(PATIENCE).expect("over a link that was mended the other end is reached");
+        established.recv_timeout(TIMEOUT).expect("over a link that was mended the other end is reached");
     });
 }
 
@@ -114,11 +114,11 @@ fn slow_links_are_late() {
     pair.relay.slow_node(1, Duration::from_millis(100));
     let began = Instant::now();
     dialled.write_all(b"word").unwrap();
-    assert!(arrives(&mut accepted, b"word", PATIENCE));
+    assert!(arrives(&mut accepted, b"word", TIMEOUT));
     assert!(began.elapsed() >= Duration::from_millis(100));
     let began = Instant::now();
     pair.sockets[0].send_to(b"word", pair.nodes[1].front).unwrap();
-    pair.sockets[1].set_read_timeout(Some(PATIENCE)).unwrap();
+    pair.sockets[1].set_read_timeout(Some(TIMEOUT)).unwrap();
     pair.sockets[1].recv_from(&mut [0; 8]).unwrap();
     assert!(began.elapsed() >= Duration::from_millis(100));
 }
@@ -129,11 +129,11 @@ fn datagrams_come_from_who_sent_them_and_are_dropped_one_way() {
     let [first, second] = &pair.sockets[..] else { panic!("two nodes") };
     let mut bytes = [0; 16];
     first.send_to(b"hello", pair.nodes[1].front).unwrap();
-    second.set_read_timeout(Some(PATIENCE)).unwrap();
+    second.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (count, source) = second.recv_from(&mut bytes).unwrap();
     assert_eq!((&bytes[..count], source), (&b"hello"[..], pair.nodes[0].front));
     second.send_to(b"answer", source).unwrap();
-    first.set_read_timeout(Some(PATIENCE)).unwrap();
+    first.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (count, source) = first.recv_from(&mut bytes).unwrap();
     assert_eq!((&bytes[..count], source), (&b"answer"[..], pair.nodes[1].front));
     pair.relay.cut_link(0, 1, true);
@@ -145,7 +145,7 @@ fn datagrams_come_from_who_sent_them_and_are_dropped_one_way() {
     assert_eq!(&bytes[..count], b"passes");
     pair.relay.cut_link(0, 1, false);
     first.send_to(b"again", pair.nodes[1].front).unwrap();
-    second.set_read_timeout(Some(PATIENCE)).unwrap();
+    second.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (count, _) = second.recv_from(&mut bytes).unwrap();
     assert_eq!(&bytes[..count], b"again", "what was dropped does not come back");
 }

@@ -21,7 +21,7 @@ const SECRET_FILE: &str = "secret";
 const HTTP_OFFSET: u16 = 2000;
 
 /// Ends the nodes that an earlier `annulus dev`, killed, left behind. Refuses a directory with another number of nodes.
-pub(super) fn take_over(directory: &Path, nodes: usize, patience: Duration) -> Result<(), DevError> {
+pub(super) fn take_over(directory: &Path, nodes: usize, timeout: Duration) -> Result<(), DevError> {
     let present = (0..usize::from(super::super::plan::NODES_MAX))
         .filter(|number| directory.join(format!("node-{number}")).is_dir())
         .count();
@@ -36,13 +36,13 @@ pub(super) fn take_over(directory: &Path, nodes: usize, patience: Duration) -> R
     let Ok(Some(state)) = State::read(directory) else { return Ok(()) };
     for mark in state.nodes.iter().filter_map(|node| node.process).filter(ProcessMark::is_alive) {
         super::say(&format!("ending process {}, left by an earlier `annulus dev`", mark.id));
-        end(mark, patience).map_err(|error| DevError::Failed(format!("process {}: {error}", mark.id)))?;
+        end(mark, timeout).map_err(|error| DevError::Failed(format!("process {}: {error}", mark.id)))?;
     }
     Ok(())
 }
 
-fn end(mark: ProcessMark, patience: Duration) -> io::Result<()> {
-    for (signal, patience) in [(Signal::CONT, Duration::ZERO), (Signal::TERM, patience), (Signal::KILL, patience)] {
+fn end(mark: ProcessMark, timeout: Duration) -> io::Result<()> {
+    for (signal, timeout) in [(Signal::CONT, Duration::ZERO), (Signal::TERM, timeout), (Signal::KILL, timeout)] {
         if !mark.is_alive() {
             return Ok(());
         }
@@ -51,7 +51,7 @@ fn end(mark: ProcessMark, patience: Duration) -> io::Result<()> {
             Err(error) if error != rustix::io::Errno::SRCH => return Err(error.into()),
             _ => {}
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         while mark.is_alive() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -109,7 +109,7 @@ mod tests {
     use crate::command_line::dev::plan::nodes;
     use crate::command_line::dev::state::NodeState;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[test]
     fn only_what_is_still_the_same_process_is_ended() {
@@ -123,10 +123,10 @@ mod tests {
             state.write(directory.path()).unwrap();
         };
         leave(ProcessMark { began: mark.began + 1, ..mark });
-        take_over(directory.path(), 1, PATIENCE).unwrap();
+        take_over(directory.path(), 1, TIMEOUT).unwrap();
         assert!(mark.is_alive(), "another process has the id");
         leave(mark);
-        take_over(directory.path(), 1, PATIENCE).unwrap();
+        take_over(directory.path(), 1, TIMEOUT).unwrap();
         assert!(!mark.is_alive());
         child.wait().unwrap();
     }
@@ -134,12 +134,12 @@ mod tests {
     #[test]
     fn a_directory_keeps_its_number_of_nodes() {
         let directory = tempfile::tempdir().unwrap();
-        take_over(directory.path(), 3, PATIENCE).unwrap();
+        take_over(directory.path(), 3, TIMEOUT).unwrap();
         for number in 0..3 {
             fs::create_dir(directory.path().join(format!("node-{number}"))).unwrap();
         }
-        take_over(directory.path(), 3, PATIENCE).unwrap();
-        let error = take_over(directory.path(), 5, PATIENCE).unwrap_err().to_string();
+        take_over(directory.path(), 3, TIMEOUT).unwrap();
+        let error = take_over(directory.path(), 5, TIMEOUT).unwrap_err().to_string();
         assert!(error.contains("a cluster of 3 nodes"), "{error}");
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings, Role, Weight, Zone};
+use annulus_cluster::control_plane::membership::{Announced, Endpoint, ReplicaSummary, Role, Weight, Zone};
 use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::placement::Member;
 use annulus_cluster::placement::ring::Ring;
@@ -29,7 +29,7 @@ pub(crate) fn member(number: u8, cores: u16, role: Role, is_up: bool) -> MemberV
             incarnation: 1,
             version: 1,
             founding: 0,
-            holdings: Holdings::default(),
+            holdings: ReplicaSummary::default(),
         }),
         address: Some(format!("{host}:17379").parse().expect("an address")),
         is_up,

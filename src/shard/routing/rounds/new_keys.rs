@@ -32,11 +32,11 @@ const HALF_DONE: &[u8] =
 pub(super) struct NewKeys {
     /// Stored names with their values, by name.
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
-    step: Step,
+    step: NewKeysStep,
 }
 
 /// The round that runs.
-enum Step {
+enum NewKeysStep {
     Looks,
     /// The key with this number.
     Sets(usize),
@@ -77,7 +77,7 @@ impl<D: Disk> Dispatch<'_, D> {
         // SETNX looks at the first key by itself.
         let looks: Vec<Unit> = pairs.keys().skip(1).map(|name| unit(b"exists", name, &[])).collect();
         self.begin_rounds(
-            Job::NewKeys(NewKeys { pairs: pairs.into_iter().collect(), step: Step::Looks }),
+            Job::NewKeys(NewKeys { pairs: pairs.into_iter().collect(), step: NewKeysStep::Looks }),
             &looks,
             true,
         );
@@ -89,34 +89,37 @@ impl NewKeys {
     pub(super) fn next(&mut self, replies: &[ReplyBytes]) -> Next {
         let mut said = replies.iter().map(|reply| only(reply));
         match &self.step {
-            Step::Looks => match said.find(|reply| *reply != NO) {
+            NewKeysStep::Looks => match said.find(|reply| *reply != NO) {
                 None => self.set(0),
                 Some(YES) => Next::reply(NO),
                 Some(error) => Next::reply(error),
             },
-            &Step::Sets(number) => match said.next().expect("one key is set at a time") {
+            &NewKeysStep::Sets(number) => match said.next().expect("one key is set at a time") {
                 YES => self.set(number + 1),
                 refusal => {
-                    self.step = Step::Reads(ReplyBytes::from_slice(refusal));
+                    self.step = NewKeysStep::Reads(ReplyBytes::from_slice(refusal));
                     let mut reads: Vec<Unit> =
                         self.pairs[..number].iter().map(|(name, _)| unit(b"get", name, &[])).collect();
                     reads.iter_mut().for_each(Unit::tell_version);
                     Next::Round(reads)
                 }
             },
-            Step::Reads(refusal) => {
+            NewKeysStep::Reads(refusal) => {
                 let deletes: Vec<Unit> =
                     self.pairs.iter().zip(replies).filter_map(|(pair, read)| take_back(pair, read)).collect();
                 let is_whole = deletes.len() == replies.len();
-                self.step = Step::Deletes(if is_whole { refusal.clone() } else { ReplyBytes::from_slice(HALF_DONE) });
+                self.step =
+                    NewKeysStep::Deletes(if is_whole { refusal.clone() } else { ReplyBytes::from_slice(HALF_DONE) });
                 Next::Round(deletes)
             }
-            Step::Deletes(refusal) => Next::reply(if said.all(|reply| reply == YES) { refusal } else { HALF_DONE }),
+            NewKeysStep::Deletes(refusal) => {
+                Next::reply(if said.all(|reply| reply == YES) { refusal } else { HALF_DONE })
+            }
         }
     }
 
     fn set(&mut self, number: usize) -> Next {
-        self.step = Step::Sets(number);
+        self.step = NewKeysStep::Sets(number);
         match self.pairs.get(number) {
             Some((name, value)) => Next::Round(vec![unit(b"setnx", name, &[value])]),
             None => Next::reply(YES),

@@ -11,7 +11,7 @@ use annulus::peers::core_inbox::CoreEvent;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Membership;
 use annulus_cluster::data_plane::event::Now;
-use annulus_cluster::rebalance::replica_states::Holdings;
+use annulus_cluster::rebalance::replica_states::ReplicaStates;
 
 use super::cores::Input;
 use super::{Event, World};
@@ -93,8 +93,14 @@ impl Host for SimulatedHost {
         Ok(())
     }
 
-    fn read_holdings(&mut self, own: NodeId, partitions: u16, copies: u8) -> Result<Option<Holdings>, HoldingsError> {
-        let decode = |bytes| Holdings::decode(own, partitions, copies, bytes).expect("stored replica states decode");
+    fn read_holdings(
+        &mut self,
+        own: NodeId,
+        partitions: u16,
+        copies: u8,
+    ) -> Result<Option<ReplicaStates>, HoldingsError> {
+        let decode =
+            |bytes| ReplicaStates::decode(own, partitions, copies, bytes).expect("stored replica states decode");
         Ok(self.files.holdings.as_deref().map(decode))
     }
 

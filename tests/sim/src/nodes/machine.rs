@@ -34,7 +34,7 @@ const BASE_PORT: u16 = 7379;
 /// More than any run fills.
 pub(super) const AMPLE_BYTES: u64 = 1 << 40;
 /// A restarted member waits this long for the others to answer before it serves.
-const HEARING_PATIENCE: Instant = 100 * MILLISECOND;
+const HEARING_TIMEOUT: Instant = 100 * MILLISECOND;
 /// The pause between two attempts of a node with an empty disk to reach a seed.
 const INTRODUCTION_RETRY: Instant = 100 * MILLISECOND;
 
@@ -419,9 +419,9 @@ impl World {
         let Some(process) = &mut machine.process else { return };
         match process.node.phase() {
             Phase::Loading => {
-                let patience = (machine.started + HEARING_PATIENCE).saturating_sub(self.now);
-                if patience > 0 && process.node.view.get().active().any(|member| !member.is_up) {
-                    return self.wake_control(index, patience);
+                let timeout = (machine.started + HEARING_TIMEOUT).saturating_sub(self.now);
+                if timeout > 0 && process.node.view.get().active().any(|member| !member.is_up) {
+                    return self.wake_control(index, timeout);
                 }
                 self.serve(index);
             }

@@ -15,7 +15,7 @@ use crate::faults::Kind;
 /// The time between two looks at a condition that a phase waits for.
 const POLL: Instant = 10 * MILLISECOND;
 /// The time within which each such condition must hold.
-const PATIENCE: Instant = 90 * SECOND;
+const TIMEOUT: Instant = 90 * SECOND;
 /// The other members have stored a later watermark of a node this long after its image was taken.
 pub(super) const WITNESSED: Instant = 2_200 * MILLISECOND;
 /// The final reads through a node are tried this often. A node avoids a peer for a while after that peer has recovered.
@@ -61,10 +61,10 @@ impl World {
         promise: Promise,
         obstacle: impl Fn(&Self) -> Option<String>,
     ) -> Result<(), Violation> {
-        let deadline = self.now + PATIENCE;
+        let deadline = self.now + TIMEOUT;
         while let Some(text) = obstacle(self) {
             if self.now >= deadline {
-                return Err(Violation::new(promise, None, format!("after {} s: {text}", PATIENCE / SECOND)));
+                return Err(Violation::new(promise, None, format!("after {} s: {text}", TIMEOUT / SECOND)));
             }
             self.run_until(self.now + POLL)?;
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use annulus::peers::Channel;
-use annulus_cluster::data_plane::message::{ForwardOutcome, ForwardPut, Header, Message, Telling, Unverified};
+use annulus_cluster::data_plane::message::{DigestReply, ForwardOutcome, ForwardPut, Header, Message, Unverified};
 use annulus_cluster::data_plane::store::{Versions, VersionsView};
 use annulus_cluster::placement::route::Routes;
 use annulus_net::peer_frame::FrameDecoder;
@@ -174,7 +174,7 @@ fn describe(message: &Message<'_>) -> Option<String> {
         }
         Message::BundleReply(tellings) => {
             let describe = |telling| match telling {
-                Telling::Versions { is_owner, versions, .. } => describe_versions(versions) + owner(is_owner),
+                DigestReply::Versions { is_owner, versions, .. } => describe_versions(versions) + owner(is_owner),
                 other => format!("{other:?}"),
             };
             format!("BundleReply {}", tellings.iter().map(describe).collect::<Vec<_>>().join("; "))

@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings};
+use annulus_cluster::control_plane::membership::{Announced, Endpoint, ReplicaSummary};
 
 const PORT: u16 = 17_379;
 
@@ -36,6 +36,6 @@ pub(super) fn announced(node: NodeId, incarnation: u32, version: u64) -> Announc
         incarnation: u16::try_from(incarnation).expect("few starts"),
         version: 1,
         founding: 0,
-        holdings: Holdings { active: 3, pending: 0, draining: 0, digest: version },
+        holdings: ReplicaSummary { active: 3, pending: 0, draining: 0, digest: version },
     }
 }

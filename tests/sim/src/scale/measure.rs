@@ -1,6 +1,6 @@
 //! One size of cluster: what happens to it, and what is measured of that.
 //!
-//! Invariant: every wait ends, at the latest after [`PATIENCE_US`]; one that ended so is no measurement but a failure.
+//! Invariant: every wait ends, at the latest after [`TIMEOUT_US`]; one that ended so is no measurement but a failure.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use super::world::{Sent, World};
 
 const SECOND: u64 = 1_000_000;
 /// Longer than this nothing may take.
-pub const PATIENCE_US: u64 = 600 * SECOND;
+pub const TIMEOUT_US: u64 = 600 * SECOND;
 /// How finely convergence is looked at.
 const LOOK_US: u64 = 10_000;
 /// Between two things that happen: gossip about the one is over.
@@ -101,7 +101,7 @@ impl Stage {
     fn until(&mut self, is_done: impl Fn(&World) -> bool) -> u64 {
         let begun_us = self.world.now_us;
         while !is_done(&self.world) {
-            if self.world.now_us - begun_us >= PATIENCE_US {
+            if self.world.now_us - begun_us >= TIMEOUT_US {
                 self.gave_up += 1;
                 break;
             }
@@ -155,7 +155,7 @@ impl Stage {
         let others = self.world.running().len();
         self.until(|world| world.noticed_us().len() >= others);
         let noticed = self.world.noticed_us();
-        let at = |index: usize| noticed.get(index).map_or(PATIENCE_US, |at_us| at_us - begun_us);
+        let at = |index: usize| noticed.get(index).map_or(TIMEOUT_US, |at_us| at_us - begun_us);
         let death = Death { first_us: at(0), median_us: at(others / 2), all_us: at(others - 1) };
         self.run(PAUSE_US);
         self.world.start(node);
@@ -218,4 +218,4 @@ fn average(sent: &[Sent]) -> Sent {
 }
 
 /// Gossip has to be over before the next thing happens.
-const _: () = assert!(PAUSE_US < PATIENCE_US);
+const _: () = assert!(PAUSE_US < TIMEOUT_US);

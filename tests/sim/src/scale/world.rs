@@ -17,7 +17,7 @@ use annulus_cluster::control_plane::failure_detector::Identity;
 use annulus_cluster::control_plane::membership::Membership;
 use annulus_cluster::control_plane::node::{ControlNode, MapChange, NodeEffect, NodeEffects, NodeEvent, NodeSetup};
 use annulus_cluster::data_plane::event::Now;
-use annulus_cluster::rebalance::replica_states::Holdings;
+use annulus_cluster::rebalance::replica_states::ReplicaStates;
 
 use super::Options;
 use super::announced::{address, announced, node_at};
@@ -185,7 +185,7 @@ impl World {
         let identity = Identity::new(node, place.generation, address(node));
         let announced = announced(node, place.generation, place.version);
         // Who holds what is not what is measured here.
-        let holdings = Holdings::new(identity.node(), 0, 3);
+        let holdings = ReplicaStates::new(identity.node(), 0, 3);
         let setup = NodeSetup { identity, announced, holdings, secrets, seed, limits };
         place.process = Some(ControlNode::new(setup, Membership::default()));
         let seeds: Vec<_> = (1..=SEEDS).map(|seed| address(NodeId::new(seed as u64))).collect();

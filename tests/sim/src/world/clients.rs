@@ -94,8 +94,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.requests.insert(id, (context, wanted.own_last));
         let arrives = self.now + 50 + self.turns.waiting(100);
         self.agenda.add(arrives, Happening::Request { op: id });
-        let patience = self.shape.deadline * 5 / 4 + answers::GRACE + 20 * MILLISECOND;
-        self.agenda.add(arrives + patience, Happening::Overdue { client, op: id });
+        let timeout = self.shape.deadline * 5 / 4 + answers::GRACE + 20 * MILLISECOND;
+        self.agenda.add(arrives + timeout, Happening::Overdue { client, op: id });
         id
     }
 

@@ -24,7 +24,7 @@ const HEARD_AFTER_MAX: Instant = 200 * MILLISECOND;
 /// When it is tried again to tell a node that is not reached.
 const AGAIN: Instant = 50 * MILLISECOND;
 /// So long a client waits.
-const PATIENCE: Instant = 10 * SECOND;
+const TIMEOUT: Instant = 10 * SECOND;
 /// No clock is followed that is so far ahead.
 const AHEAD_MS_MAX: u64 = 60_000;
 
@@ -115,7 +115,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             let said = |other| if other == node_id(node) { own } else { machine.flushes[place_of(other)] };
             let latest = Clock::from_unix_ms(machine.clock.read(self.now).unix_ms + AHEAD_MS_MAX, 0);
             let going = led.leading.go_on(&mut flush, latest, keepers.into_iter(), said);
-            let is_over = matches!(going, Going::Overtaken(_) | Going::Ahead(_)) || self.now > led.began + PATIENCE;
+            let is_over = matches!(going, Going::Overtaken(_) | Going::Ahead(_)) || self.now > led.began + TIMEOUT;
             machine.led = Some(led).filter(|_| !is_over);
         }
         if flush != machine.flushes[node] {

@@ -13,7 +13,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::flushall::Flush;
 use annulus_cluster::data_plane::event::{Event, Key};
 use annulus_cluster::data_plane::store::{Store, Versions};
-use annulus_cluster::rebalance::replica_states::Holdings;
+use annulus_cluster::rebalance::replica_states::ReplicaStates;
 use annulus_object::{Actor, Clock, HybridClock};
 
 use super::disasters::Ambush;
@@ -157,7 +157,7 @@ impl<D: Disk, P> Machine<D, P> {
             cores_wanted: shape.cores[node],
             known: Rc::new(Known {
                 ring: Rc::clone(ring),
-                holdings: Holdings::new(node_id(node), shape.partitions, shape.quorum.n),
+                holdings: ReplicaStates::new(node_id(node), shape.partitions, shape.quorum.n),
             }),
             said: HybridClock::new(Clock::ZERO),
             flushes: vec![Flush::default(); shape.nodes],

@@ -3,7 +3,7 @@
 //! Invariant: the same seed gives the same cluster.
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::{Announced, Endpoint, Holdings, Membership, Role, Weight, Zone};
+use annulus_cluster::control_plane::membership::{Announced, Endpoint, Membership, ReplicaSummary, Role, Weight, Zone};
 use annulus_cluster::placement::Member;
 use annulus_cluster::placement::ring::Ring;
 use annulus_object::Clock;
@@ -57,7 +57,7 @@ fn map_bytes(members: &[Member]) -> usize {
             incarnation: 1,
             version: 1,
             founding: 0,
-            holdings: Holdings::default(),
+            holdings: ReplicaSummary::default(),
         };
         let fits = "a cluster of this tool is small";
         map.announce(*node, clock, announced).expect(fits);

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use annulus_cluster::base::ids::{Fingerprint, NodeId, PartitionId};
-use annulus_cluster::placement::route::{Routes, Standing};
+use annulus_cluster::placement::route::{PartitionState, Routes};
 
 /// One node's view of the ring.
 #[derive(Debug, Clone)]
@@ -50,22 +50,23 @@ impl Routes for Ring {
         &self.guests[..self.successors]
     }
 
-    fn standing(&self, _: PartitionId) -> Standing {
+    fn standing(&self, _: PartitionId) -> PartitionState {
         let seats = self.owners.iter().enumerate();
         let whole = seats.fold(0, |whole, (seat, node)| whole | u32::from(!self.lacking.contains(node)) << seat);
-        let has_heirs = !self.heirs.is_empty() && self.heirs.iter().all(|heir| !self.lacking.contains(heir));
-        Standing {
+        let has_targets =
+            !self.heirs.is_empty() && self.heirs.iter().all(|target_replica| !self.lacking.contains(target_replica));
+        PartitionState {
             mark: self.fingerprint(),
             whole,
             is_part: self.is_part,
             is_handed_over: self.is_handed_over,
-            are_heirs_whole: has_heirs,
-            can_take_over: has_heirs,
-            ..Standing::default()
+            are_heirs_whole: has_targets,
+            can_take_over: has_targets,
+            ..PartitionState::default()
         }
     }
 
-    fn core_for_bundles(&self, _: NodeId, _: PartitionId) -> Option<u16> {
+    fn core_for_digests(&self, _: NodeId, _: PartitionId) -> Option<u16> {
         self.has_bundles.then_some(0)
     }
 

@@ -69,7 +69,7 @@ fn an_executor_that_is_pre_empted_before_it_ran_anything_goes_on() {
     };
     // SAFETY: the handler sleeps and adds to an atomic number; both are async-signal-safe.
     unsafe { signal_hook::low_level::register(STALL_SIGNAL, stall) }.expect("the signal can be caught");
-    let pulse = Pulse::start(1).expect("threads can be started");
+    let pulse = Watchdog::start(1).expect("threads can be started");
     let (gate, sleeper) = (Arc::new(pulse.gate(0)), &pulse.sleepers[0]);
     let of_executor = Arc::clone(&gate);
     let executor = std::thread::spawn(move || {
@@ -104,7 +104,7 @@ fn an_executor_that_is_pre_empted_before_it_ran_anything_goes_on() {
 
 #[test]
 fn a_closed_gate_lets_the_thread_sleep_and_ends_with_the_pulse() {
-    let pulse = Pulse::start(2).expect("threads can be started");
+    let pulse = Watchdog::start(2).expect("threads can be started");
     let gates = [pulse.gate(0), pulse.gate(1)];
     gates.iter().for_each(Gate::close);
     assert!(pulse.sleepers.iter().all(|sleeper| !sleeper.may_sleep.load(Ordering::Acquire)));

@@ -9,7 +9,7 @@ use super::Standing;
 use crate::limits::LinkLimits;
 
 #[derive(Debug)]
-pub(super) struct Pulse {
+pub(super) struct Heartbeat {
     heard_us: u64,
     /// Since when the other end owes us something.
     awaited_since_us: Option<u64>,
@@ -22,7 +22,7 @@ pub(super) struct Pulse {
     sending_since_us: u64,
 }
 
-impl Pulse {
+impl Heartbeat {
     pub(super) fn new(now_us: u64) -> Self {
         Self {
             heard_us: now_us,

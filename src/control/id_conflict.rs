@@ -14,23 +14,23 @@ use annulus_cluster::control_plane::failure_detector::Twin;
 const DEATHS_MAX: usize = 4;
 const DEATHS_US: u64 = 8_000_000;
 /// So many announcements of this node by somebody else within so long are too many.
-const CLAIMS_MAX: usize = 2;
-const CLAIMS_US: u64 = 600_000_000;
+const ANNOUNCEMENTS_MAX: usize = 2;
+const ANNOUNCEMENTS_US: u64 = 600_000_000;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Contest {
+pub(super) struct IdConflict {
     /// Generation and session at the last look.
     life: (u32, u16),
     deaths_us: Vec<u64>,
-    claims_us: Vec<u64>,
+    announcements_us: Vec<u64>,
     twin: Option<Twin>,
 }
 
-impl Contest {
+impl IdConflict {
     /// A node of that generation begins.
     pub(super) fn new(generation: u32) -> Self {
-        Self { life: (generation, 0), deaths_us: Vec::new(), claims_us: Vec::new(), twin: None }
+        Self { life: (generation, 0), deaths_us: Vec::new(), announcements_us: Vec::new(), twin: None }
     }
 
     /// Returns each twin once.
@@ -56,10 +56,10 @@ impl Contest {
     }
 
     /// Somebody else has announced this node. True when that is too often for a disk that was put back.
-    pub(super) fn is_claimed(&mut self, now_us: u64) -> bool {
-        self.claims_us.retain(|at_us| now_us - at_us < CLAIMS_US);
-        self.claims_us.push(now_us);
-        self.claims_us.len() > CLAIMS_MAX
+    pub(super) fn is_announced_too_often(&mut self, now_us: u64) -> bool {
+        self.announcements_us.retain(|at_us| now_us - at_us < ANNOUNCEMENTS_US);
+        self.announcements_us.push(now_us);
+        self.announcements_us.len() > ANNOUNCEMENTS_MAX
     }
 }
 
@@ -71,22 +71,26 @@ mod tests {
 
     #[test]
     fn who_is_told_again_and_again_that_it_is_dead_is_deaf() {
-        let mut contest = Contest::new(1);
+        let mut id_conflict = IdConflict::new(1);
         // A bad network: taken for dead every four seconds, for an hour.
-        assert!((1..900).all(|session| !contest.is_deaf(u64::from(session) * 4 * SECOND, (1, session))));
+        assert!((1..900).all(|session| !id_conflict.is_deaf(u64::from(session) * 4 * SECOND, (1, session))));
         let begin_us = 4000 * SECOND;
         let deaf: Vec<bool> =
-            (0..5).map(|at| contest.is_deaf(begin_us + u64::from(at) * SECOND, (1, 900 + at))).collect();
+            (0..5).map(|at| id_conflict.is_deaf(begin_us + u64::from(at) * SECOND, (1, 900 + at))).collect();
         assert_eq!(deaf, [false, false, false, true, false]);
-        let again = contest.is_deaf(begin_us + 6 * SECOND, (2, 0));
-        assert!(!again && contest.deaths_us.is_empty(), "a new generation is a new beginning");
+        let again = id_conflict.is_deaf(begin_us + 6 * SECOND, (2, 0));
+        assert!(!again && id_conflict.deaths_us.is_empty(), "a new generation is a new beginning");
     }
 
     #[test]
     fn a_disk_may_be_put_back_now_and_then() {
-        let mut contest = Contest::new(1);
-        assert!((0..50).all(|hour| !contest.is_claimed(hour * 3600 * SECOND)));
+        let mut id_conflict = IdConflict::new(1);
+        assert!((0..50).all(|hour| !id_conflict.is_announced_too_often(hour * 3600 * SECOND)));
         let begin_us = 51 * 3600 * SECOND;
-        assert!(!contest.is_claimed(begin_us) && !contest.is_claimed(begin_us) && contest.is_claimed(begin_us));
+        assert!(
+            !id_conflict.is_announced_too_often(begin_us)
+                && !id_conflict.is_announced_too_often(begin_us)
+                && id_conflict.is_announced_too_often(begin_us)
+        );
     }
 }

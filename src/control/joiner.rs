@@ -10,7 +10,7 @@ use annulus_cluster::control_plane::membership::{Announced, Role, Zone};
 use annulus_cluster::control_plane::node::{MapChange, NodeEvent};
 use annulus_cluster::placement::ring::Ring;
 
-use super::founding::{self, Step};
+use super::founding::{self, FoundingStep};
 use super::names::{LOOKUP_EVERY_US, Lookup, Wanted};
 use super::own_address::OwnAddress;
 use super::{Control, Host};
@@ -18,7 +18,7 @@ use crate::config::{ClusterConfig, Config, Seed};
 use crate::node_meta;
 
 /// So long names of seeds are waited for before the node looks for the cluster without them.
-const SEEDS_PATIENCE_US: u64 = 3_000_000;
+const SEEDS_TIMEOUT_US: u64 = 3_000_000;
 /// A member that hears others looks its seeds up so often: they may lead to members that it has lost.
 const SEEDS_AGAIN_US: u64 = 30_000_000;
 /// So long a founder tries to hear every address of a seed's name that has more of them than there are founders.
@@ -30,14 +30,14 @@ const LINE_US: u64 = 5_000_000;
 
 /// A seed, and where it is.
 #[derive(Debug)]
-struct Sought {
+struct SeedLookup {
     seed: Seed,
     /// `None` where the seed is a name.
     literal: Option<SocketAddr>,
     lookup: Lookup,
 }
 
-impl Sought {
+impl SeedLookup {
     fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.literal.into_iter().chain(self.lookup.addresses().iter().copied())
     }
@@ -45,8 +45,8 @@ impl Sought {
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Wishes {
-    seeds: Vec<Sought>,
+pub(super) struct Joiner {
+    seeds: Vec<SeedLookup>,
     /// They are others than the control plane knows.
     are_seeds_new: bool,
     has_joined: bool,
@@ -66,11 +66,11 @@ pub(super) struct Wishes {
     pub(super) own_address: Option<OwnAddress>,
 }
 
-impl Wishes {
+impl Joiner {
     pub(super) fn new(config: &Config, cluster: &ClusterConfig, announced: Announced, now_us: u64) -> Self {
         let sought = |seed: &Seed| {
             let literal = seed.host.parse().ok().map(|ip| SocketAddr::new(ip, seed.peer_port()));
-            Sought { seed: seed.clone(), literal, lookup: Lookup::new(now_us) }
+            SeedLookup { seed: seed.clone(), literal, lookup: Lookup::new(now_us) }
         };
         Self {
             seeds: cluster.seeds.iter().map(sought).collect(),
@@ -99,7 +99,7 @@ impl Wishes {
 
     /// All addresses of all seeds.
     pub(super) fn seed_addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        self.seeds.iter().flat_map(Sought::addresses)
+        self.seeds.iter().flat_map(SeedLookup::addresses)
     }
 
     /// What this node says of itself.
@@ -126,7 +126,7 @@ impl Wishes {
 
     /// When a turn is due for what is wanted here.
     pub(super) fn next_due_us(&self) -> Option<u64> {
-        (!self.has_joined).then_some(self.begun_us + SEEDS_PATIENCE_US)
+        (!self.has_joined).then_some(self.begun_us + SEEDS_TIMEOUT_US)
     }
 }
 
@@ -140,25 +140,25 @@ impl<H: Host> Control<H> {
         let own = self.own;
         let Some(entry) = self.control.map().get(own) else { return };
         let (role, is_new, zone) = (entry.role(), entry.role_at().is_none(), entry.zone());
-        self.wishes.zone = self.wishes.zone.filter(|wanted| *wanted != zone);
+        self.joiner.zone = self.joiner.zone.filter(|wanted| *wanted != zone);
         // Members that are not known yet may be too old to decode a long zone.
         let has_owner = || self.control.map().iter().any(|(_, entry)| entry.role() == Role::Active);
-        let knows_members = || self.wishes.announced.founding == 0 && has_owner();
-        if self.wishes.zone.is_some_and(|zone| zone.since_version() == 0 || knows_members()) {
+        let knows_members = || self.joiner.announced.founding == 0 && has_owner();
+        if self.joiner.zone.is_some_and(|zone| zone.since_version() == 0 || knows_members()) {
             self.enter_zone();
         }
         if self.maybe_return(now_us) {
             return;
         }
-        let wanted = self.wishes.announced.founding;
+        let wanted = self.joiner.announced.founding;
         if wanted > 0 {
             return self.found(now_us, wanted);
         }
         let is_first = !self.outgoing.has_others() && self.control.map().stamps().count() == 1;
-        if std::mem::take(&mut self.wishes.wants_alone) && is_new && is_first {
+        if std::mem::take(&mut self.joiner.wants_alone) && is_new && is_first {
             tracing::info!("a cluster of one: others can join it");
             self.event(NodeEvent::Operate { node: own, change: MapChange::Join });
-        } else if role == Role::Joining && !std::mem::replace(&mut self.wishes.has_said_joining, true) {
+        } else if role == Role::Joining && !std::mem::replace(&mut self.joiner.has_said_joining, true) {
             tracing::info!(node = %own, "joining: this node owns nothing until `annulus admin join {own}` makes it Active");
         }
     }
@@ -169,18 +169,18 @@ impl<H: Host> Control<H> {
             let now_us = self.now().steady_us;
             match (wanted, answer) {
                 (Wanted::Node(node), Ok(addresses)) => {
-                    if let Some(address) = self.wishes.next_address(node, addresses) {
+                    if let Some(address) = self.joiner.next_address(node, addresses) {
                         self.outgoing.view_is_old();
                         self.event(NodeEvent::Resolved { node, address });
                     }
                 }
                 (Wanted::Node(node), Err(why)) => tracing::debug!(%node, why, "a member's name has no address"),
                 (Wanted::Seed(at), answer) => {
-                    let Sought { seed, lookup, .. } = &mut self.wishes.seeds[at];
-                    self.wishes.are_seeds_new |= lookup.on_answer(now_us, &seed.host, answer);
+                    let SeedLookup { seed, lookup, .. } = &mut self.joiner.seeds[at];
+                    self.joiner.are_seeds_new |= lookup.on_answer(now_us, &seed.host, answer);
                 }
                 (Wanted::Own, answer) => {
-                    if let Some(own) = &mut self.wishes.own_address {
+                    if let Some(own) = &mut self.joiner.own_address {
                         own.on_answer(now_us, answer);
                     }
                 }
@@ -199,11 +199,11 @@ impl<H: Host> Control<H> {
 
     /// Writes the configured zone into the map, if that is allowed now: it moves data like every change of members.
     fn enter_zone(&mut self) {
-        let Some(zone) = self.wishes.zone else { return };
+        let Some(zone) = self.joiner.zone else { return };
         let change = MapChange::Zone(zone);
         match self.control.may_change(self.own, change, usize::from(self.node.config.quorums.copies)) {
             Ok(()) => self.event(NodeEvent::Operate { node: self.own, change }),
-            Err(refusal) if !std::mem::replace(&mut self.wishes.has_logged_zone, true) => {
+            Err(refusal) if !std::mem::replace(&mut self.joiner.has_logged_zone, true) => {
                 tracing::warn!(zone = zone.name(), %refusal, "the configured zone is not in force yet");
             }
             Err(_) => {}
@@ -212,64 +212,64 @@ impl<H: Host> Control<H> {
 
     /// Looks for the cluster where the seeds are.
     fn seek(&mut self, now_us: u64) {
-        let wishes = &mut self.wishes;
-        let is_complete = wishes.seeds.iter().all(|sought| sought.addresses().next().is_some());
-        let is_late = now_us >= wishes.begun_us + SEEDS_PATIENCE_US;
-        if wishes.are_seeds_new && (is_complete || is_late || wishes.has_joined) {
-            (wishes.are_seeds_new, wishes.has_joined) = (false, true);
-            let seeds: Vec<SocketAddr> = wishes.seed_addresses().collect();
+        let joiner = &mut self.joiner;
+        let is_complete = joiner.seeds.iter().all(|sought| sought.addresses().next().is_some());
+        let is_late = now_us >= joiner.begun_us + SEEDS_TIMEOUT_US;
+        if joiner.are_seeds_new && (is_complete || is_late || joiner.has_joined) {
+            (joiner.are_seeds_new, joiner.has_joined) = (false, true);
+            let seeds: Vec<SocketAddr> = joiner.seed_addresses().collect();
             self.event(NodeEvent::Join { seeds: &seeds });
         }
-        let is_waiting = self.control.detector().member_count() == 0 || self.wishes.announced.founding > 0;
-        if now_us >= self.wishes.asked_us + if is_waiting { LOOKUP_EVERY_US } else { SEEDS_AGAIN_US } {
-            self.wishes.asked_us = now_us;
+        let is_waiting = self.control.detector().member_count() == 0 || self.joiner.announced.founding > 0;
+        if now_us >= self.joiner.asked_us + if is_waiting { LOOKUP_EVERY_US } else { SEEDS_AGAIN_US } {
+            self.joiner.asked_us = now_us;
             // A node that hears others knocks seldom, unless its seeds are new.
-            self.wishes.are_seeds_new |= self.is_surveying(now_us);
-            self.wishes.ask_names(&mut self.host);
+            self.joiner.are_seeds_new |= self.is_surveying(now_us);
+            self.joiner.ask_names(&mut self.host);
         }
     }
 
     /// Whether this founder has yet to hear from an address of a name that stands for many nodes. New nodes that start together find
     /// each other through that name, and must not found the cluster a second time before they have met its members.
     fn is_surveying(&self, now_us: u64) -> bool {
-        let (founders, detector) = (usize::from(self.wishes.announced.founding), self.control.detector());
+        let (founders, detector) = (usize::from(self.joiner.announced.founding), self.control.detector());
         let is_known = |address: &SocketAddr| {
             let mut members = detector.members().filter(|member| self.control.map().get(member.node()).is_some());
             *address == detector.identity().address() || members.any(|member| member.address() == *address)
         };
-        let mut names = self.wishes.seeds.iter().map(|sought| sought.lookup.addresses());
+        let mut names = self.joiner.seeds.iter().map(|sought| sought.lookup.addresses());
         founders > 0
-            && now_us < self.wishes.begun_us + SURVEY_US
+            && now_us < self.joiner.begun_us + SURVEY_US
             && names.any(|addresses| addresses.len() > founders && !addresses.iter().all(is_known))
     }
 
     /// Writes a founder's long zone, and is true while gossip spreads it. The first ring should have all zones.
     fn spreads_zone(&mut self, now_us: u64) -> bool {
-        if self.wishes.zone.is_some() && self.wishes.zone_written_us.is_none() {
-            self.wishes.zone_written_us = Some(now_us);
+        if self.joiner.zone.is_some() && self.joiner.zone_written_us.is_none() {
+            self.joiner.zone_written_us = Some(now_us);
             self.enter_zone();
         }
-        self.wishes.zone_written_us.is_some_and(|written_us| now_us < written_us + ZONE_SPREAD_US)
+        self.joiner.zone_written_us.is_some_and(|written_us| now_us < written_us + ZONE_SPREAD_US)
     }
 
     /// Goes on with founding.
     fn found(&mut self, now_us: u64, wanted: u8) {
         let own = self.own;
         match founding::step(self.control.map(), own, wanted, |node| self.is_up(node)) {
-            Step::Wait { seen } => {
+            FoundingStep::Wait { seen } => {
                 self.node.note_founding(Some((seen, wanted)));
-                if now_us >= self.wishes.next_line_us {
-                    self.wishes.next_line_us = now_us + LINE_US;
+                if now_us >= self.joiner.next_line_us {
+                    self.joiner.next_line_us = now_us + LINE_US;
                     tracing::info!("founding: {seen} of {wanted} nodes seen");
                 }
             }
-            Step::Join if self.is_surveying(now_us) || self.spreads_zone(now_us) => {}
-            Step::Join => {
+            FoundingStep::Join if self.is_surveying(now_us) || self.spreads_zone(now_us) => {}
+            FoundingStep::Join => {
                 tracing::info!("founding: all {wanted} nodes seen, this one is Active now");
                 self.event(NodeEvent::Operate { node: own, change: MapChange::Join });
             }
-            Step::Done => self.end_founding("the cluster is founded"),
-            Step::Late => self.end_founding("the cluster was founded without this node, which stays Joining"),
+            FoundingStep::Done => self.end_founding("the cluster is founded"),
+            FoundingStep::Late => self.end_founding("the cluster was founded without this node, which stays Joining"),
         }
     }
 

@@ -22,7 +22,7 @@ const IMPOSSIBLE: i64 = 1 << 40;
 
 /// The rooms, and the partition that is being seated.
 #[derive(Debug)]
-pub(crate) struct Seating {
+pub(crate) struct Assignment {
     copies: i64,
     /// Of each node.
     zone_of: Vec<u16>,
@@ -114,7 +114,7 @@ impl Demand {
     }
 }
 
-impl Seating {
+impl Assignment {
     /// Empty seats: `zone_of` and `caps` by node, `spreads` by zone.
     pub(crate) fn new(zone_of: Vec<u16>, spreads: &[Spread], caps: &[u32], copies: u32) -> Self {
         let zone = |spread: &Spread| Zone {

@@ -11,7 +11,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::membership::Membership;
 use annulus_cluster::control_plane::node::NodeEvent;
 use annulus_cluster::placement::ring::Ring;
-use annulus_cluster::rebalance::replica_states::{Clocks, Holdings};
+use annulus_cluster::rebalance::replica_states::{Clocks, ReplicaStates};
 use annulus_object::{Actor, HybridClock};
 
 use super::{Control, Host};
@@ -26,7 +26,7 @@ pub(super) fn stored(
     ring: &Ring,
     meta: &SharedMeta,
     is_newcomer: bool,
-) -> Holdings {
+) -> ReplicaStates {
     let own = NodeId::new(node.node_id);
     let (partitions, wanted) = (ring.partitions(), u8::try_from(ring.wanted()).expect("it was a byte"));
     let cluster = meta.lock().expect("a panic ends the process").1.cluster;
@@ -40,7 +40,8 @@ pub(super) fn stored(
             lost
         }
     };
-    let (is_known, mut holdings) = (known.is_some(), known.unwrap_or_else(|| Holdings::new(own, partitions, wanted)));
+    let (is_known, mut holdings) =
+        (known.is_some(), known.unwrap_or_else(|| ReplicaStates::new(own, partitions, wanted)));
     if is_newcomer {
         // It may hear of its own role before it hears of any other member, and must not take itself for the only replica.
         holdings.expect_others();
@@ -61,7 +62,7 @@ pub(super) fn stored(
 }
 
 /// What this node held is not known: it may lack everything, and may have forgotten what it stamped.
-fn lose(node: &Node, meta: &SharedMeta, why: &str) -> Option<Holdings> {
+fn lose(node: &Node, meta: &SharedMeta, why: &str) -> Option<ReplicaStates> {
     tracing::error!(why, "what this node holds is not known: it is compared with the others again");
     let mut guard = meta.lock().expect("a panic ends the process");
     let (file, meta) = &mut *guard;

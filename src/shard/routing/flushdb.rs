@@ -29,7 +29,7 @@ use crate::commands::server::may_flush_with;
 use crate::commands::session::syntax_error;
 use crate::commands::table::{self, Gather as GatherKind, Row};
 use crate::limits;
-use crate::node::shared::admin_request::{Manner, NotDone, Operation, Wish};
+use crate::node::shared::admin_request::{AdminMode, AdminRequest, NotDone, Operation};
 use crate::node::slot;
 use crate::node::view::coverage::{Coverage, CursorForm, Position};
 use crate::shard::core::{Core, Lone};
@@ -40,14 +40,14 @@ use crate::shard::links::Links;
 const REPEATS_MAX: u8 = 3;
 
 /// A FLUSHDB in progress.
-pub struct Emptying {
+pub struct FlushDb {
     to: ReplyTo,
     protocol: Protocol,
     asker: Asker,
     database: Database,
-    step: Step,
+    step: FlushDbStep,
     /// Whose keys it walks over: the owners in this seat of their partitions.
-    seat: usize,
+    replica: usize,
     /// Those owners, and the number of the view that names them.
     coverage: Option<(u64, Arc<Coverage>)>,
     /// The last SCAN reply, and how often its keys were deleted again.
@@ -57,7 +57,7 @@ pub struct Emptying {
 
 /// What it waits for.
 #[derive(Clone, Copy)]
-enum Step {
+enum FlushDbStep {
     /// Earlier replies of its client.
     Begins,
     /// Whether everything has gone at once.
@@ -85,8 +85,8 @@ impl<D: Disk> Dispatch<'_, D> {
         let client = &self.requester.client;
         let (protocol, mut asker) = client.reply_as();
         asker.consistency.attributes = false;
-        let (database, step, found) = (client.database, Step::Begins, Vec::new());
-        let emptying = Emptying { to, protocol, asker, database, step, seat: 0, coverage: None, found, repeats: 0 };
+        let (database, step, found) = (client.database, FlushDbStep::Begins, Vec::new());
+        let emptying = FlushDb { to, protocol, asker, database, step, replica: 0, coverage: None, found, repeats: 0 };
         let number = self.routing.emptyings.insert(emptying);
         self.requester.run_alone(Lone::Emptying(number));
         self.core.begin(self.requester.begin_alone());
@@ -95,7 +95,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
 impl Routing {
     /// What a step of an emptying waited for has come. Gives the reply of one that has ended, and whom it is for.
-    pub(in crate::shard) fn on_emptying_answer(
+    pub(in crate::shard) fn on_flushdb_answer(
         &mut self,
         core: &mut Core,
         links: &mut Links,
@@ -103,42 +103,45 @@ impl Routing {
         reply: &[u8],
     ) -> Option<(ReplyTo, Vec<u8>)> {
         let emptying = self.emptyings.get_mut(number);
-        let Emptying { database, step, .. } = *emptying;
-        if reply.starts_with(b"-INDOUBT ") && matches!(step, Step::Deletes(_)) && emptying.repeats < REPEATS_MAX {
+        let FlushDb { database, step, .. } = *emptying;
+        if reply.starts_with(b"-INDOUBT ") && matches!(step, FlushDbStep::Deletes(_)) && emptying.repeats < REPEATS_MAX
+        {
             emptying.repeats += 1;
             return self.delete_found(core, links, number);
         }
         if reply.first() == Some(&b'-') {
-            return Some(self.end_emptying(number, reply));
+            return Some(self.end_flushdb(number, reply));
         }
         match step {
-            Step::Begins if database == Database::ZERO => self.empty_at_once(core, number),
-            Step::AtOnce if reply == b":0\r\n" || reply == writer::OK => Some(self.end_emptying(number, writer::OK)),
-            Step::Begins | Step::AtOnce => self.find_next(core, links, number, Position::at(0)),
-            Step::Finds => {
+            FlushDbStep::Begins if database == Database::ZERO => self.empty_at_once(core, number),
+            FlushDbStep::AtOnce if reply == b":0\r\n" || reply == writer::OK => {
+                Some(self.end_flushdb(number, writer::OK))
+            }
+            FlushDbStep::Begins | FlushDbStep::AtOnce => self.find_next(core, links, number, Position::at(0)),
+            FlushDbStep::Finds => {
                 (emptying.found, emptying.repeats) = (reply.to_vec(), 0);
                 self.delete_found(core, links, number)
             }
-            Step::Deletes(Some(next)) => self.find_next(core, links, number, next),
-            Step::Deletes(None) => {
+            FlushDbStep::Deletes(Some(next)) => self.find_next(core, links, number, next),
+            FlushDbStep::Deletes(None) => {
                 let emptying = self.emptyings.get_mut(number);
-                (emptying.seat, emptying.coverage) = (emptying.seat + 1, None);
-                match emptying.seat < core.cluster.view.copies && !core.cluster.is_alone {
+                (emptying.replica, emptying.coverage) = (emptying.replica + 1, None);
+                match emptying.replica < core.cluster.view.copies && !core.cluster.is_alone {
                     true => self.find_next(core, links, number, Position::at(0)),
-                    false => Some(self.end_emptying(number, writer::OK)),
+                    false => Some(self.end_flushdb(number, writer::OK)),
                 }
             }
         }
     }
 
-    fn end_emptying(&mut self, number: u32, reply: &[u8]) -> (ReplyTo, Vec<u8>) {
+    fn end_flushdb(&mut self, number: u32, reply: &[u8]) -> (ReplyTo, Vec<u8>) {
         (self.emptyings.remove(number).to, reply.to_vec())
     }
 
     /// Has everything deleted if no other database has keys. The answer is 0 or OK where that is done, and else a number.
     fn empty_at_once(&mut self, core: &mut Core, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
         let emptying = self.emptyings.get_mut(number);
-        emptying.step = Step::AtOnce;
+        emptying.step = FlushDbStep::AtOnce;
         let (protocol, asker, database) = (emptying.protocol, emptying.asker, emptying.database);
         let to = ReplyTo::Emptying { emptying: number };
         if core.cluster.is_alone {
@@ -153,12 +156,12 @@ impl Routing {
             return None;
         }
         if !self.may_operate() {
-            return Some(self.end_emptying(number, format!("-{}\r\n", NotDone::Busy).as_bytes()));
+            return Some(self.end_flushdb(number, format!("-{}\r\n", NotDone::Busy).as_bytes()));
         }
         let token = self.begin_operation(to, protocol);
         core.outbox
             .operations
-            .push(Operation { token, wish: Wish { changes: Vec::new(), manner: Manner::FlushAlone } });
+            .push(Operation { token, wish: AdminRequest { changes: Vec::new(), manner: AdminMode::FlushAlone } });
         None
     }
 
@@ -171,17 +174,17 @@ impl Routing {
         from: Position,
     ) -> Option<(ReplyTo, Vec<u8>)> {
         let emptying = self.emptyings.get_mut(number);
-        emptying.step = Step::Finds;
+        emptying.step = FlushDbStep::Finds;
         let (protocol, asker, database) = (emptying.protocol, emptying.asker, emptying.database);
         let view = &core.cluster.view;
         if emptying.coverage.as_ref().is_none_or(|(number, _)| *number != view.number) {
             // With a majority of the owners, the walks meet every acknowledged write.
             let missing_max = if core.cluster.is_cut_off { view.copies } else { view.copies.saturating_sub(1) / 2 };
-            let coverage = Coverage::of_seat(view, &core.map, emptying.seat, missing_max);
+            let coverage = Coverage::of_replica(view, &core.map, emptying.replica, missing_max);
             emptying.coverage = coverage.map(|coverage| (view.number, Arc::new(coverage)));
         }
         let Some((_, coverage)) = emptying.coverage.clone() else {
-            return Some(self.end_emptying(number, TOO_FEW_OWNERS));
+            return Some(self.end_flushdb(number, TOO_FEW_OWNERS));
         };
         let to = ReplyTo::Emptying { emptying: number };
         let walk = Walk::new(
@@ -207,10 +210,10 @@ impl Routing {
             let position = Position::from_cursor(cursor, core.map.partitions(), CursorForm::Client);
             position.expect("a walk goes on at a partition that there is")
         });
-        emptying.step = Step::Deletes(next);
+        emptying.step = FlushDbStep::Deletes(next);
         let (protocol, asker, database) = (emptying.protocol, emptying.asker, emptying.database);
         if keys.is_empty() {
-            return self.on_emptying_answer(core, links, number, b":0\r\n");
+            return self.on_flushdb_answer(core, links, number, b":0\r\n");
         }
         let to = ReplyTo::Emptying { emptying: number };
         let gather = self.gathers.insert(Gather::new(GatherKind::Sum, (to, protocol), (keys.len(), true), 0));

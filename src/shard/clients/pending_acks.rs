@@ -25,7 +25,7 @@ enum Doubt {
 
 /// A reply of WAIT's or WAITAOF's.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Promise {
+pub struct PendingAck {
     /// It holds if no earlier write is in doubt.
     pub kept: ReplyBytes,
     /// Else this is true.
@@ -34,13 +34,13 @@ pub struct Promise {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Promises {
+pub struct PendingAcks {
     doubt: Doubt,
     /// With the places of their replies, in order.
-    waiting: VecDeque<(u32, Promise)>,
+    waiting: VecDeque<(u32, PendingAck)>,
 }
 
-impl Promises {
+impl PendingAcks {
     /// The client writes.
     #[inline]
     pub fn note_write(&mut self) {
@@ -50,7 +50,7 @@ impl Promises {
     }
 
     /// Gives a promise at its turn: now, if no reply is outstanding.
-    pub fn give(&mut self, replies: &mut Replies, promise: Promise) {
+    pub fn give(&mut self, replies: &mut Replies, promise: PendingAck) {
         if replies.outstanding() > 0 {
             let slot = replies.reserve();
             assert!(!replies.is_next(slot), "a promise waits behind the replies that it speaks of");
@@ -73,7 +73,7 @@ impl Promises {
         }
     }
 
-    fn choose<'a>(&mut self, promise: &'a Promise) -> &'a [u8] {
+    fn choose<'a>(&mut self, promise: &'a PendingAck) -> &'a [u8] {
         if self.doubt == Doubt::None {
             return &promise.kept;
         }
@@ -88,8 +88,8 @@ mod tests {
 
     const IN_DOUBT: &[u8] = b"-INDOUBT x\r\n";
 
-    fn wait(promises: &mut Promises, replies: &mut Replies) {
-        promises.give(replies, Promise { kept: ReplyBytes::from_slice(b"1"), broken: b"0" });
+    fn wait(promises: &mut PendingAcks, replies: &mut Replies) {
+        promises.give(replies, PendingAck { kept: ReplyBytes::from_slice(b"1"), broken: b"0" });
     }
 
     fn output(replies: &mut Replies) -> String {
@@ -102,7 +102,7 @@ mod tests {
     fn a_promise_waits_for_every_earlier_write() {
         for (first, second, expected) in [(&b"+"[..], &b"+"[..], "++1"), (IN_DOUBT, b"+", "0"), (b"+", IN_DOUBT, "0")] {
             for order in [[0, 1], [1, 0]] {
-                let (mut promises, mut replies) = (Promises::default(), Replies::default());
+                let (mut promises, mut replies) = (PendingAcks::default(), Replies::default());
                 let slots = [replies.reserve(), replies.reserve()];
                 wait(&mut promises, &mut replies);
                 for at in order {
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_doubt_is_told_until_the_client_writes_again() {
-        let (mut promises, mut replies) = (Promises::default(), Replies::default());
+        let (mut promises, mut replies) = (PendingAcks::default(), Replies::default());
         wait(&mut promises, &mut replies);
         promises.on_reply(&mut replies, Says::InDoubt);
         // Nobody has told of it yet.

@@ -25,7 +25,7 @@ use crate::node::shared::admin_request::Fulfilled;
 use crate::node_meta;
 
 /// So long all members together may take: many times what they need while they run, and less than clients wait.
-const PATIENCE_US: u64 = 4_000_000;
+const TIMEOUT_US: u64 = 4_000_000;
 /// So long another node's question may take before this one's goes first.
 const YIELDS_US: u64 = 1_000_000;
 /// No clock is followed that is so far ahead of most others.
@@ -105,7 +105,7 @@ impl<H: Host> Control<H> {
                 Err(refusal) => askers.into_iter().for_each(|asker| self.answer(asker, Err(refusal))),
                 Ok(()) => {
                     let leading = self.ask_flush(flush, only_alone);
-                    let until_us = now_us + PATIENCE_US;
+                    let until_us = now_us + TIMEOUT_US;
                     self.flushing.led = Some(Led { askers, only_alone, leading, yields: None, until_us });
                     return;
                 }

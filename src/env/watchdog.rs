@@ -43,13 +43,13 @@ impl Sleeper {
 }
 
 /// The thread that wakes, and its executors.
-pub struct Pulse {
+pub struct Watchdog {
     sleepers: Arc<[Sleeper]>,
     ends: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Pulse {
+impl Watchdog {
     /// Starts the thread for `cores` executors. Errors: no thread can be started, or no signal caught.
     pub fn start(cores: u16) -> io::Result<Self> {
         // Only a signal that is caught ends a sleep; what it sets is of no use.
@@ -70,7 +70,7 @@ impl Pulse {
     }
 }
 
-impl Drop for Pulse {
+impl Drop for Watchdog {
     fn drop(&mut self) {
         self.ends.store(true, Ordering::Release);
         if let Some(thread) = self.thread.take() {
