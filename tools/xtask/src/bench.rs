@@ -22,7 +22,10 @@ mod moving;
 mod node;
 mod outage;
 mod overwrite;
+mod peers;
 mod process;
+mod publish;
+mod redis_benchmark;
 mod restart;
 mod results;
 mod runner;
@@ -90,6 +93,18 @@ pub struct Arguments {
     /// Use the release binaries as they are
     #[arg(long)]
     no_build: bool,
+    /// Measure this `annulus` program instead of building one
+    #[arg(long, value_name = "FILE", requires = "load_generator", conflicts_with = "pgo")]
+    server: Option<PathBuf>,
+    /// The `annulus-load` program to use with --server
+    #[arg(long, value_name = "FILE", requires = "server")]
+    load_generator: Option<PathBuf>,
+    /// The servers listen on free ports from this one upwards [default: from about 20000]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..32_000))]
+    first_port: Option<u16>,
+    /// Write the results of the suite peers into README.md and benches/README.md; for plain release builds
+    #[arg(long, conflicts_with_all = ["quick", "pgo"])]
+    update_docs: bool,
 }
 
 impl Arguments {
@@ -126,14 +141,31 @@ impl Arguments {
     fn is_wanted(&self, suite: &Suite) -> bool {
         self.suites.is_empty() || self.suites.iter().any(|name| name == suite.name)
     }
+
+    fn programs(&self) -> Result<Programs, String> {
+        let mut programs = match (&self.server, &self.load_generator) {
+            (Some(server), Some(load)) => Programs::new(existing(server)?, existing(load)?, &machine::cpus())?,
+            _ if self.pgo => programs(pgo::program()?)?,
+            _ => programs(shell::target().join("release/annulus"))?,
+        };
+        programs.first_port = self.first_port.unwrap_or(programs.first_port);
+        Ok(programs.with_others())
+    }
 }
 
 /// Builds, runs every wanted suite, stores.
 pub fn run(arguments: &Arguments) -> Result<(), String> {
+    let programs = arguments.programs()?;
+    if arguments.update_docs {
+        if !SUITES.iter().any(|suite| suite.name == peers::SUITE && arguments.is_wanted(suite)) {
+            return Err(format!("--update-docs needs the suite {}", peers::SUITE));
+        }
+        publish::check(&programs, &shell::root())?;
+    }
     if !arguments.no_build {
         if arguments.pgo {
             pgo::run()?;
-        } else {
+        } else if arguments.server.is_none() {
             let options = ["build", "--release", "--locked", "--package", "annulus", "--package", "annulus-load"];
             shell::run(&mut shell::cargo(&options))?;
         }
@@ -143,8 +175,6 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
             floor::build()?;
         }
     }
-    let server = if arguments.pgo { pgo::program()? } else { shell::target().join("release/annulus") };
-    let programs = programs(server)?.with_others();
     let data = absolute(arguments.data.clone().unwrap_or_else(shell::target))?;
     let out = absolute(arguments.out.clone().unwrap_or_else(|| shell::target().join("bench")))?;
     std::fs::create_dir_all(&out).map_err(|error| format!("{}: {error}", out.display()))?;
@@ -158,9 +188,11 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
         let results = run_suite(&context, suite, arguments);
         store(&results, &out)?;
         println!("\n{}", table::markdown(&results));
-        if let Some(failure) = results.failure {
+        if let Some(failure) = &results.failure {
             println!("FAILED {}: {failure}", suite.name);
             failures.push(suite.name);
+        } else if arguments.update_docs && suite.name == peers::SUITE {
+            publish::write(&results, &shell::root())?;
         }
     }
     println!("{:.1} minutes; results are in {}", started.elapsed().as_secs_f64() / 60.0, out.display());
@@ -175,6 +207,10 @@ pub fn train(server: PathBuf) -> Result<(), String> {
 
 fn programs(server: PathBuf) -> Result<Programs, String> {
     Programs::new(server, shell::target().join("release/annulus-load"), &machine::cpus())
+}
+
+fn existing(path: &Path) -> Result<PathBuf, String> {
+    path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Cargo's directory may be relative, and the servers' is another.
@@ -264,5 +300,7 @@ mod tests {
         assert!(parse(&["--pgo"]).unwrap().shown("memory").ends_with("--seconds 4 --pgo"));
         assert!(SUITES.iter().all(|suite| parse(&[]).unwrap().is_wanted(suite)));
         assert!(parse(&["no-such"]).is_err() && parse(&["--rounds", "0"]).is_err());
+        assert!(parse(&["--update-docs", "--quick"]).is_err() && parse(&["--update-docs", "--pgo"]).is_err());
+        assert!(parse(&["--server", "a"]).is_err() && parse(&["--server", "a", "--load-generator", "b"]).is_ok());
     }
 }

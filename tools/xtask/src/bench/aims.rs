@@ -10,30 +10,24 @@ use super::verdict::{at_least, at_most, median};
 
 const NODE: &str = "annulus";
 const REDIS: &[&str] = &["redis"];
-const BOTH: &[&str] = &["redis", "valkey"];
 
-/// A contestant's figure over those of others, in the first table that has the case. Throughput has a floor, all else a ceiling.
-pub fn beside(tables: &[Table], case: &str, (own, others): (&str, &[&str]), metric: Metric, bound: f64) -> String {
+/// A contestant's median ratio to the best of the others, in the first table that has the case.
+pub fn worst_ratio(tables: &[Table], case: &str, (own, others): (&str, &[&str]), metric: Metric) -> Option<f64> {
     let over = |other: &&str| Some(tables.iter().find_map(|table| ratio(table, case, (own, other), metric))?.median);
-    let ratios = others.iter().map(over).collect::<Option<Vec<f64>>>().into_iter().flatten();
+    let ratios = others.iter().map(over).collect::<Option<Vec<f64>>>()?.into_iter();
+    if metric == Throughput { ratios.min_by(f64::total_cmp) } else { ratios.max_by(f64::total_cmp) }
+}
+
+/// Judges that ratio. The bound is a minimum for throughput, and a maximum for every other metric.
+pub fn beside(tables: &[Table], case: &str, (own, others): (&str, &[&str]), metric: Metric, bound: f64) -> String {
+    let ratio = worst_ratio(tables, case, (own, others), metric);
     let what = format!("{case}: {} of {own} over that of {}", metric.title(), others.join(" or "));
-    match metric {
-        Throughput => at_least(&what, ratios.min_by(f64::total_cmp), bound),
-        _ => at_most(&what, ratios.max_by(f64::total_cmp), bound),
-    }
+    if metric == Throughput { at_least(&what, ratio, bound) } else { at_most(&what, ratio, bound) }
 }
 
 pub fn memory(results: &Results) -> Vec<String> {
-    let aims = [("P1", BOTH, 0.7), ("P16", BOTH, 0.45), ("open at 10 % of Redis' best P1", REDIS, 1.0)];
-    let lines = |(load, others, most)| {
-        ["SET", "GET"].map(|command| beside(&results.tables, &format!("{command} {load}"), (NODE, others), CpuUs, most))
-    };
-    aims.into_iter().flat_map(lines).collect()
-}
-
-pub fn durable(results: &Results) -> Vec<String> {
-    let aims = [("SET P1", 1.4), ("SET P16", 2.5)];
-    aims.map(|(case, least)| beside(&results.tables, case, (NODE, REDIS), Throughput, least)).into()
+    let cases = ["SET", "GET"].map(|command| format!("{command} open at 10 % of Redis' best P1"));
+    cases.map(|case| beside(&results.tables, &case, (NODE, REDIS), CpuUs, 1.0)).into()
 }
 
 pub fn values(results: &Results) -> Vec<String> {
@@ -63,6 +57,8 @@ pub fn keys(results: &Results) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::bench::torture::{CASE, table_of};
+
+    const BOTH: &[&str] = &["redis", "valkey"];
 
     #[test]
     fn the_best_of_the_others_counts_and_none_may_be_missing() {

@@ -1,59 +1,28 @@
-//! Three nodes on one machine: what a copy costs beside Redis with replicas, a read of two copies beside one of one, and a
-//! client that knows the owners beside one that does not.
+//! Three nodes on one machine: a read quorum of two beside one, and a cluster client beside a client of one node.
 //!
-//! All servers of one contestant share one CPU, so CPU time per request is that of the whole cluster.
-//!
-//! Invariant: those that are compared as equals promise the same: a write's reply after two servers have it on disk.
+//! Invariant: all nodes of one contestant share one CPU, so CPU time per request is that of the whole cluster.
 
 use super::aims::beside;
 use super::results::Metric::{self, ClientShare, CpuUs, MeanUs, P50Us, P99Us, P999Us, Throughput};
 use super::results::Results;
 use super::server::{Product, Setup};
-use super::suite::{Block, Options, Part, Whose, closed, in_memory, open};
+use super::suite::{Block, CONNECTIONS, KEYS, Options, Part, VALUE_BYTES, Whose, closed, in_memory, open};
 use super::table::ratio;
-use super::verdict::at_most;
-
-const VALUE_BYTES: u64 = 100;
-const KEYS: u64 = 100_000;
-const CONNECTIONS: u32 = 50;
-/// CPU per write, of all nodes over all of Redis' servers.
-const COST_MAX: f64 = 1.0;
 
 /// The names of contestants, as tables and verdicts use them.
-const NODES: &str = "annulus ×3";
-const REDIS: &str = "redis ×3, WAIT 1";
-const REDIS_ALONE: &str = "redis ×3, no WAIT";
 const OF_TWO: &str = "R=2";
 const OF_ONE: &str = "R=1";
 const PLAIN: &str = "through one node";
 const CLUSTER: &str = "cluster client";
 const COLUMNS: [Metric; 7] = [Throughput, CpuUs, MeanUs, P50Us, P99Us, P999Us, ClientShare];
 
-/// The three comparisons.
+/// The two comparisons.
 pub fn parts(_: &Options) -> Vec<Part> {
-    vec![Part::Loads(copies()), Part::Loads(reads()), Part::Loads(clients())]
+    vec![Part::Loads(reads()), Part::Loads(clients())]
 }
 
 fn nodes(name: &'static str) -> Setup {
     Setup::new(name, Product::Annulus, &["--durability", "sync"]).replicated()
-}
-
-fn copies() -> Block {
-    let aof = ["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"];
-    let redis = |name| Setup::new(name, Product::Redis, &aof).replicated();
-    let cases = vec![
-        closed("SET P1", "set", CONNECTIONS, 1),
-        closed("SET P16", "set", CONNECTIONS, 16),
-        open("SET open at half of the slower's best P1", "set", 0.5, "SET P1", Whose::Slowest),
-    ];
-    let notes = "WAIT 1 leaves with every SET, in one piece; without WAIT a reply promises one copy.";
-    Block {
-        contestants: vec![nodes(NODES), redis(REDIS).under(&["--wait", "1"]), redis(REDIS_ALONE)],
-        pairs: vec![(NODES, REDIS), (NODES, REDIS_ALONE)],
-        columns: COLUMNS.to_vec(),
-        notes: vec![notes.into()],
-        ..in_memory("A write that two of three have on disk", VALUE_BYTES, KEYS, cases)
-    }
 }
 
 fn reads() -> Block {
@@ -99,8 +68,7 @@ pub fn verdict(results: &Results) -> Vec<String> {
         Some(value) => format!("{what}: {value:.2}"),
         None => format!("{what}: NOT MEASURED"),
     };
-    let cost = |case| at_most(&format!("{case}: CPU per write over Redis'"), of(case, (NODES, REDIS), CpuUs), COST_MAX);
-    let mut lines = vec![cost("SET P1"), cost("SET P16")];
+    let mut lines = Vec::new();
     for (case, most) in [("GET P1", 1.2), ("GET P16", 1.4)] {
         lines.push(beside(&results.tables, case, (OF_TWO, &[OF_ONE]), CpuUs, most));
     }

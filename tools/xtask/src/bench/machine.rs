@@ -26,7 +26,7 @@ pub struct Machine {
     /// of the data directories
     pub file_system: String,
     pub device: String,
-    /// of every program, in order
+    /// of Annulus, Redis, Valkey and `redis-benchmark`, in this order
     pub versions: Vec<String>,
     pub commit: String,
     /// UTC
@@ -110,6 +110,10 @@ fn versions(programs: &Programs) -> Vec<String> {
             Some(program) => lines.push(short_version(&said(Command::new(program).arg("--version")))),
             None => lines.push(format!("no {name} here")),
         }
+    }
+    if let Some(program) = &programs.benchmark {
+        let version = said(Command::new(program).arg("--version"));
+        lines.push(known(version.split(" (").next().unwrap_or_default()));
     }
     lines
 }

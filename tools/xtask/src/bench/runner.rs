@@ -6,6 +6,7 @@ use super::counters::{Cpu, Disk, Kernel, Machine};
 use super::figures::{self, Figures};
 use super::load::{self, Length, Load, Paced, WARM_UP_MS};
 use super::node::ANSWER;
+use super::redis_benchmark::Benchmark;
 use super::results::{Contestant, Metric, Run, Table, Values};
 use super::server::{Product, Programs, START, Server, Setup};
 use super::suite::{Block, Case, Company, Options, Pace, Whose, Work};
@@ -88,7 +89,7 @@ impl Runner<'_> {
         for case in &self.block.cases {
             let pace = self.pace(case)?;
             for round in 1..=self.context.options.rounds {
-                let takes_part = |(_, setup): &(_, &&Setup)| case.only.is_none_or(|only| only == setup.name);
+                let takes_part = |(_, setup): &(_, &&Setup)| self.takes_part(setup, case);
                 let turns = servers.iter_mut().zip(&self.setups).filter(takes_part);
                 let measure = |(server, setup): (&mut Server, &&Setup)| self.measure(server, setup, case, round, pace);
                 let runs: Vec<_> = match self.block.company {
@@ -112,7 +113,7 @@ impl Runner<'_> {
             let pace = self.pace(case)?;
             for round in 1..=self.context.options.rounds {
                 for setup in self.setups.clone() {
-                    if case.only.is_none_or(|only| only == setup.name) {
+                    if self.takes_part(setup, case) {
                         let mut server = self.start(setup, &format!("{}-{round}", setup.name))?;
                         self.table.runs.push(self.measure(&mut server, setup, case, round, pace)?);
                         server.stop()?;
@@ -124,12 +125,18 @@ impl Runner<'_> {
         Ok(())
     }
 
+    fn takes_part(&self, setup: &Setup, case: &Case) -> bool {
+        case.only.is_none_or(|only| only == setup.name || self.setups.iter().all(|other| other.name != only))
+    }
+
     /// Starts one and stores every key.
     fn start(&self, setup: &Setup, directory: &str) -> Result<Server, String> {
         let Context { programs, scratch, .. } = *self.context;
         let mut server = Server::start(programs, setup, &scratch.join(directory.replace(' ', "-")))?;
         let started = Instant::now();
-        load::preload_with(programs, &mut server, (self.block.keys, self.block.value_bytes), &setup.load, scratch)?;
+        // With WAIT behind every SET, storing the keys would take a minute.
+        let options = if setup.load.contains(&"--wait") { &[] } else { &setup.load[..] };
+        load::preload_with(programs, &mut server, (self.block.keys, self.block.value_bytes), options, scratch)?;
         println!("  {}: loaded in {:.1} s", setup.name, started.elapsed().as_secs_f64());
         if self.block.rests {
             rest(&mut server, setup.product)?;
@@ -145,6 +152,7 @@ impl Runner<'_> {
             Pace::Closed { connections, pipeline } => {
                 Ok(Some(Paced::Closed { connections: *connections, pipeline: *pipeline }))
             }
+            Pace::Fixed { rate } => Ok(Some(Paced::Open { rate: *rate })),
             Pace::Open { share, of, whose } => match best(&self.table, of, *whose) {
                 Some(best) => Ok(Some(Paced::Open { rate: share * best })),
                 None => Err(format!("{}: nobody has run {of}", case.name)),
@@ -165,15 +173,19 @@ impl Runner<'_> {
         std::thread::sleep(SETTLE);
         let is_counted = setup.product == Product::Annulus && self.block.columns.contains(&Metric::Drains);
         let before = is_counted.then(|| Figures::of(server)).transpose()?;
+        let Block { keys, value_bytes, .. } = *self.block;
         let (mut values, mut remarks) = match (&case.work, pace) {
-            (Work::Load { workload, .. }, Some(paced)) => {
-                let (keys, value_bytes) = (self.block.keys, self.block.value_bytes);
+            (Work::Benchmark { command, pipeline }, _) => {
+                let benchmark = Benchmark { command, pipeline: *pipeline, keys, value_bytes };
+                benchmark.measure(self.context, server).map_err(|error| format!("{}: {error}", case.name))?
+            }
+            (Work::Load { workload, options, .. }, Some(paced)) => {
                 let (length, distribution) = (Length::Seconds(self.context.options.seconds), "uniform");
                 // Other keys in every case, or the next one would find what this one has read in the cache.
                 let number = self.block.cases.iter().position(|other| other.name == case.name).unwrap_or(0);
                 let seed = round + ROUNDS_MAX * u32::try_from(number).expect("few cases");
                 let warm_up_ms = if setup.copies == 1 { WARM_UP_MS } else { 0 };
-                let extra = setup.load.clone();
+                let extra = [&setup.load[..], options].concat();
                 let load = Load { workload, distribution, paced, keys, value_bytes, length, seed, warm_up_ms, extra };
                 under_load(self.context, server, &load).map_err(|error| format!("{}: {error}", case.name))?
             }
@@ -239,16 +251,21 @@ pub fn under_load(context: &Context, server: &mut Server, load: &Load) -> Result
         values.insert(Metric::QueueDepth, after.depth_since(&before, seconds));
     }
     let mut remarks = report.remarks();
-    let waited = cpu_now[0].waited_since(&cpu[0]) as f64 / 1e9 / seconds;
-    // Servers that keep the same data share their CPU on purpose.
-    if waited > WAITED_MAX && cpu.len() == 1 {
-        remarks.push(format!("{DISTURBED}: the server waited {:.0} % of the time for its CPU", waited * 100.0));
-    }
+    remarks.extend(disturbance(&cpu, &cpu_now, seconds));
     Ok((values, remarks))
 }
 
+/// A warning if another process took the server's CPU during a run.
+pub fn disturbance(before: &[Cpu], after: &[Cpu], seconds: f64) -> Option<String> {
+    // Servers that keep the same data share their CPU on purpose.
+    let ([before], [after]) = (before, after) else { return None };
+    let waited = after.waited_since(before) as f64 / 1e9 / seconds;
+    (waited > WAITED_MAX)
+        .then(|| format!("{DISTURBED}: the server waited {:.0} % of the time for its CPU", waited * 100.0))
+}
+
 /// CPU time of all processes between two looks, nanoseconds.
-fn spent(before: &[Cpu], after: &[Cpu]) -> u64 {
+pub fn spent(before: &[Cpu], after: &[Cpu]) -> u64 {
     after.iter().zip(before).map(|(after, before)| after.since(before)).sum()
 }
 

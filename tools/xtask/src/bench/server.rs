@@ -6,7 +6,7 @@
 use super::copies;
 use super::counters::{self, Cpu};
 use super::node::{ANSWER, LOOK, Launch, Node};
-use super::wire;
+use super::{redis_benchmark, wire};
 use crate::shell;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -154,6 +154,9 @@ pub struct Programs {
     pub load: PathBuf,
     pub redis: Option<PathBuf>,
     pub valkey: Option<PathBuf>,
+    pub benchmark: Option<PathBuf>,
+    /// The search for free ports begins here.
+    pub first_port: u16,
     pub server_cpu: usize,
     /// For a server's second core, and for nodes that join: the client's where the machine has only two.
     pub second_cpu: usize,
@@ -179,19 +182,36 @@ impl Programs {
             return Err("this process may run on no CPU that is known".into());
         };
         let second_cpu = cpus.get(1).copied().unwrap_or(client_cpu);
-        Ok(Programs { annulus, load, redis: None, valkey: None, server_cpu, second_cpu, client_cpu })
+        let first_port = PORTS.start + (std::process::id() % 20) as u16 * PORT_STEP;
+        Ok(Programs {
+            annulus,
+            load,
+            redis: None,
+            valkey: None,
+            benchmark: None,
+            first_port,
+            server_cpu,
+            second_cpu,
+            client_cpu,
+        })
     }
 
     /// Looks for the other products on the path, and says which are missing.
     pub fn with_others(self) -> Programs {
         let on_path = |name: &str| {
-            let found = shell::exists(name);
-            if !found {
-                println!("MISSING {name}: not on the path; going on without it");
-            }
-            found.then(|| PathBuf::from(name))
+            let problem = match shell::output(&mut shell::command(name, &["--version"])) {
+                Err(_) => "not on the path",
+                // Valkey's packages install their server under both names.
+                Ok(version) if name == "redis-server" && !version.starts_with("Redis") => {
+                    "the first on the path is not Redis"
+                }
+                Ok(_) => return Some(PathBuf::from(name)),
+            };
+            println!("MISSING {name}: {problem}; benches/README.md says how to install it");
+            None
         };
-        Programs { redis: on_path("redis-server"), valkey: on_path("valkey-server"), ..self }
+        let benchmark = on_path(redis_benchmark::PROGRAM);
+        Programs { redis: on_path("redis-server"), valkey: on_path("valkey-server"), benchmark, ..self }
     }
 }
 
@@ -223,7 +243,7 @@ impl Server {
     /// Only starts it.
     pub fn spawn(programs: &Programs, setup: &Setup, data: &Path) -> Result<Server, String> {
         let program = programs.of(setup.product).ok_or_else(|| format!("{} is not there", setup.name))?;
-        let port = free_port()?;
+        let port = free_port(programs.first_port)?;
         let names: Vec<String> = ports(port, setup.copies + setup.spares).map(|port| port.to_string()).collect();
         let cpus = [programs.server_cpu, programs.second_cpu];
         let mut nodes = Vec::new();
@@ -350,9 +370,8 @@ fn write_secret(path: &Path) -> Result<(), String> {
 }
 
 /// A base port with room for a core beside it, and for its copies.
-fn free_port() -> Result<u16, String> {
+fn free_port(first: u16) -> Result<u16, String> {
     let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let first = PORTS.start + (std::process::id() % 20) as u16 * PORT_STEP;
     let mut bases = (first..PORTS.end).step_by(usize::from(PORT_STEP));
     let has_room = |port: u16| (port..port + 3).all(free) && free(port + METRICS_OFFSET) && free(port + 10_000);
     let room = |port| ports(port, 2 * COPIES).all(has_room);

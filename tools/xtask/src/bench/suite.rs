@@ -11,6 +11,7 @@ use super::exchange::{self, Exchange};
 use super::moving::{self, Moving};
 use super::outage::{self, Outage};
 use super::overwrite::Overwrite;
+use super::peers;
 use super::results::Metric::{
     self, BytesPerKey, ClientShare, Compactions, CpuUs, DeviceReads, Drains, IdleCpuMs, KernelCpuUs, P50Us, P99Us,
     P999Us, QueueDepth, RecordReads, ResidentMib, Throughput,
@@ -20,9 +21,9 @@ use super::server::{Product, Setup};
 use super::verdict;
 
 /// Of the machine's usual requests.
-const VALUE_BYTES: u64 = 100;
-const KEYS: u64 = 100_000;
-const CONNECTIONS: u32 = 50;
+pub const VALUE_BYTES: u64 = 100;
+pub const KEYS: u64 = 100_000;
+pub const CONNECTIONS: u32 = 50;
 /// Values of one contestant together, in the suite of their sizes.
 const VALUES_BYTES_MAX: u64 = 256 << 20;
 /// What the suite beyond memory stores, and with `--quick`.
@@ -128,12 +129,22 @@ pub enum Company {
 pub struct Case {
     pub name: String,
     pub work: Work,
-    /// run by this contestant only
+    /// run by this contestant only; by all if its program is missing
     pub only: Option<&'static str>,
 }
 
 pub enum Work {
-    Load { workload: &'static str, pace: Pace },
+    /// by `annulus-load`, with further options
+    Load {
+        workload: &'static str,
+        options: &'static [&'static str],
+        pace: Pace,
+    },
+    /// by `redis-benchmark`
+    Benchmark {
+        command: Vec<&'static str>,
+        pipeline: u32,
+    },
     Idle,
 }
 
@@ -142,6 +153,10 @@ pub enum Pace {
     Closed {
         connections: u32,
         pipeline: u32,
+    },
+    /// at so many requests a second
+    Fixed {
+        rate: f64,
     },
     /// at a share of the best throughput that a closed case reached
     Open {
@@ -160,8 +175,12 @@ pub enum Whose {
 
 /// All, in the order in which they are run.
 pub const SUITES: &[Suite] = &[
-    Suite { verdict: aims::memory, ..suite("memory", "Nothing is written to disk: what a request costs", memory) },
-    Suite { verdict: aims::durable, ..suite("durable", "Writes that survive, at the same promise", durable) },
+    Suite {
+        verdict: peers::verdict,
+        ..suite(peers::SUITE, "Beside Valkey and Redis, under two load tools", peers::parts)
+    },
+    Suite { verdict: aims::memory, ..suite("memory", "No persistence: fixed rates, and an idle server", memory) },
+    suite("durable", "Writes that reach the disk within an interval", durable),
     suite("larger-than-memory", "Uniform GETs of values that are not cached", larger),
     suite("pipeline", "Requests outstanding on each of 50 connections", pipeline),
     Suite { verdict: aims::values, ..suite("values", "Sizes of values", values) },
@@ -196,7 +215,7 @@ pub const SUITES: &[Suite] = &[
     },
     Suite {
         verdict: cluster::verdict,
-        ..suite("cluster", "Three nodes beside Redis with two replicas, and beside themselves", cluster::parts)
+        ..suite("cluster", "Three nodes: read quorums, and a cluster client", cluster::parts)
     },
     Suite {
         verdict: outage::verdict,
@@ -222,12 +241,9 @@ const fn suite(name: &'static str, about: &'static str, parts: fn(&Options) -> V
 }
 
 fn memory(_: &Options) -> Vec<Part> {
-    let mut cases = vec![
-        closed("SET P1", "set", CONNECTIONS, 1),
-        closed("GET P1", "get", CONNECTIONS, 1),
-        closed("SET P16", "set", CONNECTIONS, 16),
-        closed("GET P16", "get", CONNECTIONS, 16),
-    ];
+    // These two only find the rates for the other cases.
+    let highest = |name, workload| Case { only: Some("redis"), ..closed(name, workload, CONNECTIONS, 1) };
+    let mut cases = vec![highest("SET P1", "set"), highest("GET P1", "get")];
     for (name, workload, of) in [("SET open", "set", "SET P1"), ("GET open", "get", "GET P1")] {
         cases.push(open(&format!("{name} at 40 % of Redis' best P1"), workload, 0.4, of, Whose::One("redis")));
         cases.push(open(&format!("{name} at 10 % of Redis' best P1"), workload, 0.1, of, Whose::One("redis")));
@@ -239,31 +255,22 @@ fn memory(_: &Options) -> Vec<Part> {
 }
 
 fn durable(_: &Options) -> Vec<Part> {
-    let modes = [
-        ("Every reply after the data is on disk", "sync", "always"),
-        ("On disk within an interval (Annulus 100 ms, the others 1 s)", "interval", "everysec"),
-    ];
-    let block = |(title, durability, fsync): (&str, &'static str, &'static str)| {
-        let aof = ["--appendonly", "yes", "--appendfsync", fsync, "--auto-aof-rewrite-percentage", "0"];
-        let contestants = vec![
-            Setup::new("annulus", Product::Annulus, &["--durability", durability]),
+    let aof = ["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"];
+    let cases = vec![closed("SET P1", "set", CONNECTIONS, 1), closed("SET P16", "set", CONNECTIONS, 16)];
+    vec![Part::Loads(Block {
+        contestants: vec![
+            Setup::new("annulus", Product::Annulus, &["--durability", "interval"]),
             Setup::new("redis", Product::Redis, &aof),
             Setup::new("valkey", Product::Valkey, &aof),
-        ];
-        let cases = vec![
-            closed("SET P1", "set", CONNECTIONS, 1),
-            closed("SET P16", "set", CONNECTIONS, 16),
-            open("SET open at half of the slower's best P1", "set", 0.5, "SET P1", Whose::Slowest),
-        ];
-        let notes = vec![
+        ],
+        columns: vec![Throughput, CpuUs, KernelCpuUs, P50Us, P99Us, P999Us, ClientShare],
+        notes: vec![
             "Kernel threads: CPU time of all of the kernel's own threads meanwhile, whoever caused it. The others' log is \
              not rewritten during the runs."
                 .into(),
-        ];
-        let columns = vec![Throughput, CpuUs, KernelCpuUs, P50Us, P99Us, P999Us, ClientShare];
-        Part::Loads(Block { contestants, columns, notes, ..in_memory(title, VALUE_BYTES, KEYS, cases) })
-    };
-    modes.into_iter().map(block).collect()
+        ],
+        ..in_memory("On disk within an interval (Annulus 100 ms, the others 1 s)", VALUE_BYTES, KEYS, cases)
+    })]
 }
 
 /// Bytes of the data that is larger than the cache, and of the file that the raw machine reads.
@@ -288,7 +295,7 @@ fn larger(options: &Options) -> Vec<Part> {
 
 fn pipeline(_: &Options) -> Vec<Part> {
     let mut cases = Vec::new();
-    for depth in [1, 4, 16, 64] {
+    for depth in [4, 64] {
         cases.push(closed(&format!("SET P{depth}"), "set", CONNECTIONS, depth));
         cases.push(closed(&format!("GET P{depth}"), "get", CONNECTIONS, depth));
     }
@@ -296,7 +303,7 @@ fn pipeline(_: &Options) -> Vec<Part> {
 }
 
 fn values(_: &Options) -> Vec<Part> {
-    let sizes = [(100, "100 B"), (1 << 10, "1 KiB"), (16 << 10, "16 KiB"), (128 << 10, "128 KiB"), (1 << 20, "1 MiB")];
+    let sizes = [(1 << 10, "1 KiB"), (16 << 10, "16 KiB"), (128 << 10, "128 KiB"), (1 << 20, "1 MiB")];
     let block = |(bytes, name): (u64, &str)| {
         let cases = vec![
             closed(&format!("SET {name}"), "set", CONNECTIONS, 1),
@@ -310,7 +317,7 @@ fn values(_: &Options) -> Vec<Part> {
 
 fn connections(_: &Options) -> Vec<Part> {
     let mut cases = Vec::new();
-    for count in [1, 50, 1000] {
+    for count in [1, 1000] {
         cases.push(closed(&format!("SET {count}×P1"), "set", count, 1));
         cases.push(closed(&format!("GET {count}×P1"), "get", count, 1));
     }
@@ -505,13 +512,13 @@ pub fn in_memory(title: &str, value_bytes: u64, keys: u64, cases: Vec<Case>) -> 
 
 /// As many requests under way as connections and pipeline allow.
 pub fn closed(name: &str, workload: &'static str, connections: u32, pipeline: u32) -> Case {
-    let work = Work::Load { workload, pace: Pace::Closed { connections, pipeline } };
+    let work = Work::Load { workload, options: &[], pace: Pace::Closed { connections, pipeline } };
     Case { name: name.into(), work, only: None }
 }
 
 /// At a share of a rate that was found before.
 pub fn open(name: &str, workload: &'static str, share: f64, of: &str, whose: Whose) -> Case {
-    let work = Work::Load { workload, pace: Pace::Open { share, of: of.into(), whose } };
+    let work = Work::Load { workload, options: &[], pace: Pace::Open { share, of: of.into(), whose } };
     Case { name: name.into(), work, only: None }
 }
 
@@ -552,7 +559,10 @@ mod tests {
 
     #[test]
     fn a_default_run_stays_below_an_hour_and_quick_below_a_million_keys() {
-        let runs: usize = blocks(false).iter().map(|block| block.cases.len() * block.contestants.len()).sum();
+        let runs_of = |block: &Block| -> usize {
+            block.cases.iter().map(|case| if case.only.is_some() { 1 } else { block.contestants.len() }).sum()
+        };
+        let runs: usize = blocks(false).iter().map(runs_of).sum();
         // Measured, warm-up, settling and start; loading and the restarts have the rest.
         let seconds = runs as f64 * 3.0 * (4.0 + 0.3 + 0.4);
         assert!(seconds < 50.0 * 60.0, "{seconds} s");

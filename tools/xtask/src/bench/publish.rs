@@ -1,0 +1,176 @@
+//! Writes the results of the suite `peers` between the markers in `benches/README.md` and `README.md`.
+//!
+//! Invariant: only a complete run beside both peers is written, and the text outside the markers stays as it is.
+
+use super::aims::worst_ratio;
+use super::peers::{self, BENCHMARK, HEADLINE, LOAD, NODE, PEERS};
+use super::results::Metric::{self, CpuUs, P99Us, Throughput};
+use super::results::{Results, Table};
+use super::server::Programs;
+use super::table::absolute;
+use super::verdict::median;
+use std::path::Path;
+
+const BEGIN: &str = "<!-- bench peers -->\n";
+const END: &str = "<!-- end bench peers -->\n";
+const DETAILS_PAGE: &str = "benches/README.md";
+const FRONT_PAGE: &str = "README.md";
+const COLUMNS: [(Metric, &str); 3] = [(Throughput, "requests/s"), (CpuUs, "CPU µs"), (P99Us, "p99 µs")];
+/// A smaller difference counts as a tie: rounds differ by more than this.
+const TIE_PERCENT: f64 = 5.0;
+
+/// Finds what would keep the results from being written, before anything is measured.
+pub fn check(programs: &Programs, root: &Path) -> Result<(), String> {
+    if [&programs.redis, &programs.valkey, &programs.benchmark].iter().any(|program| program.is_none()) {
+        let needed = "valkey-server, redis-server and redis-benchmark on the path";
+        return Err(format!("--update-docs needs {needed}; {DETAILS_PAGE} says how to install them"));
+    }
+    [DETAILS_PAGE, FRONT_PAGE].iter().try_for_each(|page| updated(&root.join(page), "").map(drop))
+}
+
+/// Updates both pages below `root`.
+pub fn write(results: &Results, root: &Path) -> Result<(), String> {
+    let rows = rows(results)?;
+    for (page, text) in [(DETAILS_PAGE, details(results, &rows)), (FRONT_PAGE, headline(results, &rows))] {
+        let path = root.join(page);
+        std::fs::write(&path, updated(&path, &text)?).map_err(|error| format!("{}: {error}", path.display()))?;
+        println!("updated {page}");
+    }
+    Ok(())
+}
+
+fn updated(path: &Path, text: &str) -> Result<String, String> {
+    let page = std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let missing = || format!("{} lacks the lines {} and {}", path.display(), BEGIN.trim(), END.trim());
+    between_markers(&page, text).ok_or_else(missing)
+}
+
+fn between_markers(page: &str, text: &str) -> Option<String> {
+    let (before, rest) = page.split_once(BEGIN)?;
+    let (_, after) = rest.split_once(END)?;
+    Some([before, BEGIN, text, END, after].concat())
+}
+
+/// One case under one load tool.
+struct Row<'a> {
+    case: &'a str,
+    tool: &'a str,
+    /// In the order of `COLUMNS`.
+    cells: Vec<Cell>,
+}
+
+/// One metric of a row.
+struct Cell {
+    metric: Metric,
+    title: &'static str,
+    /// Annulus first, then `PEERS`.
+    medians: Vec<f64>,
+    /// Annulus over the better peer.
+    ratio: f64,
+}
+
+impl Cell {
+    fn is_loss(&self) -> bool {
+        let percent_above = (self.ratio * 100.0).round() - 100.0;
+        if self.metric == Throughput { percent_above < -TIE_PERCENT } else { percent_above > TIE_PERCENT }
+    }
+}
+
+fn rows(results: &Results) -> Result<Vec<Row<'_>>, String> {
+    if results.failure.is_some() {
+        return Err("the run is not complete, so the documents stay as they are".into());
+    }
+    let tables = &results.tables;
+    let row = |name| {
+        let cell = |&(metric, title): &(Metric, &'static str)| {
+            let medians = [NODE].iter().chain(&PEERS).map(|server| median(tables, name, server, metric));
+            let ratio = worst_ratio(tables, name, (NODE, &PEERS), metric)?;
+            Some(Cell { metric, title, medians: medians.collect::<Option<_>>()?, ratio })
+        };
+        let cells = COLUMNS.iter().map(cell).collect::<Option<_>>();
+        let (case, tool) = peers::case_and_tool(name);
+        Ok(Row { case, tool, cells: cells.ok_or_else(|| format!("{name}: a server was not measured"))? })
+    };
+    tables.iter().flat_map(Table::cases).map(row).collect()
+}
+
+/// The conditions, one table for each load tool, and the losses.
+fn details(results: &Results, rows: &[Row]) -> String {
+    let Results { machine, rounds, seconds, .. } = results;
+    let runs = || results.tables.iter().flat_map(|table| &table.runs);
+    let doubtful = runs().filter(|run| !run.remarks.is_empty()).count();
+    let mut lines = vec![
+        format!("* {}", machine.versions.join(", ")),
+        format!("* {}, {} CPUs, Linux {}, {}", machine.cpu, machine.cpus, machine.kernel, machine.file_system),
+        format!(
+            "* {}; rounds: {rounds} of {seconds} s; {doubtful} of {} runs had a warning",
+            machine.date,
+            runs().count()
+        ),
+    ];
+    for tool in [BENCHMARK, LOAD] {
+        lines.push(String::new());
+        lines.push(table_row(&format!("`{tool}`"), COLUMNS.iter().map(|(_, title)| format!("{title} | ratio"))));
+        lines.push(format!("|---|{}", "--:|".repeat(2 * COLUMNS.len())));
+        let shown = |cell: &Cell| {
+            let medians: Vec<String> = cell.medians.iter().map(|median| absolute(*median)).collect();
+            let emphasis = if cell.is_loss() { "**" } else { "" };
+            format!("{} | {emphasis}{:.2}{emphasis}", medians.join(" / "), cell.ratio)
+        };
+        let of_tool = rows.iter().filter(|row| row.tool == tool);
+        lines.extend(of_tool.map(|row| table_row(row.case, row.cells.iter().map(shown))));
+    }
+    lines.extend([String::new(), format!("Annulus loses by more than {TIE_PERCENT} % (bold):"), String::new()]);
+    for tool in [BENCHMARK, LOAD] {
+        let loss = |row: &Row| {
+            let lost = row.cells.iter().filter(|cell| cell.is_loss());
+            let titles: Vec<&str> = lost.map(|cell| cell.title.trim_end_matches(" µs")).collect();
+            (!titles.is_empty()).then(|| format!("{} ({})", row.case, titles.join(", ")))
+        };
+        let losses: Vec<String> = rows.iter().filter(|row| row.tool == tool).filter_map(loss).collect();
+        lines.push(format!("* under `{tool}`: {}", listed(&losses)));
+    }
+    lines.join("\n") + "\n\n"
+}
+
+/// A few rows with Annulus' own figures, and the names of all cases that it loses under either tool.
+fn headline(results: &Results, rows: &[Row]) -> String {
+    let Results { machine, .. } = results;
+    let peers: Vec<&str> = machine.versions.iter().skip(1).take(PEERS.len()).map(String::as_str).collect();
+    let peers = peers.join(" and ").replace(" server", "");
+    let mut lines = vec![
+        format!("On one core ({}), with the ratio to the better of {peers}:", machine.cpu),
+        String::new(),
+        table_row("", COLUMNS.iter().map(|(_, title)| title.to_string())),
+        format!("|---|{}", "--:|".repeat(COLUMNS.len())),
+    ];
+    let shown = |cell: &Cell| format!("{} ({:.2})", absolute(cell.medians[0]), cell.ratio);
+    let chosen = rows.iter().filter(|row| HEADLINE.contains(&(row.case, row.tool)));
+    lines.extend(chosen.map(|row| table_row(row.case, row.cells.iter().map(shown))));
+    let mut named: Vec<&str> = Vec::new();
+    let mut losses = |metrics: &[Metric]| {
+        let first = named.len();
+        for row in rows {
+            let loses = row.cells.iter().any(|cell| metrics.contains(&cell.metric) && cell.is_loss());
+            if loses && !named.contains(&row.case) {
+                named.push(row.case);
+            }
+        }
+        listed(&named[first..])
+    };
+    lines.push(String::new());
+    lines.push(format!("Annulus loses in requests/s or CPU: {}.", losses(&[Throughput, CpuUs])));
+    lines.push(format!("In p99 only: {}.", losses(&[P99Us])));
+    lines.join("\n") + "\n"
+}
+
+fn table_row(head: &str, cells: impl Iterator<Item = String>) -> String {
+    format!("| {head} | {} |", cells.collect::<Vec<_>>().join(" | "))
+}
+
+fn listed<T: std::borrow::Borrow<str>>(cases: &[T]) -> String {
+    if cases.is_empty() { "no case".into() } else { cases.join(", ") }
+}
+
+#[cfg(test)]
+mod tests;
