@@ -17,35 +17,35 @@
 //! Invariants: a record is moved verbatim, with its checksum verified; the index points to a run only when all of it is on
 //! stable storage; the input goes only when the index points to nothing in it.
 
-mod emptying;
+mod copy;
+mod dropped_partitions;
+mod forced_flush;
+mod ingest;
 mod input;
-mod leftovers;
-mod moving;
+mod install;
 mod output;
 mod placeholders;
-mod received;
+pub(crate) mod policy;
+mod schedule;
 mod search;
-mod start;
 mod step;
-mod take;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use annulus_object::Clock;
 
-use crate::compaction_policy as policy;
-use crate::compaction_policy::CommitLatency;
+use crate::compaction::policy::CommitLatency;
 use crate::disk::{Disk, DiskError};
 use crate::engine::Engine;
+use crate::format::sealed_run::FooterBuilder;
 use crate::index::IndexHash;
 use crate::partition_files::Trail;
-use crate::sealed_run::FooterBuilder;
 use crate::work::Work;
 
+pub(crate) use self::ingest::Received;
+pub use self::ingest::TakeError;
 pub(crate) use self::input::{Few, Layout, Next, Reader};
 pub(crate) use self::output::{Part, Writer};
-pub(crate) use self::received::Received;
-pub use self::received::TakeError;
 pub(crate) use self::step::{Step, StepDone, StepError};
 
 /// The input of a compaction.
@@ -147,7 +147,7 @@ pub(crate) struct Pacing {
     /// So are partitions of which anything is gone; and when that was so last.
     pub(crate) sweeps: bool,
     pub(crate) swept_us: u64,
-    pub(crate) leftovers: Option<leftovers::Leftovers>,
+    pub(crate) leftovers: Option<dropped_partitions::Leftovers>,
     /// Clients write, and nothing is short: background work goes in small steps.
     pub(crate) is_gentle: bool,
     /// The [`weight`] of the last log write. Clients that bring much in a turn feel little of a longer step, and it has to keep up with them.

@@ -6,9 +6,11 @@
 //! Offsets and lengths are multiples of 4096. Paths are relative to the data directory, unless they begin at the
 //! root.
 
+pub(crate) mod buffer;
 pub mod memory;
+pub(crate) mod watermarks;
 
-use crate::buffer::AlignedBuffer;
+use crate::disk::buffer::AlignedBuffer;
 
 /// Names one operation between its start and its completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

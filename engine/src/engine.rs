@@ -1,10 +1,10 @@
 //! One core's store: its state, its events, and questions about the store itself.
 //!
-//! Writes are in `write_path` and `merge_path`, the end of a write in `durable` and `entries`, reads in `read_path`, the start in
+//! Writes are in `write` and `write::merge`, the end of a write in `write::commit` and `index::update`, reads in `read`, the start in
 //! `recovery`, and background work in `housekeeping`.
 //!
 //! Invariant: the index names exactly the durable, newest record of every key (with memory durability: the newest), which says
-//! the key's whole state: all siblings and their context. Newer writes that are not durable yet are in `pending`.
+//! the key's whole state: all siblings and their context. Newer writes that are not durable yet are in `write::pending`.
 
 use std::collections::VecDeque;
 
@@ -12,39 +12,39 @@ pub use annulus_object::Key;
 use annulus_object::{Actor, Clock, HybridClock};
 use siphasher::sip128::SipHasher13;
 
-use crate::buffer::AlignedBuffer;
-use crate::cache::Cache;
+use crate::base::slab::Slab;
 use crate::compaction::{Compaction, Pacing, Received, TakeError};
 use crate::config::{Config, Durability};
-use crate::contexts::Contexts;
-use crate::damage::Damage;
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Completion, Disk, OperationId};
-use crate::floors::Floors;
-use crate::flushing::Flushed;
+use crate::gc::context_pruning::Contexts;
+use crate::gc::hint_watermark::Low;
+use crate::gc::horizon::Floors;
 use crate::hints::Hints;
-use crate::hot_log::{Commit, HotLog, Identity, LARGE, SMALL};
 use crate::housekeeping::{DiskState, Failures};
+use crate::index::side_table::SideTable;
 use crate::index::{ActorTable, Index};
-use crate::low::Low;
+use crate::log::segments::Segments;
+use crate::log::write_ahead_log::{Commit, HotLog, Identity, LARGE, SMALL};
 use crate::memory_store::MemoryStore;
+use crate::merkle::trees::Trees;
 use crate::partition_files::PartitionFiles;
 use crate::partitions::Partitions;
-use crate::pending::Pending;
-use crate::read_path::{Reading, Record};
+use crate::read::cache::Cache;
+use crate::read::log_cache::Resident;
+use crate::read::{Reading, Record};
 use crate::recovery::{RecoveryReport, Scattered};
-use crate::resident::Resident;
 use crate::scrub::Scrub;
-use crate::segments::Segments;
-use crate::side_table::SideTable;
-use crate::slab::Slab;
+use crate::scrub::repair::Damage;
 use crate::snapshot::{Snapshot, SnapshotError, SnapshotReport};
 use crate::statistics::Counts;
-use crate::transfer::pace::TransferPace;
+use crate::transfer::throttle::TransferPace;
 use crate::transfer::{Records, Transfer};
-use crate::trees::Trees;
-use crate::waiting_merges::WaitingMerges;
 use crate::work::Work;
-use crate::write_path::{PendingMark, PendingWrite};
+use crate::write::flush_all::Flushed;
+use crate::write::pending::Pending;
+use crate::write::waiting_merges::WaitingMerges;
+use crate::write::{PendingMark, PendingWrite};
 use crate::{ReadError, Statistics};
 
 /// An event of the store. Events are given out in their order.
@@ -205,7 +205,7 @@ impl<D: Disk> Engine<D> {
             resident_hits: 0,
             cache: Cache::new(cache_bytes - resident_bytes),
             store: MemoryStore::new(),
-            pending: Pending::new(crate::write_path::PENDING_LIMITS),
+            pending: Pending::new(crate::write::PENDING_LIMITS),
             waiting_merges: WaitingMerges::default(),
             scattered: Scattered::default(),
             has_hidden_writes: false,

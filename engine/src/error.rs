@@ -1,7 +1,7 @@
 //! What can go wrong, and whether the store is usable afterwards.
 
 use crate::disk::DiskError;
-use crate::segment::SegmentError;
+use crate::format::segment::SegmentError;
 
 /// Why a store does not open. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ pub enum Error {
         /// Which file.
         path: String,
         /// What is wrong.
-        error: crate::sealed_run::RunError,
+        error: crate::format::sealed_run::RunError,
     },
     /// What a FLUSHALL deleted could not be taken out of a partition's files while the number of cores changes.
     #[error("partition {0}: what FLUSHALL deleted cannot be taken out of its files now; the log says why; try again")]
@@ -42,7 +42,7 @@ pub enum Error {
         /// Which file.
         path: String,
         /// What is wrong.
-        error: crate::frame::FrameError,
+        error: crate::format::frame::FrameError,
     },
     /// Files or records say of a partition for hints that it is kept for two nodes, or of two that they are for one.
     #[error("{path}: partition {partition} holds hints for another node; this file does not belong here: move it away")]
@@ -95,7 +95,7 @@ pub enum ReadError {
     Disk(DiskError),
     /// The bytes are not those that were written; they are not given out.
     #[error("the record is damaged ({0})")]
-    Corrupt(crate::record::RecordError),
+    Corrupt(crate::format::record::RecordError),
     /// A whole record, but another than the index says.
     #[error("another record lies where it should be")]
     Misplaced,

@@ -14,7 +14,7 @@
 //! among the hints of a node.
 //!
 //! **Forgetting** is not written: a hint leaves the index, and its record goes when its file does. Until then a start finds it
-//! again. What is so old that others were told that it is gone (`low`), the start passes over; the rest is handed over once more, which
+//! again. What is so old that others were told that it is gone (`gc::hint_watermark`), the start passes over; the rest is handed over once more, which
 //! changes nothing there.
 //!
 //! Invariant: a partition for hints has one target, and a target one partition.
@@ -27,12 +27,12 @@ use annulus_object::{Clock, Dot};
 use crate::Record;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
-use crate::hot_log::{Commit, HotLog};
 use crate::index::{Flags, IndexHash};
+use crate::log::write_ahead_log::{Commit, HotLog};
+use crate::merkle::trees::version_of;
 use crate::partition_files::{DIRECTORY, hints_path, partition_path};
-use crate::read_path::ObjectFound;
+use crate::read::ObjectFound;
 use crate::recovery::MovedHint;
-use crate::trees::version_of;
 
 /// A node id has so many bits.
 const TARGET_BITS: u32 = 48;

@@ -9,14 +9,14 @@
 //! begins behind it. Until then a crash replays it.
 
 use crate::Refusal;
+use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
-use crate::disk_level::DiskLevel;
 use crate::engine::{Engine, Event};
-use crate::hot_log::{LARGE, SMALL};
 use crate::index::{Flags, IndexHash, Place};
-use crate::segments::{Segment, Use};
+use crate::log::segments::{Segment, Use};
+use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::work::{Done, PrepareError, Work, WorkDone};
-use crate::write_path::commit_of;
+use crate::write::commit_of;
 
 /// The log is quiet while less than this part of the least rate of compaction is written.
 const QUIET_SHARE: u64 = 64;

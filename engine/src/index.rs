@@ -11,10 +11,14 @@
 //! Invariant: at most one entry per hash and partition; the counts equal a recount at any moment.
 
 mod actors;
+pub(crate) mod databases;
 mod entry;
+pub(crate) mod side_table;
 mod table;
 #[cfg(test)]
 mod tests;
+pub(crate) mod update;
+pub(crate) mod versions;
 
 pub use actors::{ACTOR_IN_SIDE_TABLE, ActorTable, ActorTableFull};
 pub use entry::{

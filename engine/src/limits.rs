@@ -1,8 +1,8 @@
 //! Every size and count of a core's store, as a value, so that tests pass small ones.
 
-use crate::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES};
-use crate::record::{RECORD_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::segment::SEGMENT_HEADER_BYTES;
+use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES};
+use crate::format::record::{RECORD_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::format::segment::SEGMENT_HEADER_BYTES;
 
 /// Sizes and counts of one core.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,12 +11,14 @@
 //!
 //! Invariant: a number is in use from `insert` to `remove`; any other one is refused with a panic.
 
+pub(crate) mod cells;
+
 use annulus_object::{Clock, Dot, Key};
 
-use crate::cells::{CELL_BYTES_MAX, Cells, cell_bytes};
-use crate::read_path::shows;
-use crate::record::{self, Kind, RECORD_ALIGNMENT, RECORD_HEADER_BYTES, RecordFields, RecordHeader, RecordRef};
-use crate::slab::Slab;
+use crate::base::slab::Slab;
+use crate::format::record::{self, Kind, RECORD_ALIGNMENT, RECORD_HEADER_BYTES, RecordFields, RecordHeader, RecordRef};
+use crate::memory_store::cells::{CELL_BYTES_MAX, Cells, cell_bytes};
+use crate::read::shows;
 
 /// Set in the numbers of cells: the highest of the 38 bits that a place of the index has.
 const IN_CELL: u64 = 1 << 37;

@@ -16,10 +16,14 @@
 //!
 //! Invariant: leaves and root are the sums of the items that were added and not removed, whatever the order.
 
+pub(crate) mod anti_entropy;
+pub(crate) mod epochs;
+pub(crate) mod trees;
+
 use annulus_object::Dot;
 
+use crate::base::prefetch::prefetch;
 use crate::index::IndexHash;
-use crate::prefetch::prefetch;
 
 /// The fewest leaves of a tree.
 pub const LEAVES_MIN: usize = 64;

@@ -1,6 +1,6 @@
 //! The partition files of a core: for each partition a chain of sealed runs, in one file or several.
 //!
-//! Not here: how runs are made (`compaction`), and their format (`sealed_run`).
+//! Not here: how runs are made (`compaction`), and their format (`format::sealed_run`).
 //!
 //! Invariants: the runs of a partition have consecutive sequences, and the newest one is at the end of the newest file; the
 //! class bytes of a partition are those of its runs' records and of the index entries that point at them.
@@ -9,10 +9,10 @@ use std::cell::Cell;
 
 use annulus_object::Clock;
 
+use crate::format::sealed_run::{RUN_BLOCK_BYTES, Trailer};
 use crate::index::{GONE_CLASS, Place, TOMBSTONE_CLASS, class_bytes};
+use crate::log::segments::share;
 use crate::partitions::Partitions;
-use crate::sealed_run::{RUN_BLOCK_BYTES, Trailer};
-use crate::segments::share;
 
 /// Directory of all partitions' files.
 pub(crate) const DIRECTORY: &str = "partitions";

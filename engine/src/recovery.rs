@@ -18,17 +18,17 @@ mod migrate;
 mod partitions;
 mod progress;
 mod runs;
-mod scattered;
+mod unmerged;
 
 use std::collections::VecDeque;
 
 use crate::config::Config;
 use crate::disk::{Disk, DiskError};
 use crate::engine::Engine;
-use crate::hot_log::{LARGE, SMALL};
-use crate::low::StoredLow;
+use crate::gc::hint_watermark::StoredLow;
+use crate::log::segments::Use;
+use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::partition_files;
-use crate::segments::Use;
 use crate::{Error, work};
 
 use self::partitions::tail_of;
@@ -36,7 +36,7 @@ use self::partitions::tail_of;
 pub use files::is_file_name;
 pub(crate) use migrate::MovedHint;
 pub use progress::Progress;
-pub(crate) use scattered::Scattered;
+pub(crate) use unmerged::Scattered;
 
 /// Every incarnation of the node has sequences of its own.
 const INCARNATION_SHIFT: u32 = 32;

@@ -7,27 +7,28 @@
 //! One read is under way at a time, in the background; what it brings is checked in a turn. Where a cycle begins follows from
 //! the time of the start, so that a node that restarts often does not read the same part again and again.
 //!
-//! It lists damaged records for their repair and has damaged files replaced (`damage`), and keeps nothing over a restart. A file that is
+//! It lists damaged records for their repair and has damaged files replaced (`scrub::repair`), and keeps nothing over a restart. A file that is
 //! compacted is left to the compaction, which checks every record itself.
 //!
 //! Invariant: nothing is called damaged that was replaced, or written again, while it was read.
 
-mod judge;
-mod pace;
+mod assessment;
+pub(crate) mod repair;
+mod throttle;
 mod walk;
 
 use std::collections::VecDeque;
 
-use self::judge::{Findings, Judging};
-use self::pace::Pace;
+use self::assessment::{Findings, Judging};
+use self::throttle::Pace;
 use self::walk::{Target, Walk};
-use crate::buffer::AlignedBuffer;
 use crate::disk::Disk;
-use crate::disk_level::DiskLevel;
+use crate::disk::buffer::AlignedBuffer;
+use crate::disk::watermarks::DiskLevel;
 use crate::engine::Engine;
 use crate::work::Work;
 
-pub use self::judge::DamagedPlace;
+pub use self::assessment::DamagedPlace;
 pub(crate) use self::walk::{Fetch, Fetched};
 
 /// A read that fails as a whole is tried so many times before its bytes count as lost, and for as long as the disk

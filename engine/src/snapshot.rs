@@ -27,11 +27,11 @@ use std::collections::VecDeque;
 use crate::config::log_directory;
 use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event};
-use crate::hot_log::{LARGE, SMALL};
+use crate::format::sealed_run::Replayed;
+use crate::format::segment::SEGMENT_HEADER_BYTES;
+use crate::log::segments::Use;
+use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::partition_files::DIRECTORY;
-use crate::sealed_run::Replayed;
-use crate::segment::SEGMENT_HEADER_BYTES;
-use crate::segments::Use;
 use crate::work::Work;
 
 use self::step::Piece;

@@ -1,7 +1,7 @@
 //! What a store has counted, and how it stands.
 
 use crate::disk::Disk;
-pub use crate::disk_level::DiskLevel;
+pub use crate::disk::watermarks::DiskLevel;
 use crate::engine::Engine;
 
 /// Counted since the store opened; only ever grows.

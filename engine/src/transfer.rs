@@ -15,18 +15,18 @@
 //!
 //! Invariant: only whole records with a good checksum are given, and only such as say the present state of their key.
 
-pub(crate) mod pace;
+pub(crate) mod throttle;
 
 use crate::ReadError;
 use crate::compaction::{Few, Layout, Next, Reader};
 use crate::disk::Disk;
 use crate::engine::{Engine, Event};
-use crate::entries::{FieldsView, Pieces};
-use crate::frame::BLOCK_BYTES;
+use crate::format::frame::BLOCK_BYTES;
+use crate::format::record::{self, RecordRef};
+use crate::index::update::{FieldsView, Pieces};
+use crate::index::versions::Relation;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
-use crate::record::{self, RecordRef};
 use crate::scrub::{Fetch, Fetched};
-use crate::versions::Relation;
 use crate::work::Work;
 
 /// Entries of the index that are looked at in one turn.

@@ -1,10 +1,10 @@
 //! Background work: what a store wants done beside its turns, as futures that whoever drives the core runs.
 
+use crate::base::join;
 use crate::compaction::{Step, StepDone};
 use crate::disk::{Disk, DiskError, File, OpenMode};
-use crate::frame::BLOCK_BYTES;
-use crate::join;
-use crate::low::StoredLow;
+use crate::format::frame::BLOCK_BYTES;
+use crate::gc::hint_watermark::StoredLow;
 use crate::scrub::{Fetch, Fetched};
 use crate::snapshot;
 use crate::transfer::Transfer;

@@ -9,11 +9,11 @@ use std::collections::VecDeque;
 
 use smallvec::SmallVec;
 
-use crate::buffer::AlignedBuffer;
-use crate::durable::WARM_RECORDS;
-use crate::frame::{BLOCK_BYTES, CRC_START, FRAME_HEADER_BYTES, FrameHeader};
+use crate::disk::buffer::AlignedBuffer;
+use crate::format::frame::{BLOCK_BYTES, CRC_START, FRAME_HEADER_BYTES, FrameHeader};
+use crate::format::record::{RECORD_HEADER_BYTES, RecordRef, peek_total_bytes};
 use crate::index::IndexHash;
-use crate::record::{RECORD_HEADER_BYTES, RecordRef, peek_total_bytes};
+use crate::write::commit::WARM_RECORDS;
 
 /// The layout of the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,14 +2,14 @@
 //!
 //! Invariant: bytes leave in whole blocks and in order; `written` is where the buffer's first byte goes.
 
-use crate::buffer::AlignedBuffer;
 use crate::compaction::step::WriteOp;
-use crate::frame::BLOCK_BYTES;
-use crate::index::Place;
-use crate::record::RecordRef;
-use crate::sealed_run::{
+use crate::disk::buffer::AlignedBuffer;
+use crate::format::frame::BLOCK_BYTES;
+use crate::format::record::RecordRef;
+use crate::format::sealed_run::{
     FooterBuilder, PartitionFileHeader, RUN_BLOCK_BYTES, Replayed, RunFields, Trailer, encode_footer,
 };
+use crate::index::Place;
 
 const BLOCK: u64 = RUN_BLOCK_BYTES as u64;
 

@@ -11,9 +11,9 @@ use annulus_object::Dot;
 use super::Compaction;
 use crate::disk::Disk;
 use crate::engine::Engine;
+use crate::format::record::{self, Kind, RecordFields, RecordRef};
 use crate::index::{Entry, Place};
-use crate::record::{self, Kind, RecordFields, RecordRef};
-use crate::trees::version_of;
+use crate::merkle::trees::version_of;
 
 impl<D: Disk> Engine<D> {
     /// Drains the listed records of purged keys in a segment without reading them. Returns their places, ascending.

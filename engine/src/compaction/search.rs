@@ -12,9 +12,9 @@ use super::step::Step;
 use super::{Compaction, Input};
 use crate::disk::Disk;
 use crate::engine::Engine;
+use crate::format::segment::SEGMENT_HEADER_BYTES;
 use crate::index::{IndexHash, Place, class_bytes};
-use crate::segment::SEGMENT_HEADER_BYTES;
-use crate::segments::Segment;
+use crate::log::segments::Segment;
 
 /// A segment has stopped losing records when it has no more than so many times those of the oldest, or no more than so many.
 const SETTLED_TIMES: u32 = 2;

@@ -5,10 +5,10 @@
 //! Invariant: what a step was asked to sync is durable when it has ended well, the names of new and removed files included.
 
 use super::output::Part;
-use crate::buffer::AlignedBuffer;
+use crate::base::join::{self, both};
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
-use crate::frame::BLOCK_BYTES;
-use crate::join::{self, both};
+use crate::format::frame::BLOCK_BYTES;
 use crate::scrub::Fetch;
 
 /// A write to a partition's file.

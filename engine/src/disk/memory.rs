@@ -12,8 +12,8 @@
 //!
 //! Invariant: whatever was reported durable survives every crash unless a test damages it by name.
 
+mod completion;
 mod crash_image;
-mod ending;
 mod file;
 mod names;
 mod recording;
@@ -25,7 +25,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use crate::buffer::AlignedBuffer;
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{DiskError, OpenMode, OperationId};
 
 pub use crash_image::{Image, ImageKind, Recipe, Replay};

@@ -26,7 +26,7 @@
 use std::collections::VecDeque;
 
 use super::entry::IndexHash;
-use crate::prefetch::prefetch;
+use crate::base::prefetch::prefetch;
 
 /// A fixed-size slot that carries its own hash.
 pub(crate) trait Slot: Copy {

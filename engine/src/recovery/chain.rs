@@ -4,11 +4,11 @@
 
 use super::Corruption;
 use crate::Error;
-use crate::buffer::AlignedBuffer;
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, File};
 use crate::engine::Engine;
-use crate::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameHeader, FrameRef};
-use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameHeader, FrameRef};
+use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 /// A segment that was read.
 pub(super) struct Scanned {

@@ -6,15 +6,15 @@ use std::collections::VecDeque;
 
 use super::Corruption;
 use crate::Error;
-use crate::buffer::AlignedBuffer;
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::engine::Engine;
-use crate::frame::{BLOCK_BYTES, FrameHeader, FrameRef};
-use crate::hot_log::{LARGE, SMALL};
-use crate::low::LOW_FILE;
+use crate::format::frame::{BLOCK_BYTES, FrameHeader, FrameRef};
+use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader};
+use crate::gc::hint_watermark::LOW_FILE;
+use crate::log::segments::{Segment, Use};
+use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::partition_files::{parse_hints_name, parse_partition_name};
-use crate::segment::{SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader};
-use crate::segments::{Segment, Use};
 
 impl<D: Disk> Engine<D> {
     /// Opens every segment of a directory; those that hold nothing become spare later.

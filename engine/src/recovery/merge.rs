@@ -9,13 +9,13 @@ use super::chain::{Scanned, Tip};
 use crate::Error;
 use crate::disk::{Disk, File};
 use crate::engine::Engine;
-use crate::entries::gained;
-use crate::entries::{FieldsView, Pieces};
-use crate::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameRef};
+use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameRef};
+use crate::format::record::{Kind, RecordRef};
 use crate::hints::target_of;
+use crate::index::update::gained;
+use crate::index::update::{FieldsView, Pieces};
+use crate::index::versions::Relation;
 use crate::index::{Entry, Flags, IndexHash, Place, size_class};
-use crate::record::{Kind, RecordRef};
-use crate::versions::Relation;
 
 /// When all of a record has ended, if it ever has.
 fn last_end(view: &FieldsView<'_>) -> u64 {

@@ -2,7 +2,7 @@
 //!
 //! Hints go to the core that has their key's partition now. An old core's hints for one node are of many partitions, so every
 //! record of them is read, whether it still counts or not, and merged in memory. A hint that was forgotten but is still on the
-//! disk comes back by that, as it does at any other start, unless its core had told others that it is gone (`low`).
+//! disk comes back by that, as it does at any other start, unless its core had told others that it is gone (`gc::hint_watermark`).
 //!
 //! Invariant: the old logs stay as they are; all that was moved is durable in the new log when this ends.
 
@@ -16,16 +16,16 @@ use crate::Error;
 use crate::config::{layout_directory, log_directory};
 use crate::disk::{Disk, File};
 use crate::engine::{Engine, Event, Key};
-use crate::frame::{FRAME_HEADER_BYTES, FrameRef};
+use crate::format::frame::{FRAME_HEADER_BYTES, FrameRef};
+use crate::format::record::{RecordRef, peek_total_bytes};
+use crate::format::segment::SegmentHeader;
+use crate::gc::hint_watermark::StoredLow;
 use crate::hints::{home_of, target_of};
-use crate::hot_log::{LARGE, SMALL, Write};
 use crate::index::{IndexHash, Place};
-use crate::low::StoredLow;
-use crate::merge_path::object_record;
+use crate::log::segments::Use;
+use crate::log::write_ahead_log::{LARGE, SMALL, Write};
 use crate::partition_files::parse_hints_name;
-use crate::record::{RecordRef, peek_total_bytes};
-use crate::segment::SegmentHeader;
-use crate::segments::Use;
+use crate::write::merge::object_record;
 
 impl<D: Disk> Engine<D> {
     /// Reads every core's log of the old layout, and writes the records of this core's partitions into its new log. Returns the

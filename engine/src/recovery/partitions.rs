@@ -9,15 +9,15 @@
 use super::runs::{FoundFile, FoundRun, Owner, SEQUENCE_UNKNOWN, read_runs};
 use super::{Corruption, RecoveryReport};
 use crate::Error;
+use crate::base::join;
 use crate::disk::{Disk, File};
 use crate::engine::Engine;
-use crate::entries::FieldsView;
-use crate::hot_log::{LARGE, SMALL};
+use crate::format::sealed_run::{RUN_BLOCK_BYTES, Replayed, Trailer};
+use crate::format::segment::SegmentHeader;
+use crate::index::update::FieldsView;
 use crate::index::{Place, class_bytes};
-use crate::join;
+use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::partition_files::{DIRECTORY, Run, parse_hints_name, parse_partition_name, partition_path};
-use crate::sealed_run::{RUN_BLOCK_BYTES, Replayed, Trailer};
-use crate::segment::SegmentHeader;
 
 /// Partitions whose files are read side by side.
 const SIDE_BY_SIDE: usize = 16;

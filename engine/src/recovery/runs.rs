@@ -6,11 +6,11 @@
 //! Invariant: nothing is changed here; a run that is given out has a footer that was checked, or was rebuilt from records that
 //! were.
 
-use crate::buffer::AlignedBuffer;
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
-use crate::frame::BLOCK_BYTES;
-use crate::record::RecordRef;
-use crate::sealed_run::{
+use crate::format::frame::BLOCK_BYTES;
+use crate::format::record::RecordRef;
+use crate::format::sealed_run::{
     FORMAT_PLAIN, FooterBuilder, FooterRef, PartitionFileHeader, RUN_BLOCK_BYTES, RunError, TRAILER_BYTES, Trailer,
 };
 use crate::{Corruption, Error};
@@ -289,7 +289,7 @@ impl<F: File> Search<F> {
                 _ => {}
             }
             let read_to = held_start + held.len() as u64;
-            if read_to >= end || rest.len() > crate::record::RECORD_BYTES_MAX {
+            if read_to >= end || rest.len() > crate::format::record::RECORD_BYTES_MAX {
                 break;
             }
             let step = (self.records_step as u64).min(end.next_multiple_of(BLOCK) - read_to);

@@ -9,14 +9,14 @@
 
 use std::collections::VecDeque;
 
-use crate::buffer::AlignedBuffer;
 use crate::compaction::{Layout, Next, Reader};
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{DiskError, File};
-use crate::frame::BLOCK_BYTES;
+use crate::format::frame::BLOCK_BYTES;
+use crate::format::sealed_run::{FooterRef, PartitionFileHeader, RUN_BLOCK_BYTES, RunError, Trailer};
+use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::log::segments::Segment;
 use crate::partition_files::{PartitionFile, Set};
-use crate::sealed_run::{FooterRef, PartitionFileHeader, RUN_BLOCK_BYTES, RunError, Trailer};
-use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
-use crate::segments::Segment;
 
 /// A file, as it was when the scrub came to its partition or to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

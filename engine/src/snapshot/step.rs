@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use super::SnapshotError;
-use crate::buffer::AlignedBuffer;
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
-use crate::frame::BLOCK_BYTES;
+use crate::format::frame::BLOCK_BYTES;
 
 /// The work of a step.
 pub(crate) enum Step<F> {

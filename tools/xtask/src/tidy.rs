@@ -17,7 +17,7 @@ const TOP_LEVEL: &[&str] =
 /// Files and directories that may switch off the lint against `unsafe`.
 const UNSAFE: &[&str] = &[
     "benches/floor/ring.rs",
-    "engine/src/prefetch.rs",
+    "engine/src/base/prefetch.rs",
     "net/src/ring",
     "src/cluster/tests/allocations.rs",
     "src/env/",

@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 use super::recording::{Change, Holding, Recording};
 use super::{MemoryDisk, SECTOR_BYTES};
-use crate::buffer::ALIGNMENT;
+use crate::disk::buffer::ALIGNMENT;
 
 const BLOCK_SECTORS: usize = ALIGNMENT / SECTOR_BYTES;
 

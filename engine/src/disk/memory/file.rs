@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use super::{Change, MemoryFile, Operation};
-use crate::buffer::{ALIGNMENT, AlignedBuffer};
+use crate::disk::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::disk::{DiskError, File, OpenMode, OperationId};
 
 impl MemoryFile {

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use super::{Change, EXDEV, MemoryDisk, MemoryFile};
-use crate::buffer::AlignedBuffer;
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode, Space};
 
 impl Disk for MemoryDisk {

@@ -2,7 +2,7 @@
 
 use super::super::block_on;
 use super::*;
-use crate::buffer::AlignedBuffer;
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, File, OpenMode, OperationId};
 
 fn block(fill: u8) -> AlignedBuffer {

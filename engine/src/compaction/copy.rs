@@ -1,0 +1,337 @@
+//! Judges records as they are read, and copies those that count.
+//!
+//! Invariant: a record is copied exactly when the index points at it; a tombstone is left out only when nothing that it hides
+//! could come back.
+
+use annulus_object::Clock;
+
+use super::input::{Few, Next};
+use super::output::{Part, Target, Writer};
+use super::step::{Step, WriteOp};
+use super::{Compaction, Input, Reader, weight};
+use crate::disk::Disk;
+use crate::disk::buffer::AlignedBuffer;
+use crate::engine::Engine;
+use crate::format::frame::BLOCK_BYTES;
+use crate::format::record::{Kind, RecordRef};
+use crate::format::sealed_run::{PartitionFileHeader, RUN_BLOCK_BYTES, Replayed};
+use crate::gc::context_pruning::shortened;
+use crate::gc::purge::as_tombstone;
+use crate::index::{Flags, IndexHash, Place, class_bytes, size_class};
+use crate::read::expiries_in;
+
+/// Of records of other nodes no more is held back than this.
+const RECEIVED_BUFFER_BYTES: usize = 2 << 20;
+/// Bytes that a gentle step reads, writes or seals.
+const GENTLE_BYTES: usize = 64 << 10;
+/// Bytes that another step takes out of the writers beyond their budget. Each run that is written costs the turn an allocation.
+const FLUSHED_BYTES_MAX: usize = 1 << 20;
+/// Entries of a footer that are sorted and encoded in the time of one [`weight`].
+const SEALED_PER_WEIGHT: usize = 8;
+
+impl<F> Compaction<F> {
+    /// One of the fullest writers, if any has a whole block. A quarter of them is listed at a time, since that means looking at all.
+    fn next_fullest(&mut self) -> Option<Part> {
+        if self.fullest.is_empty() {
+            let sizes = self.writers.iter().map(|(part, writer)| (writer.buffer.len(), *part));
+            let mut sizes: Vec<_> = sizes.filter(|(bytes, _)| *bytes >= BLOCK_BYTES).collect();
+            sizes.sort_unstable();
+            self.fullest.extend(sizes[sizes.len() * 3 / 4..].iter().map(|(_, part)| *part));
+        }
+        self.fullest.pop()
+    }
+}
+
+impl<D: Disk> Engine<D> {
+    /// Bytes that one step reads at most.
+    pub(super) fn read_portion(&self) -> usize {
+        self.pacing.portion(self.config.limits.compaction_read_bytes, GENTLE_BYTES)
+    }
+
+    /// The next read, with writes of the fullest writers where these hold too much.
+    pub(super) fn read_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
+        let mut step = Step { writes: self.flush_writers(job), ..Step::default() };
+        if let Some(reader) = job.readers.front().filter(|_| !job.has_unjudged) {
+            let (offset, bytes) = reader.wanted(self.read_portion());
+            if bytes > 0 {
+                step.read = Some((reader.file.clone(), offset, bytes));
+                step.probe = self.probe_file(reader.place_file, self.counts.compactions_failed);
+            }
+            self.pacing.tokens = self.pacing.tokens.saturating_sub(bytes as u64);
+            job.read_bytes += bytes as u64;
+            self.counts.compaction_read_bytes += bytes as u64;
+        }
+        step
+    }
+
+    /// When writers hold more than the budget, the fullest are written out until they are well below it.
+    fn flush_writers(&mut self, job: &mut Compaction<D::File>) -> Vec<WriteOp<D::File>> {
+        let budget = match job.input {
+            // Their sender waits until they are on the disk, so writing begins early.
+            Input::Received => self.config.limits.compaction_buffer_bytes.min(RECEIVED_BUFFER_BYTES),
+            Input::Drain { .. } | Input::Sets { .. } => self.config.limits.compaction_buffer_bytes,
+        };
+        if job.buffered <= budget {
+            return Vec::new();
+        }
+        let enough = budget - self.pacing.portion((budget / 2).min(FLUSHED_BYTES_MAX), GENTLE_BYTES);
+        let mut writes = Vec::new();
+        while job.buffered > enough
+            && let Some(part) = job.next_fullest()
+        {
+            let writer = job.writers.get_mut(&part).expect("writers stay until all is read");
+            if let Some(write) = writer.take_blocks(part) {
+                job.buffered -= write.buffer.len();
+                self.note_written(job, write.buffer.len());
+                writes.push(write);
+            }
+        }
+        writes
+    }
+
+    pub(super) fn note_written(&mut self, job: &mut Compaction<D::File>, bytes: usize) {
+        job.written_bytes += bytes as u64;
+        self.counts.compaction_written_bytes += bytes as u64;
+    }
+
+    /// Works on the bytes of a read, or on what the last turn has left of them. An error names a record that counts and cannot be read.
+    pub(super) fn judge_records(
+        &mut self,
+        job: &mut Compaction<D::File>,
+        bytes: Option<AlignedBuffer>,
+    ) -> Result<(), (u16, &'static str)> {
+        let hidden_from = self.hidden_from(job);
+        let mut reader = job.readers.pop_front().expect("something was read");
+        bytes.iter().for_each(|bytes| reader.push(bytes));
+        let (mut records, mut left, mut end) = (Few::new(), self.step_weight(), None);
+        while end.is_none() && left > 0 {
+            end = reader.next_few(&mut records, GENTLE_BYTES);
+            self.warm_few(&reader, &records);
+            for &(offset, bytes) in &records {
+                let partition = reader.record(offset, bytes).partition();
+                self.judge_record(job, &reader, (offset, bytes), hidden_from).map_err(|what| (partition, what))?;
+                left = left.saturating_sub(weight(1, bytes));
+            }
+        }
+        job.has_unjudged = end.is_none();
+        if !matches!(end, Some(Next::End)) {
+            self.note_trail(job, &reader);
+            job.readers.push_front(reader);
+            return Ok(());
+        }
+        self.note_trail(job, &reader);
+        self.counts.compaction_damaged_records += reader.damaged;
+        if reader.damaged > 0 && matches!(job.input, Input::Sets { .. }) {
+            // Damage may hide whole records behind it. Only a reader of listed records knows which ones are lost.
+            let is_bad = |place: Place| place.file == reader.place_file && reader.is_bad(place.offset());
+            if !reader.is_listed() || self.list_damaged_at(reader.partition, is_bad) > 0 {
+                return Err((reader.partition, "a record cannot be read"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for the index' memory of some records, all at once.
+    pub(crate) fn warm_few(&self, reader: &Reader<D::File>, records: &Few) {
+        for is_near in [false, true] {
+            let records = records.iter().map(|(offset, bytes)| reader.record(*offset, *bytes));
+            for record in records.filter(|record| self.partitions.contains(record.partition())) {
+                self.index.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
+            }
+        }
+    }
+
+    /// Notes how far the input and the output of a set have come.
+    fn note_trail(&self, job: &mut Compaction<D::File>, reader: &Reader<D::File>) {
+        let (partition, writers) = (reader.partition, &job.writers);
+        let last = writers.range((partition, 0)..=(partition, u16::MAX)).next_back();
+        if let (Input::Sets { .. }, Some((_, writer))) = (&job.input, last) {
+            let set = self.partition_files.set(partition);
+            let old = (set.file(reader.place_file).number, reader.position());
+            job.trails.entry(partition).or_default().note(old, (writer.header.number, writer.end()), set.bytes());
+        }
+    }
+
+    /// Tombstones below this clock hide nothing that a crash could bring back from the log.
+    pub(super) fn hidden_from(&self, job: &Compaction<D::File>) -> Clock {
+        if self.pacing.keeps_tombstones {
+            return Clock::ZERO;
+        }
+        let but: &[u16] = match &job.input {
+            Input::Drain { segments, .. } => segments,
+            Input::Sets { .. } | Input::Received => &[],
+        };
+        self.replayed_from(but)
+    }
+
+    fn judge_record(
+        &mut self,
+        job: &mut Compaction<D::File>,
+        reader: &Reader<D::File>,
+        (offset, bytes): (u64, usize),
+        hidden_from: Clock,
+    ) -> Result<(), &'static str> {
+        let record = reader.record(offset, bytes);
+        if record.kind() == Kind::Mark {
+            return Ok(());
+        }
+        let (partition, hash) = (record.partition(), IndexHash::of(record.hash()));
+        if !self.partitions.contains(partition) {
+            return Err("a record of another core's partition");
+        }
+        let place = Place::at(reader.place_file, offset);
+        let Some(entry) = self.index.get(partition, hash).filter(|entry| entry.place == place) else {
+            return Ok(());
+        };
+        if entry.clock != record.dot().clock {
+            self.list_damaged(partition, hash, place);
+            // A drain goes on, and keeps its segments until the record is repaired.
+            return if place.is_cold() { Err("another record lies where the index says") } else { Ok(()) };
+        }
+        if entry.has_siblings() {
+            self.learn_expiry(partition, hash, &expiries_in(&record));
+        }
+        // A drain leaves older runs of the partition in place, which may have older records of the key.
+        let older_run = match job.input {
+            Input::Drain { .. } => self.partition_files.set(partition).min_clock(),
+            Input::Sets { .. } | Input::Received => None,
+        };
+        if !entry.is_only_tombstone() && !entry.is_gone() {
+            let forgotten_to = self.forgotten_to(partition, entry.clock, older_run.into_iter().chain([hidden_from]));
+            return match shortened(&record, forgotten_to) {
+                Some(shorter) => self.copy(job, &RecordRef::checked_before(&shorter)),
+                None => self.copy(job, &record),
+            };
+        }
+        assert!(
+            record.deletes() || record.expires_at_ms() > 0 || entry.flags.contains(Flags::SPENT),
+            "only a delete, or a value that is over, is left out"
+        );
+        let hides_run = older_run.is_some_and(|min| min <= entry.clock);
+        // Where others may have older versions, nothing that hides them is forgotten.
+        let is_forgotten = self.config.is_alone || entry.is_gone();
+        if is_forgotten && entry.clock < hidden_from && !hides_run {
+            job.dropped.push((partition, hash, entry.clock));
+            return Ok(());
+        }
+        if entry.is_gone() && matches!(job.input, Input::Sets { .. }) {
+            self.partition_files.set_mut(partition).note_held(entry.clock);
+        }
+        if record.kind() != Kind::Value {
+            return self.copy(job, &record);
+        }
+        // An expired value goes on as the tombstone that it is: its bytes are needed no more.
+        self.copy(job, &RecordRef::checked_before(&as_tombstone(&record)))
+    }
+
+    pub(super) fn copy(&mut self, job: &mut Compaction<D::File>, record: &RecordRef<'_>) -> Result<(), &'static str> {
+        let partition = record.partition();
+        let limit = self.config.limits.partition_file_bytes_max;
+        let last = job.writers.range_mut(..=(partition, u16::MAX)).next_back().filter(|((of, _), _)| *of == partition);
+        let writer = match last {
+            Some((_, writer)) if writer.end() < limit && writer.has_room(record.total_bytes()) => writer,
+            last => {
+                let part = last.map_or(0, |((_, part), _)| part + 1);
+                let target = self.target(job, partition, part > 0).ok_or("a partition has as many files as it can")?;
+                let mut writer = Writer::new(target, self.index.len_in(partition));
+                if self.passed_ms > 0 {
+                    // All members know that versions end, so nobody goes back to a program that does not.
+                    writer.footer.tell_expiry();
+                }
+                job.buffered += writer.buffer.len();
+                job.footer_bytes += writer.footer.memory_bytes();
+                job.writers.entry((partition, part)).or_insert(writer)
+            }
+        };
+        job.footer_bytes -= writer.footer.memory_bytes();
+        writer.append(record, class_bytes(size_class(record.total_bytes())));
+        job.footer_bytes += writer.footer.memory_bytes();
+        job.buffered += record.total_bytes();
+        Ok(())
+    }
+
+    /// Where a partition's next run goes: to the end of the newest file, while that is not too long; a set's to a new one.
+    pub(super) fn target(
+        &mut self,
+        job: &Compaction<D::File>,
+        partition: u16,
+        is_second: bool,
+    ) -> Option<Target<D::File>> {
+        let limit = self.config.limits.partition_file_bytes_max;
+        let (cluster_id, node) = (self.config.cluster_id, self.actor.node());
+        let set = self.partition_files.set_mut(partition);
+        let appends = !matches!(job.input, Input::Sets { .. }) && !is_second && !set.has_bad_bytes();
+        if let Some((place_file, newest)) = set.newest_file().filter(|(_, newest)| appends && newest.bytes < limit) {
+            let last = set.runs().last().map(|run| run.trailer.end());
+            assert_eq!(last, Some(newest.bytes), "the next run is written behind the newest one");
+            let header = PartitionFileHeader { cluster_id, node: newest.node, number: newest.number, partition };
+            let (file, path, end) = (Some(newest.file.clone()), newest.path.clone(), newest.bytes);
+            return Some(Target { header, file, path, place_file: Some(place_file), end });
+        }
+        if set.files().count() >= usize::from(Place::FILES_MAX - Place::LOG_FILES) - 1 {
+            return None;
+        }
+        let number = set.next_number();
+        let header = PartitionFileHeader { cluster_id, node, number, partition };
+        let path = self.partition_file_path(partition, number);
+        Some(Target { header, file: None, path, place_file: None, end: RUN_BLOCK_BYTES as u64 })
+    }
+
+    /// Seals some runs and writes their remaining bytes.
+    pub(super) fn seal_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
+        let mut step = Step::default();
+        let (mut bytes, mut entries) = (0, 0);
+        if let Input::Sets { partitions } = job.input.clone() {
+            for partition in partitions
+                .into_iter()
+                .filter(|partition| !job.writers.contains_key(&(*partition, 0)))
+                .collect::<Vec<_>>()
+            {
+                // No record of the partition counts any more. An empty run replaces the old ones, so that none comes back when a
+                // crash leaves some of the old files.
+                let target = self.target(job, partition, false).expect("a set that goes leaves room for a file");
+                let writer = Writer::new(target, 0);
+                job.buffered += writer.buffer.len();
+                job.footer_bytes += writer.footer.memory_bytes();
+                job.writers.insert((partition, 0), writer);
+            }
+        }
+        while let Some((&part, _)) = job.writers.range(job.sealed_before..).next() {
+            let bytes_max = self.pacing.portion(self.config.limits.compaction_seal_bytes, GENTLE_BYTES);
+            if bytes > bytes_max || entries > SEALED_PER_WEIGHT * self.step_weight() {
+                break;
+            }
+            let (sequence, replaces_below, drained) = self.run_identity(job, part);
+            let writer = job.writers.get_mut(&part).expect("it was just listed");
+            job.buffered -= writer.buffer.len();
+            entries += writer.footer.entries() as usize;
+            job.footer_bytes -= writer.footer.memory_bytes();
+            writer.seal(sequence, replaces_below, drained);
+            job.footer_bytes += writer.footer.memory_bytes();
+            job.sealed_before = (part.0, part.1 + 1);
+            let write = writer.take_blocks(part).expect("a footer, or a trailer, ends with a whole block");
+            assert!(writer.buffer.is_empty(), "a sealed run ends with a whole block");
+            bytes += write.buffer.len();
+            self.counts.runs_sealed += 1;
+            self.note_written(job, write.buffer.len());
+            step.writes.push(write);
+        }
+        step
+    }
+
+    fn run_identity(&self, job: &Compaction<D::File>, (partition, number): Part) -> (u64, u64, Option<Replayed>) {
+        let first = self.partition_files.set(partition).next_sequence();
+        let sequence = first + u64::from(number);
+        match &job.input {
+            Input::Drain { instance, through, .. } => {
+                let (layout, core) = (self.config.layout, self.config.core);
+                (sequence, 0, Some(Replayed { layout, core, instance: *instance, through: *through }))
+            }
+            Input::Received => (sequence, 0, None),
+            Input::Sets { .. } => {
+                let is_last = !job.writers.contains_key(&(partition, number + 1));
+                (sequence, if is_last { first } else { 0 }, None)
+            }
+        }
+    }
+}

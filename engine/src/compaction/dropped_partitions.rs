@@ -1,0 +1,81 @@
+//! Takes the records of partitions that were given up off the disk, however few they are.
+//!
+//! A start finds them again. The node then drops them once more if it remembers that it gave them up. After a loss it does not, and offers
+//! them to the owners, which may have forgotten that some of these keys were deleted. So they count like hints: while any can still be
+//! removed, this core lets no floor rise ([`Engine::low`]).
+
+use super::Input;
+use crate::disk::Disk;
+use crate::engine::Engine;
+use crate::log::write_ahead_log::{LARGE, SMALL};
+
+/// Records of partitions that were given up may be on the disk.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Leftovers {
+    /// When the last one was given up.
+    since_us: u64,
+    /// The newest segment of the log that may have any.
+    through: u64,
+}
+
+impl<D: Disk> Engine<D> {
+    /// A partition was given up.
+    pub(crate) fn note_leftovers(&mut self, partition: u16) {
+        if !self.is_memory() {
+            self.partition_files.set_mut(partition).must_compact = true;
+            self.pacing.leftovers = Some(Leftovers { since_us: self.now_us, through: self.sequence });
+        }
+    }
+
+    /// Asks for the drains and compactions that are still needed.
+    pub(super) fn clear_leftovers(&mut self) {
+        let Some(Leftovers { since_us, through }) = self.pacing.leftovers else { return };
+        let is_blocked = |instance: u8| {
+            let first = self.logs[usize::from(instance)].sealed.get(self.drainable(instance).count());
+            first.is_some_and(|damaged| self.segments.get(*damaged).sequence <= through)
+        };
+        if self.pacing.stopped || self.failures.read_only || is_blocked(SMALL) || is_blocked(LARGE) {
+            // One core that cannot empty its log must not keep the whole cluster from forgetting.
+            tracing::warn!(core = self.config.core, "records of partitions that were handed over cannot be removed");
+            self.pacing.leftovers = None;
+            return;
+        }
+        // Partitions are given up many at a time, and one drain is to serve them all. Where nothing else is left a drain costs nothing.
+        let waits = !self.index.is_empty() && self.now_us < since_us + self.config.limits.leftovers_kept_us;
+        if waits || !self.may_drain() {
+            return;
+        }
+        let is_in_files = self.partition_files.iter().any(|(_, set)| set.must_compact && set.may_compact());
+        self.pacing.tidies_gone |= is_in_files;
+        self.pacing.empties_through = self.pacing.empties_through.max(through);
+        let is_in_log = [0, 1].map(|instance| self.close_through(instance, through)).contains(&true);
+        let is_under_way = self.compaction.as_ref().is_some_and(|job| match &job.input {
+            Input::Sets { partitions } => {
+                partitions.iter().any(|partition| self.partition_files.set(*partition).had_to_compact)
+            }
+            Input::Drain { .. } | Input::Received => false,
+        });
+        if !(is_in_files || is_in_log || is_under_way) {
+            self.pacing.leftovers = None;
+        }
+    }
+
+    /// Closes the segment that an instance writes to, if it is no newer than `through`. Whether a start would still read such a segment.
+    fn close_through(&mut self, instance: usize, through: u64) -> bool {
+        let log = &self.logs[instance];
+        let (active, mut old) = (log.active_file(), log.replayed(&self.segments));
+        old.retain(|file| {
+            self.segments.get(*file).sequence <= through
+                && (Some(*file) != active || log.has_active_records(&self.segments))
+        });
+        // A log that is never quiet soon fills its segment.
+        if active.is_some_and(|active| old.contains(&active)) && log.is_quiet() {
+            if log.spares.is_empty() {
+                self.want_segment(instance);
+            } else {
+                self.logs[instance].seal(&mut self.segments);
+            }
+        }
+        !old.is_empty()
+    }
+}

@@ -1,0 +1,91 @@
+//! Empties a log that mostly keeps keys of which nothing is left.
+//!
+//! Such an entry ([`crate::index::Flags::GONE`]) goes when its record is drained or compacted, and only when the log has no older
+//! records that it could hide. A log is drained as it fills. So where little is written, millions of deleted keys would stay in the
+//! index, and a single old value in the instance of large records would hold back those in partition files. Once they are as many as
+//! half of what the log has, both instances are emptied: for each key that is written once more, one goes at least. Partition files go
+//! the same way once they are a quarter of what these have, also where their bytes are few. Keys that tell more than they need
+//! (`gc::context_pruning`) count like these.
+//!
+//! A few such keys among many others would stay for ever where nothing is written. So a core at rest *sweeps*: it takes all of them, the
+//! more seldom the more it has to write again for that.
+
+use annulus_object::Clock;
+
+use super::schedule::estimate;
+use crate::disk::Disk;
+use crate::engine::Engine;
+
+/// A core is at rest while its log takes fewer bytes a second.
+const AT_REST_BYTES: u64 = 16 << 10;
+/// Bytes that sweeps may write for each second between two of them: a gigabyte in an hour.
+const SWEPT_BYTES: u64 = 300_000;
+
+impl<D: Disk> Engine<D> {
+    /// Closes the segments that are written to, if the log is to be emptied. Drains do the rest: see [`Engine::is_emptying`].
+    pub(super) fn maybe_empty_log(&mut self) {
+        let is_due = self.now_us >= self.pacing.emptied_us + self.config.limits.log_emptied_every_us;
+        if !is_due || !self.may_drain() || (self.index.tombstones() == 0 && !self.contexts.are_long()) {
+            return;
+        }
+        self.pacing.sweeps = self.may_sweep();
+        self.pacing.tidies_gone = true;
+        if !self.is_kept_for_gone() {
+            return self.end_look();
+        }
+        // One that is written to all the time is drained anyway.
+        let is_full = |instance: &usize| {
+            let log = &self.logs[*instance];
+            log.is_quiet() && log.has_active_records(&self.segments)
+        };
+        let full: Vec<usize> = (0..self.logs.len()).filter(is_full).collect();
+        if let Some(&instance) = full.iter().find(|instance| self.logs[**instance].spares.is_empty()) {
+            // The next write would have to wait for one.
+            return self.want_segment(instance);
+        }
+        full.into_iter().for_each(|instance| self.logs[instance].seal(&mut self.segments));
+        self.pacing.empties_through = self.sequence;
+        self.contexts.on_log_emptied();
+        self.end_look();
+    }
+
+    /// The times until the next look and the next sweep begin.
+    fn end_look(&mut self) {
+        self.pacing.emptied_us = self.now_us;
+        if self.pacing.sweeps {
+            self.pacing.swept_us = self.now_us;
+        }
+    }
+
+    fn may_sweep(&self) -> bool {
+        let seconds = self.now_us.saturating_sub(self.pacing.swept_us) / 1_000_000;
+        let has_gone = self.segments.iter().any(|(_, segment)| segment.gone > 0)
+            || self.partition_files.iter().any(|(_, set)| set.gone() > 0);
+        let bytes = estimate(self.live_bytes(), self.partitions.len() as u64);
+        let is_under_way = self.pacing.sweeps && self.pacing.tidies_gone;
+        has_gone && self.pacing.ingest < AT_REST_BYTES && (is_under_way || seconds >= bytes / SWEPT_BYTES)
+    }
+
+    /// Whether as much of the log is there for keys of which nothing is left as for all others; in a sweep, whether anything is.
+    fn is_kept_for_gone(&self) -> bool {
+        let used = self.segments.iter().filter(|(_, segment)| !segment.damaged);
+        let (gone, live) = used.fold((0, 0), |(gone, live), (_, segment)| {
+            (gone + u64::from(segment.gone), live + u64::from(segment.live))
+        });
+        let replayed_from = self.replayed_from(&[]);
+        let held = self.partition_files.iter().filter(|(_, set)| set.is_held(replayed_from)).map(|(_, set)| set.gone());
+        let gone = gone + held.sum::<u64>() + self.contexts.long_in_log();
+        gone > 0 && (self.pacing.sweeps || 2 * gone >= live)
+    }
+
+    /// Whether an instance still has what was there when the log was to be emptied.
+    pub(super) fn is_emptying(&self, instance: u8) -> bool {
+        let oldest = self.drainable(instance).next();
+        oldest.is_some_and(|file| self.segments.get(file).sequence <= self.pacing.empties_through)
+    }
+
+    /// The smallest clock that a start after a crash would find in the log; some segments are left out.
+    pub(crate) fn replayed_from(&self, but: &[u16]) -> Clock {
+        self.logs.iter().map(|log| log.min_clock(&self.segments, but)).min().expect("there are two instances")
+    }
+}

@@ -1,0 +1,308 @@
+//! Records that another node has sent: checked, written as sealed runs, and then entered into the index.
+//!
+//! [`Engine::take_records`] keeps a batch. The next compaction takes batches that wait, checks them, copies their records into
+//! one run for each partition, and enters these into the index when they are durable. Only then the batches have ended. Each batch is
+//! checked in a turn of its own, because dozens may come in one.
+//!
+//! A record may lie in a file without the index pointing at it: its key was written while the batch was on its way. That does no
+//! harm. Until the store closes the record is garbage, which the next compaction of its partition leaves out. A start that still
+//! finds it merges it as any other record, as if it had just come from its node. A tombstone or a FLUSHALL mark that hides the
+//! record stays as long as the run does, because the smallest clock of the run counts.
+//!
+//! Invariants: nothing of a batch with a bad record is written; a run has one record of a key; a key's entry is replaced only by
+//! a record that includes it.
+
+use std::collections::{HashSet, VecDeque};
+
+use super::Compaction;
+use super::output::Sealed;
+use crate::Refusal;
+use crate::base::keyed_hash::{BuildPassThrough, KeyedHash};
+use crate::disk::watermarks::DiskLevel;
+use crate::disk::{Disk, DiskError};
+use crate::engine::{Engine, Event, keyed_hash};
+use crate::format::record::{Kind, RecordError, RecordRef};
+use crate::index::update::{FieldsView, Pieces};
+use crate::index::versions::Relation;
+use crate::index::{Entry, IndexHash, Place, class_bytes};
+
+/// Why a batch of records was not taken. Nothing of it counts.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TakeError {
+    /// There is no record at this byte of the batch.
+    #[error("there is no record at byte {offset} of the batch: {error}")]
+    Record {
+        /// Where it should begin.
+        offset: usize,
+        /// What is wrong.
+        error: RecordError,
+    },
+    /// A whole record, but none that this store could have written for the partition.
+    #[error("the record at byte {0} of the batch is not one of this partition")]
+    Foreign(usize),
+    /// The disk refused.
+    #[error("{0}")]
+    Disk(DiskError),
+    /// The store cannot write.
+    #[error("{0}")]
+    NotStored(&'static str),
+}
+
+/// Records of one partition, as they came.
+struct Batch {
+    token: u64,
+    partition: u16,
+    /// Empty when its records were copied.
+    records: Vec<u8>,
+    /// How many bytes came.
+    bytes: usize,
+    /// What was wrong with it: nothing of it was copied.
+    error: Option<TakeError>,
+}
+
+/// The batches that have not ended, oldest first.
+#[derive(Default)]
+pub(crate) struct Received {
+    batches: VecDeque<Batch>,
+    /// So many of them are the input of the compaction under way.
+    begun: usize,
+    /// The records of so many were copied.
+    copied: usize,
+    /// The keys whose records were copied, and their partitions.
+    keys: HashSet<KeyedHash, BuildPassThrough>,
+    /// Bytes of all batches.
+    bytes: usize,
+    /// Bytes of those that are begun.
+    begun_bytes: usize,
+}
+
+impl Received {
+    /// Whether a batch waits for the next compaction.
+    pub(crate) fn waits(&self) -> bool {
+        self.batches.len() > self.begun
+    }
+
+    /// The oldest batches, about `portion` bytes of them, are the input of the compaction that begins. Returns their bytes.
+    pub(super) fn begin(&mut self, portion: usize) -> usize {
+        assert_eq!((self.begun, self.copied), (0, 0), "one compaction runs at a time");
+        while let Some(batch) = self.batches.get(self.begun).filter(|_| self.begun_bytes <= portion) {
+            self.begun_bytes += batch.bytes + size_of::<Batch>();
+            self.begun += 1;
+        }
+        self.begun_bytes
+    }
+
+    /// Bytes of the batches that wait.
+    fn waiting_bytes(&self) -> usize {
+        self.bytes - self.begun_bytes
+    }
+
+    pub(super) fn has_more_to_copy(&self) -> bool {
+        self.copied < self.begun
+    }
+
+    /// Memory in use.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.bytes + self.keys.capacity() * size_of::<KeyedHash>()
+    }
+
+    /// Whether a batch of a partition has not ended.
+    pub(crate) fn has_any_of(&self, partition: u16) -> bool {
+        self.batches.iter().any(|batch| batch.partition == partition)
+    }
+
+    /// Notes that a record is copied; false if another one of its key was.
+    fn note(&mut self, record: &RecordRef<'_>) -> bool {
+        // What the index cannot tell apart is one key. The lower bits are free for the partition.
+        let hash = record.hash() >> UNKNOWN_BITS << UNKNOWN_BITS;
+        self.keys.insert(KeyedHash::new(hash | u128::from(record.partition())))
+    }
+}
+
+/// Bits of a key's hash that the index does not know.
+const UNKNOWN_BITS: u32 = 56;
+
+/// The records of bytes that were checked.
+fn records_of(mut bytes: &[u8]) -> impl Iterator<Item = RecordRef<'_>> {
+    std::iter::from_fn(move || {
+        let record = (!bytes.is_empty()).then(|| RecordRef::checked_before(bytes))?;
+        bytes = &bytes[record.total_bytes()..];
+        Some(record)
+    })
+}
+
+impl<D: Disk> Engine<D> {
+    /// Takes records of a partition that another node has sent, back to back. [`Event::Taken`] tells when they are on stable
+    /// storage and in the index. What the store knows already is left out, and so is a record that neither includes nor is
+    /// included by what the store has of its key: comparing the partitions finds it later.
+    ///
+    /// [`Refusal::Stall`] means that too much is on its way: try again after the next event.
+    pub fn take_records(&mut self, token: u64, partition: u16, bytes: &[u8]) -> Result<(), Refusal> {
+        self.check_may_take(bytes.len())?;
+        if self.is_memory() {
+            let result = self.check_records(partition, bytes);
+            if result.is_ok() {
+                records_of(bytes).for_each(|record| self.take_into_memory(&record));
+            }
+            self.events.push_back(Event::Taken { token, result });
+            return Ok(());
+        }
+        self.received.bytes += bytes.len() + size_of::<Batch>();
+        let (records, bytes) = (bytes.to_vec(), bytes.len());
+        self.received.batches.push_back(Batch { token, partition, records, bytes, error: None });
+        self.begin_received();
+        Ok(())
+    }
+
+    fn check_may_take(&mut self, bytes: usize) -> Result<(), Refusal> {
+        if self.failures.read_only || self.pacing.stopped {
+            return Err(Refusal::ReadOnly);
+        }
+        if self.memory_bytes() + bytes > self.config.memory_bytes {
+            self.counts.refused_memory += 1;
+            return Err(Refusal::OutOfMemory);
+        }
+        if !self.is_memory() && !self.disk_stays_below(DiskLevel::NoTransfers, (self.received.bytes + bytes) as u64) {
+            self.counts.refused_disk += 1;
+            return Err(Refusal::DiskFull);
+        }
+        let waiting = self.received.waiting_bytes();
+        if waiting > 0 && waiting + bytes > self.config.limits.received_bytes_max {
+            self.counts.stalls += 1;
+            return Err(Refusal::Stall);
+        }
+        Ok(())
+    }
+
+    /// Checks everything that can be wrong with records of another node.
+    fn check_records(&self, partition: u16, bytes: &[u8]) -> Result<(), TakeError> {
+        self.check_each(partition, bytes).inspect_err(|error| {
+            tracing::error!(core = self.config.core, partition, %error, "a batch of another node is refused");
+        })
+    }
+
+    fn check_each(&self, partition: u16, bytes: &[u8]) -> Result<(), TakeError> {
+        let mut offset = 0;
+        while offset < bytes.len() {
+            let record = RecordRef::check(&bytes[offset..]).map_err(|error| TakeError::Record { offset, error })?;
+            let is_ours = self.partitions.owned().contains(&partition) && record.partition() == partition;
+            let is_of_a_key = record.kind() != Kind::Mark
+                && record.total_bytes() <= self.config.limits.record_bytes_max()
+                && record.hash() == keyed_hash(&self.config.hash_key, record.key());
+            if !is_ours || !is_of_a_key {
+                return Err(TakeError::Foreign(offset));
+            }
+            offset += record.total_bytes();
+        }
+        Ok(())
+    }
+
+    /// Whether a record says all that the store knows of its key, and more.
+    fn is_news(&self, record: &RecordRef<'_>) -> bool {
+        let (partition, hash) = (record.partition(), record.hash());
+        let is_arriving = self.pending.get(hash).is_some() || self.waiting_merges.is_waiting(hash);
+        if is_arriving || self.is_flushed(record.oldest_clock()) || self.has_ended(record) {
+            return false;
+        }
+        self.index.get(partition, IndexHash::of(hash)).is_none_or(|entry| {
+            let pieces = Pieces::of(record);
+            self.relation(partition, &entry, &FieldsView::of_record(record, &pieces)) == Relation::Newer
+        })
+    }
+
+    fn take_into_memory(&mut self, record: &RecordRef<'_>) {
+        if self.is_news(record) {
+            self.adopt_clocks(record.siblings().map(|sibling| sibling.dot), self.now_ms);
+            self.enter_in_memory(record.partition(), record.bytes().to_vec());
+            self.counts.records_taken += 1;
+        }
+    }
+
+    /// Copies the records of the next batch that are news into the runs of their partition.
+    pub(super) fn copy_received(&mut self, job: &mut Compaction<D::File>) -> Result<(), TakeError> {
+        let next = self.received.copied;
+        let Some(batch) = self.received.batches.get_mut(next) else { return Ok(()) };
+        let (partition, records) = (batch.partition, std::mem::take(&mut batch.records));
+        self.received.copied += 1;
+        if let Err(error) = self.check_records(partition, &records) {
+            self.received.batches[next].error = Some(error);
+            return Ok(());
+        }
+        let (mut warming, mut has_room) = (self.begin_warming(&records), false);
+        for record in records_of(&records) {
+            self.warm_next(&mut warming);
+            if self.is_news(&record) && self.received.note(&record) {
+                self.copy(job, &record).map_err(TakeError::NotStored)?;
+                // The run exists now. Its buffer grows once for the batch, with room for a footer.
+                if !std::mem::replace(&mut has_room, true)
+                    && let Some((_, writer)) = job.writers.range_mut((partition, 0)..=(partition, u16::MAX)).next_back()
+                {
+                    writer.buffer.reserve(records.len() + records.len() / 8);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Enters records of a run into the index, unless the store has got something else of their keys meanwhile. Returns how many
+    /// were looked at.
+    pub(super) fn enter_received(&mut self, sealed: &Sealed, entries: impl Iterator<Item = Entry>) -> usize {
+        let partition = sealed.partition;
+        // Entries come in the order of their hashes: a table that grew under them would be full at its beginning, and searched.
+        self.index.reserve(partition, sealed.footer.entries() as usize - sealed.moved);
+        let arriving = self.arriving_in(partition);
+        let mut count = 0;
+        for entry in entries {
+            count += 1;
+            let found = sealed.footer.describe(&entry);
+            let view = FieldsView::of_footer(&found);
+            self.adopt_clocks(view.dots(), self.now_ms);
+            let oldest = view.dots().map(|dot| dot.clock).min().unwrap_or(entry.clock);
+            let old = self.index.get(partition, entry.hash);
+            let is_news = old.is_none_or(|old| self.relation(partition, &old, &view) == Relation::Newer);
+            if !is_news || self.is_flushed(oldest) || arriving.binary_search(&entry.hash).is_ok() {
+                continue;
+            }
+            let place = Place { file: sealed.place_file, block: entry.place.block };
+            let (entry, old) = self.enter(partition, &view, place, class_bytes(entry.size_class));
+            self.gained(partition, &entry);
+            if let Some(old) = old {
+                self.lost(partition, &old);
+            }
+            self.counts.records_taken += 1;
+        }
+        count
+    }
+
+    /// What the index would know of the keys of a partition that are on their way to the disk, or wait for a record; sorted.
+    fn arriving_in(&self, partition: u16) -> Vec<IndexHash> {
+        let pending = self.pending.iter().filter(|(_, write)| write.partition == partition).map(|(hash, _)| hash);
+        let mut hashes: Vec<_> = pending.chain(self.waiting_merges.hashes_in(partition)).map(IndexHash::of).collect();
+        hashes.sort_unstable();
+        hashes
+    }
+
+    /// The batches of the compaction that was under way have ended.
+    pub(super) fn end_received(&mut self, result: &Result<(), TakeError>) {
+        self.transfer_pace.note_moving(self.now_us);
+        let count = std::mem::take(&mut self.received.begun);
+        (self.received.copied, self.received.begun_bytes) = (0, 0);
+        self.received.keys.clear();
+        self.end_batches(count, result);
+    }
+
+    /// The batches that wait will not be written.
+    pub(super) fn refuse_waiting(&mut self) {
+        assert_eq!(self.received.begun, 0, "what is being written ends by itself");
+        self.end_batches(self.received.batches.len(), &Err(TakeError::NotStored("the store writes no more")));
+    }
+
+    fn end_batches(&mut self, count: usize, result: &Result<(), TakeError>) {
+        for Batch { token, bytes, error, .. } in self.received.batches.drain(..count) {
+            self.received.bytes -= bytes + size_of::<Batch>();
+            let result = error.map_or_else(|| result.clone(), Err);
+            self.events.push_back(Event::Taken { token, result });
+        }
+        assert!(!self.received.batches.is_empty() || self.received.bytes == 0, "the bytes are those of the batches");
+    }
+}

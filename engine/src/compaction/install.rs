@@ -1,0 +1,318 @@
+//! The end of a compaction: its runs join the chains, the index moves over to them, and the input is let go of.
+//!
+//! Invariant: an entry moves only if it still is the one whose record was copied.
+
+use annulus_object::{Clock, Dot};
+
+use super::output::Sealed;
+use super::step::{Step, StepDone};
+use super::{Compaction, Input};
+use crate::disk::Disk;
+use crate::engine::Engine;
+use crate::format::record::{self, Kind, RecordFields};
+use crate::index::{Entry, Flags, Place};
+use crate::log::segments::Use;
+use crate::log::write_ahead_log::SMALL;
+use crate::partition_files::Run;
+use crate::work::Work;
+use crate::write::oldest_clock;
+
+/// Entries of the index that move in the time of one [`super::weight`].
+const MOVED_PER_WEIGHT: usize = 4;
+
+impl<D: Disk> Engine<D> {
+    /// Makes all that was written durable.
+    pub(super) fn sync_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
+        assert_eq!(job.buffered, 0, "all that was held is written before it is synced");
+        assert!(job.readers.is_empty(), "all input was read before the runs are synced");
+        let names_changed = job.writers.values().any(|writer| writer.is_new);
+        let names_in = if names_changed { self.partition_directories() } else { Vec::new() };
+        let syncs = job.writers.values().map(|writer| writer.file.clone().expect("what was written is open")).collect();
+        Step { syncs, names_in, ..Step::default() }
+    }
+
+    /// Writes trailers that were kept back, of each partition the next one: a run counts when those before it do, and the last
+    /// one of a set makes its old files go.
+    pub(super) fn trailer_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
+        let (mut step, mut last) = (Step::default(), None);
+        for (part, writer) in job.writers.iter_mut().filter(|(_, writer)| !writer.has_trailer) {
+            if last.replace(part.0) == Some(part.0) {
+                continue;
+            }
+            step.syncs.push(writer.file.clone().expect("what was written is open"));
+            step.writes.push(writer.take_trailer(*part));
+        }
+        step
+    }
+
+    /// Adds the runs, which are durable, to their partitions' chains.
+    pub(super) fn adopt_runs(&mut self, job: &mut Compaction<D::File>) {
+        for (partition, trail) in std::mem::take(&mut job.trails) {
+            self.partition_files.set_mut(partition).trail = trail;
+        }
+        for ((partition, _), mut writer) in std::mem::take(&mut job.writers) {
+            assert!(writer.is_sealed && writer.has_trailer, "a run counts when a crash would leave all of it");
+            let place_file = writer.place_file.or_else(|| {
+                // A file of this compaction may hold the run before this one.
+                let file = writer.file.clone().expect("what was written is open");
+                let header = writer.header;
+                self.partition_files.add_file(partition, file, writer.path.clone(), (header.number, header.node))
+            });
+            let place_file = place_file.expect("the number of files was looked at before one was begun");
+            let trailer = writer.trailer.take().expect("it is sealed");
+            let set = self.partition_files.set_mut(partition);
+            assert_eq!(trailer.run_start, set.file(place_file).bytes, "a run begins where the one before it ends");
+            set.push_run(Run { file: place_file, trailer, classes: writer.classes });
+            let footer = writer.footer;
+            assert_eq!(footer.entries(), trailer.entries, "the index moves over to every record of the run");
+            job.sealed.push_back(Sealed { partition, place_file, footer, moved: 0 });
+        }
+    }
+
+    /// Lets the index point at the new runs, some entries at a time.
+    pub(super) fn move_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
+        let mut left = self.config.limits.compaction_move_entries.min(MOVED_PER_WEIGHT * self.step_weight());
+        while left > 0
+            && let Some(mut sealed) = job.sealed.pop_front()
+        {
+            let entries = sealed.footer.iter_behind(sealed.moved).take(left);
+            let count = match job.input {
+                Input::Received => self.enter_received(&sealed, entries),
+                _ => entries.map(|moved| self.move_entry(job, &sealed, moved)).count(),
+            };
+            left -= count;
+            sealed.moved += count;
+            if sealed.moved < sealed.footer.entries() as usize {
+                job.sealed.push_front(sealed);
+            } else {
+                job.footer_bytes -= sealed.footer.memory_bytes();
+            }
+        }
+        Step::default()
+    }
+
+    fn move_entry(&mut self, job: &Compaction<D::File>, sealed: &Sealed, moved: Entry) {
+        let partition = sealed.partition;
+        let Some(entry) = self.index.get(partition, moved.hash) else { return };
+        if entry.clock != moved.clock
+            || !job.reads(partition, entry.place.file)
+            || entry.place.file == sealed.place_file
+        {
+            return;
+        }
+        let is_in_damaged_segment = !entry.place.is_cold() && self.segments.get(entry.place.file).damaged;
+        let is_placeholder =
+            entry.is_gone() && is_in_damaged_segment && self.damaged_entry(partition, moved.hash).is_some();
+        self.lost(partition, &entry);
+        let place = Place { file: sealed.place_file, block: moved.place.block };
+        let updated = self.index.update(partition, moved.hash, |entry| {
+            (entry.place, entry.size_class) = (place, moved.size_class);
+            if moved.is_tombstone() && !entry.is_gone() {
+                // The value was left out.
+                entry.flags = entry.flags.without(Flags::SPENT);
+            }
+        });
+        let entry = updated.expect("it is there");
+        self.gained(partition, &entry);
+        if is_placeholder {
+            self.damage.remove(partition, moved.hash);
+            self.list_damaged(partition, moved.hash, place);
+            self.mark_file_damaged(partition, place);
+        }
+        if entry.flags.contains(Flags::EXTRA) && !entry.has_siblings() {
+            self.adopt_context(partition, &entry, || sealed.footer.describe(&moved));
+        }
+        self.counts.records_moved += 1;
+        self.counts.siblings_moved += u64::from(entry.has_siblings());
+    }
+
+    /// Lets the input go; `None` while something else has to happen first.
+    pub(super) fn release_step(&mut self, job: &mut Compaction<D::File>) -> Option<Step<D::File>> {
+        self.drop_tombstones(job);
+        match &job.input {
+            Input::Drain { instance, segments, through } => {
+                let (instance, segments, through) = (usize::from(*instance), segments.clone(), *through);
+                if !self.release_mark(job, &segments) {
+                    return None;
+                }
+                if segments.iter().any(|file| self.segments.get(*file).live > 0) {
+                    self.pacing.kept_drain = Some(job.input.clone());
+                    return Some(self.keep_drained(&segments));
+                }
+                let log = &self.logs[instance];
+                assert!(log.sealed.iter().take(segments.len()).eq(&segments), "a drain takes the oldest segments");
+                assert!(through > log.drained_through, "every drain ends behind the one before it");
+                segments.iter().for_each(|file| self.segments.get_mut(*file).held = false);
+                self.counts.drains += 1;
+                self.counts.segments_drained += segments.len() as u64;
+                self.advance_tail(instance);
+                // A run that was drained from several segments does not count while the log has one of them.
+                let are_passed = segments.iter().all(|file| self.segments.get(*file).state == Use::Passed);
+                assert!(are_passed, "the tail passes all segments of a drain at once");
+                let log = &mut self.logs[instance];
+                log.drained_through = through;
+                if log.is_quiet() && !self.failures.read_only {
+                    // The next write may be far away, and the segments are wanted before.
+                    log.append_empty(self.now_us);
+                }
+                Some(Step::default())
+            }
+            Input::Received => {
+                self.end_received(&Ok(()));
+                Some(Step::default())
+            }
+            Input::Sets { partitions } => {
+                self.counts.compactions += partitions.len() as u64;
+                let mut step = Step { names_in: self.partition_directories(), ..Step::default() };
+                for partition in partitions {
+                    self.contexts_are_short(*partition);
+                    let set = self.partition_files.set_mut(*partition);
+                    let first = set.runs().last().expect("it was just written").trailer.replaces_below;
+                    assert!(first > 0, "the newest run of a set replaces all others");
+                    step.removes.extend(set.remove_below(first).into_iter().map(|file| file.path));
+                    // Every record that counts was read: the damage goes with the old files.
+                    let had_bad_bytes = set.has_bad_bytes();
+                    (set.damaged, set.is_repaired, set.needs_rewrite) = (false, false, false);
+                    if had_bad_bytes {
+                        tracing::info!(
+                            core = self.config.core,
+                            partition,
+                            "the damaged files of a partition are replaced"
+                        );
+                    }
+                    debug_assert!(self.finds_all_files(*partition), "the index names files that stay");
+                }
+                Some(step)
+            }
+        }
+    }
+
+    /// Whether every entry of a partition points into a file that is there. Looks at all of them.
+    fn finds_all_files(&self, partition: u16) -> bool {
+        let mut all = true;
+        self.index.scan(partition, 0, usize::MAX, |entry| {
+            all &= self.file_use(partition, entry.place.file).is_some();
+        });
+        all
+    }
+
+    /// A record that counts could not be read: the log keeps all segments of the drain until it is repaired.
+    fn keep_drained(&mut self, segments: &[u16]) -> Step<D::File> {
+        self.counts.compactions_failed += 1;
+        self.pacing.stopped = true;
+        for file in segments {
+            let segment = self.segments.get(*file);
+            let (path, live) = (&segment.path, segment.live);
+            tracing::error!(core = self.config.core, segment = %path, live,
+                "damage in the log: records of it cannot be read; it is kept, and nothing is compacted until they are repaired");
+        }
+        for partition in self.partitions.all() {
+            self.list_damaged_at(partition, |place| segments.contains(&place.file));
+        }
+        Step::default()
+    }
+
+    /// Removes the tombstones that were left out from the index.
+    fn drop_tombstones(&mut self, job: &mut Compaction<D::File>) {
+        for (partition, hash, clock) in std::mem::take(&mut job.dropped) {
+            let entry = self.index.get(partition, hash);
+            let Some(entry) = entry.filter(|entry| entry.clock == clock && job.reads(partition, entry.place.file))
+            else {
+                continue;
+            };
+            assert!(entry.is_only_tombstone() || entry.is_gone(), "no value is forgotten");
+            self.index.remove(partition, hash);
+            self.lost(partition, &entry);
+            self.tree_lost(partition, &entry);
+            if entry.flags.contains(Flags::EXTRA) {
+                assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
+            }
+            self.counts.tombstones_reaped += 1;
+        }
+    }
+
+    /// Whether no FLUSHALL mark keeps the segments: it goes with them when it hides nothing any more, and otherwise is written
+    /// anew at the log's end first.
+    fn release_mark(&mut self, job: &mut Compaction<D::File>, segments: &[u16]) -> bool {
+        let Some((clock, file)) = self.mark.filter(|(_, file)| segments.contains(file)) else {
+            return true;
+        };
+        if !self.hides_anything(clock, segments) {
+            self.segments.lost_mark(file);
+            self.mark = None;
+            return true;
+        }
+        if !job.mark_carried {
+            job.mark_carried = self.carry_mark(clock);
+        }
+        false
+    }
+
+    /// Writes the mark anew at the log's end; whether there was room.
+    pub(crate) fn carry_mark(&mut self, clock: Clock) -> bool {
+        let fields = RecordFields {
+            dot: Dot::new(clock, self.actor),
+            hash: 0,
+            partition: self.config.partitions.start,
+            partition_incarnation: 0,
+            kind: Kind::Mark,
+            floor: self.floor,
+            expires_at_ms: 0,
+            context: &[],
+            value_dot: None,
+            ends_at_ms: 0,
+            key: &[],
+            value: &[],
+        };
+        let bytes = record::encoded_bytes(&fields);
+        let log = &mut self.logs[usize::from(SMALL)];
+        if self.failures.read_only || self.failures.awaits_incarnation || !log.has_room(bytes, &self.config.limits) {
+            return false;
+        }
+        let (_, place) = log.append(bytes, oldest_clock(&fields), self.now_us, &self.config.limits);
+        record::encode(&fields, place);
+        true
+    }
+
+    /// Removes everything that an abandoned compaction has written.
+    pub(super) fn tidy_up(&mut self, job: Compaction<D::File>) {
+        let mut step = Step { names_in: self.partition_directories(), ..Step::default() };
+        for ((partition, _), writer) in job.writers {
+            let written_to = writer.end();
+            match (writer.place_file, writer.file) {
+                (Some(place_file), Some(file)) => {
+                    let bytes = self.partition_files.set(partition).file(place_file).bytes;
+                    assert!(bytes <= written_to, "only what this compaction has appended is cut off");
+                    step.truncates.push((file.clone(), bytes));
+                    step.syncs.push(file);
+                }
+                (None, _) => step.removes.push(writer.path),
+                (Some(_), None) => unreachable!("a file of the set is open"),
+            }
+        }
+        match &job.input {
+            Input::Drain { segments, .. } => {
+                segments.iter().for_each(|file| self.segments.get_mut(*file).held = job.is_resumed);
+            }
+            Input::Sets { partitions } => {
+                for partition in partitions {
+                    let set = self.partition_files.set_mut(*partition);
+                    set.flushed_to = Clock::ZERO;
+                    set.must_compact |= set.had_to_compact;
+                }
+            }
+            Input::Received => {}
+        }
+        self.pacing.tidying = true;
+        self.work.push_back(Work::compact(self.disk.clone(), step));
+    }
+
+    pub(super) fn on_tidied(&mut self, done: StepDone<D::File>) {
+        self.pacing.tidying = false;
+        if let Err(error) = done.result {
+            tracing::error!(core = self.config.core, %error,
+                "the files of a failed compaction cannot be removed: nothing is compacted until the next start");
+            (self.pacing.stopped, self.pacing.kept_drain) = (true, None);
+        }
+    }
+}

@@ -1,0 +1,484 @@
+//! Beginning a compaction when it is time, its pace, and what can be compacted while space is short.
+//!
+//! A compaction frees nothing before all that it writes is on the disk. A drain of segments whose records all count writes
+//! partition files of the same length and frees no space, so it would only use up what later compactions need. Where deletes
+//! have made garbage, the input that fits is compacted first and makes room for the next.
+//!
+//! Invariants: the next compaction begins only when what the last one let go of is durably behind the log's tail; and none is
+//! begun that, by what is known before, needs more space than there is.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use annulus_object::Clock;
+
+use super::input::{Layout, Reader};
+use super::search::Search;
+use super::{Compaction, Input, Stage};
+use crate::compaction::policy::{self as policy, LogState, SetState, Space};
+use crate::config::Config;
+use crate::disk::Disk;
+use crate::disk::watermarks::DiskLevel;
+use crate::engine::Engine;
+use crate::format::frame::BLOCK_BYTES;
+use crate::format::sealed_run::RUN_BLOCK_BYTES;
+use crate::index::IndexHash;
+use crate::log::write_ahead_log::{LARGE, SMALL};
+use crate::partition_files::Set;
+
+/// The log's budget grows by one byte for so many that are live.
+const LIVE_BYTES_PER_LOG_BYTE: u64 = 20;
+
+/// One of so many keys of a partition's files is gone, or tells more than it needs: then these are compacted.
+const GONE_PARTS: u64 = 4;
+
+/// A drain of the whole log takes so many seconds at most while another node waits for its end.
+const AWAITED_S_MAX: u64 = 4;
+
+impl<D: Disk> Engine<D> {
+    /// Sets how many bytes compaction may read until the next tick, and begins a compaction or continues the one under way.
+    pub(crate) fn pace_compaction(&mut self) {
+        self.transfer_pace.refill(self.now_us);
+        let elapsed = self.now_us.saturating_sub(self.pacing.refilled_us);
+        let space = self.space();
+        self.pacing.live_bytes = space.live_bytes;
+        let debts = [SMALL, LARGE].map(|instance| {
+            let log_bytes = self.logs[usize::from(instance)].bytes_in_use(&self.segments);
+            (log_bytes, self.log_budget(instance))
+        });
+        if elapsed > 0 {
+            let written = self.counts.bytes_written - self.pacing.log_bytes;
+            let rate_now = u128::from(written) * 1_000_000 / u128::from(elapsed);
+            let rate_now = u64::try_from(rate_now).unwrap_or(u64::MAX);
+            // About the last second.
+            self.pacing.ingest = self.pacing.ingest - self.pacing.ingest / 32 + rate_now / 32;
+            self.pacing.log_bytes = self.counts.bytes_written;
+            self.pacing.refilled_us = self.now_us;
+            let is_log_full = debts.iter().any(|(bytes, budget)| bytes > budget);
+            let disturbs = self.pacing.is_gentle || self.pacing.latency.is_disturbed();
+            let rate_min = self.config.limits.compaction_rate_min;
+            let rate =
+                policy::rate(policy::Load { ingest: self.pacing.ingest, is_log_full, space, rate_min, disturbs });
+            // Partitions that move wait for the end of what is under way: it goes as fast as they may, and without clients does not take long.
+            // Batches that are held back for the clients' sake wait for nothing else.
+            let is_awaited = self.may_take_received() || !self.transfers_waiting.is_empty();
+            let soon = debts.iter().map(|(bytes, _)| bytes / AWAITED_S_MAX).sum();
+            let soon = if self.pacing.is_gentle { 0 } else { soon };
+            let rate = if is_awaited { rate.max(self.transfer_pace.rate()).max(soon) } else { rate };
+            let tokens = u128::from(rate) * u128::from(elapsed.min(100_000)) / 1_000_000;
+            self.pacing.tokens = u64::try_from(tokens).unwrap_or(u64::MAX).max(1);
+        }
+        let delays = debts.iter().map(|(bytes, budget)| policy::write_delay_us(*bytes, *budget));
+        let delay = delays.max().expect("there are two instances");
+        self.pacing.write_delay_us = if self.pacing.paused { 0 } else { delay };
+        self.pacing.memory_bytes = self.compaction.as_ref().map_or(0, |job| job.memory_bytes());
+        let room = debts.iter().map(|(bytes, budget)| budget.saturating_sub(*bytes));
+        let room = room.fold(self.logs[usize::from(SMALL)].room(&self.segments), u64::min);
+        // Large records get their segments when they need them.
+        let is_pressed = self.closing || self.preparing[usize::from(LARGE)];
+        self.pacing.is_gentle = !is_pressed && policy::is_gentle(self.pacing.ingest, room, space);
+        self.disk.set_gentle(self.pacing.is_gentle);
+        self.maybe_empty_log();
+        self.clear_leftovers();
+        self.carry_tails();
+        if self.compaction.is_none() {
+            self.maybe_begin_compaction(space);
+        }
+        self.continue_compaction();
+    }
+
+    /// The budget of an instance. It holds at least four segments: those of large records are long.
+    fn log_budget(&self, instance: u8) -> u64 {
+        let Config { hot_log_bytes, hot_log_bytes_max, .. } = self.config;
+        let follows = (self.pacing.live_bytes / LIVE_BYTES_PER_LOG_BYTE).min(hot_log_bytes_max);
+        hot_log_bytes.max(follows).max(4 * self.config.segment_bytes(instance))
+    }
+
+    /// Lets drains and compactions go on, or holds them back where they are. While they are held back the log grows.
+    pub fn let_compaction_run(&mut self, goes_on: bool) {
+        self.pacing.paused = !goes_on;
+    }
+
+    /// Whether all segments of an instance, spare ones too, take hardly more than it may.
+    pub(crate) fn is_log_within_budget(&self, instance: usize) -> bool {
+        self.log_takes_at_most(instance, self.config.limits.log_kept_per_mille) && !self.is_space_short()
+    }
+
+    /// Whether all segments of an instance, spare ones too, take no more than this part of its budget.
+    pub(crate) fn log_takes_at_most(&self, instance: usize, per_mille: u64) -> bool {
+        let number = u8::try_from(instance).expect("there are two instances");
+        let log = &self.logs[instance];
+        let bytes = log.bytes_in_use(&self.segments) + log.idle_bytes(&self.segments);
+        bytes <= self.log_budget(number) / 1000 * per_mille
+    }
+
+    fn space(&self) -> Space {
+        let files = (self.partition_files.bytes(), self.segments.bytes());
+        Space::new(files, self.live_bytes(), self.is_space_short())
+    }
+
+    fn maybe_begin_compaction(&mut self, space: Space) {
+        let pacing = &self.pacing;
+        let waits = pacing.stopped || pacing.paused || pacing.tidying || self.now_us < pacing.not_before_us;
+        let settled = self.logs.iter().all(|log| log.drains_are_durable());
+        if self.pacing.stopped || self.failures.read_only {
+            self.refuse_waiting();
+        }
+        if waits || !settled || self.failures.read_only || self.closing {
+            return;
+        }
+        // Received records and everything else take turns, so that neither waits for the other for ever.
+        let may_take = self.may_take_received();
+        if may_take && !self.pacing.took_received {
+            return self.begin(Input::Received, VecDeque::new());
+        }
+        self.begin_due(space);
+        if may_take && self.compaction.is_none() {
+            self.begin(Input::Received, VecDeque::new());
+        }
+    }
+
+    /// Whether batches of other nodes wait that may be written now.
+    fn may_take_received(&self) -> bool {
+        self.received.waits() && self.transfer_pace.allows()
+    }
+
+    /// Begins to write the batches that wait, unless something else is under way or is due first.
+    pub(super) fn begin_received(&mut self) {
+        if self.received.waits() && self.compaction.is_none() {
+            self.maybe_begin_compaction(self.space());
+            self.continue_compaction();
+        }
+    }
+
+    fn begin_due(&mut self, space: Space) {
+        // A drain needs space before it frees any. So where the space is used up, garbage in partition files goes first.
+        let is_out = self.is_space_out();
+        let is_wasteful = is_out || policy::is_wasteful(space, self.config.limits.space_per_mille);
+        let due = [SMALL, LARGE].into_iter().find_map(|instance| self.drain_due(instance));
+        // A drain makes garbage of older records in partition files. Where both are due, they take turns by bytes.
+        let is_its_turn = !is_wasteful || (self.pacing.owed_bytes == 0 && !is_out);
+        if let Some((instance, count)) = due.filter(|_| is_its_turn) {
+            return self.begin_drain(instance, count);
+        }
+        if !is_wasteful && self.mark.is_none() && !self.pacing.tidies_gone {
+            return;
+        }
+        let limits = &self.config.limits;
+        let partitions = policy::choose_sets(
+            self.set_states(),
+            is_wasteful.then_some(limits.garbage_per_mille_min),
+            limits.compaction_sets_bytes.min(self.space_at_hand()),
+        );
+        if !partitions.is_empty() {
+            return self.begin_sets(partitions);
+        }
+        (self.pacing.owed_bytes, self.pacing.tidies_gone) = (0, false);
+        if let Some((instance, count)) = due {
+            self.begin_drain(instance, count);
+        }
+    }
+
+    /// A drain that is due, and that could let go of what it drains.
+    fn drain_due(&mut self, instance: u8) -> Option<(u8, usize)> {
+        let log = self.log_state(instance);
+        let most = policy::segments_to_drain(log)?;
+        let is_pressed = log.hurry || log.sealed_bytes >= log.budget_bytes;
+        let most = if is_pressed { most } else { self.segments_settled(instance, most) };
+        self.segments_that_fit(instance, most).map(|count| (instance, count))
+    }
+
+    /// Writes frames without records where one that would have moved the tail was lost, and no other one follows.
+    fn carry_tails(&mut self) {
+        if self.failures.read_only || self.failures.awaits_incarnation || self.closing {
+            return;
+        }
+        for instance in 0..self.logs.len() {
+            let log = &mut self.logs[instance];
+            if !log.is_quiet() || log.tail_is_durable() {
+                continue;
+            }
+            if log.room(&self.segments) >= BLOCK_BYTES as u64 {
+                log.append_empty(self.now_us);
+            } else {
+                // It takes one segment for those that go then, also beyond the water marks.
+                self.want_tail_segment(instance);
+            }
+        }
+    }
+
+    fn set_states(&self) -> impl Iterator<Item = SetState> {
+        let mark = self.mark.map(|(clock, _)| clock);
+        let (replayed_from, tidies_gone) = (self.replayed_from(&[]), self.pacing.tidies_gone);
+        let space = self.space_at_hand();
+        let sets = self.partition_files.iter().filter(|(_, set)| set.may_compact());
+        let sets = sets.filter(move |(_, set)| self.set_fits(set, space));
+        let has_enough_gone = move |partition, set: &Set<D::File>| {
+            self.pacing.sweeps && set.gone() > 0
+                || (set.gone() + self.long_in_files(partition, replayed_from)) * GONE_PARTS >= set.live().max(1)
+        };
+        sets.map(move |(partition, set)| SetState {
+            partition,
+            file_bytes: set.bytes(),
+            garbage_bytes: set.garbage_bytes(replayed_from),
+            is_gone: tidies_gone
+                && (set.must_compact
+                    || set.needs_rewrite
+                    || has_enough_gone(partition, set) && !set.is_held(replayed_from)),
+            // A record of siblings stays for those that came later, with the older ones in it: once is enough.
+            is_flushed: mark
+                .is_some_and(|mark| set.flushed_to < mark && set.min_clock().is_some_and(|min| min <= mark)),
+        })
+    }
+
+    fn log_state(&self, instance: u8) -> LogState {
+        LogState {
+            sealed_bytes: self.drainable(instance).map(|file| self.segments.get(file).bytes).sum(),
+            segment_bytes: self.config.segment_bytes(instance),
+            budget_bytes: self.log_budget(instance),
+            hurry: self.is_space_short()
+                || (instance == SMALL && !self.transfers_waiting.is_empty())
+                || self.is_emptying(instance),
+        }
+    }
+
+    /// Whether a drain or a compaction is under way. Its counters stand still while it waits for the disk.
+    pub fn is_compacting(&self) -> bool {
+        self.compaction.is_some()
+    }
+
+    /// Whether small records are being drained.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.compaction.as_ref().is_some_and(|job| matches!(job.input, Input::Drain { instance: SMALL, .. }))
+    }
+
+    /// Whether a drain that somebody waits for would be worth what it costs each partition: small records fill a good part of
+    /// the log's budget.
+    pub(crate) fn is_worth_draining(&self) -> bool {
+        let LogState { sealed_bytes, budget_bytes, .. } = self.log_state(SMALL);
+        self.may_drain() && sealed_bytes >= budget_bytes / 4
+    }
+
+    /// Whether drains go on, sooner or later.
+    pub(crate) fn may_drain(&self) -> bool {
+        !self.pacing.stopped && !self.pacing.paused && !self.failures.read_only && !self.closing
+    }
+
+    /// The oldest segments of an instance, up to the first one with a record that waits for its repair: a drain could not let go of it.
+    pub(crate) fn drainable(&self, instance: u8) -> impl Iterator<Item = u16> {
+        let sealed = self.logs[usize::from(instance)].sealed.iter().copied();
+        sealed.take_while(|file| {
+            let segment = self.segments.get(*file);
+            !segment.damaged || segment.live == 0 || !self.waits_for_repair(*file)
+        })
+    }
+
+    /// Begins to drain the oldest segments of an instance: at most `count`.
+    pub(crate) fn begin_drain(&mut self, instance: u8, count: usize) {
+        let segments: Vec<u16> = self.drainable(instance).take(count).collect();
+        segments.iter().for_each(|file| self.segments.get_mut(*file).held = true);
+        let newest = segments.last().map(|file| self.segments.get(*file).sequence);
+        let through = newest.expect("a drain is due when a segment is sealed");
+        let sequences = segments.iter().map(|file| self.segments.get(*file).sequence);
+        assert!(sequences.is_sorted_by(|a, b| a < b), "a drain takes segments in the order of their sequences");
+        self.begin(Input::Drain { instance, segments, through }, VecDeque::new());
+    }
+
+    /// Begins to compact all files of each of some partitions.
+    pub(crate) fn begin_sets(&mut self, partitions: Vec<u16>) {
+        let mut readers = VecDeque::new();
+        for partition in &partitions {
+            self.partition_files.set_mut(*partition).flushed_to = self.mark.map_or(Clock::ZERO, |(mark, _)| mark);
+            let set = self.partition_files.set_mut(*partition);
+            set.had_to_compact = std::mem::take(&mut set.must_compact);
+            let set = self.partition_files.set(*partition);
+            // Where nothing counts any more nothing is read.
+            let mut files: Vec<_> = set.files().filter(|_| set.live() > 0).collect();
+            // The records keep their order, so that whoever reads them can go on in the new file.
+            files.sort_unstable_by_key(|(_, file)| file.number);
+            for (place_file, file) in files {
+                let runs = set.runs().iter().filter(|run| run.file == place_file && run.trailer.entries > 0);
+                let ranges: VecDeque<_> = runs.map(|run| (run.trailer.run_start, run.trailer.footer_start())).collect();
+                if let (Some((from, _)), Some((_, end))) = (ranges.front().copied(), ranges.back().copied()) {
+                    let (file, place) = (file.file.clone(), (place_file, *partition));
+                    readers.push_back(match set.has_bad_bytes() {
+                        true => Reader::of_listed(file, place, self.records_in(*partition, place_file), end),
+                        false => Reader::new(file, place, Layout::Records { ranges }, (from, end)),
+                    });
+                }
+            }
+        }
+        self.begin(Input::Sets { partitions }, readers);
+    }
+
+    /// Offsets and keys of the records that the index names in a file of a partition, ascending.
+    fn records_in(&self, partition: u16, file: u16) -> VecDeque<(u64, IndexHash)> {
+        let mut records = Vec::new();
+        self.index.scan(partition, 0, usize::MAX, |entry| {
+            if entry.place.file == file {
+                records.push((entry.place.offset(), entry.hash));
+            }
+        });
+        records.sort_unstable();
+        records.into()
+    }
+
+    /// Goes on with a drain that has kept its segments, once none of their records waits for its repair. The drain reads
+    /// the records that are left, and lists again those that it cannot read.
+    pub(crate) fn resume_kept_drain(&mut self) {
+        let Some(Input::Drain { segments, .. }) = &self.pacing.kept_drain else { return };
+        let left: Vec<u16> = segments.iter().copied().filter(|file| self.segments.get(*file).live > 0).collect();
+        // The list of damaged records may have had no room for all.
+        let waits = left.iter().any(|file| !self.damage.has_room() || self.waits_for_repair(*file));
+        let is_busy = self.compaction.is_some() || self.pacing.tidying || self.now_us < self.pacing.not_before_us;
+        let may_begin = !waits && !is_busy && !self.failures.read_only && !self.closing;
+        let Some(input) = self.pacing.kept_drain.take_if(|_| may_begin) else { return };
+        tracing::info!(core = self.config.core, "no record in the log waits for its repair: compactions go on");
+        left.into_iter().for_each(|file| self.segments.get_mut(file).damaged = true);
+        self.pacing.stopped = false;
+        self.begin(input, VecDeque::new());
+        self.compaction.iter_mut().for_each(|job| job.is_resumed = true);
+    }
+
+    fn begin(&mut self, input: Input, readers: VecDeque<Reader<D::File>>) {
+        assert!(self.compaction.is_none() && !self.pacing.tidying, "one compaction runs at a time");
+        // Otherwise a crash could leave more than the newest runs half-done.
+        assert!(self.logs.iter().all(|log| log.drains_are_durable()), "the last drain is durably behind the tail");
+        tracing::debug!(core = self.config.core, %input, "a compaction begins");
+        self.pacing.took_received = input == Input::Received;
+        if input == Input::Received {
+            let bytes = self.received.begin(self.transfer_pace.portion());
+            self.transfer_pace.spend(self.now_us, bytes);
+        }
+        let (stage, search) = match &input {
+            Input::Drain { segments, .. } => (Stage::Searching, self.begin_search(segments)),
+            Input::Sets { .. } | Input::Received => (Stage::Reading, Search::default()),
+        };
+        self.compaction = Some(Box::new(Compaction {
+            input,
+            stage,
+            search,
+            readers,
+            writers: BTreeMap::new(),
+            sealed: VecDeque::new(),
+            dropped: Vec::new(),
+            trails: BTreeMap::new(),
+            buffered: 0,
+            footer_bytes: 0,
+            fullest: Vec::new(),
+            sealed_before: (0, 0),
+            mark_carried: false,
+            has_unjudged: false,
+            is_resumed: false,
+            busy: false,
+            refused: None,
+            read_bytes: 0,
+            spared_bytes: 0,
+            written_bytes: 0,
+            began_us: self.now_us,
+        }));
+    }
+
+    /// Tells how a compaction went.
+    pub(super) fn finish_compaction(&mut self, job: &Compaction<D::File>) {
+        assert!(job.readers.is_empty() && job.writers.is_empty(), "all input was read and all runs were adopted");
+        assert!(job.sealed.is_empty() && job.dropped.is_empty(), "the index has moved over to all that was written");
+        assert_eq!(self.counted_entries(), self.index.len() as u64, "every entry is counted in one file");
+        if matches!(job.input, Input::Drain { .. }) {
+            self.resume_transfers(true);
+        }
+        let took_ms = self.now_us.saturating_sub(job.began_us) / 1000;
+        let read = job.read_bytes;
+        self.pacing.owed_bytes = match job.input {
+            Input::Drain { .. } => self.pacing.owed_bytes + read * policy::SETS_PER_DRAIN,
+            Input::Sets { .. } => self.pacing.owed_bytes.saturating_sub(read.max(1)),
+            Input::Received => self.pacing.owed_bytes,
+        };
+        if self.is_space_out() && job.written_bytes > (read + job.spared_bytes) / 8 * 7 && job.input != Input::Received
+        {
+            // It was hardly worth it, and the next one will not be.
+            self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
+        }
+        tracing::debug!(core = self.config.core, input = %job.input, read_bytes = job.read_bytes,
+            written_bytes = job.written_bytes, took_ms, "a compaction has ended");
+    }
+}
+
+/// Bytes of a run beside its records: the header of its file, and a footer and a trailer that fill their blocks.
+const RUN_OVERHEAD_BYTES: u64 = 3 * RUN_BLOCK_BYTES as u64;
+/// Space for this many new segments, or a quarter of the free space, is left to the log.
+const SEGMENTS_LEFT_TO_LOG: u64 = 4;
+
+impl<D: Disk> Engine<D> {
+    /// Whether space is short, so that garbage should go now.
+    pub(super) fn is_space_short(&self) -> bool {
+        self.disk_state.is_full || self.disk_state.level >= DiskLevel::Hurry
+    }
+
+    /// Whether values are refused for want of space.
+    pub(super) fn is_space_out(&self) -> bool {
+        self.disk_state.is_full || self.disk_state.level >= DiskLevel::NoWrites
+    }
+
+    /// What has to stay free for compaction: for each core as much as counts in the files of its largest partition, and what
+    /// each partition takes beside records when a drain ends.
+    pub(crate) fn compaction_reserve(&self) -> u64 {
+        let largest = self.partition_files.iter().map(|(_, set)| set.live_bytes()).max();
+        estimate(largest.unwrap_or(0), self.partitions.len() as u64) * u64::from(self.config.cores)
+    }
+
+    /// How much a compaction may write where the space is short.
+    pub(super) fn space_at_hand(&self) -> u64 {
+        if !self.is_space_short() {
+            return u64::MAX;
+        }
+        let available = self.disk.space().map_or(self.disk_state.available_bytes, |space| space.available_bytes);
+        available - (SEGMENTS_LEFT_TO_LOG * self.config.segment_bytes(SMALL)).min(available / 4)
+    }
+
+    /// How many of the oldest segments, at most `most`, can be drained and let go.
+    pub(super) fn segments_that_fit(&mut self, instance: u8, most: usize) -> Option<usize> {
+        let number = usize::from(instance);
+        if self.logs[number].room(&self.segments) < BLOCK_BYTES as u64 {
+            // The frame that moves the tail has nowhere to go. Where the disk is full compactions may change that; but not for
+            // small records, of which there are deletes, whatever else there is.
+            match (instance, self.disk_state.is_full) {
+                (SMALL, true) => self.want_tail_segment(number),
+                (_, true) => {}
+                (_, false) => self.want_segment(number),
+            }
+            return None;
+        }
+        if !self.is_space_short() {
+            return Some(most);
+        }
+        let log = &self.logs[number];
+        // Deletes need a place, even if nothing is gained.
+        let has_reserve = log.room(&self.segments) > self.config.segment_bytes(instance) / 4;
+        let is_wanted = instance == SMALL && !has_reserve;
+        let space = self.space_at_hand();
+        let partitions = self.partitions.len() as u64;
+        let (mut freed, mut live, mut entries) = (0, 0, 0);
+        let mut fitting = None;
+        for (count, file) in (1..=most).zip(&log.sealed) {
+            let segment = self.segments.get(*file);
+            freed += segment.bytes;
+            live += segment.live_bytes();
+            entries += u64::from(segment.live);
+            let written = estimate(live, entries.min(partitions));
+            if written <= space && (written < freed || (is_wanted && fitting.is_none())) {
+                fitting = Some(count);
+            }
+        }
+        fitting
+    }
+
+    /// Whether there is space for the live records of a partition's files.
+    pub(super) fn set_fits(&self, set: &Set<D::File>, space: u64) -> bool {
+        estimate(set.live_bytes(), 1) <= space
+    }
+}
+
+/// The most bytes that a compaction writes for live records of about this length, as this many runs.
+pub(super) fn estimate(live_bytes: u64, runs: u64) -> u64 {
+    live_bytes + live_bytes / 8 + RUN_OVERHEAD_BYTES * runs
+}

@@ -1,0 +1,222 @@
+//! Deletes that all owners have seen, and what is left of them here.
+//!
+//! The *floor* of a partition is a clock. It is raised by whoever compares the owners, once every version up to it that still counts is on
+//! all of them. From then on a tombstone up to the floor protects from nothing outside. It leaves the partition's tree, and no other node
+//! hears of it. On this disk it may still hide older records of its key. So its entry stays, as one of which nothing is left
+//! ([`Flags::GONE`]), until compaction finds no older record.
+//!
+//! ```text
+//! tombstone ──▶ at or below the floor: in no tree, told to nobody ──▶ compaction finds nothing older: entry and record go
+//! ```
+//!
+//! Floors are in memory only. A store that opens has none, and hears of them from the other owners. So whatever it has lost while it was
+//! closed, it never takes that for deleted.
+//!
+//! Invariant: a floor only rises while the partition is here, and every stamp is above it.
+
+use annulus_object::{Clock, Dot, Version};
+
+use crate::disk::Disk;
+use crate::engine::{Engine, Key};
+use crate::index::side_table::Extra;
+use crate::index::versions::{SiblingDots, Versions};
+use crate::index::{Entry, Flags, IndexHash};
+use crate::merkle::trees::version_of;
+use crate::partitions::Partitions;
+
+/// The floors of a core's own partitions, by slot.
+#[derive(Debug)]
+pub(crate) struct Floors(Vec<Clock>);
+
+impl Floors {
+    /// None yet.
+    pub(crate) fn new(partitions: &Partitions) -> Self {
+        Self(vec![Clock::ZERO; partitions.owned().len()])
+    }
+}
+
+impl<D: Disk> Engine<D> {
+    /// The floor of one of this core's own partitions: what was stamped up to it and is not here was replaced or deleted.
+    #[inline]
+    pub fn floor(&self, partition: u16) -> Clock {
+        self.floors.0[self.partitions.slot(partition)]
+    }
+
+    /// Raises the floor of a partition, and leaves out what it was raised for. A lower one changes nothing.
+    pub fn raise_floor(&mut self, partition: u16, floor: Clock) {
+        let slot = self.partitions.slot(partition);
+        self.floors.0[slot] = self.floors.0[slot].max(floor);
+        self.leave_out(partition, floor);
+        self.shorten_contexts(partition);
+    }
+
+    /// The partition is not here any more.
+    pub(crate) fn reset_floor(&mut self, partition: u16) {
+        self.floors.0[self.partitions.slot(partition)] = Clock::ZERO;
+    }
+
+    /// Takes tombstones up to a clock out of a partition's tree: others have done so. Returns whether there were any.
+    pub fn leave_out(&mut self, partition: u16, floor: Clock) -> bool {
+        assert!(self.partitions.owned().contains(&partition), "hints are forgotten one by one");
+        // A later stamp at or below the floor would be taken for one that was deleted.
+        self.clock.observe(floor);
+        let mut settled = Vec::new();
+        self.visit_deleted(partition, floor, |entry| settled.push(entry));
+        for entry in &settled {
+            if entry.has_siblings() {
+                let passed_ms = self.passed_ms;
+                self.take_out_siblings(partition, entry, |version| is_settled(version, floor, passed_ms));
+            } else {
+                self.tree_lost(partition, entry);
+                self.hide_on(partition, entry);
+            }
+        }
+        !settled.is_empty()
+    }
+
+    /// Whether others are told of something in a partition that such a floor would make this store forget: of tombstones, or of what
+    /// versions have replaced.
+    pub fn has_forgettable(&self, partition: u16, floor: Clock) -> bool {
+        self.has_deleted(partition, floor) || self.has_long_contexts(partition, floor)
+    }
+
+    fn has_deleted(&self, partition: u16, floor: Clock) -> bool {
+        // Most partitions of most stores: nothing to look through.
+        if self.index.live_in(partition) == self.index.len_in(partition) && self.side.len_in(partition) == 0 {
+            return false;
+        }
+        let mut any = false;
+        self.visit_deleted(partition, floor, |_| any = true);
+        any
+    }
+
+    fn visit_deleted(&self, partition: u16, floor: Clock, mut visit: impl FnMut(Entry)) {
+        let has_siblings = |entry: &Entry| {
+            let siblings = self.side.get(partition, entry.hash).map_or(&[][..], |extra| extra.siblings);
+            siblings.iter().any(|version| is_settled(version, floor, self.passed_ms))
+        };
+        self.index.scan(partition, 0, usize::MAX, |entry| {
+            let is_one = entry.is_only_tombstone() && entry.clock <= floor;
+            if is_one || (entry.has_siblings() && !entry.is_gone() && has_siblings(&entry)) {
+                visit(entry);
+            }
+        });
+    }
+
+    /// Another owner has told what is left of a key of which this one has more, known by the index's part of its hash. What is at or
+    /// below that one's floor and not there goes: it was replaced or deleted while this node did not notice, or has expired.
+    pub fn bury(&mut self, partition: u16, hash: u128, floor: Clock, left: &Versions) {
+        let hash = IndexHash::of(hash);
+        let Some(entry) = self.index.get(partition, hash).filter(|entry| !entry.is_gone()) else { return };
+        // Of what was replaced there, the successor comes and takes its place here as well: until then it stays.
+        let is_left_out = |version: &Version| {
+            version.dot.clock <= floor && !left.has(version.dot) && !left.context.covers(version.dot)
+        };
+        // All owners had it when this one's floor was raised, and nothing has replaced it here.
+        let (own_floor, now_ms) = (self.floor(partition), self.now_ms);
+        let is_held = |version: &Version| version.dot.clock <= own_floor && !version.is_over(now_ms);
+        let versions = self.versions_of_entry(partition, &entry).siblings;
+        if versions.iter().any(|version| is_left_out(version) && is_held(version)) {
+            let core = self.config.core;
+            tracing::error!(core, partition, "another owner has lost a value that all owners had: it stays here");
+            // Or it has expired, and its run does not tell that of siblings. A compaction reads the record, and learns it.
+            if entry.has_siblings() && entry.place.is_cold() {
+                self.partition_files.set_mut(partition).must_compact = true;
+                self.pacing.tidies_gone = true;
+            }
+        }
+        self.take_out(partition, &entry, |version| is_left_out(version) && !is_held(version));
+    }
+
+    /// Takes the versions of a key that are over out of its entry and its tree.
+    fn take_out(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
+        if entry.has_siblings() {
+            self.take_out_siblings(partition, entry, is_over);
+        } else if self.versions_of_entry(partition, entry).siblings.iter().all(is_over) {
+            self.tree_lost(partition, entry);
+            self.hide_on(partition, entry);
+        }
+    }
+
+    /// Each sibling leaves by itself, whatever is beside it.
+    pub(crate) fn take_out_siblings(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
+        let extra = self.side.get(partition, entry.hash).expect("siblings are in the side table");
+        let (gone, left): (SiblingDots, SiblingDots) = extra.siblings.iter().copied().partition(is_over);
+        if gone.is_empty() {
+            return;
+        }
+        if !self.keep_siblings(partition, entry, &gone, &left) {
+            self.hide_on(partition, entry);
+        }
+        let gone = gone.iter().map(|version| (version.dot, version.dot.clock));
+        self.tree_lost_from(partition, entry.hash, gone);
+    }
+
+    /// Nothing is left of a key, and no tree has it any more. Its entry only hides older records.
+    pub(crate) fn hide_on(&mut self, partition: u16, entry: &Entry) {
+        if self.is_memory() {
+            assert!(self.index.remove(partition, entry.hash).is_some(), "the key is indexed");
+            self.store.remove(entry.place.raw());
+            self.side.remove(partition, entry.hash);
+            return;
+        }
+        if self.partitions.is_hints(partition) {
+            // An empty hint could never be handed over, and would keep every floor down.
+            assert!(self.index.remove(partition, entry.hash).is_some(), "the key is indexed");
+            self.side.remove(partition, entry.hash);
+            return self.lost(partition, entry);
+        }
+        let extra = self.extra_of(partition, entry).unwrap_or_default();
+        let (actor, context) = (extra.actor, extra.context.to_vec());
+        let rest = Extra { actor, context: &context, ..Extra::default() };
+        let flags = if rest.is_empty() { Flags::GONE } else { Flags::GONE.with(Flags::EXTRA) };
+        if entry.flags.contains(Flags::EXTRA) {
+            self.side.set(partition, entry.hash, rest);
+        }
+        let updated = self.index.update(partition, entry.hash, |entry| entry.flags = flags);
+        self.lost(partition, entry);
+        self.gained(partition, &updated.expect("the key is indexed"));
+    }
+
+    /// Another node still has versions of a key of which nothing is left here, and this store knows that they were replaced. It becomes a
+    /// tombstone once more, which all owners forget together. Only where the floor is not known here can that happen.
+    pub(crate) fn tell_again(&mut self, key: &Key<'_>) {
+        let hash = IndexHash::of(key.hash);
+        let Some(entry) = self.index.get(key.partition, hash).filter(Entry::is_gone) else { return };
+        if self.pending.get(key.hash).is_some() {
+            return;
+        }
+        self.lost(key.partition, &entry);
+        let flags = Flags::TOMBSTONE.with(Flags::SPENT);
+        let flags = if entry.flags.contains(Flags::EXTRA) { flags.with(Flags::EXTRA) } else { flags };
+        let updated = self.index.update(key.partition, hash, |entry| entry.flags = flags).expect("it is there");
+        self.gained(key.partition, &updated);
+        let (actor, _) = version_of(&self.actors, &self.side, key.partition, &updated);
+        self.tree_took(key.partition, hash, Dot::new(updated.clock, actor), None);
+    }
+
+    /// This store and another one have each let go of all that the other still has of a key. Their trees would differ for ever, so no
+    /// floor would take the rest. It goes now, if it shows nothing and does not end by itself.
+    pub(crate) fn let_go_of_rest(&mut self, key: &Key<'_>) {
+        let is_own = !self.partitions.is_hints(key.partition) && self.pending.get(key.hash).is_none();
+        let entry = self.index.get(key.partition, IndexHash::of(key.hash));
+        if let Some(entry) = entry.filter(|entry| is_own && !entry.is_gone()) {
+            let passed_ms = self.passed_ms;
+            self.take_out(key.partition, &entry, |version| version.ends_at_ms == 0 && version.is_over(passed_ms));
+        }
+    }
+
+    /// Older records of a key may be on the disk that do not end with its newest one.
+    pub(crate) fn note_hidden(&mut self, partition: u16, hash: IndexHash) {
+        // Of a hint everything goes when it has ended.
+        if !self.partitions.is_hints(partition) && !self.is_memory() {
+            let updated = self.index.update(partition, hash, |entry| entry.flags = entry.flags.with(Flags::HIDES));
+            assert!(updated.is_some(), "the key is indexed");
+        }
+    }
+}
+
+/// Whether nobody needs a version any more that has this floor.
+fn is_settled(version: &Version, floor: Clock, passed_ms: u64) -> bool {
+    version.dot.clock <= floor && version.is_over(passed_ms)
+}

@@ -1,0 +1,346 @@
+//! What index, side table and memory store take of a record, and how entries are counted in the files that they point into.
+//!
+//! Not here: which of two versions counts. The caller has decided that.
+//!
+//! Invariants: an entry has a row in the side table exactly when its `EXTRA` flag says so. With durability on disk each entry is
+//! counted once: by the segment, or by the partition's files, that it points into.
+
+use annulus_object::{Actor, Clock, Context, Database, Dot, Version};
+
+use crate::disk::Disk;
+use crate::engine::{Engine, Key, keyed_hash};
+use crate::format::record::{self, Kind, RecordFields, RecordRef};
+use crate::format::sealed_run::FooterEntry;
+use crate::index::side_table::Extra;
+use crate::index::versions::{Relation, SiblingDots, Versions, relation_of_plain};
+use crate::index::{ACTOR_IN_SIDE_TABLE, Entry, Flags, IndexHash, Place, size_class};
+use crate::log::segments::Segments;
+use crate::memory_store::Indexed;
+use crate::merkle::trees::version_of;
+use crate::partition_files::PartitionFiles;
+
+/// The fields of a record that the index needs. They come from a record, or from the footer of a run.
+pub(crate) struct FieldsView<'a> {
+    pub(crate) hash: u128,
+    /// Of siblings, the latest one's.
+    pub(crate) dot: Dot,
+    pub(crate) floor: Clock,
+    pub(crate) expires_at_ms: u64,
+    /// Of a single version; siblings have their own.
+    pub(crate) ends_at_ms: u64,
+    pub(crate) context: &'a [(Actor, Clock)],
+    /// `None` of a single version.
+    pub(crate) siblings: Option<&'a [Version]>,
+    /// It deletes; of siblings, the latest does.
+    pub(crate) is_tombstone: bool,
+    /// For which the key counts, see [`RecordRef::database`].
+    pub(crate) database: Database,
+}
+
+/// The lists of a record: the entries of its context, and its siblings.
+pub(crate) struct Pieces {
+    context: Vec<(Actor, Clock)>,
+    siblings: Option<SiblingDots>,
+}
+
+impl Pieces {
+    pub(crate) fn of(record: &RecordRef<'_>) -> Self {
+        // Nearly all records.
+        if record.is_plain() {
+            return Self { context: Vec::new(), siblings: None };
+        }
+        let dots = || record.siblings().map(|sibling| Version::of(&sibling)).collect();
+        Self { context: record.context_entries().collect(), siblings: (record.kind() == Kind::Siblings).then(dots) }
+    }
+}
+
+impl<'a> FieldsView<'a> {
+    pub(crate) fn of_record(record: &RecordRef<'_>, pieces: &'a Pieces) -> Self {
+        Self {
+            hash: record.hash(),
+            dot: record.dot(),
+            floor: record.floor(),
+            expires_at_ms: record.expires_at_ms(),
+            ends_at_ms: record.single_ends_at_ms(),
+            context: &pieces.context,
+            siblings: pieces.siblings.as_deref(),
+            is_tombstone: record.deletes(),
+            database: record.database(),
+        }
+    }
+
+    /// The hash's lower bits are zeros: the index does not know them either.
+    pub(crate) fn of_footer(found: &'a FooterEntry) -> Self {
+        let entry = &found.entry;
+        Self {
+            hash: u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << 56,
+            dot: Dot::new(entry.clock, found.actor),
+            floor: found.floor,
+            expires_at_ms: found.expires_at_ms,
+            ends_at_ms: found.ends_at_ms,
+            context: &found.context,
+            siblings: found.siblings.as_deref(),
+            is_tombstone: entry.is_tombstone(),
+            database: found.database,
+        }
+    }
+
+    /// Dot and floor, where they say everything that was seen.
+    fn plain(&self) -> Option<(Dot, Clock)> {
+        (self.siblings.is_none() && self.context.is_empty()).then_some((self.dot, self.floor))
+    }
+
+    /// The dots of its siblings.
+    pub(crate) fn dots(&self) -> impl Iterator<Item = Dot> + use<'a> {
+        let single = self.siblings.is_none().then_some(self.dot);
+        single.into_iter().chain(self.siblings.unwrap_or_default().iter().map(|version| version.dot))
+    }
+
+    pub(crate) fn versions(&self) -> Versions {
+        match self.siblings {
+            None => {
+                let expires_at_ms = if self.is_tombstone { 0 } else { self.expires_at_ms };
+                let (dot, deletes, ends_at_ms) = (self.dot, self.is_tombstone, self.ends_at_ms);
+                let version = Version { dot, deletes, ends_at_ms, expires_at_ms };
+                Versions::single(version, self.floor, self.context)
+            }
+            Some(siblings) => {
+                let context = Context::from_parts(self.floor, self.context.iter().copied());
+                Versions { siblings: siblings.into(), context }
+            }
+        }
+    }
+}
+
+impl<D: Disk> Engine<D> {
+    pub(crate) fn write_to_memory(
+        &mut self,
+        key: &Key<'_>,
+        fields: &RecordFields<'_>,
+        bytes: usize,
+        old: Option<Entry>,
+    ) {
+        if let Some(old) = old {
+            // Nothing beside an expiry, before or after: the record is written over the old one.
+            let RecordFields { expires_at_ms, ends_at_ms, .. } = *fields;
+            let says_little = fields.kind == Kind::Value && fields.context.is_empty();
+            let is_plain = says_little
+                && match expires_at_ms {
+                    0 => old.flags == Flags::NONE,
+                    _ => {
+                        let ends_with_it = ends_at_ms == 0 || ends_at_ms == expires_at_ms;
+                        old.flags == Flags::EXTRA && ends_with_it && self.side.has_instant_only(key.partition, old.hash)
+                    }
+                };
+            if is_plain
+                && self.actors.resolve(old.actor_slot) == Some((fields.dot.actor, fields.floor))
+                && old.size_class == size_class(bytes)
+                && self.store.overwrite(old.place.raw(), fields, bytes)
+            {
+                let clock = fields.dot.clock;
+                assert!(clock >= old.clock, "a write does not bring an older version back");
+                let updated = self.index.update(key.partition, old.hash, |entry| entry.clock = clock);
+                assert!(updated.is_some(), "the key is indexed");
+                if expires_at_ms > 0 {
+                    let (database, _) = Database::split(key.bytes);
+                    let extra = Extra { expires_at_ms, ends_at_ms, database, ..Extra::default() };
+                    self.side.set(key.partition, old.hash, extra);
+                }
+                let before = Dot::new(old.clock, fields.dot.actor);
+                self.tree_took(key.partition, old.hash, fields.dot, Some(before));
+                return;
+            }
+        }
+        self.enter_in_memory(key.partition, record::in_memory(fields));
+    }
+
+    /// Puts a record into the memory store as its key's newest; the one before it goes.
+    pub(crate) fn enter_in_memory(&mut self, partition: u16, encoded: Vec<u8>) {
+        let record = RecordRef::checked_before(&encoded);
+        let (pieces, bytes) = (Pieces::of(&record), record.total_bytes());
+        let view = FieldsView::of_record(&record, &pieces);
+        let place = Place::from_raw(self.store.insert(encoded));
+        if let (_, Some(old)) = self.enter(partition, &view, place, bytes) {
+            assert!(old.place != place, "a record is stored before the one that it replaces goes");
+            self.store.remove(old.place.raw());
+        }
+    }
+
+    /// An entry's record in the memory store. `hash` is the whole hash of its key, where that is at hand.
+    #[inline]
+    pub(crate) fn record_in_memory(&mut self, partition: u16, entry: &Entry, hash: Option<u128>) -> RecordRef<'_> {
+        let (actor, floor) = version_of(&self.actors, &self.side, partition, entry);
+        let indexed = Indexed { partition, dot: Dot::new(entry.clock, actor), floor };
+        let hash = hash.or_else(|| self.name_of_hint(partition, entry.hash));
+        self.store.get(entry.place.raw(), indexed, |key| hash.unwrap_or_else(|| keyed_hash(&self.config.hash_key, key)))
+    }
+
+    /// Drops the record and the row in the side table of an entry that has left the index.
+    pub(crate) fn forget_in_memory(&mut self, partition: u16, entry: &Entry) {
+        self.tree_lost(partition, entry);
+        self.store.remove(entry.place.raw());
+        if entry.flags.contains(Flags::EXTRA) {
+            assert!(self.side.remove(partition, entry.hash), "an entry with the flag has a row");
+        }
+    }
+
+    /// Makes a record the key's newest in index and side table. Returns its entry and the one that it replaced.
+    pub(crate) fn enter(
+        &mut self,
+        partition: u16,
+        record: &FieldsView<'_>,
+        place: Place,
+        bytes: usize,
+    ) -> (Entry, Option<Entry>) {
+        let hash = IndexHash::of(record.hash);
+        let (actor_slot, actor) = match self.actors.intern(record.dot.actor, record.floor) {
+            Ok(slot) => (slot, None),
+            Err(_) => (ACTOR_IN_SIDE_TABLE, Some((record.dot.actor, record.floor))),
+        };
+        let siblings = record.siblings.unwrap_or_default();
+        let (expires_at_ms, ends_at_ms) = (record.expires_at_ms, record.ends_at_ms);
+        let (context, database) = (record.context, record.database);
+        let extra = Extra { expires_at_ms, has_expired: false, ends_at_ms, actor, context, siblings, database };
+        let mut flags = if record.is_tombstone { Flags::TOMBSTONE } else { Flags::NONE };
+        if record.siblings.is_some() {
+            flags = flags.with(Flags::SIBLINGS);
+        }
+        if !extra.is_empty() {
+            flags = flags.with(Flags::EXTRA);
+        }
+        let entry = Entry { hash, clock: record.dot.clock, actor_slot, place, size_class: size_class(bytes), flags };
+        let old = self.index.insert(partition, entry);
+        if old.is_some_and(|old| old.is_gone() || old.flags.contains(Flags::HIDES)) {
+            self.note_hidden(partition, hash);
+        }
+        if self.partitions.is_hints(partition) {
+            self.note_oldest_hint(partition, siblings.first().map_or(record.dot.clock, |first| first.dot.clock));
+        }
+        if record.siblings.is_none() && !old.is_some_and(|old| old.has_siblings()) {
+            let old_dot = old.filter(|old| !old.is_gone()).map(|old| {
+                let (actor, _) = version_of(&self.actors, &self.side, partition, &old);
+                Dot::new(old.clock, actor)
+            });
+            self.tree_took(partition, hash, record.dot, old_dot);
+        } else {
+            self.tree_took_siblings(partition, record, old);
+        }
+        if !extra.is_empty() {
+            self.side.set(partition, hash, extra);
+        } else if old.is_some_and(|old| old.flags.contains(Flags::EXTRA)) {
+            assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
+        } else {
+            debug_assert!(self.side.get(partition, hash).is_none(), "an entry without the flag has no row");
+        }
+        if old.is_none() {
+            self.grow_tree(partition);
+        }
+        (entry, old)
+    }
+
+    /// The effect of merging a record into an entry.
+    pub(crate) fn relation(&self, partition: u16, old: &Entry, new: &FieldsView<'_>) -> Relation {
+        if let Some(new) = new.plain().filter(|_| !old.is_gone() && self.is_plain(partition, old)) {
+            let (actor, floor) = version_of(&self.actors, &self.side, partition, old);
+            return relation_of_plain((Dot::new(old.clock, actor), floor), new);
+        }
+        self.versions_of_entry(partition, old).relation(&new.versions())
+    }
+
+    /// The versions of an entry. Of one of which nothing is left, what it hides.
+    pub(crate) fn versions_of_entry(&self, partition: u16, entry: &Entry) -> Versions {
+        let extra = self.extra_of(partition, entry).unwrap_or_default();
+        let (actor, floor) = version_of(&self.actors, &self.side, partition, entry);
+        if entry.has_siblings() {
+            let context = Context::from_parts(floor, extra.context.iter().copied());
+            return Versions { siblings: extra.siblings.into(), context };
+        }
+        if entry.is_gone() {
+            let mut context = Context::from_parts(floor, extra.context.iter().copied());
+            context.insert(Dot::new(entry.clock, actor));
+            return Versions { siblings: SiblingDots::new(), context };
+        }
+        let deletes = entry.is_tombstone() && !entry.flags.contains(Flags::EXPIRED);
+        let expires_at_ms = if deletes { 0 } else { extra.expires_at_ms };
+        let version =
+            Version { dot: Dot::new(entry.clock, actor), deletes, ends_at_ms: extra.ends_at_ms, expires_at_ms };
+        Versions::single(version, floor, extra.context)
+    }
+
+    /// Whether an entry is of one version, whose dot and floor say all that it has seen.
+    #[inline]
+    pub(crate) fn is_plain(&self, partition: u16, entry: &Entry) -> bool {
+        // Most rows are there for an expiry, and need not be looked for.
+        let may_have_context = entry.flags.contains(Flags::EXTRA) && self.side.has_contexts(partition);
+        let has_context = || self.extra_of(partition, entry).is_some_and(|extra| !extra.context.is_empty());
+        !(entry.has_siblings() || may_have_context && has_context())
+    }
+
+    /// An entry's row in the side table.
+    #[inline]
+    pub(crate) fn extra_of(&self, partition: u16, entry: &Entry) -> Option<Extra<'_>> {
+        if !entry.flags.contains(Flags::EXTRA) {
+            return None;
+        }
+        let extra = self.side.get(partition, entry.hash);
+        // Without it the version would count as one that has seen nothing, or that never expires.
+        assert!(extra.is_some(), "an entry with the flag has a row");
+        extra
+    }
+}
+
+impl<D: Disk> Engine<D> {
+    /// The index has this entry from now on.
+    #[inline]
+    pub(crate) fn gained(&mut self, partition: u16, entry: &Entry) {
+        gained(&mut self.segments, &mut self.partition_files, partition, entry);
+    }
+
+    /// The index has this entry no more.
+    #[inline]
+    pub(crate) fn lost(&mut self, partition: u16, entry: &Entry) {
+        lost(&mut self.segments, &mut self.partition_files, partition, entry);
+    }
+
+    /// Which use of which file a number means now; `None` when there is none.
+    pub(crate) fn file_use(&self, partition: u16, file: u16) -> Option<u64> {
+        file_use(&self.segments, &self.partition_files, partition, file)
+    }
+
+    /// How many index entries the files were told of. Between two changes of the index it has as many.
+    pub(crate) fn counted_entries(&self) -> u64 {
+        let in_log = self.segments.iter().map(|(_, segment)| u64::from(segment.live) - u64::from(segment.has_mark));
+        in_log.sum::<u64>() + self.partition_files.iter().map(|(_, set)| set.live()).sum::<u64>()
+    }
+
+    /// About how many bytes of records the index names, wherever they are.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.segments.live_bytes() + self.partition_files.live_bytes()
+    }
+}
+
+/// As [`Engine::file_use`], where the engine is borrowed in parts.
+pub(crate) fn file_use<F>(segments: &Segments<F>, files: &PartitionFiles<F>, partition: u16, file: u16) -> Option<u64> {
+    if file < Place::LOG_FILES {
+        return segments.sequence(file);
+    }
+    files.set(partition).get(file).map(|file| file.id)
+}
+
+/// As [`Engine::gained`], where the engine is borrowed in parts.
+pub(crate) fn gained<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>, partition: u16, entry: &Entry) {
+    if entry.place.is_cold() {
+        files.set_mut(partition).gained(entry.live_class());
+    } else {
+        segments.gained(entry.place.file, entry.live_class());
+    }
+}
+
+/// As [`Engine::lost`], where the engine is borrowed in parts.
+pub(crate) fn lost<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>, partition: u16, entry: &Entry) {
+    if entry.place.is_cold() {
+        files.set_mut(partition).lost(entry.live_class());
+    } else {
+        segments.lost(entry.place.file, entry.live_class());
+    }
+}

@@ -1,0 +1,566 @@
+//! One instance of a core's hot log: frames gather, are written one at a time, and fill segment after segment.
+//!
+//! ```text
+//! put → the last waiting frame → (no write in flight) sealed and written → durable → index
+//! ```
+//!
+//! Not here: the meaning of records, and which segments are still needed (`log::segments`, `housekeeping`).
+//!
+//! Invariants: at most one write is in flight; frames are written in the order of their ordinals; every frame chains to the
+//! last one that became durable. A segment counts as replayed until a durable frame says that the log begins behind it.
+
+use std::collections::VecDeque;
+
+use annulus_object::Clock;
+
+use crate::disk::File;
+use crate::disk::buffer::AlignedBuffer;
+use crate::format::frame::{self, BLOCK_BYTES, FRAME_HEADER_BYTES, FrameFields};
+use crate::format::record::RECORD_ALIGNMENT;
+use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::limits::Limits;
+use crate::log::segments::{Segments, Use};
+
+/// The instance of records up to `Limits::small_record_bytes_max`.
+pub const SMALL: u8 = 0;
+/// The instance of longer records, each in a frame of its own.
+pub const LARGE: u8 = 1;
+
+#[derive(Debug, Clone, Copy)]
+struct Active {
+    file: u16,
+    offset: u64,
+    number: u32,
+}
+
+/// One instance.
+#[derive(Debug)]
+pub(crate) struct HotLog {
+    instance: u8,
+    active: Option<Active>,
+    waiting: VecDeque<Waiting>,
+    waiting_bytes: usize,
+    pub(crate) in_flight: Option<InFlight>,
+    /// The newest durable frame and its bytes, while its records are still pending. It lies in the active segment.
+    pub(crate) unentered: Option<(InFlight, AlignedBuffer)>,
+    /// Prepared segments.
+    pub(crate) spares: VecDeque<u16>,
+    /// Full ones that are still needed, oldest first.
+    pub(crate) sealed: VecDeque<u16>,
+    /// Segments that nothing needs any more. They are reused after a durable frame has said that the log begins behind them.
+    pub(crate) passed: VecDeque<u16>,
+    free_buffers: Vec<AlignedBuffer>,
+    next_ordinal: u64,
+    previous_crc: u32,
+    pub(crate) log_tail: u64,
+    /// The tail in the newest durable frame: after a crash, segments with a smaller sequence are not replayed. 0 before the
+    /// first frame.
+    durable_tail: u64,
+    /// The ordinal of the newest durable frame.
+    durable_ordinal: u64,
+    /// The newest sequence that was drained.
+    pub(crate) drained_through: u64,
+}
+
+/// The fields of a new segment's header that are the same for all segments of the core.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Identity {
+    pub(crate) layout: u32,
+    pub(crate) core: u16,
+    pub(crate) cores: u16,
+    pub(crate) node: u64,
+    pub(crate) cluster_id: [u8; 16],
+}
+
+impl HotLog {
+    pub(crate) fn new(instance: u8) -> Self {
+        Self {
+            instance,
+            active: None,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            in_flight: None,
+            unentered: None,
+            spares: VecDeque::new(),
+            sealed: VecDeque::new(),
+            passed: VecDeque::new(),
+            free_buffers: Vec::new(),
+            next_ordinal: 1,
+            previous_crc: 0,
+            log_tail: 0,
+            durable_tail: 0,
+            durable_ordinal: 0,
+            drained_through: 0,
+        }
+    }
+
+    /// Continues the log behind the frames that recovery has accepted.
+    pub(crate) fn continue_after(&mut self, sealed: VecDeque<u16>, previous_crc: u32, ordinal: u64, log_tail: u64) {
+        assert!(self.active.is_none() && self.is_quiet(), "recovery ends before the first write begins");
+        assert!(sealed.is_empty() || log_tail > 0, "a log that holds something begins with a segment");
+        self.sealed = sealed;
+        self.previous_crc = previous_crc;
+        self.next_ordinal = ordinal + 1;
+        self.durable_ordinal = ordinal;
+        self.log_tail = log_tail;
+        self.durable_tail = log_tail;
+    }
+
+    /// Whether a record of this length can be appended now.
+    pub(crate) fn has_room(&self, bytes: usize, limits: &Limits) -> bool {
+        if self.fits_last(bytes, limits) {
+            return true;
+        }
+        self.waiting.len() < limits.waiting_frames_max
+            && (self.waiting.is_empty() || self.waiting_bytes + bytes <= limits.waiting_bytes_max)
+    }
+
+    fn fits_last(&self, bytes: usize, limits: &Limits) -> bool {
+        let last = self.waiting.back().map(Waiting::payload_bytes);
+        self.instance == SMALL && last.is_some_and(|payload| payload + bytes <= limits.frame_bytes_max)
+    }
+
+    fn begin_frame(&mut self, now_us: u64) {
+        let mut buffer = self.free_buffers.pop().unwrap_or_default();
+        buffer.resize(PAYLOAD_START);
+        let ordinal = self.next_ordinal;
+        self.waiting.push_back(Waiting { ordinal, buffer, records: 0, began_us: now_us, min_clock: Clock::MAX });
+        self.next_ordinal += 1;
+    }
+
+    /// Room for a record of `bytes` bytes and of `clock`, to be filled by the caller, and the commit that it is part of.
+    pub(crate) fn append(&mut self, bytes: usize, clock: Clock, now_us: u64, limits: &Limits) -> (Commit, &mut [u8]) {
+        assert!(self.has_room(bytes, limits), "the caller asked for room");
+        assert!(bytes > 0 && bytes.is_multiple_of(RECORD_ALIGNMENT), "records are aligned");
+        // The smallest clock of the log decides which tombstones may go.
+        assert!(clock > Clock::ZERO, "no version is at clock zero");
+        if !self.fits_last(bytes, limits) {
+            self.begin_frame(now_us);
+        }
+        self.waiting_bytes += bytes;
+        let last = self.waiting.back_mut().expect("pushed above or there");
+        last.records += 1;
+        last.min_clock = last.min_clock.min(clock);
+        let start = last.buffer.len();
+        last.buffer.resize(start + bytes);
+        // The device has read this memory last. A record's checksum would wait until all of it is back in the cache.
+        last.buffer.prefetch_behind(WARM_BYTES);
+        let commit = Commit { instance: self.instance, ordinal: last.ordinal };
+        (commit, &mut last.buffer.as_mut_slice()[start..])
+    }
+
+    /// Writes a frame without records, unless one is on its way: for what its header says.
+    pub(crate) fn append_nothing(&mut self, now_us: u64) {
+        if self.waiting.is_empty() && self.in_flight.is_none() {
+            self.begin_frame(now_us);
+        }
+    }
+
+    /// True when the first waiting frame should be written now: always without `eager`, else when it is large or old enough.
+    pub(crate) fn is_due(&self, now_us: u64, eager: Option<(usize, u64)>) -> bool {
+        let (Some(first), None) = (self.waiting.front(), &self.in_flight) else {
+            return false;
+        };
+        match eager {
+            None => true,
+            Some((bytes, age_us)) => {
+                self.waiting.len() > 1
+                    || first.payload_bytes() >= bytes
+                    || now_us.saturating_sub(first.began_us) >= age_us
+            }
+        }
+    }
+
+    /// Seals the first waiting frame and returns the write to start. Activates a spare segment when the active one is full.
+    pub(crate) fn next_write<F: File>(
+        &mut self,
+        segments: &mut Segments<F>,
+        sequence: &mut u64,
+        identity: &Identity,
+        clock_ceiling: Clock,
+    ) -> Result<Write, Idle> {
+        if self.in_flight.is_some() || self.waiting.is_empty() {
+            return Err(Idle::Nothing);
+        }
+        let payload_bytes = self.waiting[0].payload_bytes();
+        let frame_bytes = frame::frame_bytes(payload_bytes);
+        if !self.fits_active(segments) {
+            self.seal(segments);
+        }
+        let active = match self.active {
+            Some(active) => active,
+            None => self.activate(segments, sequence).ok_or(Idle::NoSegment)?,
+        };
+        let segment = segments.get(active.file);
+        assert!(active.offset.is_multiple_of(BLOCK_BYTES as u64), "frames begin at blocks");
+        assert!(active.offset + frame_bytes as u64 <= segment.bytes, "a frame fits its segment");
+        assert_eq!(active.number == 0, active.offset == HEADROOM as u64, "the header is written with the first frame");
+        assert!(self.log_tail >= self.durable_tail, "the log's tail only moves forward");
+        let Waiting { ordinal, mut buffer, records, min_clock, .. } = self.waiting.pop_front().expect("checked above");
+        self.waiting_bytes -= payload_bytes;
+        buffer.resize(HEADROOM + frame_bytes);
+        let (header, frame_part) = buffer.as_mut_slice().split_at_mut(HEADROOM);
+        let fields = FrameFields {
+            sequence: segment.sequence,
+            number: active.number,
+            payload_bytes,
+            previous_crc: self.previous_crc,
+            records,
+            clock_ceiling,
+            log_tail: self.log_tail,
+            ordinal,
+        };
+        let crc = frame::seal(frame_part, &fields);
+        let is_first = active.number == 0;
+        if is_first {
+            segment_header(segment.sequence, segment.bytes, self.instance, identity).encode(header);
+        }
+        let frame_offset = active.offset;
+        let log_tail = self.log_tail;
+        self.in_flight = Some(InFlight {
+            ordinal,
+            records,
+            payload_bytes,
+            file: active.file,
+            frame_offset,
+            log_tail,
+            crc,
+            min_clock,
+            clock_ceiling,
+        });
+        let (offset, skip) = if is_first { (0, 0) } else { (frame_offset, HEADROOM) };
+        Ok(Write { file: active.file, offset, buffer, skip })
+    }
+
+    fn activate<F>(&mut self, segments: &mut Segments<F>, sequence: &mut u64) -> Option<Active> {
+        assert!(self.active.is_none(), "the active segment is sealed before the next one is used");
+        let file = self.spares.pop_front()?;
+        *sequence += 1;
+        let segment = segments.get_mut(file);
+        assert_eq!(segment.state, Use::Spare);
+        assert!(segment.live == 0 && segment.pins == 0 && !segment.held, "a spare segment holds nothing");
+        assert_eq!(segment.sequence, 0, "no plan for a read names a spare segment");
+        segment.state = Use::Active;
+        segment.resident.clear();
+        segment.sequence = *sequence;
+        segment.written = HEADROOM as u64;
+        segment.begin_use();
+        let active = Active { file, offset: HEADROOM as u64, number: 0 };
+        self.active = Some(active);
+        if self.log_tail == 0 || self.sealed.is_empty() {
+            self.log_tail = *sequence;
+        }
+        Some(active)
+    }
+
+    /// Closes the active segment.
+    pub(crate) fn seal<F>(&mut self, segments: &mut Segments<F>) {
+        let Some(active) = self.active.take() else { return };
+        assert!(self.in_flight.is_none(), "a segment is not sealed while it is written");
+        // The tail would pass a segment whose records the index does not name yet.
+        assert!(self.unentered.is_none(), "all records of a sealed segment have entered the index");
+        let newest = self.sealed.back().map(|file| segments.get(*file).sequence);
+        let segment = segments.get_mut(active.file);
+        assert_eq!(segment.state, Use::Active);
+        assert!(newest < Some(segment.sequence), "segments are sealed in the order of their sequences");
+        segment.state = Use::Sealed;
+        self.sealed.push_back(active.file);
+    }
+
+    /// The write in flight has ended well.
+    pub(crate) fn on_written<F>(&mut self, segments: &mut Segments<F>) -> InFlight {
+        let written = self.in_flight.take().expect("a write that ended was in flight");
+        let active = self.active.as_mut().expect("a segment stays active while it is written");
+        assert_eq!((active.file, active.offset), (written.file, written.frame_offset), "frames lie back to back");
+        // A reply waits for one ordinal and takes all smaller ones for durable.
+        assert!(written.ordinal > self.durable_ordinal, "frames become durable in their order");
+        assert!(written.log_tail >= self.durable_tail, "the durable tail only moves forward");
+        self.durable_ordinal = written.ordinal;
+        active.offset = written.frame_offset + frame::frame_bytes(written.payload_bytes) as u64;
+        active.number += 1;
+        let segment = segments.get_mut(written.file);
+        segment.written = active.offset;
+        segment.min_clock = segment.min_clock.min(written.min_clock);
+        self.previous_crc = written.crc;
+        self.durable_tail = written.log_tail;
+        written
+    }
+
+    /// The write in flight has failed: its segment takes no more.
+    pub(crate) fn on_failed<F>(&mut self, segments: &mut Segments<F>) -> InFlight {
+        let failed = self.in_flight.take().expect("a write that ended was in flight");
+        let active = self.active.expect("a segment stays active while it is written");
+        assert_eq!(
+            (active.file, active.offset),
+            (failed.file, failed.frame_offset),
+            "the frame was the segment's last"
+        );
+        let segment = segments.get_mut(active.file);
+        segment.min_clock = segment.min_clock.min(failed.min_clock);
+        self.seal(segments);
+        if active.number == 0 {
+            // Nothing durable is in it, so the log never begins with it.
+            let file = self.sealed.pop_back().expect("it was just sealed");
+            segments.get_mut(file).state = Use::Passed;
+            self.passed.push_back(file);
+        }
+        failed
+    }
+
+    /// Takes the first waiting frame out. The caller fails it.
+    pub(crate) fn pop_waiting(&mut self) -> Option<Waiting> {
+        let waiting = self.waiting.pop_front()?;
+        self.waiting_bytes -= waiting.payload_bytes();
+        Some(waiting)
+    }
+
+    /// Keeps a buffer for the next frame.
+    pub(crate) fn recycle_buffer(&mut self, mut buffer: AlignedBuffer, limits: &Limits) {
+        if self.instance == SMALL
+            && self.free_buffers.len() < 3
+            && buffer.capacity() <= 2 * limits.frame_bytes_max + HEADROOM
+        {
+            buffer.clear();
+            self.free_buffers.push(buffer);
+        }
+    }
+
+    /// Whether the segment that is written to has records.
+    pub(crate) fn has_active_records<F>(&self, segments: &Segments<F>) -> bool {
+        self.active.is_some_and(|active| segments.get(active.file).min_clock < Clock::MAX)
+    }
+
+    /// True when no record is pending: none waits, is in flight, or has yet to enter the index.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.depth() == 0
+    }
+
+    /// Commits whose records are pending.
+    pub(crate) fn depth(&self) -> usize {
+        self.waiting.len() + usize::from(self.in_flight.is_some()) + usize::from(self.unentered.is_some())
+    }
+
+    /// Whether a commit whose records are pending has yet to become durable.
+    #[inline]
+    pub(crate) fn is_open(&self, ordinal: u64) -> bool {
+        ordinal > self.durable_ordinal
+    }
+
+    /// Memory of frames and buffers.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let waiting: usize = self.waiting.iter().map(|waiting| waiting.buffer.capacity()).sum();
+        let free: usize = self.free_buffers.iter().map(AlignedBuffer::capacity).sum();
+        let unentered = self.unentered.as_ref().map_or(0, |(_, buffer)| buffer.capacity());
+        waiting + free + unentered + self.in_flight.as_ref().map_or(0, |in_flight| in_flight.payload_bytes)
+    }
+}
+
+fn segment_header(sequence: u64, segment_bytes: u64, instance: u8, identity: &Identity) -> SegmentHeader {
+    let Identity { layout, core, cores, node, cluster_id } = *identity;
+    SegmentHeader { sequence, layout, core, cores, segment_bytes, node, cluster_id, instance }
+}
+
+/// Room at the start of every frame's buffer for a segment's header, so that activating a segment is part of the first
+/// frame's write.
+const HEADROOM: usize = SEGMENT_HEADER_BYTES;
+
+/// Bytes behind a record that are asked for: room for the next one or two of the usual size.
+const WARM_BYTES: usize = 384;
+
+/// Where the records begin in a frame's buffer.
+const PAYLOAD_START: usize = HEADROOM + FRAME_HEADER_BYTES;
+
+/// One group commit of one instance of a core's log. Ordered within an instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Commit {
+    /// Which instance.
+    pub instance: u8,
+    /// Its number, ever increasing while the process runs.
+    pub ordinal: u64,
+}
+
+/// Records that will be written together.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    pub(crate) ordinal: u64,
+    pub(crate) buffer: AlignedBuffer,
+    pub(crate) records: u32,
+    began_us: u64,
+    /// The smallest clock of its records.
+    min_clock: Clock,
+}
+
+impl Waiting {
+    fn payload_bytes(&self) -> usize {
+        self.buffer.len() - PAYLOAD_START
+    }
+
+    /// The records.
+    pub(crate) fn payload(&self) -> &[u8] {
+        &self.buffer.as_slice()[PAYLOAD_START..]
+    }
+}
+
+/// A frame on its way to the disk.
+#[derive(Debug)]
+pub(crate) struct InFlight {
+    pub(crate) ordinal: u64,
+    pub(crate) records: u32,
+    pub(crate) payload_bytes: usize,
+    /// Which segment.
+    pub(crate) file: u16,
+    /// Where the frame begins in it.
+    pub(crate) frame_offset: u64,
+    pub(crate) log_tail: u64,
+    crc: u32,
+    /// The smallest clock of its records.
+    pub(crate) min_clock: Clock,
+    /// After a start the clock is at or above this.
+    pub(crate) clock_ceiling: Clock,
+}
+
+impl InFlight {
+    /// The records in the buffer that came back.
+    pub(crate) fn payload<'a>(&self, buffer: &'a AlignedBuffer) -> &'a [u8] {
+        assert_eq!(buffer.len(), HEADROOM + frame::frame_bytes(self.payload_bytes), "the buffer is this frame's");
+        &buffer.as_slice()[PAYLOAD_START..PAYLOAD_START + self.payload_bytes]
+    }
+
+    /// Where the payload begins in the segment.
+    pub(crate) fn payload_offset(&self) -> u64 {
+        self.frame_offset + FRAME_HEADER_BYTES as u64
+    }
+}
+
+/// The next write of the log.
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) file: u16,
+    pub(crate) offset: u64,
+    pub(crate) buffer: AlignedBuffer,
+    pub(crate) skip: usize,
+}
+
+/// Why nothing can be written now.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Idle {
+    /// A write is in flight, or nothing waits.
+    Nothing,
+    /// A segment is needed first.
+    NoSegment,
+}
+
+impl HotLog {
+    /// True when a segment should be prepared: the next one when the active one is half full or there is none, and for small
+    /// records one more, which stays in reserve when the disk is full: a start on a full disk then still has where to write
+    /// deletes.
+    pub(crate) fn wants_segment<F>(&self, segments: &Segments<F>) -> bool {
+        match (self.spares.len(), self.active) {
+            (0, Some(active)) => active.offset > segments.get(active.file).bytes / 2,
+            (0, None) => self.instance == SMALL || !self.waiting.is_empty(),
+            (1, Some(_)) => self.instance == SMALL,
+            _ => false,
+        }
+    }
+
+    /// Bytes of the spare segments.
+    pub(crate) fn spare_bytes<F>(&self, segments: &Segments<F>) -> u64 {
+        self.spares.iter().map(|file| segments.get(*file).bytes - HEADROOM as u64).sum()
+    }
+
+    /// The smallest clock among records that are on their way to the disk and those that a start after a crash would replay; the
+    /// segments in `but` are left out. Segments that memory has let go of count as long as no durable frame says so.
+    pub(crate) fn min_clock<F>(&self, segments: &Segments<F>, but: &[u16]) -> Clock {
+        let on_its_way =
+            self.in_flight.iter().map(|frame| frame.min_clock).chain(self.waiting.iter().map(|frame| frame.min_clock));
+        let active = self.active.map(|active| active.file);
+        let used = self.passed.iter().chain(&self.sealed).copied().chain(active).filter(|file| !but.contains(file));
+        let replayed = used.map(|file| segments.get(file)).filter(|segment| segment.sequence >= self.durable_tail);
+        on_its_way.chain(replayed.map(|segment| segment.min_clock)).min().unwrap_or(Clock::MAX)
+    }
+
+    /// The segment that is written to.
+    pub(crate) fn active_file(&self) -> Option<u16> {
+        self.active.map(|active| active.file)
+    }
+
+    /// Whether a start after a crash would leave out every segment that was drained.
+    pub(crate) fn drains_are_durable(&self) -> bool {
+        self.drained_through == 0 || self.durable_tail > self.drained_through
+    }
+
+    /// The segments that a crash would replay, oldest first: those that only memory has let go of are among them.
+    pub(crate) fn replayed<F>(&self, segments: &Segments<F>) -> Vec<u16> {
+        let active = self.active.map(|active| active.file);
+        let used = self.passed.iter().chain(&self.sealed).copied().chain(active);
+        used.filter(|file| segments.get(*file).sequence >= self.durable_tail).collect()
+    }
+
+    /// The ordinal of the next commit that is begun.
+    pub(crate) fn next_ordinal(&self) -> u64 {
+        self.next_ordinal
+    }
+
+    /// Whether all commits before this one have ended, and the index has their records.
+    pub(crate) fn is_durable_before(&self, ordinal: u64) -> bool {
+        let written = self.unentered.iter().map(|(frame, _)| frame).chain(&self.in_flight).map(|frame| frame.ordinal);
+        written.chain(self.waiting.front().map(|frame| frame.ordinal)).all(|other| other >= ordinal)
+    }
+
+    /// Whether a start after a crash would leave out every segment that memory has let go of.
+    pub(crate) fn tail_is_durable(&self) -> bool {
+        self.durable_tail == self.log_tail || self.passed.is_empty()
+    }
+
+    /// Length of the segments that hold something, or are being written.
+    pub(crate) fn bytes_in_use<F>(&self, segments: &Segments<F>) -> u64 {
+        let active = self.active.map(|active| active.file);
+        self.sealed.iter().copied().chain(active).map(|file| segments.get(file).bytes).sum()
+    }
+
+    /// Length of the segments that wait to be used again, or will.
+    pub(crate) fn idle_bytes<F>(&self, segments: &Segments<F>) -> u64 {
+        self.spares.iter().chain(&self.passed).map(|file| segments.get(*file).bytes).sum()
+    }
+
+    /// A frame without records, to make the tail durable.
+    pub(crate) fn append_empty(&mut self, now_us: u64) {
+        assert!(self.is_quiet(), "other frames carry the tail just as well");
+        assert!(self.log_tail > 0, "a log without segments has no tail to make durable");
+        self.begin_frame(now_us);
+    }
+
+    /// True before the first segment: nothing was written, and nothing is prepared.
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.active.is_none() && self.sealed.is_empty() && self.spares.is_empty()
+    }
+
+    /// Whether the first waiting frame has a segment to go to.
+    pub(crate) fn can_write<F>(&self, segments: &Segments<F>) -> bool {
+        !self.spares.is_empty() || self.fits_active(segments)
+    }
+
+    /// Whether the active segment has room for the first waiting frame, if there is one.
+    pub(crate) fn fits_active<F>(&self, segments: &Segments<F>) -> bool {
+        let Some(first) = self.waiting.front() else { return true };
+        let bytes = frame::frame_bytes(first.payload_bytes()) as u64;
+        self.active.is_some_and(|active| active.offset + bytes <= segments.get(active.file).bytes)
+    }
+
+    /// Bytes that can be written without another segment.
+    pub(crate) fn room<F>(&self, segments: &Segments<F>) -> u64 {
+        let active = self.active.map_or(0, |active| segments.get(active.file).bytes - active.offset);
+        let spares = self.spare_bytes(segments);
+        // Every frame that waits, and the one in flight, has a header and is padded.
+        let frames = self.waiting.len() + usize::from(self.in_flight.is_some());
+        let waiting = self.waiting_bytes + frames * (frame::BLOCK_BYTES + FRAME_HEADER_BYTES);
+        let in_flight = self.in_flight.as_ref().map_or(0, |in_flight| in_flight.payload_bytes);
+        (active + spares).saturating_sub((waiting + in_flight) as u64)
+    }
+
+    /// Sequence of the segment behind the oldest sealed one, or of the next that will be activated.
+    pub(crate) fn sequence_after_oldest<F>(&self, segments: &Segments<F>, newest: u64) -> u64 {
+        let active = self.active.map(|active| active.file);
+        self.sealed.get(1).copied().or(active).map_or(newest + 1, |file| segments.get(file).sequence)
+    }
+}

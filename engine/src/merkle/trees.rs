@@ -1,0 +1,297 @@
+//! The Merkle trees of a core's partitions, kept in step with the index, and what recent epochs have changed in them.
+//!
+//! A tree at a *cut* is the tree without what epochs behind the cut have changed: see [`crate::merkle::epochs`].
+//!
+//! Invariant: once a store is open, a partition's tree is the sum over the siblings of its index entries, tombstones included;
+//! built anew from the index it is the same.
+
+use std::collections::BTreeMap;
+
+use annulus_object::{Actor, Clock, Dot};
+use smallvec::{SmallVec, smallvec};
+
+use crate::base::prefetch::prefetch;
+use crate::disk::Disk;
+use crate::engine::Engine;
+use crate::index::side_table::SideTable;
+use crate::index::update::FieldsView;
+use crate::index::{ActorTable, Entry, IndexHash};
+use crate::merkle::epochs::{Deltas, Epochs};
+use crate::merkle::{MerkleTree, leaves_for};
+use crate::partitions::Partitions;
+
+/// So many entries go into a finer tree with each new key of its partition.
+const FINER_ENTRIES: usize = 64;
+
+/// A tree with more leaves, which takes the place of a partition's when it is whole. No request waits for all of it.
+struct Finer {
+    /// The sum over the entries whose hashes begin below `until`.
+    tree: MerkleTree,
+    until: u64,
+}
+
+/// One tree for each partition of a core.
+pub(crate) struct Trees {
+    partitions: Partitions,
+    trees: Vec<MerkleTree>,
+    finer: BTreeMap<u16, Finer>,
+    /// Of the core's own partitions.
+    deltas: Vec<Deltas>,
+    /// None while nobody compares anything.
+    epochs: Option<Epochs>,
+    /// False while a store opens: the trees are built when all is merged.
+    follows: bool,
+    bytes: usize,
+}
+
+impl Trees {
+    /// Empty ones, which follow nothing yet.
+    pub(crate) fn new(partitions: &Partitions) -> Self {
+        let trees = partitions.all().map(|_| MerkleTree::new()).collect();
+        let deltas = partitions.owned().map(|_| Deltas::default()).collect();
+        Self {
+            partitions: partitions.clone(),
+            trees,
+            finer: BTreeMap::new(),
+            deltas,
+            epochs: None,
+            follows: false,
+            bytes: 0,
+        }
+    }
+
+    /// One more, of hints.
+    pub(crate) fn add_hints(&mut self) {
+        self.partitions.add_hints().expect("whoever adds a partition has a number for it");
+        self.trees.push(MerkleTree::new());
+    }
+
+    /// Bytes of memory.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes + self.trees.len() * size_of::<MerkleTree>() + self.deltas.len() * size_of::<Deltas>()
+    }
+
+    pub(crate) fn tree(&self, partition: u16) -> &MerkleTree {
+        &self.trees[self.partitions.slot(partition)]
+    }
+
+    /// Asks for the memory that a write of a key changes: first for the trees, then (`is_near`) for their leaves.
+    #[inline]
+    pub(crate) fn prefetch(&self, partition: u16, hash: IndexHash, is_near: bool) {
+        let slot = self.partitions.slot(partition);
+        for tree in [self.trees.get(slot), self.deltas.get(slot).and_then(Deltas::latest)].into_iter().flatten() {
+            if is_near { tree.prefetch(hash) } else { prefetch(tree) }
+        }
+    }
+
+    /// What recent epochs have changed; of the core's own partitions (asserted).
+    pub(crate) fn deltas(&self, partition: u16) -> &Deltas {
+        &self.deltas[self.partitions.slot(partition)]
+    }
+
+    /// The time has come to these epochs: changes of open ones are kept, those of others forgotten.
+    pub(crate) fn open(&mut self, epochs: Epochs) {
+        if self.epochs == Some(epochs) {
+            return;
+        }
+        let keeps = self.epochs.is_some_and(|before| before.are_as_long_as(epochs));
+        self.epochs = Some(epochs);
+        for deltas in &mut self.deltas {
+            let before = deltas.bytes();
+            deltas.retain(|epoch| keeps && epochs.are_open(epoch));
+            self.bytes = self.bytes + deltas.bytes() - before;
+        }
+    }
+
+    /// Changes a partition's tree by what a key's version with this clock has brought.
+    #[inline]
+    fn change(&mut self, partition: u16, hash: IndexHash, clock: Clock, change: impl Fn(&mut MerkleTree)) {
+        if let Some(finer) = self.finer.get_mut(&partition).filter(|finer| hash.high < finer.until) {
+            change(&mut finer.tree);
+        }
+        let slot = self.partitions.slot(partition);
+        let tree = &mut self.trees[slot];
+        let before = tree.bytes();
+        change(tree);
+        self.bytes = self.bytes + tree.bytes() - before;
+        let (Some(epochs), Some(deltas)) = (self.epochs, self.deltas.get_mut(slot)) else { return };
+        let epoch = epochs.of(clock);
+        if epochs.are_open(epoch) {
+            let before = deltas.bytes();
+            change(deltas.of(epoch, tree.leaf_count()));
+            self.bytes = self.bytes + deltas.bytes() - before;
+        }
+    }
+
+    /// Replaces siblings of a key. What is added belongs to its own epoch, so that who has several at once and who had one after the other
+    /// have the same at each cut. What goes belongs to the newest that is added, or else to the newest that goes: then a version that came
+    /// and went leaves nothing at any cut.
+    fn replace(&mut self, partition: u16, hash: IndexHash, new: &[Dot], old: &[Dot]) {
+        let added = || new.iter().filter(|dot| !old.contains(dot));
+        let removed = || old.iter().filter(|dot| !new.contains(dot));
+        added().for_each(|dot| self.change(partition, hash, dot.clock, |tree| tree.add(hash, *dot)));
+        if let Some(last) = removed().max() {
+            let at = added().max().unwrap_or(last).clock;
+            self.change(partition, hash, at, |tree| removed().for_each(|dot| tree.remove(hash, *dot)));
+        }
+    }
+
+    /// Another tree of the same items, with another number of leaves. Changes of open epochs stay as they are; where they have
+    /// fewer leaves than the tree, the tree at their cuts has as many as they.
+    fn refit(&mut self, partition: u16, tree: MerkleTree) {
+        self.take_finer(partition);
+        let slot = self.partitions.slot(partition);
+        let (leaves, before) = (tree.leaf_count(), self.trees[slot].bytes());
+        self.bytes = self.bytes + tree.bytes() - before;
+        self.trees[slot] = tree;
+        if let Some(deltas) = self.deltas.get_mut(slot) {
+            let before = deltas.bytes();
+            deltas.coarsen(leaves);
+            self.bytes = self.bytes + deltas.bytes() - before;
+        }
+    }
+
+    fn take_finer(&mut self, partition: u16) -> Option<Finer> {
+        self.finer.remove(&partition).inspect(|finer| self.bytes -= finer.tree.bytes())
+    }
+
+    /// What recent epochs have changed is not known any more.
+    fn forget_deltas(&mut self, partition: u16) {
+        if let Some(deltas) = self.deltas.get_mut(self.partitions.slot(partition)) {
+            self.bytes -= deltas.bytes();
+            *deltas = Deltas::default();
+        }
+    }
+}
+
+/// Actor and context floor of an entry's version.
+#[inline]
+pub(crate) fn version_of(actors: &ActorTable, side: &SideTable, partition: u16, entry: &Entry) -> (Actor, Clock) {
+    actors.resolve(entry.actor_slot).unwrap_or_else(|| {
+        let extra = side.get(partition, entry.hash);
+        extra.and_then(|extra| extra.actor).expect("an actor without a slot is in the side table")
+    })
+}
+
+/// The dots of an entry's siblings.
+fn dots_of(actors: &ActorTable, side: &SideTable, partition: u16, entry: &Entry) -> SmallVec<[Dot; 2]> {
+    if entry.is_gone() {
+        return SmallVec::new();
+    }
+    if entry.has_siblings() {
+        let extra = side.get(partition, entry.hash);
+        return extra.map_or_else(SmallVec::new, |extra| extra.siblings.iter().map(|version| version.dot).collect());
+    }
+    smallvec![Dot::new(entry.clock, version_of(actors, side, partition, entry).0)]
+}
+
+impl<D: Disk> Engine<D> {
+    /// The tree of a partition.
+    pub fn merkle_tree(&self, partition: u16) -> &MerkleTree {
+        self.trees.tree(partition)
+    }
+
+    /// What [`Engine::merkle_tree`] must be equal to: built from the index.
+    pub fn recount_merkle_tree(&self, partition: u16) -> MerkleTree {
+        let mut tree = MerkleTree::build(leaves_for(self.index.len_in(partition)), []);
+        self.add_entries(&mut tree, partition, 0, usize::MAX);
+        tree
+    }
+
+    /// Adds entries to a tree as [`crate::index::Index::scan`] finds them; where to go on.
+    fn add_entries(&self, tree: &mut MerkleTree, partition: u16, from: u64, most: usize) -> Option<u64> {
+        self.index.scan(partition, from, most, |entry| {
+            dots_of(&self.actors, &self.side, partition, &entry).into_iter().for_each(|dot| tree.add(entry.hash, dot));
+        })
+    }
+
+    /// Builds all trees; from now on they follow the index.
+    pub(crate) fn build_trees(&mut self) {
+        self.trees.follows = true;
+        self.partitions.all().for_each(|partition| self.rebuild_tree(partition));
+    }
+
+    /// Builds a partition's tree anew, after many of its entries have gone.
+    pub(crate) fn rebuild_tree(&mut self, partition: u16) {
+        if !self.trees.follows {
+            return;
+        }
+        self.trees.forget_deltas(partition);
+        self.trees.refit(partition, self.recount_merkle_tree(partition));
+    }
+
+    /// The index has a version of a key, in place of another if there is an `old` one.
+    #[inline]
+    pub(crate) fn tree_took(&mut self, partition: u16, hash: IndexHash, new: Dot, old: Option<Dot>) {
+        if !self.trees.follows || old == Some(new) {
+            return;
+        }
+        self.trees.change(partition, hash, new.clock, |tree| {
+            tree.add(hash, new);
+            if let Some(old) = old {
+                tree.remove(hash, old);
+            }
+        });
+    }
+
+    /// As [`Engine::tree_took`], where one of the two may have any number of siblings. To be told while the side table still
+    /// has what belongs to the old entry.
+    pub(crate) fn tree_took_siblings(&mut self, partition: u16, new: &FieldsView<'_>, old: Option<Entry>) {
+        if !self.trees.follows {
+            return;
+        }
+        let hash = IndexHash::of(new.hash);
+        let old_dots = old.map(|old| dots_of(&self.actors, &self.side, partition, &old)).unwrap_or_default();
+        let new_dots: SmallVec<[Dot; 2]> = new.dots().collect();
+        self.trees.replace(partition, hash, &new_dots, &old_dots);
+    }
+
+    /// The index has an entry no more. To be told while the side table still has what belongs to it.
+    pub(crate) fn tree_lost(&mut self, partition: u16, entry: &Entry) {
+        if !self.trees.follows {
+            return;
+        }
+        let dots = dots_of(&self.actors, &self.side, partition, entry);
+        self.trees.replace(partition, entry.hash, &[], &dots);
+        self.shrink_tree(partition);
+    }
+
+    /// A key's versions are gone, each from a moment on.
+    pub(crate) fn tree_lost_from(&mut self, partition: u16, hash: IndexHash, gone: impl Iterator<Item = (Dot, Clock)>) {
+        if !self.trees.follows {
+            return;
+        }
+        gone.for_each(|(dot, from)| self.trees.change(partition, hash, from, |tree| tree.remove(hash, dot)));
+        self.shrink_tree(partition);
+    }
+
+    fn shrink_tree(&mut self, partition: u16) {
+        let tree = self.trees.tree(partition);
+        if let Some(fewer) =
+            tree.wants_leaves(self.index.len_in(partition)).filter(|leaves| *leaves < tree.leaf_count())
+        {
+            let mut tree = tree.clone();
+            tree.coarsen(fewer);
+            self.trees.refit(partition, tree);
+        }
+    }
+
+    /// A partition has one more key, in the side table as well. Where its tree has too few leaves, work on a finer one goes on.
+    pub(crate) fn grow_tree(&mut self, partition: u16) {
+        let tree = self.trees.tree(partition);
+        let wanted = tree.wants_leaves(self.index.len_in(partition));
+        let Some(more) = wanted.filter(|leaves| self.trees.follows && *leaves > tree.leaf_count()) else { return };
+        let begin = || Finer { tree: MerkleTree::build(more, []), until: 0 };
+        let Finer { mut tree, until } = self.trees.take_finer(partition).unwrap_or_else(begin);
+        if let Some(until) = self.add_entries(&mut tree, partition, until, FINER_ENTRIES) {
+            self.trees.bytes += tree.bytes();
+            self.trees.finer.insert(partition, Finer { tree, until });
+        } else {
+            debug_assert_eq!(tree.root(), self.trees.tree(partition).root(), "both trees have the same versions");
+            self.trees.refit(partition, tree);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,413 @@
+//! The path of a read: pending writes → index → memory store, the log's resident part or cache → disk.
+//!
+//! A record from the disk is checked (checksum, whose key, which version) before anybody sees it. While it is read, its
+//! segment is pinned. It answers the question as it was when it was asked, whatever has been written since.
+//!
+//! Invariant (I8): bytes with a bad checksum are never given out.
+
+pub(crate) mod cache;
+mod found;
+pub(crate) mod log_cache;
+mod objects;
+mod scan;
+
+use std::rc::Rc;
+
+use annulus_object::Dot;
+
+use crate::ReadError;
+use crate::base::prefetch::prefetch_bytes;
+use crate::disk::buffer::AlignedBuffer;
+use crate::disk::{Completion, Disk, File, OperationId};
+use crate::engine::{Engine, Event, Key};
+use crate::format::record::RecordRef;
+use crate::index::side_table::Extra;
+use crate::index::update::file_use;
+use crate::index::{Entry, IndexHash, Place, class_bytes};
+use crate::log::segments::Segments;
+use crate::log::write_ahead_log::Commit;
+use crate::merkle::trees::version_of;
+use crate::partition_files::PartitionFiles;
+
+pub use found::{Description, Found, ReadPlan, Record, ScanBatch, ScanEntry};
+pub use objects::ObjectFound;
+pub(crate) use objects::{Stored, expiries_in};
+
+/// Steps of [`Engine::warm`].
+pub const WARM_STEPS: u8 = 3;
+/// Bytes of a record that are asked for; the processor sees by itself where a longer read goes.
+const WARM_BYTES: usize = 256;
+
+/// What is needed of a key: see [`Engine::warm_keys`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// Its versions, which the index has.
+    Versions,
+    /// Its record too.
+    Read,
+    /// Also what a write changes.
+    Write,
+    /// What a write changes that does not look at the old value.
+    Overwrite,
+}
+
+/// A read in flight.
+pub(crate) struct Reading<F> {
+    plan: ReadPlan,
+    /// A partition's file may be replaced while it is read; what is open stays.
+    file: F,
+    token: u64,
+    /// The bytes of the earlier parts of a long read.
+    bytes: Vec<u8>,
+    /// Where the next part begins in the file.
+    next: u64,
+    end: u64,
+}
+
+impl<D: Disk> Engine<D> {
+    /// Looks a key up. Of siblings it shows what [`crate::format::record::RecordRef::shown`] does, and nothing where that is nothing.
+    #[inline]
+    pub fn find(&mut self, key: &Key<'_>, now_ms: u64) -> Found<'_> {
+        self.find_with(key, now_ms, None)
+    }
+
+    /// Looks a key up; `fetched` serves while it is still the key's current record.
+    pub fn find_with<'a>(&'a mut self, key: &Key<'_>, now_ms: u64, fetched: Option<&'a Rc<Record>>) -> Found<'a> {
+        if self.is_memory() {
+            return self.find_in_memory(key, now_ms);
+        }
+        if let Some(pending) = self.pending.get(key.hash) {
+            let (record, after) = (pending.view(), self.wait_for(pending.commit));
+            if self.is_flushed(record.dot().clock) {
+                return Found::Absent { after: self.after_flush() };
+            }
+            return match record.is_shown(now_ms) {
+                true if record.key() == key.bytes => Found::Here { record, after },
+                _ => Found::Absent { after },
+            };
+        }
+        let hash = IndexHash::of(key.hash);
+        let Some(entry) = self.visible(key.partition, hash, now_ms) else {
+            return Found::Absent { after: self.after_flush() };
+        };
+        // Two siblings may have one clock, of which only the larger actor's is shown.
+        let dot = Dot::new(entry.clock, version_of(&self.actors, &self.side, key.partition, &entry).0);
+        let Self { cache, resident, segments, partition_files, side, .. } = self;
+        // An earlier record of the key has the same dot where only older siblings have come or gone since.
+        let has_same_siblings = |record: &RecordRef<'_>| {
+            if !entry.has_siblings() {
+                return !record.has_siblings();
+            }
+            let siblings = side.get(key.partition, hash).expect("an entry with siblings has a row").siblings;
+            record.has_siblings() && record.siblings().map(|one| one.dot).eq(siblings.iter().map(|one| one.dot))
+        };
+        if let Some(fetched) = fetched {
+            let record = fetched.view();
+            // The entry's own record may have more siblings: some leave the index when they end.
+            let is_own = |(place, in_use): (Place, u64)| {
+                place == entry.place && file_use(segments, partition_files, key.partition, place.file) == Some(in_use)
+            };
+            if record.dot() == dot && (fetched.place.is_some_and(is_own) || has_same_siblings(&record)) {
+                return shown_of(record, key, now_ms);
+            }
+        }
+        let in_log = (!entry.place.is_cold()).then(|| segments.get(entry.place.file));
+        let resident = in_log.and_then(|segment| resident.bytes(&segment.resident, entry.place.offset()));
+        if let Some((bytes, goes_soon)) = resident {
+            self.resident_hits += 1;
+            let record = RecordRef::checked_before(bytes);
+            if goes_soon {
+                // A record that is read is worth keeping.
+                cache.keep(key.hash, &record);
+            }
+            return shown_of(record, key, now_ms);
+        }
+        // The cache may hold an earlier record.
+        if let Some(bytes) = cache.get(key.hash) {
+            let record = RecordRef::checked_before(bytes);
+            if record.dot() == dot && has_same_siblings(&record) {
+                return shown_of(record, key, now_ms);
+            }
+        }
+        Found::OnDisk(plan(segments, partition_files, key.partition, &entry))
+    }
+
+    /// Without files no write is ever pending.
+    #[inline]
+    fn find_in_memory(&mut self, key: &Key<'_>, now_ms: u64) -> Found<'_> {
+        match self.visible(key.partition, IndexHash::of(key.hash), now_ms) {
+            Some(entry) => shown_of(self.record_in_memory(key.partition, &entry, Some(key.hash)), key, now_ms),
+            None => Found::Absent { after: None },
+        }
+    }
+
+    /// The value that [`Engine::find`] would show, of a store without files (asserted). A short record's header is not put together for it.
+    #[inline]
+    pub fn value_in_memory(&self, key: &Key<'_>, now_ms: u64) -> Option<&[u8]> {
+        assert!(self.is_memory(), "with files a value may be pending, or on the disk");
+        let entry = self.visible(key.partition, IndexHash::of(key.hash), now_ms)?;
+        self.store.value(entry.place.raw(), key, now_ms)
+    }
+
+    /// Asks for memory that looking this key up, or writing it, will need. To be called for several keys with step 0, then
+    /// for all with step 1, and so on below [`WARM_STEPS`]: each step follows the pointers that the one before asked for, and
+    /// the waits of all keys overlap.
+    #[inline]
+    pub fn warm(&self, key: &Key<'_>, step: u8) {
+        self.warm_for(Need::Write, key, step);
+    }
+
+    /// All steps of [`Engine::warm`] for several keys, and for no more than is needed of them.
+    pub fn warm_keys<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, need: Need, keys: impl Fn() -> Keys) {
+        // Written out, so that each step is a short loop of its own.
+        keys().for_each(|key| self.warm_for(need, key, 0));
+        keys().for_each(|key| self.warm_for(need, key, 1));
+        keys().for_each(|key| self.warm_for(need, key, 2));
+    }
+
+    #[inline(always)]
+    fn warm_for(&self, need: Need, key: &Key<'_>, step: u8) {
+        let hash = IndexHash::of(key.hash);
+        if step < 2 {
+            // With files a tree changes only when the write is durable.
+            if matches!(need, Need::Write | Need::Overwrite) && self.is_memory() {
+                self.trees.prefetch(key.partition, hash, step == 1);
+            }
+            // A node alone seldom needs the row before a write is durable.
+            if !self.config.is_alone || self.is_memory() {
+                self.side.prefetch(key.partition, hash, step == 1);
+            }
+            return self.index.prefetch(key.partition, hash, step == 1);
+        }
+        // In memory the new record takes the place of the old one.
+        if matches!(need, Need::Read | Need::Write) || need == Need::Overwrite && self.is_memory() {
+            self.warm_record(key.partition, hash);
+        }
+    }
+
+    fn warm_record(&self, partition: u16, hash: IndexHash) {
+        let Some(entry) = self.index.get(partition, hash) else {
+            return;
+        };
+        if entry.place.is_cold() && !self.is_memory() {
+            return;
+        }
+        let bytes = if self.is_memory() {
+            Some(self.store.memory(entry.place.raw()))
+        } else {
+            let blocks = &self.segments.get(entry.place.file).resident;
+            self.resident.bytes(blocks, entry.place.offset()).map(|(bytes, _)| bytes)
+        };
+        if let Some(bytes) = bytes {
+            prefetch_bytes(bytes, class_bytes(entry.size_class).min(WARM_BYTES));
+        }
+    }
+
+    /// The entry of a key that is there as far as the index knows.
+    #[inline(always)]
+    fn visible(&self, partition: u16, hash: IndexHash, now_ms: u64) -> Option<Entry> {
+        let entry = self.index.get(partition, hash)?;
+        let hides = entry.is_tombstone() || self.has_expired(partition, &entry, now_ms);
+        let is_gone = self.is_flushed(entry.clock) || hides && !self.has_sibling_with_value(partition, &entry);
+        (!is_gone).then_some(entry)
+    }
+
+    /// Whether it has siblings, and one of them is no tombstone. Which of them have expired only their record tells.
+    pub(crate) fn has_sibling_with_value(&self, partition: u16, entry: &Entry) -> bool {
+        let has_value = |extra: Extra<'_>| extra.siblings.iter().any(|version| !version.deletes);
+        entry.has_siblings() && self.extra_of(partition, entry).is_some_and(has_value)
+    }
+
+    /// The commit of a FLUSHALL under way. A reply that calls a key absent waits for it.
+    pub(crate) fn after_flush(&self) -> Option<Commit> {
+        self.pending_mark.and_then(|mark| self.wait_for(mark.commit))
+    }
+
+    /// The commit that decides what a key holds, while it is not durable. A reply waits for it only with sync durability.
+    pub fn open_commit(&self, key: &Key<'_>) -> Option<Commit> {
+        let pending = self.pending.get(key.hash).filter(|pending| !self.is_flushed(pending.view().dot().clock));
+        pending
+            .map(|pending| pending.commit)
+            .filter(|commit| self.is_open(*commit))
+            .or(self.pending_mark.map(|mark| mark.commit))
+    }
+
+    /// Describes a key without its record. Two keys with the same 72 bits of hash are not told apart.
+    pub fn describe(&self, key: &Key<'_>, now_ms: u64) -> Option<Description> {
+        if let Some(pending) = self.pending.get(key.hash) {
+            let record = pending.view();
+            let shown = record.shown(now_ms).filter(|_| !self.is_flushed(record.dot().clock));
+            return shown.map(|shown| Description {
+                clock: record.dot().clock,
+                expires_at_ms: shown.expires_at_ms,
+                record_bytes: record.total_bytes(),
+                needs_record: false,
+                after: self.wait_for(pending.commit),
+            });
+        }
+        let entry = self.visible(key.partition, IndexHash::of(key.hash), now_ms)?;
+        let needs_record = entry.has_siblings();
+        let expires_at_ms = self.expires_at(key.partition, &entry).filter(|_| !needs_record).unwrap_or(0);
+        let record_bytes = class_bytes(entry.size_class);
+        Some(Description { clock: entry.clock, expires_at_ms, record_bytes, needs_record, after: None })
+    }
+
+    /// Starts to read a record; ends as [`Event::Read`]. `false` when too many reads are in flight: try later. A plan that was
+    /// kept until its segment was reused finds the key's record of now.
+    pub fn start_read(&mut self, plan: &ReadPlan, token: u64) -> bool {
+        if self.reads.len() >= self.config.limits.reads_max {
+            return false;
+        }
+        let Some(plan) = self.current_plan(plan) else {
+            self.events.push_back(Event::Read { token, result: Err(ReadError::Gone) });
+            return true;
+        };
+        let (file, bytes) = self.pin(&plan);
+        let start = plan.offset & !4095;
+        assert!(start < bytes, "the index names records that were read or written");
+        let end = (plan.offset + plan.bytes as u64).next_multiple_of(4096).min(bytes);
+        let number = self.reads.insert(Reading { plan, file, token, bytes: Vec::new(), next: start, end });
+        self.counts.disk_reads += 1;
+        self.read_part(number);
+        true
+    }
+
+    /// The file of a plan and its length; a segment is not used anew until the read has ended.
+    fn pin(&mut self, plan: &ReadPlan) -> (D::File, u64) {
+        if plan.file >= Place::LOG_FILES {
+            let file = self.partition_files.set(plan.partition).file(plan.file);
+            return (file.file.clone(), file.bytes);
+        }
+        let segment = self.segments.get_mut(plan.file);
+        segment.pins += 1;
+        (segment.file.clone(), segment.bytes)
+    }
+
+    /// Where to read an entry's record.
+    pub(crate) fn plan(&self, partition: u16, entry: &Entry) -> ReadPlan {
+        plan(&self.segments, &self.partition_files, partition, entry)
+    }
+
+    /// The plan itself while its file is still in the same use, else one for the key's record of now.
+    fn current_plan(&self, old: &ReadPlan) -> Option<ReadPlan> {
+        if self.file_use(old.partition, old.file) == Some(old.file_use) {
+            return Some(old.clone());
+        }
+        let entry = self.index.get(old.partition, old.hash).filter(|entry| !entry.is_only_tombstone())?;
+        Some(self.plan(old.partition, &entry))
+    }
+
+    fn read_part(&mut self, number: u64) {
+        let reading = self.reads.get_mut(number).expect("a read in flight");
+        let bytes = usize::try_from(reading.end - reading.next).expect("a record fits memory");
+        let bytes = bytes.min(self.config.limits.read_bytes_max);
+        let mut buffer = AlignedBuffer::with_capacity(bytes);
+        buffer.resize(bytes);
+        let operation = OperationId(number + 2);
+        self.counts.disk_read_bytes += bytes as u64;
+        reading.file.start_read(operation, reading.next, buffer);
+    }
+
+    /// A part of a record came.
+    pub(crate) fn on_record_read(&mut self, number: u64, completion: Completion) {
+        let reading = self.reads.get_mut(number).expect("a read that ended was in flight");
+        if completion.result.is_ok() {
+            reading.next += completion.buffer.len() as u64;
+            if reading.next < reading.end || !reading.bytes.is_empty() {
+                reading.bytes.extend_from_slice(completion.buffer.as_slice());
+                if reading.next < reading.end {
+                    return self.read_part(number);
+                }
+            }
+        }
+        let reading = self.reads.remove(number).expect("it is there");
+        if reading.plan.file < Place::LOG_FILES {
+            let segment = self.segments.get_mut(reading.plan.file);
+            assert_eq!(segment.sequence, reading.plan.file_use, "a segment is not used anew while it is read");
+            segment.pins -= 1;
+        }
+        let result = match completion.result {
+            Err(error) => Err(ReadError::Disk(error)),
+            Ok(()) if reading.bytes.is_empty() => self.check(&reading.plan, completion.buffer.as_slice()),
+            Ok(()) => self.check(&reading.plan, &reading.bytes),
+        };
+        self.note_read(&reading.plan, result.as_ref().err());
+        self.events.push_back(Event::Read { token: reading.token, result });
+    }
+
+    /// Lists a record that cannot be read for its repair, and takes one off the list that can.
+    fn note_read(&mut self, plan: &ReadPlan, error: Option<&ReadError>) {
+        let (partition, offset, place) = (plan.partition, plan.offset, Place::at(plan.file, plan.offset));
+        let is_listed = self.damaged_entry(partition, plan.hash).is_some_and(|entry| entry.place == place);
+        let Some(error) = error else {
+            if is_listed {
+                self.damage.remove(partition, plan.hash);
+            }
+            return;
+        };
+        self.counts.read_failures += 1;
+        if !is_listed {
+            let path = self.path_of(plan);
+            tracing::error!(core = self.config.core, partition, file = %path, offset, %error, "a record cannot be read");
+        }
+        // The disk may give next time what it has refused. That is no reason to hold a compaction back, or to drop a hint.
+        let is_certain = !matches!(error, ReadError::Disk(_));
+        let is_same_file = self.file_use(partition, plan.file) == Some(plan.file_use);
+        if is_same_file && (is_certain || !self.partitions.is_hints(partition)) {
+            self.list_damaged(partition, plan.hash, place);
+        }
+        if is_same_file && is_certain {
+            self.mark_file_damaged(partition, place);
+        }
+    }
+
+    fn path_of(&self, plan: &ReadPlan) -> String {
+        if plan.file < Place::LOG_FILES {
+            return self.segments.get(plan.file).path.clone();
+        }
+        let file = self.partition_files.set(plan.partition).get(plan.file).filter(|file| file.id == plan.file_use);
+        file.map_or_else(|| "a file that was replaced".to_owned(), |file| file.path.clone())
+    }
+
+    /// The record that a plan names, out of the blocks around it.
+    fn check(&mut self, plan: &ReadPlan, bytes: &[u8]) -> Result<Rc<Record>, ReadError> {
+        let start = usize::try_from(plan.offset % 4096).expect("below 4096");
+        let record = RecordRef::check(&bytes[start..]).map_err(ReadError::Corrupt)?;
+        if IndexHash::of(record.hash()) != plan.hash || record.dot().clock != plan.clock {
+            return Err(ReadError::Misplaced);
+        }
+        let bytes: Rc<[u8]> = Rc::from(record.bytes());
+        if self.index.get(plan.partition, plan.hash).is_some_and(|entry| entry.clock == plan.clock) {
+            self.cache.insert(record.hash(), Rc::clone(&bytes));
+        }
+        Ok(Rc::new(Record::read_at((Place::at(plan.file, plan.offset), plan.file_use), bytes)))
+    }
+}
+
+fn plan<F>(segments: &Segments<F>, files: &PartitionFiles<F>, partition: u16, entry: &Entry) -> ReadPlan {
+    ReadPlan {
+        file: entry.place.file,
+        file_use: file_use(segments, files, partition, entry.place.file).expect("places name files that are there"),
+        offset: entry.place.offset(),
+        bytes: class_bytes(entry.size_class),
+        hash: entry.hash,
+        clock: entry.clock,
+        partition,
+    }
+}
+
+#[inline]
+fn shown_of<'a>(record: RecordRef<'a>, key: &Key<'_>, now_ms: u64) -> Found<'a> {
+    if shows(&record, key, now_ms) { Found::Here { record, after: None } } else { Found::Absent { after: None } }
+}
+
+/// A record whose 72 bits of hash are the key's is nearly always the key's. That a single version is shown is known already.
+#[inline]
+pub(crate) fn shows(record: &RecordRef<'_>, key: &Key<'_>, now_ms: u64) -> bool {
+    let shows = record.key() == key.bytes && (!record.has_siblings() || record.is_shown(now_ms));
+    assert!(
+        shows || IndexHash::of(record.hash()) == IndexHash::of(key.hash),
+        "the index names the record of this hash"
+    );
+    shows
+}

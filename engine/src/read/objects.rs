@@ -1,0 +1,211 @@
+//! Whole objects: all siblings of a key, with their context.
+//!
+//! Memory has the dots of the live siblings and the context. A record only gives the values of dots. So any record of the key
+//! that has all live ones serves, wherever it is, also an older one.
+//!
+//! Invariant: a look-up gives the state at the time of the request, or a later one.
+
+use std::rc::Rc;
+
+use annulus_object::{Dot, SiblingRef, encode_object};
+use smallvec::SmallVec;
+
+use super::{Record, plan};
+use crate::ReadPlan;
+use crate::disk::Disk;
+use crate::engine::{Engine, Key};
+use crate::format::record::RecordRef;
+use crate::index::versions::Versions;
+use crate::index::{Entry, IndexHash};
+use crate::log::write_ahead_log::Commit;
+use crate::write::merge::without_idle_expiry;
+
+/// The result of a look-up of a whole object, without waiting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ObjectFound {
+    /// Nothing was ever seen of the key, or it is forgotten.
+    Absent {
+        /// The commit that this depends on, while it is not durable.
+        after: Option<Commit>,
+    },
+    /// The object was appended to what the caller gave.
+    Here {
+        /// The write that this depends on, while it is not durable.
+        after: Option<Commit>,
+    },
+    /// A record must be read.
+    OnDisk(ReadPlan),
+}
+
+/// The record of a key that is there.
+pub(crate) enum Stored<'a> {
+    /// It is in memory.
+    Here(RecordRef<'a>),
+    /// It must be read.
+    OnDisk(ReadPlan),
+}
+
+impl<D: Disk> Engine<D> {
+    /// Appends a key's encoded object to `out`, tombstones and values that have expired included.
+    pub fn object(&mut self, key: &Key<'_>, out: &mut Vec<u8>) -> ObjectFound {
+        self.object_with(key, None, out)
+    }
+
+    /// As [`Engine::object`]; `fetched`, from the plan of an earlier look-up, serves while it has all that is live now.
+    pub fn object_with(&mut self, key: &Key<'_>, fetched: Option<&Rc<Record>>, out: &mut Vec<u8>) -> ObjectFound {
+        if !self.is_known(key) {
+            return ObjectFound::Absent { after: self.after_flush() };
+        }
+        let after = self.open_commit(key).and_then(|commit| self.wait_for(commit));
+        let mut versions = self.stored_versions(key);
+        self.leave_out_forgotten(key.partition, &mut versions);
+        let wanted = live_dots(&versions);
+        if wanted.is_empty() {
+            encode(&versions, None, out);
+            return ObjectFound::Here { after };
+        }
+        match self.stored_record((key.partition, key.hash), &wanted, fetched) {
+            Stored::OnDisk(plan) => ObjectFound::OnDisk(plan),
+            Stored::Here(record) if record.key() != key.bytes => ObjectFound::Absent { after: None },
+            Stored::Here(record) => {
+                encode(&versions, Some(&record), out);
+                ObjectFound::Here { after }
+            }
+        }
+    }
+
+    /// As [`Engine::object_with`], of a key that is known by its hash; its bytes are appended to `key_out`.
+    pub(crate) fn object_by_hash(
+        &mut self,
+        (partition, hash): (u16, u128),
+        fetched: Option<&Rc<Record>>,
+        key_out: &mut Vec<u8>,
+        object_out: &mut Vec<u8>,
+    ) -> ObjectFound {
+        let key = Key { bytes: &[], partition, hash };
+        if !self.is_known(&key) {
+            return ObjectFound::Absent { after: self.after_flush() };
+        }
+        let after = self.open_commit(&key).and_then(|commit| self.wait_for(commit));
+        let mut versions = self.stored_versions(&key);
+        self.leave_out_forgotten(partition, &mut versions);
+        let wanted = live_dots(&versions);
+        match self.stored_record((partition, hash), &wanted, fetched) {
+            Stored::OnDisk(plan) => ObjectFound::OnDisk(plan),
+            Stored::Here(record) => {
+                key_out.extend_from_slice(record.key());
+                encode(&versions, Some(&record), object_out);
+                ObjectFound::Here { after }
+            }
+        }
+    }
+
+    /// Appends the key of an entry, and its encoded object: its versions are known, and its record has their values.
+    pub(crate) fn object_of_entry(
+        &mut self,
+        (partition, entry): (u16, &Entry),
+        versions: &Versions,
+        fetched: Option<&Rc<Record>>,
+        (key_out, object_out): (&mut Vec<u8>, &mut Vec<u8>),
+    ) -> ObjectFound {
+        let wanted = live_dots(versions);
+        match self.indexed_record((partition, entry), None, &wanted, fetched) {
+            Stored::OnDisk(plan) => ObjectFound::OnDisk(plan),
+            Stored::Here(record) => {
+                key_out.extend_from_slice(record.key());
+                encode(versions, Some(&record), object_out);
+                if entry.has_siblings() {
+                    let expiries = expiries_in(&record);
+                    self.learn_expiry(partition, entry.hash, &expiries);
+                }
+                ObjectFound::Here { after: None }
+            }
+        }
+    }
+
+    /// Whether anything was seen of a key that no FLUSHALL hides.
+    fn is_known(&self, key: &Key<'_>) -> bool {
+        let clock = match self.pending.get(key.hash) {
+            Some(pending) => Some(pending.view().dot().clock),
+            None => {
+                let entry = self.index.get(key.partition, IndexHash::of(key.hash));
+                entry.filter(|entry| !entry.is_gone()).map(|entry| entry.clock)
+            }
+        };
+        clock.is_some_and(|clock| !self.is_flushed(clock))
+    }
+
+    /// A record of a key that is there (asserted), with the values of all `wanted` dots, which are live.
+    pub(crate) fn stored_record<'a>(
+        &'a mut self,
+        (partition, hash): (u16, u128),
+        wanted: &[Dot],
+        fetched: Option<&'a Rc<Record>>,
+    ) -> Stored<'a> {
+        if self.pending.get(hash).is_some() {
+            let pending = self.pending.get(hash).expect("it was just seen");
+            return Stored::Here(pending.view());
+        }
+        let entry = self.index.get(partition, IndexHash::of(hash)).expect("the key is there");
+        self.indexed_record((partition, &entry), Some(hash), wanted, fetched)
+    }
+
+    /// As [`Engine::stored_record`], of what is durable; `hash` is the whole hash, where it is known: the cache asks for it.
+    fn indexed_record<'a>(
+        &'a mut self,
+        (partition, entry): (u16, &Entry),
+        hash: Option<u128>,
+        wanted: &[Dot],
+        fetched: Option<&'a Rc<Record>>,
+    ) -> Stored<'a> {
+        if self.is_memory() {
+            return Stored::Here(self.record_in_memory(partition, entry, hash));
+        }
+        let Self { cache, resident, segments, partition_files, .. } = self;
+        let serves = |record: &RecordRef<'_>| {
+            let has = |dot: &Dot| record.siblings().any(|sibling| sibling.dot == *dot && sibling.value.is_some());
+            IndexHash::of(record.hash()) == entry.hash && wanted.iter().all(has)
+        };
+        if let Some(record) = fetched.map(|fetched| fetched.view()).filter(serves) {
+            return Stored::Here(record);
+        }
+        let in_log = (!entry.place.is_cold()).then(|| segments.get(entry.place.file));
+        if let Some((bytes, _)) = in_log.and_then(|segment| resident.bytes(&segment.resident, entry.place.offset())) {
+            self.resident_hits += 1;
+            return Stored::Here(RecordRef::checked_before(bytes));
+        }
+        let cached = hash.and_then(|hash| cache.get(hash)).map(|bytes| RecordRef::checked_before(bytes));
+        if let Some(record) = cached.filter(serves) {
+            return Stored::Here(record);
+        }
+        Stored::OnDisk(plan(segments, partition_files, partition, entry))
+    }
+}
+
+/// The dots of versions with a value.
+fn live_dots(versions: &Versions) -> SmallVec<[Dot; 2]> {
+    versions.siblings.iter().filter(|version| !version.deletes).map(|version| version.dot).collect()
+}
+
+/// When the siblings of a record expire, of those that do.
+pub(crate) fn expiries_in(record: &RecordRef<'_>) -> SmallVec<[(Dot, u64); 2]> {
+    let expiring = record.siblings().filter(|sibling| sibling.value.is_some() && sibling.expires_at_ms > 0);
+    expiring.map(|sibling| (sibling.dot, sibling.expires_at_ms)).collect()
+}
+
+/// Appends an object: its versions are known, its values are the record's.
+fn encode(versions: &Versions, record: Option<&RecordRef<'_>>, out: &mut Vec<u8>) {
+    let value_of = |dot: Dot| record.and_then(|record| record.siblings().find(|sibling| sibling.dot == dot));
+    let siblings: SmallVec<[SiblingRef<'_>; 4]> = versions
+        .siblings
+        .iter()
+        .map(|version| match value_of(version.dot).filter(|_| !version.deletes) {
+            Some(sibling) => without_idle_expiry(sibling),
+            None => {
+                assert!(version.deletes, "a record of the key has the values of all live dots");
+                version.tombstone()
+            }
+        })
+        .collect();
+    encode_object(&versions.context, siblings, out);
+}

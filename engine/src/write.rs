@@ -1,0 +1,536 @@
+//! The path of a write:
+//!
+//! 1. look up the version that the write replaces ([`Engine::put`]);
+//! 2. stamp: above the clock, the stored dot and the floor;
+//! 3. encode the record straight into the waiting frame, and enter it into `write::pending`: visible from here on;
+//! 4. [`Engine::end_turn`]: when no write is in flight, seal the frame and write it — one group commit;
+//! 5. when it is durable: the event that lets the replies go, and `write::pending` → index, side table, resident part of the log.
+//!
+//! With memory durability, step 3 puts the record into the memory store and the index at once. Versions that other nodes or
+//! this node's coordinator have stamped come in by `write::merge` and continue with step 3.
+//!
+//! Invariants (rule S2): a stamp covers every earlier write of its key, also one that is still in flight. Every record of a key
+//! includes the state of the key's earlier records, so the later one of two records replaces the other.
+
+pub(crate) mod commit;
+pub(crate) mod flush_all;
+pub(crate) mod merge;
+pub(crate) mod pending;
+pub(crate) mod waiting_merges;
+
+use std::rc::Rc;
+
+use annulus_object::{CONTEXT_ENTRIES_MAX, Clock, Context, Database, Dot, ObjectView, Version};
+
+use crate::Refusal;
+use crate::config::Durability;
+use crate::disk::watermarks::DiskLevel;
+use crate::disk::{Disk, File, OperationId};
+use crate::engine::{Engine, Key};
+use crate::format::frame::BLOCK_BYTES;
+use crate::format::record::{self, Kind, RecordFields, RecordRef};
+use crate::index::versions::Versions;
+use crate::index::{Entry, Flags, IndexHash};
+use crate::log::write_ahead_log::{Commit, Idle, LARGE, SMALL, Write};
+use crate::merkle::trees::version_of;
+use crate::write::pending::PendingLimits;
+
+/// The log's own limits on waiting frames bind first; this bounds the table itself.
+pub(crate) const PENDING_LIMITS: PendingLimits = PendingLimits { entries_max: 4 << 20, bytes_max: 1 << 30 };
+
+/// A disk on which only so many segments of large records fit any more may be full before it is looked at again.
+const NEAR_SEGMENTS: u64 = 16;
+
+/// Kept for frames without records: one moves the tail, and another one is there if its write fails.
+pub(crate) const TAIL_BYTES: u64 = 2 * BLOCK_BYTES as u64;
+
+/// A write that is not durable yet.
+pub(crate) struct PendingWrite {
+    pub(crate) commit: Commit,
+    pub(crate) partition: u16,
+    /// The encoded record; goes into the cache when it is durable and the log's resident part cannot take it.
+    pub(crate) record: Rc<[u8]>,
+    /// An earlier write of the key in the other instance, whose outcome is open too: it counts again if this one fails.
+    pub(crate) earlier: Option<Box<PendingWrite>>,
+}
+
+impl PendingWrite {
+    pub(crate) fn view(&self) -> RecordRef<'_> {
+        RecordRef::checked_before(&self.record)
+    }
+
+    /// Whether its key is of a database.
+    pub(crate) fn is_of(&self, database: Database) -> bool {
+        Database::split(self.view().key()).0 == database
+    }
+}
+
+/// A FLUSHALL that is not durable yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PendingMark {
+    /// Versions with a clock up to this one are hidden.
+    pub(crate) clock: Clock,
+    pub(crate) commit: Commit,
+}
+
+/// The result of a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Written {
+    /// Its dot.
+    pub dot: Dot,
+    /// Whether the key was there before.
+    pub existed: bool,
+    /// The commit that the reply waits for; `None` if it need not wait.
+    pub after: Option<Commit>,
+}
+
+impl<D: Disk> Engine<D> {
+    /// Stores a value that expires at `expires_at_ms` (0: never; must be ahead).
+    pub fn put(&mut self, key: &Key<'_>, value: &[u8], expires_at_ms: u64, now_ms: u64) -> Result<Written, Refusal> {
+        let before = self.before(key, now_ms);
+        self.check_may_stamp()?;
+        self.check_may_write(!before.counted.known, false)?;
+        self.write(key, Kind::Value, value, expires_at_ms, &before, now_ms)
+    }
+
+    /// Deletes a key; `None` when it was not there.
+    pub fn delete(&mut self, key: &Key<'_>, now_ms: u64) -> Result<Option<Written>, Refusal> {
+        let before = self.before(key, now_ms);
+        if !before.counted.existed {
+            return Ok(None);
+        }
+        self.check_may_stamp()?;
+        self.check_may_write(false, true)?;
+        if self.is_memory() && self.config.is_alone {
+            // A node alone is its own floor, and there is no log that could bring the value back.
+            let hash = IndexHash::of(key.hash);
+            let entry = self.index.remove(key.partition, hash).expect("the key is there");
+            self.forget_in_memory(key.partition, &entry);
+            let dot = Dot::new(self.clock.stamp(now_ms, before.above), self.actor);
+            return Ok(Some(Written { dot, existed: true, after: None }));
+        }
+        self.write(key, Kind::Tombstone, &[], 0, &before, now_ms).map(Some)
+    }
+
+    /// Deletes every key of this core. The stamp is above all that there is, so that nothing is half deleted.
+    pub fn flush_all(&mut self, now_ms: u64) -> Result<Written, Refusal> {
+        self.check_may_stamp()?;
+        self.check_may_write(false, true)?;
+        let counted = Counted { existed: true, known: true, counts: false, entry: None };
+        let before = Before { counted, above: self.clock.last().max(self.highest), seen: None };
+        if self.is_memory() {
+            self.index.clear();
+            self.side.clear();
+            self.store.clear();
+            self.build_trees();
+            let dot = Dot::new(self.clock.stamp(now_ms, before.above), self.actor);
+            return Ok(Written { dot, existed: true, after: None });
+        }
+        let key = Key { bytes: &[], partition: self.config.partitions.start, hash: 0 };
+        self.write(&key, Kind::Mark, &[], 0, &before, now_ms)
+    }
+
+    /// Whether the disk takes a write: new values leave a quarter of a segment to deletes, and these the last blocks to frames
+    /// that only move the log's tail, without which nothing that was drained could go.
+    fn check_disk_room(&self, frees: bool) -> Result<(), Refusal> {
+        let takes_writes = self.disk_state.level < DiskLevel::NoWrites;
+        if !takes_writes && !frees {
+            return Err(Refusal::DiskFull);
+        }
+        let log = &self.logs[usize::from(SMALL)];
+        let is_full = self.disk_state.is_full || !takes_writes;
+        // Between two looks a disk may become full. Before the first segment, and where the disk fails, a write finds out by
+        // itself.
+        let is_near = self.disk_state.is_near(NEAR_SEGMENTS * self.config.segment_bytes(LARGE));
+        if !is_full && (!is_near || log.is_fresh() || self.disk_state.is_failing) {
+            return Ok(());
+        }
+        let quarter = self.config.segment_bytes(SMALL) / 4;
+        let frame = self.config.limits.frame_bytes_max as u64;
+        let kept_for_deletes = match (frees, is_full) {
+            (true, _) => 0,
+            (false, false) => quarter,
+            // Prepared segments need no more space on the disk. They stay in reserve.
+            (false, true) => log.spare_bytes(&self.segments).max(quarter) + frame,
+        };
+        // A frame that does not fit the active segment any more leaves its end unused.
+        let unused = if log.spares.is_empty() { 0 } else { frame };
+        if log.room(&self.segments) > kept_for_deletes + unused + TAIL_BYTES {
+            return Ok(());
+        }
+        // Either the next segment is on its way, or it will turn out that there is none.
+        Err(if is_full { Refusal::DiskFull } else { Refusal::Stall })
+    }
+
+    /// Whether this node may stamp: not while it waits for another incarnation.
+    fn check_may_stamp(&mut self) -> Result<(), Refusal> {
+        if self.failures.read_only {
+            return Err(Refusal::ReadOnly);
+        }
+        if self.failures.awaits_incarnation {
+            self.counts.stalls += 1;
+            return Err(Refusal::Stall);
+        }
+        Ok(())
+    }
+
+    /// Whether there is memory for a value that grows under few bytes of a client's. Other writes of keys that are there go on.
+    pub fn check_may_grow(&mut self, bytes: usize) -> Result<(), Refusal> {
+        if self.is_memory() && self.memory_bytes() + bytes > self.config.memory_bytes {
+            self.counts.refused_memory += 1;
+            return Err(Refusal::OutOfMemory);
+        }
+        Ok(())
+    }
+
+    /// Whether the store takes a record: of a key that it does not have, or one that may let others go.
+    pub(crate) fn check_may_write(&mut self, is_new: bool, frees: bool) -> Result<(), Refusal> {
+        if self.failures.read_only {
+            return Err(Refusal::ReadOnly);
+        }
+        if let Err(refusal) = if self.is_memory() { Ok(()) } else { self.check_disk_room(frees) } {
+            if refusal == Refusal::DiskFull {
+                self.counts.refused_disk += 1;
+            } else {
+                self.counts.stalls += 1;
+                self.want_segment(usize::from(SMALL));
+            }
+            return Err(refusal);
+        }
+        if is_new && self.memory_bytes() > self.config.memory_bytes {
+            self.counts.refused_memory += 1;
+            return Err(Refusal::OutOfMemory);
+        }
+        Ok(())
+    }
+
+    fn write(
+        &mut self,
+        key: &Key<'_>,
+        kind: Kind,
+        value: &[u8],
+        expires_at_ms: u64,
+        before: &Before,
+        now_ms: u64,
+    ) -> Result<Written, Refusal> {
+        // The floor covers all versions that this node had merged when it opened, and the dot covers the actor's own later ones.
+        // Only other versions have entries in the context.
+        let seen = before.seen.as_ref().map(|seen| {
+            let mut seen = seen.clone();
+            seen.raise_floor(self.floor);
+            seen
+        });
+        let mut fields = RecordFields {
+            dot: Dot::new(Clock::ZERO.next(), self.actor),
+            hash: key.hash,
+            partition: key.partition,
+            partition_incarnation: 0,
+            kind,
+            floor: seen.as_ref().map_or(self.floor, Context::floor),
+            expires_at_ms,
+            context: seen.as_ref().map_or(&[], Context::entries),
+            value_dot: None,
+            ends_at_ms: 0,
+            key: key.bytes,
+            value,
+        };
+        // The length does not depend on the clock, as long as the clock is above every version in the context.
+        fields.dot.clock = before.above.next();
+        let bytes = self.check_length(&fields)?;
+        debug_assert!(kind == Kind::Mark || self.replaces_all(key, &fields), "a stamp covers all versions of its key");
+        if self.is_memory() {
+            fields.dot.clock = self.clock.stamp(now_ms, before.above);
+            self.write_to_memory(key, &fields, bytes, before.counted.entry);
+            return Ok(Written { dot: fields.dot, existed: before.counted.existed, after: None });
+        }
+        let instance = self.instance_for(bytes)?;
+        fields.dot.clock = self.clock.stamp(now_ms, before.above);
+        let commit = self.append(key, &fields, (bytes, instance), &before.counted);
+        Ok(Written { dot: fields.dot, existed: before.counted.existed, after: self.wait_for(commit) })
+    }
+
+    /// Whether a record's context covers every version that the key has now, so that none comes back (rule S2).
+    fn replaces_all(&self, key: &Key<'_>, fields: &RecordFields<'_>) -> bool {
+        let context = Versions::single(Version::new(fields.dot, false), fields.floor, fields.context).context;
+        self.versions(key).siblings.iter().all(|version| context.covers(version.dot))
+    }
+
+    /// Bytes of a record, if they are not too many.
+    pub(crate) fn check_length(&self, fields: &RecordFields<'_>) -> Result<usize, Refusal> {
+        let max = self.config.limits.record_bytes_max();
+        let (key_bytes, value_bytes, entries) = (fields.key.len(), fields.value.len(), fields.context.len());
+        if key_bytes > record::KEY_BYTES_MAX || value_bytes > record::VALUE_BYTES_MAX || entries > CONTEXT_ENTRIES_MAX {
+            return Err(Refusal::TooLarge { bytes: key_bytes + value_bytes + size_of_val(fields.context), max });
+        }
+        let bytes = record::encoded_bytes(fields);
+        if bytes > max { Err(Refusal::TooLarge { bytes, max }) } else { Ok(bytes) }
+    }
+
+    /// The instance that a record of so many bytes goes to, if there is room.
+    pub(crate) fn instance_for(&mut self, bytes: usize) -> Result<u8, Refusal> {
+        let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
+        let log = &self.logs[usize::from(instance)];
+        if instance == LARGE && self.disk_state.is_full && log.room(&self.segments) < 2 * bytes as u64 {
+            self.counts.refused_disk += 1;
+            return Err(Refusal::DiskFull);
+        }
+        if !log.has_room(bytes, &self.config.limits) || !self.pending.has_room(bytes) {
+            self.counts.stalls += 1;
+            return Err(Refusal::Stall);
+        }
+        Ok(instance)
+    }
+
+    /// Appends a record to the waiting frame of its instance and makes the record visible. The caller has checked the room.
+    pub(crate) fn append(
+        &mut self,
+        key: &Key<'_>,
+        fields: &RecordFields<'_>,
+        (bytes, instance): (usize, u8),
+        counted: &Counted,
+    ) -> Commit {
+        // The record is found again by these two when it has become durable.
+        assert!((fields.partition, fields.hash) == (key.partition, key.hash), "the record is the key's");
+        assert!(self.partitions.contains(key.partition), "a core writes records of its own partitions");
+        let log = &mut self.logs[usize::from(instance)];
+        let (commit, place) = log.append(bytes, oldest_clock(fields), self.now_us, &self.config.limits);
+        record::encode(fields, place);
+        if fields.kind == Kind::Mark {
+            assert!(self.newest_mark() < Some(fields.dot.clock), "a FLUSHALL hides more than the one before it");
+            self.pending_mark = Some(PendingMark { clock: fields.dot.clock, commit });
+            self.pending_keys = 0;
+            return commit;
+        }
+        self.writes_databases |= Database::split(key.bytes).0 != Database::ZERO;
+        let record: Rc<[u8]> = Rc::from(&*place);
+        let deletes = RecordRef::checked_before(&record).deletes();
+        let write = PendingWrite { commit, partition: key.partition, record, earlier: None };
+        if let Some(old) = self.pending.insert(key.hash, write, bytes) {
+            assert!(old.commit.instance != commit.instance || old.commit <= commit, "a later write has a later commit");
+            let earlier = if old.commit.instance == commit.instance { old.earlier } else { Some(Box::new(old)) };
+            self.has_hidden_writes |= earlier.is_some();
+            self.pending.get_mut(key.hash).expect("just inserted").earlier = earlier;
+        }
+        if self.partitions.is_hints(key.partition) {
+            if !counted.known {
+                self.note_added_hint(key.partition, true);
+            }
+        } else {
+            self.pending_keys += i64::from(!deletes) - i64::from(counted.counts);
+        }
+        commit
+    }
+
+    /// Ends a turn: starts the write of waiting frames that are due.
+    pub fn end_turn(&mut self, now_us: u64) {
+        self.set_time(now_us);
+        self.go_on_expiring();
+        if self.is_memory() {
+            return;
+        }
+        for instance in [SMALL, LARGE] {
+            self.maybe_commit(usize::from(instance));
+        }
+    }
+
+    pub(crate) fn maybe_commit(&mut self, instance: usize) {
+        let eager = match self.config.durability {
+            Durability::Interval { ms } if !self.closing => {
+                Some((self.config.limits.frame_bytes_eager, u64::from(ms) * 1000 / 2))
+            }
+            _ => None,
+        };
+        let is_put_off = self.now_us.saturating_sub(self.pacing.log_write_us[instance]) < self.pacing.write_delay_us;
+        if !self.logs[instance].is_due(self.now_us, eager) || (is_put_off && !self.closing) {
+            return;
+        }
+        match self.next_write(instance) {
+            Ok(Write { file, offset, buffer, skip }) => {
+                let operation = OperationId(instance as u64);
+                self.pacing.log_write_us[instance] = self.now_us;
+                self.pacing.write_began_us[instance] = self.now_us;
+                self.segments.get(file).file.start_write(operation, offset, buffer, skip);
+            }
+            Err(Idle::NoSegment) => self.want_segment(instance),
+            Err(Idle::Nothing) => {}
+        }
+    }
+
+    /// Whether the clock will be at or above this one after every start. If not, it soon will: a frame on its way says so. While this is
+    /// asked again and again, such frames are written before they are needed. Where writes are answered before they are on the disk,
+    /// nothing has to be there that is more durable.
+    pub fn keep_clock(&mut self, clock: Clock) -> bool {
+        if self.config.durability != Durability::Sync {
+            return true;
+        }
+        self.clock.observe(clock);
+        let soon_ms = clock.unix_ms() + self.config.limits.clock_ceiling_ms / 2;
+        // Right behind a failed write, a second failure would make the core read-only.
+        let may_write = || self.keeps_clocks() && !self.failures.awaits_incarnation && !self.closing;
+        if self.kept_clock.unix_ms() < soon_ms && may_write() {
+            self.logs[usize::from(SMALL)].append_nothing(self.now_us);
+        }
+        clock <= self.kept_clock
+    }
+
+    /// Whether [`Engine::keep_clock`] may write. On a full disk it may, because a delete in a cluster needs a promise. It
+    /// leaves the last half of the reserve to the deletes themselves.
+    pub fn keeps_clocks(&self) -> bool {
+        let has_reserve = || self.logs[usize::from(SMALL)].room(&self.segments) > self.config.segment_bytes(SMALL) / 8;
+        self.takes_values() || !self.failures.read_only && self.check_disk_room(true).is_ok() && has_reserve()
+    }
+
+    pub(crate) fn next_write(&mut self, instance: usize) -> Result<Write, Idle> {
+        let ceiling_ms = self.clock.last().unix_ms() + self.config.limits.clock_ceiling_ms;
+        let ceiling = Clock::from_unix_ms(ceiling_ms, 0);
+        // After a crash the clock goes on above it: a smaller one would let a dot be issued twice.
+        assert!(ceiling >= self.clock.last(), "the ceiling is above all stamps");
+        if !self.logs[instance].fits_active(&self.segments) {
+            self.enter_durable();
+        }
+        let write = self.logs[instance].next_write(&mut self.segments, &mut self.sequence, &self.identity, ceiling);
+        if self.logs[instance].wants_segment(&self.segments) {
+            self.want_segment(instance);
+        }
+        write
+    }
+}
+
+/// The smallest clock of a version in a record. A mark is no version of any key.
+pub(crate) fn oldest_clock(fields: &RecordFields<'_>) -> Clock {
+    if fields.kind == Kind::Mark {
+        return Clock::MAX;
+    }
+    if fields.kind != Kind::Siblings {
+        return fields.dot.clock;
+    }
+    let oldest = ObjectView::checked_before(fields.value).siblings().next();
+    oldest.map_or(fields.dot.clock, |oldest| oldest.dot.clock)
+}
+
+pub(crate) fn commit_of(instance: usize, ordinal: u64) -> Commit {
+    Commit { instance: u8::try_from(instance).expect("there are two instances"), ordinal }
+}
+
+/// True when an expiry instant, 0 for none, has come.
+#[inline]
+pub(crate) fn is_expired(expires_at_ms: u64, now_ms: u64) -> bool {
+    (1..=now_ms).contains(&expires_at_ms)
+}
+
+/// The key's state before a write, as far as the write needs it. Nearly always a stamp covers all of it without naming anything:
+/// its own actor's earlier dots, and everything up to its floor.
+pub(crate) struct Before {
+    /// Whether the key is there, and whether it is counted.
+    counted: Counted,
+    /// The stamp must be above this clock.
+    above: Clock,
+    /// The state's context, where a stamp's own actor and floor do not cover it.
+    seen: Option<Context>,
+}
+
+/// Whether a key is there before a write, and whether it is counted.
+pub(crate) struct Counted {
+    /// Whether it has a value to be shown, as far as is known without its record.
+    existed: bool,
+    /// Whether memory holds anything of it.
+    pub(crate) known: bool,
+    /// Whether [`Engine::keys`] counts it, by its latest sibling: also a value that has expired, until that is noted.
+    pub(crate) counts: bool,
+    /// What the index has, unless a pending write hides it.
+    pub(crate) entry: Option<Entry>,
+}
+
+impl<D: Disk> Engine<D> {
+    /// The key's state, as far as a write must know it.
+    fn before(&mut self, key: &Key<'_>, now_ms: u64) -> Before {
+        let counted = self.counted(key, now_ms);
+        let plain = match (self.pending.get(key.hash), &counted.entry) {
+            (Some(pending), _) => self.plain_clock_of_record(&pending.view()),
+            (None, Some(entry)) => self.plain_clock_of_entry(key.partition, entry),
+            (None, None) => Some(Clock::ZERO),
+        };
+        if let Some(above) = plain.filter(|_| !self.waiting_merges.is_waiting(key.hash)) {
+            return Before { counted, above, seen: None };
+        }
+        let seen = self.versions(key).context;
+        Before { counted, above: seen.highest(), seen: Some(seen) }
+    }
+
+    /// The clock of a state of which a stamp's own actor and floor cover everything: nearly always. `None` of another one.
+    #[inline]
+    fn plain_clock_of_entry(&self, partition: u16, entry: &Entry) -> Option<Clock> {
+        if !self.is_plain(partition, entry) {
+            return None;
+        }
+        let (actor, floor) = version_of(&self.actors, &self.side, partition, entry);
+        self.is_covered(Dot::new(entry.clock, actor), floor).then_some(entry.clock)
+    }
+
+    fn plain_clock_of_record(&self, record: &RecordRef<'_>) -> Option<Clock> {
+        let is_plain = record.kind() != Kind::Siblings && record.context_entries().next().is_none();
+        (is_plain && self.is_covered(record.dot(), record.floor())).then_some(record.dot().clock)
+    }
+
+    /// Whether a stamp of now covers a version without saying so.
+    #[inline]
+    fn is_covered(&self, dot: Dot, floor: Clock) -> bool {
+        floor <= self.floor && (dot.actor == self.actor || dot.clock <= self.floor)
+    }
+
+    /// What a key counts for. A value that has expired is noted to be, so that the count of keys changes once.
+    pub(crate) fn counted(&mut self, key: &Key<'_>, now_ms: u64) -> Counted {
+        if let Some(pending) = self.pending.get(key.hash) {
+            let record = pending.view();
+            let counts = !record.deletes() && !self.is_flushed(record.dot().clock);
+            let existed = record.is_shown(now_ms) && !self.is_flushed(record.dot().clock);
+            return Counted { existed, known: true, counts, entry: None };
+        }
+        let hash = IndexHash::of(key.hash);
+        let Some(entry) = self.index.get(key.partition, hash) else {
+            return Counted { existed: false, known: false, counts: false, entry: None };
+        };
+        if self.is_flushed(entry.clock) {
+            return Counted { existed: false, known: true, counts: false, entry: Some(entry) };
+        }
+        let mut entry = Some(entry);
+        let mut counts = entry.is_some_and(|entry| !entry.is_tombstone());
+        if counts && entry.is_some_and(|entry| self.has_expired(key.partition, &entry, now_ms)) {
+            self.expire(key.partition, hash);
+            entry = self.index.get(key.partition, hash);
+            counts = false;
+        }
+        // Of several siblings with values it is not known here that all have expired.
+        let existed = counts || entry.is_some_and(|entry| self.has_sibling_with_value(key.partition, &entry));
+        Counted { existed, known: entry.is_some(), counts, entry }
+    }
+
+    /// Whether a FLUSHALL, durable or under way, hides what was stamped at `clock`.
+    #[inline]
+    pub(crate) fn is_flushed(&self, clock: Clock) -> bool {
+        self.pending_mark.is_some_and(|mark| clock <= mark.clock) || self.is_dead(clock)
+    }
+
+    /// Whether a durable FLUSHALL has deleted what was stamped at `clock`.
+    #[inline]
+    pub(crate) fn is_dead(&self, clock: Clock) -> bool {
+        clock <= self.flushed.to || self.mark.is_some_and(|(mark, _)| clock <= mark)
+    }
+
+    #[inline]
+    pub(crate) fn has_expired(&self, partition: u16, entry: &Entry, now_ms: u64) -> bool {
+        let has_expired = || self.expires_at(partition, entry).is_some_and(|at| is_expired(at, now_ms));
+        // A session is used far more often than one of its partition expires: then its row need not be looked for.
+        if entry.flags == Flags::EXTRA && !self.side.may_be_due(partition, now_ms) {
+            debug_assert!(!has_expired(), "nothing is due before the least instant");
+            return false;
+        }
+        has_expired()
+    }
+
+    /// When the entry's value expires.
+    #[inline]
+    pub(crate) fn expires_at(&self, partition: u16, entry: &Entry) -> Option<u64> {
+        self.extra_of(partition, entry).map(|extra| extra.expires_at_ms).filter(|at| *at > 0)
+    }
+}

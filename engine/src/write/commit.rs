@@ -1,0 +1,359 @@
+//! The end of a frame's write: its records enter the index, or they vanish.
+//!
+//! Entering takes a fifth of a write's time, and no reply depends on it: a pending record is shown just the same. So on a node alone a
+//! frame of many records stays pending until the core has nothing else to do, which is mostly while the disk writes the next one.
+//!
+//! Invariants: only durable records change the index. Frames enter in the order in which their writes ended, and before their segment
+//! is sealed. A failed write leaves nothing behind, and an older write that only the failed one hid is visible again.
+
+use annulus_object::Clock;
+
+use crate::compaction::weight;
+use crate::disk::{Completion, Disk};
+use crate::engine::{Engine, Event};
+use crate::format::frame::frame_bytes;
+use crate::format::record::{Kind, RecordRef};
+use crate::index::update::lost;
+use crate::index::update::{FieldsView, Pieces};
+use crate::index::versions::Relation;
+use crate::index::{Entry, Flags, IndexHash, Place, size_class};
+use crate::log::write_ahead_log::{Commit, InFlight};
+use crate::write::{PendingWrite, commit_of};
+
+/// Records whose place in the index is asked for together.
+pub(crate) const WARM_RECORDS: u32 = 16;
+
+/// The records for which memory has yet to be asked: that which says where a key's slots are (`far`), and the slots (`near`). Both stay
+/// some records ahead of the one that is entered, so that its memory has come.
+pub(crate) struct Warming<'a> {
+    far: &'a [u8],
+    near: &'a [u8],
+}
+
+impl<D: Disk> Engine<D> {
+    /// A frame's write has ended.
+    pub(crate) fn on_log_write(&mut self, instance: usize, completion: Completion) {
+        let Completion { result, buffer, .. } = completion;
+        self.enter_durable();
+        match result {
+            Ok(()) => {
+                let took_us = self.now_us.saturating_sub(self.pacing.write_began_us[instance]);
+                self.pacing.latency.note(took_us, self.compaction.is_some());
+                self.transfer_pace.note(self.now_us, took_us);
+                let written = self.logs[instance].on_written(&mut self.segments);
+                self.pacing.commit_weight = weight(written.records as usize, written.payload_bytes);
+                self.kept_clock = self.kept_clock.max(written.clock_ceiling);
+                self.events.push_back(Event::Durable(commit_of(instance, written.ordinal)));
+                let (records, log_tail) = (written.records, written.log_tail);
+                self.logs[instance].unentered = Some((written, buffer));
+                if !self.may_enter_later(records) {
+                    self.enter_durable();
+                }
+                self.after_durable(instance, log_tail);
+            }
+            Err(error) => {
+                let failed = self.logs[instance].on_failed(&mut self.segments);
+                tracing::error!(core = self.config.core, segment = %self.segments.get(failed.file).path, %error, "a log write failed");
+                self.counts.write_failures += 1;
+                self.vanish(commit_of(instance, failed.ordinal), failed.payload(&buffer), failed.records);
+                self.note_failure();
+                self.logs[instance].recycle_buffer(buffer, &self.config.limits);
+            }
+        }
+        self.maybe_commit(instance);
+    }
+
+    /// Whether a frame of so many records may stay pending although it is durable.
+    fn may_enter_later(&self, records: u32) -> bool {
+        // A core that has become read-only may have given up the FLUSHALL that stood for an earlier one in this frame.
+        let may_have_mark = self.pending_mark.is_some() || self.failures.read_only;
+        // Other owners compare by the index, and count on its having all that was acknowledged.
+        self.config.is_alone && records >= self.config.limits.entered_later_records && !may_have_mark
+    }
+
+    /// Whether [`Engine::enter_durable`] has anything to do.
+    #[inline]
+    pub fn has_unentered(&self) -> bool {
+        self.logs.iter().any(|log| log.unentered.is_some())
+    }
+
+    /// Enters the records of the last durable frame into the index, if they are still pending. To be called when there is time for it;
+    /// the next [`Engine::tick`], or the end of the next write, does it otherwise. It leads to no event.
+    pub fn enter_durable(&mut self) {
+        for instance in 0..self.logs.len() {
+            if let Some((written, buffer)) = self.logs[instance].unentered.take() {
+                self.apply(instance, &written, written.payload(&buffer));
+                self.logs[instance].recycle_buffer(buffer, &self.config.limits);
+            }
+        }
+    }
+
+    /// Keeps a durable frame's bytes, and enters its records into the index.
+    pub(crate) fn apply(&mut self, instance: usize, written: &InFlight, payload: &[u8]) {
+        let segment = self.segments.get_mut(written.file);
+        let is_resident = self.resident.keep(payload, written.frame_offset, segment.bytes, &mut segment.resident);
+        let mut offset = 0;
+        let mut warming = self.begin_warming(payload);
+        for _ in 0..written.records {
+            self.warm_next(&mut warming);
+            let record = RecordRef::checked_before(&payload[offset..]);
+            let bytes = record.total_bytes();
+            let place = Place::at(written.file, written.payload_offset() + offset as u64);
+            self.apply_record(&record, place, commit_of(instance, written.ordinal), is_resident);
+            offset += bytes;
+        }
+        assert_eq!(offset, payload.len(), "a frame holds the records that it counts");
+        if written.min_clock <= self.flushed.to {
+            // Hints that were on their way when everything was deleted counted as such that would be there.
+            self.recount_hints();
+        }
+        self.purge_forgotten();
+        self.has_hidden_writes &= !self.pending.is_empty();
+        self.writes_databases &= !self.pending.is_empty();
+        self.counts.commits += 1;
+        self.counts.records_written += u64::from(written.records);
+        self.counts.record_bytes_written += written.payload_bytes as u64;
+        self.counts.bytes_written += frame_bytes(written.payload_bytes) as u64;
+    }
+
+    /// Asks for the index' memory of the first of some records; [`Engine::warm_next`] is to be called before each is entered.
+    pub(crate) fn begin_warming<'a>(&self, records: &'a [u8]) -> Warming<'a> {
+        let mut warming = Warming { far: records, near: records };
+        (0..WARM_RECORDS).for_each(|_| self.warm_first(&mut warming.far, false));
+        (0..WARM_RECORDS / 2).for_each(|_| self.warm_first(&mut warming.near, true));
+        warming
+    }
+
+    /// Goes on by one record.
+    #[inline]
+    pub(crate) fn warm_next(&self, warming: &mut Warming<'_>) {
+        self.warm_first(&mut warming.far, false);
+        self.warm_first(&mut warming.near, true);
+    }
+
+    #[inline(always)]
+    fn warm_first(&self, records: &mut &[u8], is_near: bool) {
+        if records.is_empty() {
+            return;
+        }
+        let record = RecordRef::checked_before(records);
+        if record.kind() != Kind::Mark {
+            let (partition, hash) = (record.partition(), IndexHash::of(record.hash()));
+            self.index.prefetch(partition, hash, is_near);
+            self.trees.prefetch(partition, hash, is_near);
+            self.side.prefetch(partition, hash, is_near);
+        }
+        *records = &records[record.total_bytes()..];
+    }
+
+    fn apply_record(&mut self, record: &RecordRef<'_>, place: Place, commit: Commit, is_resident: bool) {
+        let dot = record.dot();
+        if record.kind() == Kind::Mark {
+            return self.apply_mark(dot.clock, place.file);
+        }
+        let hash = record.hash();
+        self.segments.wrote(place.file, record.total_bytes(), size_class(record.total_bytes()));
+        let pending = self.pending.remove_if(hash, |pending| pending.commit == commit && pending.view().dot() == dot);
+        self.settle_earlier(hash, commit);
+        let was_pending = pending.is_some() || self.pending.get(hash).is_some();
+        // A mark that is not durable yet may fail; until it is known, it only hides.
+        let is_dead = self.is_dead(dot.clock);
+        let partition = record.partition();
+        if is_dead || self.was_forgotten(hash, commit) {
+            return;
+        }
+        let pieces = Pieces::of(record);
+        let view = FieldsView::of_record(record, &pieces);
+        // Records of the other instance may become durable later than newer ones, which include them.
+        if let Some(entry) = self.index.get(partition, IndexHash::of(hash)) {
+            let relation = self.relation(partition, &entry, &view);
+            // But for what has ended in the index since the record was written, was flushed, or was forgotten below a floor.
+            debug_assert!(
+                relation != Relation::Concurrent
+                    || record.has_ends()
+                    || record.oldest_clock() <= self.flushed.to
+                    || record.kind() == Kind::Siblings && record.siblings().any(|one| !one.is_live(u64::MAX)),
+                "a record includes what was written of its key before"
+            );
+            let is_past = relation == Relation::Concurrent
+                && view.versions().had_ended_before(&self.versions_of_entry(partition, &entry), self.now_ms);
+            if relation == Relation::Older || is_past {
+                return;
+            }
+        }
+        let (entry, old) = self.enter(partition, &view, place, record.total_bytes());
+        self.gained(partition, &entry);
+        match old {
+            Some(old) => self.lost(partition, &old),
+            None => self.note_added_hint(partition, false),
+        }
+        let dead = self.flushed.to;
+        if entry.has_siblings() && record.oldest_clock() <= dead {
+            // It was on its way when everything was deleted.
+            self.take_out_siblings(partition, &entry, |version| version.dot.clock <= dead);
+        }
+        // There is no pending entry if a newer write had replaced it and has failed.
+        if self.pending_mark.is_none() && was_pending && !self.partitions.is_hints(partition) {
+            let was_live = old.is_some_and(|old| !old.is_tombstone());
+            self.pending_keys -= i64::from(!view.is_tombstone) - i64::from(was_live);
+        }
+        // The cache may still hold an older record of the key. Readers compare its dot with the index.
+        if let (Some(pending), false, false) = (pending, view.is_tombstone, is_resident) {
+            self.cache.insert(hash, pending.record);
+        }
+    }
+
+    /// A FLUSHALL is durable: everything at or below its clock goes.
+    fn apply_mark(&mut self, clock: Clock, file: u16) {
+        // A drain may have written an old mark anew while a newer FLUSHALL was not durable yet.
+        if self.mark.is_some_and(|(newest, _)| newest > clock) {
+            return;
+        }
+        let old = self.mark.replace((clock, file));
+        if let Some((_, old)) = old {
+            self.segments.lost_mark(old);
+        }
+        self.segments.gained_mark(file);
+        // A drain writes the mark anew, as it is; and what a cluster deletes has gone before its mark is written.
+        if old.is_none_or(|(old, _)| old < clock) && clock > self.flushed.to {
+            self.drop_up_to(clock);
+        }
+        if self.pending_mark.is_some_and(|pending| pending.clock <= clock) {
+            self.pending_mark = None;
+            self.recount_pending();
+        }
+    }
+
+    /// Drops every entry at or below a mark.
+    pub(crate) fn drop_up_to(&mut self, clock: Clock) {
+        for partition in self.partitions.all() {
+            self.drop_siblings_up_to(partition, clock);
+            self.drop_entries(partition, |entry| entry.clock <= clock);
+        }
+        // Newer records stay in `pending`, or are read from the disk again.
+        self.cache.clear();
+    }
+
+    /// Forgets all that this store has of one of its own partitions; nothing of it may be on its way to the disk (asserted).
+    ///
+    /// Its records leave the disk soon (`compaction::dropped_partitions`). A store that opens before that finds them again.
+    pub fn drop_partition(&mut self, partition: u16) {
+        assert!(self.partitions.owned().contains(&partition), "hints are forgotten one by one");
+        assert!(!self.is_arriving(partition), "what arrives now would be all that is left of the partition");
+        self.drop_entries(partition, |_| true);
+        self.reset_floor(partition);
+        self.note_leftovers(partition);
+        assert!(!self.has_any(partition), "a partition that was given up is empty");
+    }
+
+    /// Whether something of a partition is durable here.
+    pub fn has_any(&self, partition: u16) -> bool {
+        self.index.len_in(partition) > 0
+    }
+
+    /// Whether something of a partition is on its way to the disk, or waits for a record before it can be.
+    pub fn is_arriving(&self, partition: u16) -> bool {
+        self.pending.iter().any(|(_, write)| write.partition == partition)
+            || self.waiting_merges.hashes_in(partition).next().is_some()
+            || self.received.has_any_of(partition)
+    }
+
+    pub(crate) fn drop_entries(&mut self, partition: u16, goes: impl Fn(&Entry) -> bool) {
+        let is_memory = self.is_memory();
+        let Self { index, side, segments, partition_files, store, .. } = self;
+        let mut dropped = Vec::new();
+        let removed = index.retain(partition, |entry| {
+            let keep = !goes(entry);
+            if !keep {
+                if is_memory {
+                    store.remove(entry.place.raw());
+                } else {
+                    lost(segments, partition_files, partition, entry);
+                }
+                if entry.flags.contains(Flags::EXTRA) {
+                    dropped.push(entry.hash);
+                }
+            }
+            keep
+        });
+        for hash in dropped {
+            assert!(side.remove(partition, hash), "an entry with the flag has a row");
+        }
+        if removed > 0 {
+            self.rebuild_tree(partition);
+        }
+    }
+
+    /// Makes the writes of a failed frame invisible, and reports the failure.
+    pub(crate) fn vanish(&mut self, commit: Commit, payload: &[u8], records: u32) {
+        // A write that fails may have taken the place of an acknowledged one in `pending`.
+        self.enter_durable();
+        let mut offset = 0;
+        for _ in 0..records {
+            let record = RecordRef::checked_before(&payload[offset..]);
+            offset += record.total_bytes();
+            if record.kind() == Kind::Mark {
+                self.pending_mark = self.pending_mark.filter(|mark| mark.clock != record.dot().clock);
+                self.flushed.wants_mark |= record.dot().clock == self.flushed.to;
+            }
+            self.settle_earlier(record.hash(), commit);
+            if let Some(failed) = self.pending.remove_if(record.hash(), |pending| pending.commit == commit) {
+                self.bring_back(record.hash(), failed.earlier);
+            }
+        }
+        assert_eq!(offset, payload.len(), "all records of a failed frame are taken back");
+        assert!(self.pending_mark.is_none_or(|mark| mark.commit != commit), "a FLUSHALL that failed hides nothing");
+        debug_assert!(self.pending.iter().all(|(_, write)| write.commit != commit), "a failed write is not visible");
+        self.purge_forgotten();
+        self.recount_pending();
+        self.events.push_back(Event::Failed(commit));
+    }
+
+    /// A commit has ended. Drops its write of this key if a later write of the other instance hides it.
+    fn settle_earlier(&mut self, hash: u128, commit: Commit) {
+        if !self.has_hidden_writes {
+            return;
+        }
+        let Some(newest) = self.pending.get_mut(hash) else {
+            return;
+        };
+        let mut link = &mut newest.earlier;
+        while link.as_ref().is_some_and(|earlier| earlier.commit != commit) {
+            link = &mut link.as_mut().expect("just seen").earlier;
+        }
+        *link = link.take().and_then(|settled| settled.earlier);
+    }
+
+    /// Makes a write visible again that only a failed one hid, unless something newer is durable.
+    fn bring_back(&mut self, hash: u128, earlier: Option<Box<PendingWrite>>) {
+        let Some(earlier) = earlier else { return };
+        let entry = self.index.get(earlier.partition, IndexHash::of(hash));
+        let is_newer = entry.is_none_or(|entry| {
+            let pieces = Pieces::of(&earlier.view());
+            let view = FieldsView::of_record(&earlier.view(), &pieces);
+            !matches!(self.relation(earlier.partition, &entry, &view), Relation::Older | Relation::Same)
+        });
+        if is_newer {
+            let bytes = earlier.record.len();
+            self.pending.insert(hash, *earlier, bytes);
+        }
+    }
+
+    /// Counts again by how much pending writes change the number of keys.
+    pub(crate) fn recount_pending(&mut self) {
+        self.recount_hints();
+        self.pending_keys = self.change_by_pending(|write| !self.partitions.is_hints(write.partition));
+    }
+
+    /// By how much some pending writes change the number of keys.
+    pub(crate) fn change_by_pending(&self, is_wanted: impl Fn(&PendingWrite) -> bool) -> i64 {
+        let is_live = |entry: Entry| !entry.is_tombstone() && !self.is_flushed(entry.clock);
+        let change = |(hash, write): (u128, &PendingWrite)| {
+            let entry = self.index.get(write.partition, IndexHash::of(hash));
+            let record = write.view();
+            let is_value = !record.deletes() && !self.is_flushed(record.dot().clock);
+            i64::from(is_value) - i64::from(entry.is_some_and(is_live))
+        };
+        self.pending.iter().filter(|(_, write)| is_wanted(write)).map(change).sum()
+    }
+}

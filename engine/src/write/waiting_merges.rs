@@ -1,0 +1,133 @@
+//! Objects that wait for a record from the disk before they can be merged.
+//!
+//! They are not stored yet, and no command reads them. But their versions are part of every answer about the key's versions, so
+//! that a new stamp covers every dot that this node has issued for the key (rule S2).
+//!
+//! Invariant: every waiting merge is in `by_key` once, under its key's hash.
+
+use std::collections::{BTreeMap, HashMap};
+
+use annulus_object::{Clock, ObjectView};
+use smallvec::SmallVec;
+
+use crate::base::keyed_hash::{BuildPassThrough, KeyedHash};
+use crate::engine::Key;
+use crate::index::versions::Versions;
+
+/// A merge that waits: for [`crate::Engine::merge_with`] or [`crate::Engine::abandon_merge`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MergeTicket(u64);
+
+/// One of them.
+pub(crate) struct WaitingMerge {
+    key: Box<[u8]>,
+    partition: u16,
+    hash: u128,
+    object: Box<[u8]>,
+    versions: Versions,
+}
+
+impl WaitingMerge {
+    pub(crate) fn new(key: &Key<'_>, object: &ObjectView<'_>) -> Self {
+        let (bytes, partition, hash) = (key.bytes.into(), key.partition, key.hash);
+        Self { key: bytes, partition, hash, object: object.bytes().into(), versions: Versions::of_object(object) }
+    }
+
+    pub(crate) fn key(&self) -> Key<'_> {
+        Key { bytes: &self.key, partition: self.partition, hash: self.hash }
+    }
+
+    pub(crate) fn object(&self) -> ObjectView<'_> {
+        ObjectView::checked_before(&self.object)
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.key.len() + self.object.len()
+    }
+}
+
+/// All of a core.
+#[derive(Default)]
+pub(crate) struct WaitingMerges {
+    merges: BTreeMap<MergeTicket, WaitingMerge>,
+    by_key: HashMap<KeyedHash, SmallVec<[MergeTicket; 2]>, BuildPassThrough>,
+    issued: u64,
+    bytes: usize,
+}
+
+impl WaitingMerges {
+    /// A ticket that was never used.
+    pub(crate) fn next_ticket(&mut self) -> MergeTicket {
+        self.issued += 1;
+        MergeTicket(self.issued)
+    }
+
+    /// The oldest of the newest versions of all that wait.
+    pub(crate) fn oldest(&self) -> Option<Clock> {
+        let newest = |waiting: &WaitingMerge| waiting.versions.latest().map(|latest| latest.dot.clock);
+        self.merges.values().filter_map(newest).min()
+    }
+
+    /// Keeps an object until its record comes.
+    pub(crate) fn insert(&mut self, ticket: MergeTicket, waiting: WaitingMerge) {
+        self.bytes += waiting.bytes();
+        self.by_key.entry(KeyedHash::new(waiting.hash)).or_default().push(ticket);
+        let old = self.merges.insert(ticket, waiting);
+        assert!(old.is_none(), "a ticket is one merge's");
+    }
+
+    /// Takes one out. Panics when it does not wait any more.
+    pub(crate) fn remove(&mut self, ticket: MergeTicket) -> WaitingMerge {
+        let waiting = self.merges.remove(&ticket).expect("the ticket is of a merge that waits");
+        self.bytes -= waiting.bytes();
+        let key = KeyedHash::new(waiting.hash);
+        let tickets = self.by_key.get_mut(&key).expect("what waits is found by its key");
+        let before = tickets.len();
+        tickets.retain(|other| *other != ticket);
+        assert_eq!(tickets.len() + 1, before, "what waits is found by its key once");
+        if tickets.is_empty() {
+            self.by_key.remove(&key);
+        }
+        assert_eq!(self.merges.is_empty(), self.by_key.is_empty(), "no stamp overlooks what waits");
+        assert!(!self.merges.is_empty() || self.bytes == 0, "the bytes are those of what waits");
+        waiting
+    }
+
+    /// The hashes of the keys of a partition whose records something waits for.
+    pub(crate) fn hashes_in(&self, partition: u16) -> impl Iterator<Item = u128> {
+        self.merges.values().filter(move |merge| merge.partition == partition).map(|merge| merge.hash)
+    }
+
+    /// Whether something waits for a key's record.
+    #[inline]
+    pub(crate) fn is_waiting(&self, hash: u128) -> bool {
+        !self.by_key.is_empty() && self.by_key.contains_key(&KeyedHash::new(hash))
+    }
+
+    /// Joins the versions of everything that waits for a key's record.
+    #[inline]
+    pub(crate) fn join(&self, hash: u128, versions: &mut Versions) {
+        if self.by_key.is_empty() {
+            return;
+        }
+        for ticket in self.by_key.get(&KeyedHash::new(hash)).into_iter().flatten() {
+            versions.take_in(&self.merges[ticket].versions);
+        }
+    }
+
+    /// The objects that wait for a key's record.
+    pub(crate) fn objects(&self, hash: u128) -> impl Iterator<Item = ObjectView<'_>> {
+        let tickets = if self.by_key.is_empty() { None } else { self.by_key.get(&KeyedHash::new(hash)) };
+        tickets.into_iter().flatten().map(|ticket| self.merges[ticket].object())
+    }
+
+    /// How many there are.
+    pub(crate) fn len(&self) -> usize {
+        self.merges.len()
+    }
+
+    /// Memory in use.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
