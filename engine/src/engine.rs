@@ -17,34 +17,34 @@ use crate::compaction::{Compaction, Pacing, Received, TakeError};
 use crate::config::{Config, Durability};
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Completion, Disk, OperationId};
-use crate::gc::context_pruning::Contexts;
-use crate::gc::hint_watermark::Low;
-use crate::gc::horizon::Floors;
+use crate::gc::context_pruning::PrunableContexts;
+use crate::gc::hint_watermark::HintWatermark;
+use crate::gc::horizon::GcHorizons;
 use crate::hints::Hints;
 use crate::housekeeping::{DiskState, Failures};
 use crate::index::side_table::SideTable;
 use crate::index::{ActorTable, Index};
 use crate::log::segments::Segments;
-use crate::log::write_ahead_log::{Commit, HotLog, Identity, LARGE, SMALL};
+use crate::log::write_ahead_log::{Commit, LARGE, SMALL, SegmentIdentity, WriteAheadLog};
 use crate::memory_store::MemoryStore;
 use crate::merkle::trees::Trees;
 use crate::partition_files::PartitionFiles;
 use crate::partitions::Partitions;
 use crate::read::cache::Cache;
-use crate::read::log_cache::Resident;
+use crate::read::log_cache::LogCache;
 use crate::read::{Reading, Record};
-use crate::recovery::{RecoveryReport, Scattered};
+use crate::recovery::{RecoveryReport, UnmergedKeys};
 use crate::scrub::Scrub;
 use crate::scrub::repair::Damage;
 use crate::snapshot::{Snapshot, SnapshotError, SnapshotReport};
 use crate::statistics::Counts;
-use crate::transfer::throttle::TransferPace;
+use crate::transfer::throttle::TransferThrottle;
 use crate::transfer::{Records, Transfer};
 use crate::work::Work;
-use crate::write::flush_all::Flushed;
+use crate::write::flush_all::ClusterFlushAll;
 use crate::write::pending::Pending;
 use crate::write::waiting_merges::WaitingMerges;
-use crate::write::{PendingMark, PendingWrite};
+use crate::write::{PendingFlushMarker, PendingWrite};
 use crate::{ReadError, Statistics};
 
 /// An event of the store. Events are given out in their order.
@@ -92,7 +92,7 @@ pub struct Engine<D: Disk> {
     /// After a crash the clock is at or above this.
     pub(crate) kept_clock: Clock,
     /// What every stamp's context covers: of a node alone, all that was merged when this store opened.
-    pub(crate) floor: Clock,
+    pub(crate) context_floor: Clock,
     /// The largest clock of a sibling that was met, whoever stamped it.
     pub(crate) highest: Clock,
     /// Its own, and those for hints.
@@ -102,18 +102,18 @@ pub struct Engine<D: Disk> {
     pub(crate) actors: ActorTable,
     pub(crate) side: SideTable,
     pub(crate) trees: Trees,
-    pub(crate) floors: Floors,
-    pub(crate) contexts: Contexts,
-    pub(crate) low: Low,
-    pub(crate) resident: Resident,
-    pub(crate) resident_hits: u64,
+    pub(crate) gc_horizons: GcHorizons,
+    pub(crate) contexts: PrunableContexts,
+    pub(crate) hint_watermark: HintWatermark,
+    pub(crate) log_cache: LogCache,
+    pub(crate) log_cache_hits: u64,
     pub(crate) cache: Cache,
     pub(crate) store: MemoryStore,
     pub(crate) pending: Pending<PendingWrite>,
     /// Objects that cannot be merged before a record is read.
     pub(crate) waiting_merges: WaitingMerges,
     /// While a store opens: keys whose state is the merge of several records, and where these lie.
-    pub(crate) scattered: Scattered,
+    pub(crate) unmerged: UnmergedKeys,
     /// Some pending write may hide an earlier one of the other instance.
     pub(crate) has_hidden_writes: bool,
     /// Some pending write may be of another database than 0.
@@ -121,12 +121,12 @@ pub struct Engine<D: Disk> {
     /// Keys that pending writes add, less those that they remove.
     pub(crate) pending_keys: i64,
     /// A FLUSHALL that is not durable yet. It hides all versions with a clock up to its own.
-    pub(crate) pending_mark: Option<PendingMark>,
+    pub(crate) pending_flush_marker: Option<PendingFlushMarker>,
     /// Of the cluster.
-    pub(crate) flushed: Flushed,
+    pub(crate) cluster_flush_all: ClusterFlushAll,
     /// The newest durable one, and where it lies.
-    pub(crate) mark: Option<(Clock, u16)>,
-    pub(crate) logs: [HotLog; 2],
+    pub(crate) flush_marker: Option<(Clock, u16)>,
+    pub(crate) logs: [WriteAheadLog; 2],
     pub(crate) segments: Segments<D::File>,
     pub(crate) partition_files: PartitionFiles<D::File>,
     /// The compaction under way.
@@ -136,7 +136,7 @@ pub struct Engine<D: Disk> {
     pub(crate) transfers_waiting: Vec<Box<Transfer<D::File>>>,
     /// Those that wait because clients would wait for them, oldest first.
     pub(crate) transfers_held: VecDeque<Box<Transfer<D::File>>>,
-    pub(crate) transfer_pace: TransferPace,
+    pub(crate) transfer_throttle: TransferThrottle,
     /// Records of other nodes that are on their way into partition files.
     pub(crate) received: Received,
     pub(crate) scrub: Scrub<D::File>,
@@ -146,7 +146,7 @@ pub struct Engine<D: Disk> {
     pub(crate) snapshots_begun: u64,
     /// The newest sequence that was given to a segment.
     pub(crate) sequence: u64,
-    pub(crate) identity: Identity,
+    pub(crate) identity: SegmentIdentity,
     pub(crate) reads: Slab<Reading<D::File>>,
     pub(crate) events: VecDeque<Event>,
     pub(crate) work: VecDeque<Work<D>>,
@@ -177,7 +177,7 @@ impl<D: Disk> Engine<D> {
         config.limits.assert_valid();
         assert!(!config.partitions.is_empty(), "a core owns a partition");
         assert!(config.core < config.cores, "cores are numbered from 0");
-        let identity = Identity {
+        let identity = SegmentIdentity {
             layout: config.layout,
             core: config.core,
             cores: config.cores,
@@ -192,36 +192,36 @@ impl<D: Disk> Engine<D> {
             actor: config.actor,
             clock: HybridClock::new(config.clock),
             kept_clock: Clock::ZERO,
-            floor: if config.is_alone { config.clock } else { Clock::ZERO },
+            context_floor: if config.is_alone { config.clock } else { Clock::ZERO },
             highest: Clock::ZERO,
             index: Index::over(&partitions),
             actors: ActorTable::new(),
             side: SideTable::new(&partitions),
             trees: Trees::new(&partitions),
-            floors: Floors::new(&partitions),
-            contexts: Contexts::new(&partitions),
-            low: Low::default(),
-            resident: Resident::new(resident_bytes),
-            resident_hits: 0,
+            gc_horizons: GcHorizons::new(&partitions),
+            contexts: PrunableContexts::new(&partitions),
+            hint_watermark: HintWatermark::default(),
+            log_cache: LogCache::new(resident_bytes),
+            log_cache_hits: 0,
             cache: Cache::new(cache_bytes - resident_bytes),
             store: MemoryStore::new(),
             pending: Pending::new(crate::write::PENDING_LIMITS),
             waiting_merges: WaitingMerges::default(),
-            scattered: Scattered::default(),
+            unmerged: UnmergedKeys::default(),
             has_hidden_writes: false,
             writes_databases: false,
             pending_keys: 0,
-            pending_mark: None,
-            flushed: Flushed::default(),
-            mark: None,
-            logs: [HotLog::new(SMALL), HotLog::new(LARGE)],
+            pending_flush_marker: None,
+            cluster_flush_all: ClusterFlushAll::default(),
+            flush_marker: None,
+            logs: [WriteAheadLog::new(SMALL), WriteAheadLog::new(LARGE)],
             segments: Segments::new(),
             partition_files: PartitionFiles::new(&partitions),
             compaction: None,
             pacing: Pacing::default(),
             transfers_waiting: Vec::new(),
             transfers_held: VecDeque::new(),
-            transfer_pace: TransferPace::new(config.limits.compaction_rate_min.div_ceil(4)),
+            transfer_throttle: TransferThrottle::new(config.limits.compaction_rate_min.div_ceil(4)),
             received: Received::default(),
             scrub: Scrub::new(config.now_unix_ms),
             damage: Damage::default(),
@@ -308,7 +308,7 @@ impl<D: Disk> Engine<D> {
 
     /// Number of keys, with writes that are not durable yet.
     pub fn keys(&self) -> u64 {
-        let visible = if self.pending_mark.is_some() { 0 } else { self.index.live() };
+        let visible = if self.pending_flush_marker.is_some() { 0 } else { self.index.live() };
         let keys = i64::try_from(visible).expect("keys are counted in i64") + self.pending_keys;
         u64::try_from(keys).unwrap_or(0)
     }
@@ -325,7 +325,7 @@ impl<D: Disk> Engine<D> {
 
     /// Number of keys of a partition, with writes that are not durable yet.
     pub fn keys_in(&self, partition: u16) -> u64 {
-        let durable = if self.pending_mark.is_some() { 0 } else { self.index.live_in(partition) };
+        let durable = if self.pending_flush_marker.is_some() { 0 } else { self.index.live_in(partition) };
         self.with_pending(durable, |write| write.partition == partition)
     }
 
@@ -372,7 +372,7 @@ impl<D: Disk> Engine<D> {
         self.actor = actor;
         // A lone node's new actor replaces what earlier ones stamped, all of which this store has merged.
         if self.config.is_alone {
-            self.floor = self.clock.last();
+            self.context_floor = self.clock.last();
         }
         self.identity.node = actor.node();
         self.failures.awaits_incarnation = false;
@@ -385,7 +385,7 @@ impl<D: Disk> Engine<D> {
         self.enter_durable();
         self.config.is_alone = false;
         // A later stamp must not cover the stamps of another node whose clock is behind.
-        self.floor = Clock::ZERO;
+        self.context_floor = Clock::ZERO;
     }
 
     /// Takes no more writes: no new incarnation can be stored.
@@ -401,12 +401,12 @@ impl<D: Disk> Engine<D> {
 
     /// True when nothing waits for the disk.
     pub fn is_closed(&self) -> bool {
-        self.closing && self.logs.iter().all(HotLog::is_quiet) && self.reads.len() == 0
+        self.closing && self.logs.iter().all(WriteAheadLog::is_quiet) && self.reads.len() == 0
     }
 
     /// True when no write waits for the disk.
     pub fn is_quiet(&self) -> bool {
-        self.logs.iter().all(HotLog::is_quiet)
+        self.logs.iter().all(WriteAheadLog::is_quiet)
     }
 
     /// True when a write failed and nobody stamps by another actor yet: the next start must.
@@ -430,7 +430,7 @@ impl<D: Disk> Engine<D> {
             + self.index.bytes()
             + self.side.bytes()
             + self.trees.bytes()
-            + self.resident.capacity_bytes()
+            + self.log_cache.capacity_bytes()
             + self.cache.capacity_bytes()
             + self.store.bytes()
             + self.pending.bytes()
@@ -438,7 +438,7 @@ impl<D: Disk> Engine<D> {
             + self.pacing.memory_bytes
             + self.received.memory_bytes()
             + self.scrub.memory_bytes()
-            + self.logs.iter().map(HotLog::memory_bytes).sum::<usize>()
+            + self.logs.iter().map(WriteAheadLog::memory_bytes).sum::<usize>()
     }
 
     /// Figures for INFO and the metrics.
@@ -451,9 +451,9 @@ impl<D: Disk> Engine<D> {
             index_bytes: self.index.bytes() as u64,
             index_entries: self.index.len() as u64,
             side_table_bytes: self.side.bytes() as u64,
-            cache_bytes: (self.resident.used_bytes() + self.cache.bytes()) as u64,
-            cache_capacity_bytes: (self.resident.capacity_bytes() + self.cache.capacity_bytes()) as u64,
-            cache_hits: self.resident_hits + self.cache.hits(),
+            cache_bytes: (self.log_cache.used_bytes() + self.cache.bytes()) as u64,
+            cache_capacity_bytes: (self.log_cache.capacity_bytes() + self.cache.capacity_bytes()) as u64,
+            cache_hits: self.log_cache_hits + self.cache.hits(),
             cache_misses: self.cache.misses(),
             memory_store_bytes: self.store.bytes() as u64,
             memory_bytes: self.memory_bytes() as u64,
@@ -474,7 +474,7 @@ impl<D: Disk> Engine<D> {
             write_delay_us: self.pacing.write_delay_us,
             pending_writes: self.pending.len() as u64,
             pending_bytes: self.pending.bytes() as u64,
-            pending_commits: self.logs.iter().map(HotLog::depth).sum::<usize>() as u64,
+            pending_commits: self.logs.iter().map(WriteAheadLog::depth).sum::<usize>() as u64,
             reads_in_flight: self.reads.len() as u64,
             is_read_only: self.failures.read_only,
             disk_state: self.disk_state.level,

@@ -28,7 +28,7 @@ use crate::Record;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
 use crate::index::{Flags, IndexHash};
-use crate::log::write_ahead_log::{Commit, HotLog};
+use crate::log::write_ahead_log::{Commit, WriteAheadLog};
 use crate::merkle::trees::version_of;
 use crate::partition_files::{DIRECTORY, hints_path, partition_path};
 use crate::read::ObjectFound;
@@ -52,7 +52,7 @@ pub(crate) struct Hints {
     oldest: Vec<Clock>,
     /// Names that were forgotten while something was in flight: of each instance the first commit that is not older. Nothing of
     /// them is stored before all older ones have ended.
-    forgotten: BTreeMap<u128, [u64; 2]>,
+    dropped: BTreeMap<u128, [u64; 2]>,
     /// While a store opens with another number of cores: the hints that belong to this core now, by name.
     pub(crate) moved: BTreeMap<u128, MovedHint>,
     /// Bytes of the records that this came from.
@@ -209,16 +209,16 @@ impl<D: Disk> Engine<D> {
         let entry = self.index.remove(partition, hash).expect("it was just seen");
         self.counts.hints_forgotten += 1;
         // An older record of it may still be on its way in the other instance.
-        if !self.logs.iter().all(HotLog::is_quiet) {
+        if !self.logs.iter().all(WriteAheadLog::is_quiet) {
             let first = [0, 1].map(|instance: usize| self.logs[instance].next_ordinal());
-            self.hints.forgotten.insert(hint.hash, first);
+            self.hints.dropped.insert(hint.hash, first);
         }
         if self.is_memory() {
-            self.forget_in_memory(partition, &entry);
+            self.drop_from_memory(partition, &entry);
             return true;
         }
         self.lost(partition, &entry);
-        self.tree_lost(partition, &entry);
+        self.tree_remove(partition, &entry);
         if entry.flags.contains(Flags::EXTRA) {
             assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
         }
@@ -227,26 +227,26 @@ impl<D: Disk> Engine<D> {
 
     /// Whether a name was forgotten and older records of it may be on their way.
     #[inline]
-    pub(crate) fn is_settling(&self, name: u128) -> bool {
-        !self.hints.forgotten.is_empty() && self.hints.forgotten.contains_key(&name)
+    pub(crate) fn is_hint_drop_pending(&self, name: u128) -> bool {
+        !self.hints.dropped.is_empty() && self.hints.dropped.contains_key(&name)
     }
 
     /// Whether a record that has become durable is of a hint that was forgotten since it was written.
     #[inline]
-    pub(crate) fn was_forgotten(&self, name: u128, commit: Commit) -> bool {
-        if self.hints.forgotten.is_empty() {
+    pub(crate) fn was_hint_dropped(&self, name: u128, commit: Commit) -> bool {
+        if self.hints.dropped.is_empty() {
             return false;
         }
-        let first = self.hints.forgotten.get(&name);
+        let first = self.hints.dropped.get(&name);
         first.is_some_and(|first| commit.ordinal < first[usize::from(commit.instance)])
     }
 
     /// Lets go of forgotten names of which nothing older is on its way any more.
-    pub(crate) fn purge_forgotten(&mut self) {
-        if !self.hints.forgotten.is_empty() {
+    pub(crate) fn prune_dropped_hints(&mut self) {
+        if !self.hints.dropped.is_empty() {
             let logs = &self.logs;
             let is_open = |first: &[u64; 2]| !logs.iter().zip(first).all(|(log, first)| log.is_durable_before(*first));
-            self.hints.forgotten.retain(|_, first| is_open(first));
+            self.hints.dropped.retain(|_, first| is_open(first));
         }
     }
 

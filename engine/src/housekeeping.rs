@@ -13,7 +13,7 @@ use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event};
 use crate::index::{Flags, IndexHash, Place};
-use crate::log::segments::{Segment, Use};
+use crate::log::segments::{Segment, SegmentState};
 use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::work::{Done, PrepareError, Work, WorkDone};
 use crate::write::commit_of;
@@ -21,7 +21,7 @@ use crate::write::commit_of;
 /// The log is quiet while less than this part of the least rate of compaction is written.
 const QUIET_SHARE: u64 = 64;
 /// Keys that expire, and keys that end, between two looks at the clients. Each takes up to 1.5 µs.
-const EXPIRIES_PER_TURN: usize = 64;
+const EXPIRIES_PER_ITERATION: usize = 64;
 
 /// The disk's space at the last look.
 #[derive(Debug, Default)]
@@ -68,12 +68,12 @@ impl<D: Disk> Engine<D> {
         self.enter_durable();
         // Where turns were too few for the last tick's portions, the rest is made up for now.
         let missed = std::mem::replace(&mut self.expiries_left, self.config.limits.expire_per_tick);
-        self.expire_some(missed.max(EXPIRIES_PER_TURN));
+        self.expire_some(missed.max(EXPIRIES_PER_ITERATION));
         if self.is_memory() {
             return;
         }
         self.watch_disk(now_ms);
-        self.write_flush_mark();
+        self.write_flush_marker();
         self.review_damage();
         self.pace_compaction();
         self.continue_snapshot();
@@ -97,15 +97,15 @@ impl<D: Disk> Engine<D> {
     pub fn go_on_expiring(&mut self) {
         if self.is_expiring() {
             // All pending writes are counted anew behind a portion, which must not cost more than the portion.
-            let most = self.expiries_left.min(EXPIRIES_PER_TURN.max(self.pending.len() / 4));
+            let most = self.expiries_left.min(EXPIRIES_PER_ITERATION.max(self.pending.len() / 4));
             self.expiries_left -= most;
             self.expire_some(most);
         }
     }
 
     fn expire_some(&mut self, most: usize) {
-        let (have_expired, have_ended) = (self.expire_due(most), self.end_passed(most));
-        if (have_expired || have_ended) && !self.pending.is_empty() {
+        let (have_expired, have_purged) = (self.expire_due(most), self.purge_due(most));
+        if (have_expired || have_purged) && !self.pending.is_empty() {
             self.recount_pending();
         }
         if !self.side.may_have_due(self.now_ms, self.passed_ms) {
@@ -138,9 +138,9 @@ impl<D: Disk> Engine<D> {
         }
         if self.is_memory() {
             let entry = self.index.remove(partition, hash).expect("what expires is indexed");
-            return self.forget_in_memory(partition, &entry);
+            return self.drop_from_memory(partition, &entry);
         }
-        self.spend(partition, &entry);
+        self.convert_to_tombstone(partition, &entry);
     }
 
     /// Whether so many bytes may be taken without reaching the mark at which writes are refused.
@@ -188,14 +188,14 @@ impl<D: Disk> Engine<D> {
     /// Gives a spare segment back that the log's budget has no room for, while hardly anything is written: what a burst has made stays as
     /// long as that goes on.
     fn trim_spares(&mut self, instance: usize) {
-        let is_busy = self.pacing.ingest > self.config.limits.compaction_rate_min / QUIET_SHARE;
+        let is_busy = self.pacing.write_rate > self.config.limits.compaction_rate_min / QUIET_SHARE;
         let has_many = self.logs[instance].spares.len() > self.config.limits.spare_segments;
         if is_busy || !has_many || self.log_takes_at_most(instance, 1_000) {
             return;
         }
         let file = self.logs[instance].spares.pop_back().expect("there are many");
         let segment = self.segments.remove(file);
-        assert!(segment.state == Use::Spare && segment.live == 0, "nothing counts in a spare segment");
+        assert!(segment.state == SegmentState::Spare && segment.live == 0, "nothing counts in a spare segment");
         self.counts.segments_removed += 1;
         self.work.push_back(Work::remove(self.disk.clone(), segment.path));
     }
@@ -207,7 +207,7 @@ impl<D: Disk> Engine<D> {
             if segment.live > 0 || segment.held {
                 return;
             }
-            assert_eq!(segment.state, Use::Sealed, "the tail passes full segments only");
+            assert_eq!(segment.state, SegmentState::Sealed, "the tail passes full segments only");
             let log = &mut self.logs[instance];
             let tail = log.sequence_after_oldest(&self.segments, self.sequence);
             // A segment in between would not be replayed after a crash.
@@ -215,7 +215,7 @@ impl<D: Disk> Engine<D> {
             log.log_tail = tail;
             log.sealed.pop_front();
             log.passed.push_back(file);
-            self.segments.get_mut(file).state = Use::Passed;
+            self.segments.get_mut(file).state = SegmentState::Passed;
         }
     }
 
@@ -227,7 +227,10 @@ impl<D: Disk> Engine<D> {
             if segment.sequence >= log_tail || segment.pins > 0 {
                 return;
             }
-            assert!(segment.live == 0 && segment.state == Use::Passed, "nothing counts in a segment that is reused");
+            assert!(
+                segment.live == 0 && segment.state == SegmentState::Passed,
+                "nothing counts in a segment that is reused"
+            );
             self.logs[instance].passed.pop_front();
             let is_within_budget = self.is_log_within_budget(instance);
             let log = &mut self.logs[instance];
@@ -238,7 +241,7 @@ impl<D: Disk> Engine<D> {
             if right_size && is_wanted {
                 self.disk_state.is_full = false;
                 let segment = self.segments.get_mut(file);
-                segment.state = Use::Spare;
+                segment.state = SegmentState::Spare;
                 // A plan for a read of the old use must not match.
                 segment.sequence = 0;
                 log.spares.push_back(file);
@@ -313,7 +316,7 @@ impl<D: Disk> Engine<D> {
             Done::Scrubbed(fetched) => self.on_scrubbed(fetched),
             Done::Transferred(transfer, fetched) => self.on_transfer_read(transfer, fetched),
             Done::Snapshot(done) => self.on_snapshot_step(done),
-            Done::Low(result) => self.on_low_stored(result),
+            Done::HintWatermark(result) => self.on_hint_watermark_stored(result),
             Done::Removed { path, result } => {
                 if let Err(error) = result {
                     tracing::warn!(core = self.config.core, segment = %path, %error, "an unused log segment cannot be removed");
@@ -326,7 +329,7 @@ impl<D: Disk> Engine<D> {
 
     pub(crate) fn add_spare(&mut self, instance: u8, path: String, bytes: u64, file: D::File) {
         assert_eq!(bytes, self.config.segment_bytes(instance), "the longest frame of the instance fits");
-        let segment = Segment::new(file, path.clone(), bytes, Use::Spare);
+        let segment = Segment::new(file, path.clone(), bytes, SegmentState::Spare);
         let Some(file) = self.segments.add(segment) else {
             tracing::error!(
                 core = self.config.core,
@@ -364,7 +367,7 @@ impl<D: Disk> Engine<D> {
         let mut any = false;
         while self.logs[instance].in_flight.is_none() && !self.logs[instance].can_write(&self.segments) {
             let waiting = self.logs[instance].pop_waiting().expect("a frame that cannot be written waits");
-            self.vanish(commit_of(instance, waiting.ordinal), waiting.payload(), waiting.records);
+            self.roll_back_frame(commit_of(instance, waiting.ordinal), waiting.payload(), waiting.records);
             any |= waiting.records > 0;
         }
         if any && !self.failures.awaits_incarnation {
@@ -397,7 +400,7 @@ impl<D: Disk> Engine<D> {
         self.events.push_back(Event::ReadOnly);
         for instance in 0..self.logs.len() {
             while let Some(waiting) = self.logs[instance].pop_waiting() {
-                self.vanish(commit_of(instance, waiting.ordinal), waiting.payload(), waiting.records);
+                self.roll_back_frame(commit_of(instance, waiting.ordinal), waiting.payload(), waiting.records);
             }
         }
     }

@@ -40,8 +40,8 @@ pub(crate) struct Indexed {
 /// Records by number.
 pub(crate) struct MemoryStore {
     cells: Cells,
-    whole: Slab<Box<[u8]>>,
-    whole_bytes: usize,
+    boxed: Slab<Box<[u8]>>,
+    boxed_bytes: usize,
     /// A short record with its header, on its way out of a cell.
     scratch: [u8; SHORT_BYTES_MAX],
 }
@@ -76,7 +76,7 @@ fn parts_of(cell: &[u8]) -> ((u8, u8, u16), &[u8]) {
 impl MemoryStore {
     /// An empty store.
     pub(crate) const fn new() -> Self {
-        Self { cells: Cells::new(), whole: Slab::new(), whole_bytes: 0, scratch: [0; SHORT_BYTES_MAX] }
+        Self { cells: Cells::new(), boxed: Slab::new(), boxed_bytes: 0, scratch: [0; SHORT_BYTES_MAX] }
     }
 
     /// Stores a record and returns its number, which may have belonged to a removed one.
@@ -90,8 +90,8 @@ impl MemoryStore {
                 (number, IN_CELL)
             }
             None => {
-                self.whole_bytes += allocation_bytes(record.len());
-                (self.whole.insert(record.into()), 0)
+                self.boxed_bytes += allocation_bytes(record.len());
+                (self.boxed.insert(record.into()), 0)
             }
         };
         assert!(number < IN_CELL, "a place of the index has room for the number");
@@ -102,7 +102,7 @@ impl MemoryStore {
     #[inline]
     pub(crate) fn overwrite(&mut self, number: u64, fields: &RecordFields<'_>, bytes: usize) -> bool {
         if number & IN_CELL == 0 {
-            let old = self.whole.get_mut(number).expect("the index names records that are there");
+            let old = self.boxed.get_mut(number).expect("the index names records that are there");
             let fits = old.len() == bytes;
             if fits {
                 record::encode_in_memory(fields, old);
@@ -169,7 +169,7 @@ impl MemoryStore {
     #[inline]
     pub(crate) fn memory(&self, number: u64) -> &[u8] {
         match number & IN_CELL {
-            0 => self.whole.get(number).expect("the index names records that are there"),
+            0 => self.boxed.get(number).expect("the index names records that are there"),
             _ => self.cells.get(number ^ IN_CELL),
         }
     }
@@ -177,8 +177,8 @@ impl MemoryStore {
     /// Drops the record of `number`.
     pub(crate) fn remove(&mut self, number: u64) {
         if number & IN_CELL == 0 {
-            let record = self.whole.remove(number).expect("the index names records that are there");
-            self.whole_bytes -= allocation_bytes(record.len());
+            let record = self.boxed.remove(number).expect("the index names records that are there");
+            self.boxed_bytes -= allocation_bytes(record.len());
             return;
         }
         let optional = std::mem::replace(&mut self.cells.get_mut(number ^ IN_CELL)[LENGTHS_BYTES - 1], FREED);
@@ -193,7 +193,7 @@ impl MemoryStore {
 
     /// Bytes of memory in use, including what is rounded up.
     pub(crate) fn bytes(&self) -> usize {
-        self.cells.bytes() + self.whole_bytes + self.whole.bytes()
+        self.cells.bytes() + self.boxed_bytes + self.boxed.bytes()
     }
 }
 

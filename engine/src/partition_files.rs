@@ -77,15 +77,15 @@ impl Run {
 /// Where a compaction has put the records of files that it has replaced: places in these, ascending, and in the new ones, each a
 /// file's number and an offset. All records behind an old place are behind the new one.
 #[derive(Debug, Default)]
-pub(crate) struct Trail(Vec<((u64, u64), (u64, u64))>);
+pub(crate) struct Relocations(Vec<((u64, u64), (u64, u64))>);
 
 /// So many places of a partition are noted at least; a transfer goes on at the last one before its own.
-const TRAIL_PLACES: u64 = 64;
+const RELOCATIONS_MIN: u64 = 64;
 
-impl Trail {
+impl Relocations {
     /// Notes a place, if it is far enough from the last one; `bytes` are those of all files.
     pub(crate) fn note(&mut self, old: (u64, u64), new: (u64, u64), bytes: u64) {
-        let is_far = |last: (u64, u64)| last.0 != old.0 || old.1 - last.1 >= bytes / TRAIL_PLACES;
+        let is_far = |last: (u64, u64)| last.0 != old.0 || old.1 - last.1 >= bytes / RELOCATIONS_MIN;
         if self.0.last().is_none_or(|(last, _)| is_far(*last)) {
             self.0.push((old, new));
         }
@@ -100,7 +100,7 @@ impl Trail {
 
 /// One partition's files.
 #[derive(Debug)]
-pub(crate) struct Set<F> {
+pub(crate) struct FileSet<F> {
     files: Vec<Option<PartitionFile<F>>>,
     runs: Vec<Run>,
     /// The smallest clock in these. A drain asks for it with every record that it copies.
@@ -116,11 +116,11 @@ pub(crate) struct Set<F> {
     /// Index entries that point here.
     live: u64,
     /// Those of them of whose keys nothing is left.
-    gone: u64,
+    purged: u64,
     /// The newest of these that the last compaction kept, because the log had older records.
     held_to: Clock,
     /// The FLUSHALL mark by which it was compacted last.
-    pub(crate) flushed_to: Clock,
+    pub(crate) flush_all_clock: Clock,
     /// A compaction is to begin, whatever the garbage: the partition was given up, or its footers tell too little.
     pub(crate) must_compact: bool,
     /// That was so when the last compaction began, which may yet fail.
@@ -132,14 +132,14 @@ pub(crate) struct Set<F> {
     /// The scrub found damage that affects no current record. A start could lose records by it, so a compaction is due.
     pub(crate) needs_rewrite: bool,
     /// Of the last compaction.
-    pub(crate) trail: Trail,
+    pub(crate) relocations: Relocations,
 }
 
 /// All partitions of a core.
 #[derive(Debug)]
 pub(crate) struct PartitionFiles<F> {
     partitions: Partitions,
-    sets: Vec<Set<F>>,
+    sets: Vec<FileSet<F>>,
     next_id: u64,
     /// The totals of each [`GROUP_SETS`] sets, unless one of them may have changed since. Every tick asks for them several times.
     totals: Vec<Cell<Option<Totals>>>,
@@ -159,7 +159,7 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    fn of<F>(set: &Set<F>) -> Self {
+    fn of<F>(set: &FileSet<F>) -> Self {
         let (files, runs) = (set.files().count() as u64, set.runs.len() as u64);
         Self { files, runs, damaged: set.has_bad_bytes().into(), bytes: set.bytes(), live_bytes: set.live_bytes() }
     }
@@ -175,7 +175,7 @@ impl Totals {
     }
 }
 
-impl<F> Default for Set<F> {
+impl<F> Default for FileSet<F> {
     fn default() -> Self {
         Self {
             files: Vec::new(),
@@ -186,20 +186,20 @@ impl<F> Default for Set<F> {
             class_bytes: (0, 0),
             record_bytes: 0,
             live: 0,
-            gone: 0,
+            purged: 0,
             held_to: Clock::ZERO,
-            flushed_to: Clock::ZERO,
+            flush_all_clock: Clock::ZERO,
             must_compact: false,
             had_to_compact: false,
             damaged: false,
             is_repaired: false,
             needs_rewrite: false,
-            trail: Trail::default(),
+            relocations: Relocations::default(),
         }
     }
 }
 
-impl<F> Set<F> {
+impl<F> FileSet<F> {
     /// The file of a place. Panics when there is none.
     pub(crate) fn file(&self, file: u16) -> &PartitionFile<F> {
         self.get(file).expect("places name files that are there")
@@ -227,7 +227,7 @@ impl<F> Set<F> {
         let counted = move |run: &&Run| run.trailer.sequence >= replaced;
         let number = |run: &Run| self.file(run.file).number;
         let is_there = self.runs.iter().filter(counted).any(|run| number(run) == place.0);
-        let place = if is_there { place } else { self.trail.follow(place) };
+        let place = if is_there { place } else { self.relocations.follow(place) };
         let is_behind = move |run: &&Run| (number(run), run.trailer.footer_start()) > place;
         (place, self.runs.iter().filter(counted).filter(|run| run.trailer.entries > 0).filter(is_behind))
     }
@@ -286,7 +286,7 @@ impl<F> Set<F> {
     /// An index entry points here from now on.
     pub(crate) fn gained(&mut self, class: u8) {
         self.live += 1;
-        self.gone += u64::from(class == GONE_CLASS);
+        self.purged += u64::from(class == GONE_CLASS);
         self.class_bytes.1 += class_bytes(class) as u64;
     }
 
@@ -294,7 +294,7 @@ impl<F> Set<F> {
     pub(crate) fn lost(&mut self, class: u8) {
         assert!(self.live > 0, "an entry is counted once");
         self.live -= 1;
-        self.gone -= u64::from(class == GONE_CLASS);
+        self.purged -= u64::from(class == GONE_CLASS);
         self.class_bytes.1 -= class_bytes(class) as u64;
         assert!(self.live > 0 || self.class_bytes.1 == 0, "entries leave with the size class that they came with");
     }
@@ -320,17 +320,17 @@ impl<F> Set<F> {
     }
 
     /// The bytes that a compaction would free: records that do not count, and padding and trailers of all runs but one.
-    /// `replayed_from`: see [`Set::is_held`].
+    /// `replayed_from`: see [`FileSet::is_held`].
     pub(crate) fn garbage_bytes(&self, replayed_from: Clock) -> u64 {
         let blocks = 2 * RUN_BLOCK_BYTES as u64 * (self.runs.len() as u64).saturating_sub(1);
-        let held = if self.is_held(replayed_from) { self.gone * class_bytes(TOMBSTONE_CLASS) as u64 } else { 0 };
+        let held = if self.is_held(replayed_from) { self.purged * class_bytes(TOMBSTONE_CLASS) as u64 } else { 0 };
         let (all, live) = self.class_bytes;
         self.record_bytes() - share(self.record_bytes(), (all, live + held)) + blocks
     }
 
     /// Entries of whose keys nothing is left.
-    pub(crate) fn gone(&self) -> u64 {
-        self.gone
+    pub(crate) fn purged(&self) -> u64 {
+        self.purged
     }
 
     /// A compaction has to keep such an entry, because the log has older records than this one.
@@ -340,7 +340,7 @@ impl<F> Set<F> {
 
     /// Whether another compaction would have to keep some again, now that the log has no records older than this.
     pub(crate) fn is_held(&self, replayed_from: Clock) -> bool {
-        self.gone > 0 && self.held_to >= replayed_from
+        self.purged > 0 && self.held_to >= replayed_from
     }
 
     /// Whether a compaction may take its files. Damaged ones are kept, unless they are repaired, or were given up and need not be read.
@@ -367,7 +367,7 @@ impl<F> Set<F> {
 impl<F> PartitionFiles<F> {
     /// None, for the partitions of a core.
     pub(crate) fn new(partitions: &Partitions) -> Self {
-        let sets: Vec<_> = partitions.all().map(|_| Set::default()).collect();
+        let sets: Vec<_> = partitions.all().map(|_| FileSet::default()).collect();
         let totals = vec![Cell::new(None); sets.len().div_ceil(GROUP_SETS)];
         Self { partitions: partitions.clone(), sets, next_id: 1, totals }
     }
@@ -375,17 +375,17 @@ impl<F> PartitionFiles<F> {
     /// One more partition, of hints.
     pub(crate) fn add_hints(&mut self) {
         self.partitions.add_hints().expect("whoever adds a partition has a number for it");
-        self.sets.push(Set::default());
+        self.sets.push(FileSet::default());
         self.totals.resize(self.sets.len().div_ceil(GROUP_SETS), Cell::new(None));
     }
 
     /// A partition's files.
-    pub(crate) fn set(&self, partition: u16) -> &Set<F> {
+    pub(crate) fn set(&self, partition: u16) -> &FileSet<F> {
         self.sets.get(self.partitions.slot(partition)).expect("the partition is this core's")
     }
 
     /// A partition's files.
-    pub(crate) fn set_mut(&mut self, partition: u16) -> &mut Set<F> {
+    pub(crate) fn set_mut(&mut self, partition: u16) -> &mut FileSet<F> {
         let slot = self.partitions.slot(partition);
         let set = self.sets.get_mut(slot).expect("the partition is this core's");
         self.totals[slot / GROUP_SETS].set(None);
@@ -393,7 +393,7 @@ impl<F> PartitionFiles<F> {
     }
 
     /// All partitions.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u16, &Set<F>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u16, &FileSet<F>)> {
         self.partitions.all().zip(&self.sets)
     }
 
@@ -431,7 +431,7 @@ impl<F> PartitionFiles<F> {
 
     /// What all partitions have together.
     pub(crate) fn totals(&self) -> Totals {
-        let of_group = |(kept, sets): (&Cell<Option<Totals>>, &[Set<F>])| {
+        let of_group = |(kept, sets): (&Cell<Option<Totals>>, &[FileSet<F>])| {
             let totals = kept.get().unwrap_or_else(|| sets.iter().map(Totals::of).fold(Totals::default(), Totals::and));
             kept.set(Some(totals));
             totals

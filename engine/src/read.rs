@@ -36,7 +36,7 @@ pub(crate) use objects::{Stored, expiries_in};
 /// Steps of [`Engine::warm`].
 pub const WARM_STEPS: u8 = 3;
 /// Bytes of a record that are asked for; the processor sees by itself where a longer read goes.
-const WARM_BYTES: usize = 256;
+const PREFETCH_BYTES: usize = 256;
 
 /// What is needed of a key: see [`Engine::warm_keys`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,8 +78,8 @@ impl<D: Disk> Engine<D> {
         }
         if let Some(pending) = self.pending.get(key.hash) {
             let (record, after) = (pending.view(), self.wait_for(pending.commit));
-            if self.is_flushed(record.dot().clock) {
-                return Found::Absent { after: self.after_flush() };
+            if self.is_hidden_by_flush_all(record.dot().clock) {
+                return Found::Absent { after: self.after_flush_all() };
             }
             return match record.is_shown(now_ms) {
                 true if record.key() == key.bytes => Found::Here { record, after },
@@ -88,11 +88,11 @@ impl<D: Disk> Engine<D> {
         }
         let hash = IndexHash::of(key.hash);
         let Some(entry) = self.visible(key.partition, hash, now_ms) else {
-            return Found::Absent { after: self.after_flush() };
+            return Found::Absent { after: self.after_flush_all() };
         };
         // Two siblings may have one clock, of which only the larger actor's is shown.
         let dot = Dot::new(entry.clock, version_of(&self.actors, &self.side, key.partition, &entry).0);
-        let Self { cache, resident, segments, partition_files, side, .. } = self;
+        let Self { cache, log_cache, segments, partition_files, side, .. } = self;
         // An earlier record of the key has the same dot where only older siblings have come or gone since.
         let has_same_siblings = |record: &RecordRef<'_>| {
             if !entry.has_siblings() {
@@ -112,9 +112,9 @@ impl<D: Disk> Engine<D> {
             }
         }
         let in_log = (!entry.place.is_cold()).then(|| segments.get(entry.place.file));
-        let resident = in_log.and_then(|segment| resident.bytes(&segment.resident, entry.place.offset()));
-        if let Some((bytes, goes_soon)) = resident {
-            self.resident_hits += 1;
+        let in_cache = in_log.and_then(|segment| log_cache.bytes(&segment.log_cache, entry.place.offset()));
+        if let Some((bytes, goes_soon)) = in_cache {
+            self.log_cache_hits += 1;
             let record = RecordRef::checked_before(bytes);
             if goes_soon {
                 // A record that is read is worth keeping.
@@ -154,19 +154,19 @@ impl<D: Disk> Engine<D> {
     /// the waits of all keys overlap.
     #[inline]
     pub fn warm(&self, key: &Key<'_>, step: u8) {
-        self.warm_for(Need::Write, key, step);
+        self.prefetch_for(Need::Write, key, step);
     }
 
     /// All steps of [`Engine::warm`] for several keys, and for no more than is needed of them.
     pub fn warm_keys<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, need: Need, keys: impl Fn() -> Keys) {
         // Written out, so that each step is a short loop of its own.
-        keys().for_each(|key| self.warm_for(need, key, 0));
-        keys().for_each(|key| self.warm_for(need, key, 1));
-        keys().for_each(|key| self.warm_for(need, key, 2));
+        keys().for_each(|key| self.prefetch_for(need, key, 0));
+        keys().for_each(|key| self.prefetch_for(need, key, 1));
+        keys().for_each(|key| self.prefetch_for(need, key, 2));
     }
 
     #[inline(always)]
-    fn warm_for(&self, need: Need, key: &Key<'_>, step: u8) {
+    fn prefetch_for(&self, need: Need, key: &Key<'_>, step: u8) {
         let hash = IndexHash::of(key.hash);
         if step < 2 {
             // With files a tree changes only when the write is durable.
@@ -181,11 +181,11 @@ impl<D: Disk> Engine<D> {
         }
         // In memory the new record takes the place of the old one.
         if matches!(need, Need::Read | Need::Write) || need == Need::Overwrite && self.is_memory() {
-            self.warm_record(key.partition, hash);
+            self.prefetch_record(key.partition, hash);
         }
     }
 
-    fn warm_record(&self, partition: u16, hash: IndexHash) {
+    fn prefetch_record(&self, partition: u16, hash: IndexHash) {
         let Some(entry) = self.index.get(partition, hash) else {
             return;
         };
@@ -195,11 +195,11 @@ impl<D: Disk> Engine<D> {
         let bytes = if self.is_memory() {
             Some(self.store.memory(entry.place.raw()))
         } else {
-            let blocks = &self.segments.get(entry.place.file).resident;
-            self.resident.bytes(blocks, entry.place.offset()).map(|(bytes, _)| bytes)
+            let blocks = &self.segments.get(entry.place.file).log_cache;
+            self.log_cache.bytes(blocks, entry.place.offset()).map(|(bytes, _)| bytes)
         };
         if let Some(bytes) = bytes {
-            prefetch_bytes(bytes, class_bytes(entry.size_class).min(WARM_BYTES));
+            prefetch_bytes(bytes, class_bytes(entry.size_class).min(PREFETCH_BYTES));
         }
     }
 
@@ -208,7 +208,8 @@ impl<D: Disk> Engine<D> {
     fn visible(&self, partition: u16, hash: IndexHash, now_ms: u64) -> Option<Entry> {
         let entry = self.index.get(partition, hash)?;
         let hides = entry.is_tombstone() || self.has_expired(partition, &entry, now_ms);
-        let is_gone = self.is_flushed(entry.clock) || hides && !self.has_sibling_with_value(partition, &entry);
+        let is_gone =
+            self.is_hidden_by_flush_all(entry.clock) || hides && !self.has_sibling_with_value(partition, &entry);
         (!is_gone).then_some(entry)
     }
 
@@ -219,24 +220,25 @@ impl<D: Disk> Engine<D> {
     }
 
     /// The commit of a FLUSHALL under way. A reply that calls a key absent waits for it.
-    pub(crate) fn after_flush(&self) -> Option<Commit> {
-        self.pending_mark.and_then(|mark| self.wait_for(mark.commit))
+    pub(crate) fn after_flush_all(&self) -> Option<Commit> {
+        self.pending_flush_marker.and_then(|marker| self.wait_for(marker.commit))
     }
 
     /// The commit that decides what a key holds, while it is not durable. A reply waits for it only with sync durability.
     pub fn open_commit(&self, key: &Key<'_>) -> Option<Commit> {
-        let pending = self.pending.get(key.hash).filter(|pending| !self.is_flushed(pending.view().dot().clock));
+        let pending =
+            self.pending.get(key.hash).filter(|pending| !self.is_hidden_by_flush_all(pending.view().dot().clock));
         pending
             .map(|pending| pending.commit)
             .filter(|commit| self.is_open(*commit))
-            .or(self.pending_mark.map(|mark| mark.commit))
+            .or(self.pending_flush_marker.map(|marker| marker.commit))
     }
 
     /// Describes a key without its record. Two keys with the same 72 bits of hash are not told apart.
     pub fn describe(&self, key: &Key<'_>, now_ms: u64) -> Option<Description> {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
-            let shown = record.shown(now_ms).filter(|_| !self.is_flushed(record.dot().clock));
+            let shown = record.shown(now_ms).filter(|_| !self.is_hidden_by_flush_all(record.dot().clock));
             return shown.map(|shown| Description {
                 clock: record.dot().clock,
                 expires_at_ms: shown.expires_at_ms,

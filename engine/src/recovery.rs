@@ -7,7 +7,7 @@
 //!
 //! Accepted frames are synced before they are served, and the log continues in a new segment. When the number of cores has
 //! changed, each core reads the old logs of all cores and writes the records of its own partitions anew. Where the state of a
-//! key is spread over several records, these are joined into one (`scattered`).
+//! key is spread over several records, these are joined into one (`unmerged`).
 //!
 //! Invariant: afterwards the index is the merge of all valid records, and every place in it can be read.
 
@@ -25,8 +25,8 @@ use std::collections::VecDeque;
 use crate::config::Config;
 use crate::disk::{Disk, DiskError};
 use crate::engine::Engine;
-use crate::gc::hint_watermark::StoredLow;
-use crate::log::segments::Use;
+use crate::gc::hint_watermark::StoredWatermark;
+use crate::log::segments::SegmentState;
 use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::partition_files;
 use crate::{Error, work};
@@ -36,7 +36,7 @@ use self::partitions::tail_of;
 pub use files::is_file_name;
 pub(crate) use migrate::MovedHint;
 pub use progress::Progress;
-pub(crate) use unmerged::Scattered;
+pub(crate) use unmerged::UnmergedKeys;
 
 /// Every incarnation of the node has sequences of its own.
 const INCARNATION_SHIFT: u32 = 32;
@@ -97,28 +97,29 @@ impl<D: Disk> Engine<D> {
         for path in [directory.as_str(), partition_files::DIRECTORY] {
             disk.create_directory(path).await.map_err(|error| Error::Disk { path: path.to_owned(), error })?;
         }
-        let low =
-            StoredLow::read(&disk, &directory).await.map_err(|error| Error::Disk { path: directory.clone(), error })?;
-        engine.resume_low(low);
-        let flushed = match engine.config.migrate_from.clone() {
+        let watermark = StoredWatermark::read(&disk, &directory)
+            .await
+            .map_err(|error| Error::Disk { path: directory.clone(), error })?;
+        engine.restore_hint_watermark(watermark);
+        let below_marker = match engine.config.migrate_from.clone() {
             None => engine.recover_own(&directory).await.map(|()| Vec::new())?,
             Some((layout, cores)) => engine.migrate(layout, &cores).await?,
         };
         engine.scan_buffers = Vec::new();
         engine.finish_recovery();
-        engine.join_scattered(false).await?;
-        engine.purge(flushed).await?;
+        engine.merge_unmerged(false).await?;
+        engine.compact_before_start(below_marker).await?;
         engine.prepare_first().await?;
         // Only damage that appears between two reads of a start could make it otherwise.
         debug_assert_eq!(engine.counted_entries(), engine.index.len() as u64, "every entry is counted in one file");
         assert!(engine.pending.is_empty() && engine.is_quiet(), "a store that opens has nothing on its way");
-        assert!(engine.scattered.is_empty(), "every key's state is in one record");
+        assert!(engine.unmerged.is_empty(), "every key's state is in one record");
         Ok(engine)
     }
 
     async fn recover_own(&mut self, directory: &str) -> Result<(), Error> {
         let (core, cores, layout) = (self.config.core, self.config.cores, self.config.layout);
-        let found = self.list_segments(directory, (layout, core, cores), Use::Sealed).await?;
+        let found = self.list_segments(directory, (layout, core, cores), SegmentState::Sealed).await?;
         let tails = self.find_tails((layout, core), &found).await?;
         self.recover_partitions(&tails).await?;
         for instance in [SMALL, LARGE] {

@@ -19,9 +19,9 @@ mod walk;
 
 use std::collections::VecDeque;
 
-use self::assessment::{Findings, Judging};
-use self::throttle::Pace;
-use self::walk::{Target, Walk};
+use self::assessment::{Assessment, Findings};
+use self::throttle::ScrubThrottle;
+use self::walk::{ScrubTarget, Walk};
 use crate::disk::Disk;
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::watermarks::DiskLevel;
@@ -35,7 +35,7 @@ pub(crate) use self::walk::{Fetch, Fetched};
 /// refuses another file too.
 const TRIES: u32 = 3;
 /// Partitions without files that are passed over in one turn.
-const SLOTS_PER_TURN: usize = 256;
+const SLOTS_PER_ITERATION: usize = 256;
 
 /// The scrub of a core.
 pub(crate) struct Scrub<F> {
@@ -43,11 +43,11 @@ pub(crate) struct Scrub<F> {
     seed: u64,
     /// How many of the partitions, and the log, this cycle has come to.
     slots: usize,
-    queue: VecDeque<Target>,
+    queue: VecDeque<ScrubTarget>,
     walk: Option<Walk<F>>,
-    judging: Option<Judging>,
+    assessment: Option<Assessment>,
     busy: bool,
-    pace: Pace,
+    pace: ScrubThrottle,
     /// A cycle at full speed is wanted, or under way.
     is_wanted: bool,
     is_hurried: bool,
@@ -92,9 +92,9 @@ impl<F: Clone> Scrub<F> {
             slots: 0,
             queue: VecDeque::new(),
             walk: None,
-            judging: None,
+            assessment: None,
             busy: false,
-            pace: Pace::default(),
+            pace: ScrubThrottle::default(),
             is_wanted: false,
             is_hurried: false,
             tries: 0,
@@ -109,12 +109,12 @@ impl<F: Clone> Scrub<F> {
 
     /// Memory in use.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let judging = self.judging.as_ref().map_or(0, Judging::memory_bytes);
-        judging + self.walk.as_ref().map_or(0, Walk::memory_bytes)
+        let assessment = self.assessment.as_ref().map_or(0, Assessment::memory_bytes);
+        assessment + self.walk.as_ref().map_or(0, Walk::memory_bytes)
     }
 
     fn begin_cycle(&mut self) {
-        (self.slots, self.walk, self.judging) = (0, None, None);
+        (self.slots, self.walk, self.assessment) = (0, None, None);
         self.queue.clear();
         (self.began_unix_ms, self.cycle_bytes) = (Some(self.now_unix_ms), 0);
         self.is_hurried = std::mem::take(&mut self.is_wanted);
@@ -167,10 +167,10 @@ impl<D: Disk> Engine<D> {
         if self.scrub.busy || self.scrub.began_unix_ms.is_none() || !self.may_scrub() {
             return;
         }
-        if self.scrub.judging.is_some() {
-            return self.continue_judging();
+        if self.scrub.assessment.is_some() {
+            return self.continue_assessment();
         }
-        for _ in 0..SLOTS_PER_TURN {
+        for _ in 0..SLOTS_PER_ITERATION {
             if self.scrub.walk.as_ref().is_some_and(|walk| !self.is_scrubbed(&walk.target)) {
                 self.scrub.walk = None;
             }
@@ -180,8 +180,8 @@ impl<D: Disk> Engine<D> {
                         let partition = walk.target.partition;
                         let all = || self.partitions.all().collect();
                         let of = if walk.target.is_log() { all() } else { VecDeque::from([partition]) };
-                        self.scrub.judging = Some(Judging::new(bad, of));
-                        return self.continue_judging();
+                        self.scrub.assessment = Some(Assessment::new(bad, of));
+                        return self.continue_assessment();
                     }
                     if let Some(fetch) = walk.wanted(self.config.limits.compaction_read_bytes) {
                         return self.fetch(fetch);
@@ -204,12 +204,13 @@ impl<D: Disk> Engine<D> {
             return false;
         }
         let is_short = self.disk_state.is_full || self.disk_state.level >= DiskLevel::Hurry;
-        let judges = self.scrub.judging.is_some() || self.scrub.walk.as_ref().is_some_and(|walk| !walk.bad.is_empty());
+        let judges =
+            self.scrub.assessment.is_some() || self.scrub.walk.as_ref().is_some_and(|walk| !walk.bad.is_empty());
         self.scrub.is_hurried || judges || (self.scrub.pace.allows() && !is_short && !self.pacing.paused)
     }
 
     /// Whether a file still is what it was, and is not being compacted.
-    fn is_scrubbed(&self, target: &Target) -> bool {
+    fn is_scrubbed(&self, target: &ScrubTarget) -> bool {
         let is_compacted = self.compaction.as_ref().is_some_and(|job| job.reads(target.partition, target.file));
         !is_compacted && self.file_use(target.partition, target.file) == Some(target.file_use)
     }
@@ -239,12 +240,12 @@ impl<D: Disk> Engine<D> {
         self.scrub.queue = match self.partitions.all().nth(slot) {
             Some(partition) => {
                 let files = self.partition_files.set(partition).files();
-                files.map(|(file, of)| Target { partition, file, file_use: of.id }).collect()
+                files.map(|(file, of)| ScrubTarget { partition, file, file_use: of.id }).collect()
             }
             None => {
                 let partition = self.config.partitions.start;
                 let sealed = self.logs.iter().flat_map(|log| &log.sealed).copied();
-                sealed.map(|file| Target { partition, file, file_use: self.segments.get(file).sequence }).collect()
+                sealed.map(|file| ScrubTarget { partition, file, file_use: self.segments.get(file).sequence }).collect()
             }
         };
         true
@@ -283,7 +284,7 @@ impl<D: Disk> Engine<D> {
         scrub.tries = 0;
         let Some(target) = scrub.walk.as_ref().map(|walk| walk.target) else { return };
         if !self.is_scrubbed(&target) {
-            (self.scrub.walk, self.scrub.judging) = (None, None);
+            (self.scrub.walk, self.scrub.assessment) = (None, None);
             return;
         }
         self.take_scrubbed(&bytes);
@@ -291,8 +292,8 @@ impl<D: Disk> Engine<D> {
 
     fn take_scrubbed(&mut self, bytes: &AlignedBuffer) {
         let scrub = &mut self.scrub;
-        if let Some(judging) = &mut scrub.judging {
-            return judging.judge(bytes.as_slice());
+        if let Some(assessment) = &mut scrub.assessment {
+            return assessment.assess(bytes.as_slice());
         }
         if let Some(walk) = &mut scrub.walk {
             let new = walk.push(bytes);
@@ -304,30 +305,30 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    fn continue_judging(&mut self) {
-        let (Some(mut judging), Some(walk)) = (self.scrub.judging.take(), &self.scrub.walk) else { return };
+    fn continue_assessment(&mut self) {
+        let (Some(mut assessment), Some(walk)) = (self.scrub.assessment.take(), &self.scrub.walk) else { return };
         if !self.is_scrubbed(&walk.target) {
             // What was bad is there no more.
             self.scrub.walk = None;
             return;
         }
-        if !judging.search(&self.index, &walk.target, self.config.limits.scrub_judge_entries) {
-            self.scrub.judging = Some(judging);
+        if !assessment.search(&self.index, &walk.target, self.config.limits.scrub_judge_entries) {
+            self.scrub.assessment = Some(assessment);
             return;
         }
-        if let Some((offset, bytes)) = judging.wanted(walk.end) {
+        if let Some((offset, bytes)) = assessment.wanted(walk.end) {
             let fetch = Fetch { file: walk.file.clone(), offset, bytes };
-            self.scrub.judging = Some(judging);
+            self.scrub.assessment = Some(assessment);
             return self.fetch(fetch);
         }
-        self.report(judging);
+        self.report(assessment);
     }
 
     /// Tells of damage, once a place.
-    fn report(&mut self, judging: Judging) {
+    fn report(&mut self, assessment: Assessment) {
         let Some(walk) = &self.scrub.walk else { return };
-        let (target, bad) = (walk.target, judging.bad);
-        let lost = judging.lost(&self.index);
+        let (target, bad) = (walk.target, assessment.bad);
+        let lost = assessment.lost(&self.index);
         let partitions = lost.iter().map(|suspect| suspect.partition);
         let hashes = lost.iter().map(|suspect| suspect.hash.high);
         let place = DamagedPlace {

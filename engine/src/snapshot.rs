@@ -29,7 +29,7 @@ use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event};
 use crate::format::sealed_run::Replayed;
 use crate::format::segment::SEGMENT_HEADER_BYTES;
-use crate::log::segments::Use;
+use crate::log::segments::SegmentState;
 use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::partition_files::DIRECTORY;
 use crate::work::Work;
@@ -37,7 +37,7 @@ use crate::work::Work;
 use self::step::Piece;
 
 pub use self::manifest::{MANIFEST_FORMAT, Manifest, ManifestError, ManifestFile, ManifestSegment, manifest_name};
-pub(crate) use self::step::{Step, StepDone, Stepped};
+pub(crate) use self::step::{SnapshotStep, SnapshotStepDone, SnapshotStepOutcome};
 
 /// Links that one step makes.
 const LINKS_PER_STEP: usize = 64;
@@ -81,11 +81,11 @@ pub enum SnapshotError {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum SnapshotStage {
     /// Directories are made.
     Preparing,
     /// Writes that were acknowledged before become durable.
-    Waiting,
+    WaitingFrame,
     /// Partition files get their second names.
     Linking,
     /// The log is copied, and files that could not be linked.
@@ -111,12 +111,12 @@ struct CopyJob<F> {
 pub(crate) struct Snapshot<F> {
     id: u64,
     directory: String,
-    stage: Stage,
+    stage: SnapshotStage,
     /// For each instance of the log, the first commit that need not be in it.
     first_after: [u64; 2],
     /// Files that are not linked yet, and those whose links are being made.
-    files: VecDeque<CutFile<F>>,
-    linking: Vec<CutFile<F>>,
+    files: VecDeque<CapturedFile<F>>,
+    linking: Vec<CapturedFile<F>>,
     copies: VecDeque<CopyJob<F>>,
     manifest: Manifest,
     report: SnapshotReport,
@@ -152,7 +152,7 @@ impl<D: Disk> Engine<D> {
         self.snapshot = Some(Box::new(Snapshot {
             id: self.snapshots_begun,
             directory: directory.to_owned(),
-            stage: Stage::Preparing,
+            stage: SnapshotStage::Preparing,
             first_after: [0, 1].map(|instance: usize| self.logs[instance].next_ordinal()),
             files: VecDeque::new(),
             linking: Vec::new(),
@@ -175,7 +175,7 @@ impl<D: Disk> Engine<D> {
 
     /// Whether files of partitions are about to get their second names, and must keep the first until then.
     pub(crate) fn snapshot_needs_files(&self) -> bool {
-        self.snapshot.as_ref().is_some_and(|job| job.stage == Stage::Linking)
+        self.snapshot.as_ref().is_some_and(|job| job.stage == SnapshotStage::Linking)
     }
 
     /// Starts the next step of the snapshot under way.
@@ -183,13 +183,13 @@ impl<D: Disk> Engine<D> {
         let Some(mut job) = self.snapshot.take() else { return };
         let logs = &self.logs;
         let is_through = || logs.iter().zip(job.first_after).all(|(log, first)| log.is_durable_before(first));
-        if job.busy || (job.stage == Stage::Waiting && !is_through()) {
+        if job.busy || (job.stage == SnapshotStage::WaitingFrame && !is_through()) {
             self.snapshot = Some(job);
             return;
         }
-        if job.stage == Stage::Waiting {
-            self.take_cut(&mut job);
-            job.stage = Stage::Linking;
+        if job.stage == SnapshotStage::WaitingFrame {
+            self.capture_contents(&mut job);
+            job.stage = SnapshotStage::Linking;
         }
         let step = self.next_snapshot_step(&mut job);
         job.busy = true;
@@ -198,15 +198,15 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Decides what is in the snapshot.
-    fn take_cut(&mut self, job: &mut Snapshot<D::File>) {
+    fn capture_contents(&mut self, job: &mut Snapshot<D::File>) {
         assert!(job.files.is_empty() && job.copies.is_empty(), "a snapshot has one cut");
-        let Cut { files, segments } = self.make_cut();
+        let SnapshotContents { files, segments } = self.current_contents();
         for file in &files {
-            let CutFile { path, bytes, sequence, .. } = file;
+            let CapturedFile { path, bytes, sequence, .. } = file;
             job.manifest.files.push(ManifestFile { path: path.clone(), bytes: *bytes, sequence: *sequence });
         }
         job.files = files.into();
-        for CutSegment { file, number, path, bytes, written, sequence } in segments {
+        for CapturedSegment { file, number, path, bytes, written, sequence } in segments {
             self.segments.get_mut(number).pins += 1;
             let to = format!("{}/{path}", job.directory);
             let (next, pinned) = (0, Some(number));
@@ -225,22 +225,22 @@ impl<D: Disk> Engine<D> {
         job.report.segments = job.copies.len() as u64;
     }
 
-    fn next_snapshot_step(&self, job: &mut Snapshot<D::File>) -> Step<D::File> {
+    fn next_snapshot_step(&self, job: &mut Snapshot<D::File>) -> SnapshotStep<D::File> {
         let (core, layout) = (self.config.core, self.config.layout);
         let manifest = format!("{}/{}", job.directory, manifest_name(core));
         let log_directory = format!("{}/{}", job.directory, log_directory(layout, core));
-        if job.stage == Stage::Preparing {
-            return Step::Begin { directory: job.directory.clone(), log_directory, manifest };
+        if job.stage == SnapshotStage::Preparing {
+            return SnapshotStep::Begin { directory: job.directory.clone(), log_directory, manifest };
         }
-        if job.stage == Stage::Linking && !job.files.is_empty() {
+        if job.stage == SnapshotStage::Linking && !job.files.is_empty() {
             let count = job.files.len().min(LINKS_PER_STEP);
             assert!(job.linking.is_empty(), "the links of the last step were looked at");
             job.linking = job.files.drain(..count).collect();
             let links = job.linking.iter().map(|file| (file.path.clone(), format!("{}/{}", job.directory, file.path)));
-            return Step::Link(links.collect());
+            return SnapshotStep::Link(links.collect());
         }
         if let Some(copy) = job.copies.front_mut() {
-            job.stage = Stage::Copying;
+            job.stage = SnapshotStage::Copying;
             let bytes = (copy.bytes - copy.next).min(self.config.limits.compaction_read_bytes as u64);
             let piece = Piece {
                 from: copy.from.clone(),
@@ -251,12 +251,15 @@ impl<D: Disk> Engine<D> {
                 length: (copy.next + bytes == copy.bytes).then_some(copy.length),
             };
             copy.next += bytes;
-            return Step::Copy(piece);
+            return SnapshotStep::Copy(piece);
         }
         // The manifest makes the snapshot whole.
         assert!(job.files.is_empty() && job.linking.is_empty(), "all files are there before the manifest is written");
-        assert!(job.copies.is_empty() && job.stage != Stage::Preparing, "all copies have ended before it is written");
-        job.stage = Stage::Ending;
+        assert!(
+            job.copies.is_empty() && job.stage != SnapshotStage::Preparing,
+            "all copies have ended before it is written"
+        );
+        job.stage = SnapshotStage::Ending;
         let below = |name: &str| format!("{}/{name}", job.directory);
         let layout = below(&crate::config::layout_directory(layout));
         let directories = vec![below(DIRECTORY), log_directory, layout, job.directory.clone()];
@@ -268,21 +271,21 @@ impl<D: Disk> Engine<D> {
         );
         let Manifest { files, segments, .. } = &job.manifest;
         let paths = files.iter().map(|file| &file.path).chain(segments.iter().map(|segment| &segment.path));
-        Step::End { directories, files: paths.map(|path| below(path)).collect(), manifest, text }
+        SnapshotStep::End { directories, files: paths.map(|path| below(path)).collect(), manifest, text }
     }
 
     /// A step has ended.
-    pub(crate) fn on_snapshot_step(&mut self, done: StepDone<D::File>) {
+    pub(crate) fn on_snapshot_step(&mut self, done: SnapshotStepDone<D::File>) {
         // A step of an abandoned snapshot may end later. Its result is not needed.
         let Some(mut job) = self.snapshot.take_if(|job| job.id == done.id) else { return };
         assert!(job.busy, "a step that ended was under way");
         job.busy = false;
         match done.result {
             Err(error) => return self.end_snapshot(*job, Err(error)),
-            Ok(Stepped::Begun) => job.stage = Stage::Waiting,
-            Ok(Stepped::Linked(impossible)) => self.after_links(&mut job, &impossible),
-            Ok(Stepped::Copied(file)) => self.after_copy(&mut job, file),
-            Ok(Stepped::Ended) => {
+            Ok(SnapshotStepOutcome::Begun) => job.stage = SnapshotStage::WaitingFrame,
+            Ok(SnapshotStepOutcome::Linked(impossible)) => self.after_links(&mut job, &impossible),
+            Ok(SnapshotStepOutcome::Copied(file)) => self.after_copy(&mut job, file),
+            Ok(SnapshotStepOutcome::Ended) => {
                 let report = job.report;
                 return self.end_snapshot(*job, Ok(report));
             }
@@ -298,7 +301,7 @@ impl<D: Disk> Engine<D> {
                 continue;
             }
             // The open file stays readable when its name goes.
-            let CutFile { file, path, bytes, .. } = file;
+            let CapturedFile { file, path, bytes, .. } = file;
             let path = format!("{}/{path}", job.directory);
             let copy = CopyJob { from: file, to: None, path, next: 0, bytes, length: bytes, pinned: None };
             job.copies.push_back(copy);
@@ -320,7 +323,7 @@ impl<D: Disk> Engine<D> {
     fn unpin(&mut self, copy: &CopyJob<D::File>) {
         if let Some(number) = copy.pinned {
             let segment = self.segments.get_mut(number);
-            assert_ne!(segment.state, Use::Spare, "a pinned segment is not used anew");
+            assert_ne!(segment.state, SegmentState::Spare, "a pinned segment is not used anew");
             segment.pins -= 1;
         }
     }
@@ -342,7 +345,7 @@ impl<D: Disk> Engine<D> {
 }
 
 /// A partition file.
-pub(crate) struct CutFile<F> {
+pub(crate) struct CapturedFile<F> {
     pub(crate) file: F,
     pub(crate) path: String,
     /// Where the newest run that counts ends.
@@ -352,7 +355,7 @@ pub(crate) struct CutFile<F> {
 }
 
 /// A segment of the log.
-pub(crate) struct CutSegment<F> {
+pub(crate) struct CapturedSegment<F> {
     pub(crate) file: F,
     /// Its number among the segments.
     pub(crate) number: u16,
@@ -363,14 +366,14 @@ pub(crate) struct CutSegment<F> {
 }
 
 /// All of them.
-pub(crate) struct Cut<F> {
-    pub(crate) files: Vec<CutFile<F>>,
-    pub(crate) segments: Vec<CutSegment<F>>,
+pub(crate) struct SnapshotContents<F> {
+    pub(crate) files: Vec<CapturedFile<F>>,
+    pub(crate) segments: Vec<CapturedSegment<F>>,
 }
 
 impl<D: Disk> Engine<D> {
     /// The cut at this moment.
-    fn make_cut(&self) -> Cut<D::File> {
+    fn current_contents(&self) -> SnapshotContents<D::File> {
         let mut segments = Vec::new();
         for instance in [SMALL, LARGE] {
             for number in self.logs[usize::from(instance)].replayed(&self.segments) {
@@ -380,7 +383,7 @@ impl<D: Disk> Engine<D> {
                     continue;
                 }
                 assert!(segment.written <= segment.bytes, "durable frames lie within their segment");
-                segments.push(CutSegment {
+                segments.push(CapturedSegment {
                     file: segment.file.clone(),
                     number,
                     path: segment.path.clone(),
@@ -400,14 +403,14 @@ impl<D: Disk> Engine<D> {
                 };
                 let (bytes, sequence) = (newest.end(), newest.sequence);
                 assert!(bytes <= file.bytes, "a run that counts lies within its file");
-                files.push(CutFile { file: file.file.clone(), path: file.path.clone(), bytes, sequence });
+                files.push(CapturedFile { file: file.file.clone(), path: file.path.clone(), bytes, sequence });
             }
         }
-        Cut { files, segments }
+        SnapshotContents { files, segments }
     }
 
     /// Whether the log of the cut has the segments that a run was drained from. Recovery uses the same rule.
-    fn is_replayed(&self, drained: Option<Replayed>, segments: &[CutSegment<D::File>]) -> bool {
+    fn is_replayed(&self, drained: Option<Replayed>, segments: &[CapturedSegment<D::File>]) -> bool {
         drained.is_some_and(|drained| {
             let is_ours = (drained.layout, drained.core) == (self.config.layout, self.config.core);
             is_ours && segments.iter().any(|segment| segment.sequence == drained.through)

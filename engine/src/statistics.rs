@@ -180,7 +180,7 @@ impl<D: Disk> Engine<D> {
     /// How a partition of this core stands. What is not durable yet is left out: to find it, every pending write would be
     /// looked at, for every partition that is asked about.
     pub fn partition_status(&self, partition: u16) -> PartitionStatus {
-        let keys = if self.pending_mark.is_some() { 0 } else { self.index.live_in(partition) as u64 };
+        let keys = if self.pending_flush_marker.is_some() { 0 } else { self.index.live_in(partition) as u64 };
         let set = self.partition_files.set(partition);
         PartitionStatus {
             partition,

@@ -18,25 +18,25 @@
 pub(crate) mod throttle;
 
 use crate::ReadError;
-use crate::compaction::{Few, Layout, Next, Reader};
+use crate::compaction::{InputReader, Layout, Next, RecordBatch};
 use crate::disk::Disk;
 use crate::engine::{Engine, Event};
 use crate::format::frame::BLOCK_BYTES;
 use crate::format::record::{self, RecordRef};
-use crate::index::update::{FieldsView, Pieces};
+use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
 use crate::scrub::{Fetch, Fetched};
 use crate::work::Work;
 
 /// Entries of the index that are looked at in one turn.
-const ENTRIES_PER_TURN: usize = 4096;
+const ENTRIES_PER_ITERATION: usize = 4096;
 /// Records that are read from the log side by side.
 const READS_MAX: usize = 64;
 /// The same beside clients.
 const GENTLE_READS: usize = 8;
 /// A drain may take so long, in microseconds, before a transfer goes on without its end.
-const DRAIN_US_MAX: u64 = 10_000_000;
+const LOG_FLUSH_US_MAX: u64 = 10_000_000;
 /// The most bytes that are read at a time.
 const BYTES_MAX: usize = 32 << 20;
 
@@ -89,7 +89,7 @@ pub(crate) struct Transfer<F> {
     position: Position,
     bytes: Vec<u8>,
     /// The file that is read, with its number.
-    reader: Option<(u64, Reader<F>)>,
+    reader: Option<(u64, InputReader<F>)>,
     /// The entries whose records are being read from the log.
     fetched: Vec<Entry>,
     /// It waits for a drain until then, or has done so.
@@ -120,10 +120,10 @@ impl<D: Disk> Engine<D> {
 
     /// Begins as many transfers as the pace allows. Each pays beforehand, or all that wait would begin at once.
     fn release_transfers(&mut self) {
-        while self.transfer_pace.allows()
+        while self.transfer_throttle.allows()
             && let Some(transfer) = self.transfers_held.pop_front()
         {
-            self.transfer_pace.spend(self.now_us, transfer.bytes_max);
+            self.transfer_throttle.spend(self.now_us, transfer.bytes_max);
             self.continue_transfer(transfer);
         }
     }
@@ -144,10 +144,10 @@ impl<D: Disk> Engine<D> {
         let reads = match transfer.position {
             Position::Index(from) => {
                 let found = self.find_in_log(&mut transfer, from);
-                let waits = transfer.waits_until_us.is_none() && self.wants_drain(&found, from == 0);
+                let waits = transfer.waits_until_us.is_none() && self.wants_log_flush(&found, from == 0);
                 if waits {
                     transfer.position = Position::Index(from);
-                    transfer.waits_until_us = Some(self.now_us + DRAIN_US_MAX);
+                    transfer.waits_until_us = Some(self.now_us + LOG_FLUSH_US_MAX);
                     return self.transfers_waiting.push(transfer);
                 }
                 self.gather(&mut transfer, found)
@@ -167,7 +167,7 @@ impl<D: Disk> Engine<D> {
             Position::Files(number, offset) => self.reader_behind(partition, (number, offset)).is_some(),
         };
         let next = has_more.then(|| position.encode());
-        self.transfer_pace.settle(self.now_us, bytes_max, bytes.len());
+        self.transfer_throttle.settle(self.now_us, bytes_max, bytes.len());
         self.events.push_back(Event::Records { token, result: Ok(Records { bytes, next }) });
     }
 
@@ -204,27 +204,27 @@ impl<D: Disk> Engine<D> {
 
     /// Gives a record, unless a FLUSHALL hides a part of it.
     fn give(&self, record: &RecordRef<'_>, bytes: &mut Vec<u8>) {
-        if !self.is_flushed(record.oldest_clock()) {
+        if !self.is_hidden_by_flush_all(record.oldest_clock()) {
             bytes.extend_from_slice(record.bytes());
         }
     }
 
     /// Whether so many of these records have to be read one by one that the end of a drain comes first. Only the beginning of a
     /// transfer may make one begin.
-    fn wants_drain(&self, found: &[Entry], may_begin: bool) -> bool {
-        let is_resident = |entry: &&Entry| {
+    fn wants_log_flush(&self, found: &[Entry], may_begin: bool) -> bool {
+        let is_in_log_cache = |entry: &&Entry| {
             let segment = self.segments.get(entry.place.file);
-            self.resident.bytes(&segment.resident, entry.place.offset()).is_some()
+            self.log_cache.bytes(&segment.log_cache, entry.place.offset()).is_some()
         };
         !self.is_memory()
-            && found.len() - found.iter().filter(is_resident).count() >= READS_MAX
-            && (self.is_draining() || (may_begin && self.is_worth_draining()))
+            && found.len() - found.iter().filter(is_in_log_cache).count() >= READS_MAX
+            && (self.is_flushing_log() || (may_begin && self.is_log_flush_worthwhile()))
     }
 
     /// The next entries of a partition whose records are in the log, or in memory.
     fn find_in_log(&mut self, transfer: &mut Transfer<D::File>, from: u64) -> Vec<Entry> {
         let (is_memory, mut found) = (self.is_memory(), Vec::new());
-        let next = self.index.scan(transfer.partition, from << 1, ENTRIES_PER_TURN, |entry| {
+        let next = self.index.scan(transfer.partition, from << 1, ENTRIES_PER_ITERATION, |entry| {
             if (is_memory || !entry.place.is_cold()) && !entry.is_gone() {
                 found.push(entry);
             }
@@ -252,7 +252,7 @@ impl<D: Disk> Engine<D> {
                 continue;
             }
             let (segment, offset) = (self.segments.get(entry.place.file), entry.place.offset());
-            if let Some((bytes, _)) = self.resident.bytes(&segment.resident, offset) {
+            if let Some((bytes, _)) = self.log_cache.bytes(&segment.log_cache, offset) {
                 self.give(&RecordRef::checked_before(bytes), &mut transfer.bytes);
                 continue;
             }
@@ -266,7 +266,7 @@ impl<D: Disk> Engine<D> {
             read_bytes += class_bytes(entry.size_class);
             transfer.fetched.push(entry);
             // A read of its own costs the device more than its record's bytes.
-            self.transfer_pace.spend(self.now_us, BLOCK_BYTES);
+            self.transfer_throttle.spend(self.now_us, BLOCK_BYTES);
         }
         reads
     }
@@ -282,7 +282,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// A reader of the first file of a partition that has records behind a position, and the number of that file.
-    fn reader_behind(&self, partition: u16, position: (u64, u64)) -> Option<(u64, Reader<D::File>)> {
+    fn reader_behind(&self, partition: u16, position: (u64, u64)) -> Option<(u64, InputReader<D::File>)> {
         let set = self.partition_files.set(partition);
         let (position, mut behind) = set.runs_from(position);
         let first = behind.next()?;
@@ -293,7 +293,7 @@ impl<D: Disk> Engine<D> {
             ranges.map(|run| (from(run.trailer.run_start), run.trailer.footer_start())).collect();
         let (start, end) = (ranges.front()?.0 & !(BLOCK_BYTES as u64 - 1), ranges.back()?.1);
         let layout = Layout::Records { ranges };
-        Some((file.number, Reader::new(file.file.clone(), (first.file, partition), layout, (start, end))))
+        Some((file.number, InputReader::new(file.file.clone(), (first.file, partition), layout, (start, end))))
     }
 
     /// Takes the records out of a piece of a file that count.
@@ -301,10 +301,10 @@ impl<D: Disk> Engine<D> {
         let (number, mut reader) = transfer.reader.take().expect("a piece is of a file");
         reader.push(bytes);
         transfer.bytes.reserve(bytes.len());
-        let mut records = Few::new();
+        let mut records = RecordBatch::new();
         while transfer.bytes.len() < transfer.bytes_max {
-            let end = reader.next_few(&mut records, transfer.bytes_max - transfer.bytes.len());
-            self.warm_few(&reader, &records);
+            let end = reader.next_batch(&mut records, transfer.bytes_max - transfer.bytes.len());
+            self.prefetch_batch(&reader, &records);
             for &(offset, bytes) in &records {
                 let record = reader.record(offset, bytes);
                 if self.is_current(&record, Place::at(reader.place_file, offset)) {
@@ -334,8 +334,8 @@ impl<D: Disk> Engine<D> {
         let is_it = |entry: &Entry| entry.clock == record.dot().clock && !entry.is_gone();
         let Some(entry) = entry.filter(is_it) else { return false };
         entry.place == place || {
-            let pieces = Pieces::of(record);
-            self.relation(partition, &entry, &FieldsView::of_record(record, &pieces)) == Relation::Same
+            let lists = RecordLists::of(record);
+            self.relation(partition, &entry, &FieldsView::of_record(record, &lists)) == Relation::Same
         }
     }
 }

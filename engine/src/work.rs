@@ -1,10 +1,10 @@
 //! Background work: what a store wants done beside its turns, as futures that whoever drives the core runs.
 
 use crate::base::join;
-use crate::compaction::{Step, StepDone};
+use crate::compaction::{CompactionStep, CompactionStepDone};
 use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::format::frame::BLOCK_BYTES;
-use crate::gc::hint_watermark::StoredLow;
+use crate::gc::hint_watermark::StoredWatermark;
 use crate::scrub::{Fetch, Fetched};
 use crate::snapshot;
 use crate::transfer::Transfer;
@@ -12,17 +12,17 @@ use crate::transfer::Transfer;
 /// A piece of background work.
 pub struct Work<D: Disk> {
     disk: D,
-    kind: Kind<D>,
+    kind: WorkKind<D>,
 }
 
-enum Kind<D: Disk> {
+enum WorkKind<D: Disk> {
     Prepare { instance: u8, path: String, bytes: u64 },
     Remove { path: String },
-    Compact(Step<D::File>),
+    Compact(CompactionStep<D::File>),
     Scrub { fetch: Fetch<D::File>, probe: Option<D::File> },
     Transfer(Box<Transfer<D::File>>, Vec<Fetch<D::File>>),
-    Snapshot { id: u64, step: snapshot::Step<D::File> },
-    Low { directory: String, low: StoredLow },
+    Snapshot { id: u64, step: snapshot::SnapshotStep<D::File> },
+    HintWatermark { directory: String, watermark: StoredWatermark },
 }
 
 /// The result of a piece of work.
@@ -31,11 +31,11 @@ pub struct WorkDone<D: Disk>(pub(crate) Done<D>);
 pub(crate) enum Done<D: Disk> {
     Prepared { instance: u8, path: String, bytes: u64, result: Result<D::File, PrepareError> },
     Removed { path: String, result: Result<(), DiskError> },
-    Compacted(StepDone<D::File>),
+    Compacted(CompactionStepDone<D::File>),
     Scrubbed(Fetched),
     Transferred(Box<Transfer<D::File>>, Vec<Fetched>),
-    Snapshot(snapshot::StepDone<D::File>),
-    Low(Result<(), DiskError>),
+    Snapshot(snapshot::SnapshotStepDone<D::File>),
+    HintWatermark(Result<(), DiskError>),
 }
 
 /// Why a segment could not be prepared.
@@ -51,56 +51,58 @@ pub(crate) enum PrepareError {
 
 impl<D: Disk> Work<D> {
     pub(crate) fn prepare(disk: D, instance: u8, path: String, bytes: u64) -> Self {
-        Self { disk, kind: Kind::Prepare { instance, path, bytes } }
+        Self { disk, kind: WorkKind::Prepare { instance, path, bytes } }
     }
 
     pub(crate) fn remove(disk: D, path: String) -> Self {
-        Self { disk, kind: Kind::Remove { path } }
+        Self { disk, kind: WorkKind::Remove { path } }
     }
 
-    pub(crate) fn compact(disk: D, step: Step<D::File>) -> Self {
-        Self { disk, kind: Kind::Compact(step) }
+    pub(crate) fn compact(disk: D, step: CompactionStep<D::File>) -> Self {
+        Self { disk, kind: WorkKind::Compact(step) }
     }
 
     pub(crate) fn scrub(disk: D, fetch: Fetch<D::File>, probe: Option<D::File>) -> Self {
-        Self { disk, kind: Kind::Scrub { fetch, probe } }
+        Self { disk, kind: WorkKind::Scrub { fetch, probe } }
     }
 
     /// Reads for a transfer, side by side.
     pub(crate) fn transfer(disk: D, transfer: Box<Transfer<D::File>>, reads: Vec<Fetch<D::File>>) -> Self {
-        Self { disk, kind: Kind::Transfer(transfer, reads) }
+        Self { disk, kind: WorkKind::Transfer(transfer, reads) }
     }
 
-    pub(crate) fn snapshot(disk: D, id: u64, step: snapshot::Step<D::File>) -> Self {
-        Self { disk, kind: Kind::Snapshot { id, step } }
+    pub(crate) fn snapshot(disk: D, id: u64, step: snapshot::SnapshotStep<D::File>) -> Self {
+        Self { disk, kind: WorkKind::Snapshot { id, step } }
     }
 
-    pub(crate) fn store_low(disk: D, directory: String, low: StoredLow) -> Self {
-        Self { disk, kind: Kind::Low { directory, low } }
+    pub(crate) fn store_hint_watermark(disk: D, directory: String, watermark: StoredWatermark) -> Self {
+        Self { disk, kind: WorkKind::HintWatermark { directory, watermark } }
     }
 
     /// Does it.
     pub async fn run(self) -> WorkDone<D> {
         let Self { disk, kind } = self;
         WorkDone(match kind {
-            Kind::Prepare { instance, path, bytes } => {
+            WorkKind::Prepare { instance, path, bytes } => {
                 let result = prepare(&disk, &path, bytes).await;
                 Done::Prepared { instance, path, bytes, result }
             }
-            Kind::Remove { path } => {
+            WorkKind::Remove { path } => {
                 let result = remove(&disk, &path).await;
                 Done::Removed { path, result }
             }
-            Kind::Compact(step) => Done::Compacted(step.run(&disk).await),
-            Kind::Scrub { fetch, probe } => Done::Scrubbed(fetch.run_after_probe(probe).await),
-            Kind::Transfer(transfer, reads) => {
+            WorkKind::Compact(step) => Done::Compacted(step.run(&disk).await),
+            WorkKind::Scrub { fetch, probe } => Done::Scrubbed(fetch.run_after_probe(probe).await),
+            WorkKind::Transfer(transfer, reads) => {
                 Done::Transferred(transfer, join::all(reads.into_iter().map(Fetch::run).collect()).await)
             }
-            Kind::Snapshot { id, step } => {
+            WorkKind::Snapshot { id, step } => {
                 let result = step.run(&disk).await;
-                Done::Snapshot(snapshot::StepDone { id, result })
+                Done::Snapshot(snapshot::SnapshotStepDone { id, result })
             }
-            Kind::Low { directory, low } => Done::Low(low.write(&disk, &directory).await),
+            WorkKind::HintWatermark { directory, watermark } => {
+                Done::HintWatermark(watermark.write(&disk, &directory).await)
+            }
         })
     }
 }

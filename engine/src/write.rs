@@ -31,7 +31,7 @@ use crate::format::frame::BLOCK_BYTES;
 use crate::format::record::{self, Kind, RecordFields, RecordRef};
 use crate::index::versions::Versions;
 use crate::index::{Entry, Flags, IndexHash};
-use crate::log::write_ahead_log::{Commit, Idle, LARGE, SMALL, Write};
+use crate::log::write_ahead_log::{Commit, LARGE, NoWrite, SMALL, Write};
 use crate::merkle::trees::version_of;
 use crate::write::pending::PendingLimits;
 
@@ -67,7 +67,7 @@ impl PendingWrite {
 
 /// A FLUSHALL that is not durable yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PendingMark {
+pub(crate) struct PendingFlushMarker {
     /// Versions with a clock up to this one are hidden.
     pub(crate) clock: Clock,
     pub(crate) commit: Commit,
@@ -88,7 +88,7 @@ impl<D: Disk> Engine<D> {
     /// Stores a value that expires at `expires_at_ms` (0: never; must be ahead).
     pub fn put(&mut self, key: &Key<'_>, value: &[u8], expires_at_ms: u64, now_ms: u64) -> Result<Written, Refusal> {
         let before = self.before(key, now_ms);
-        self.check_may_stamp()?;
+        self.check_may_assign_dot()?;
         self.check_may_write(!before.counted.known, false)?;
         self.write(key, Kind::Value, value, expires_at_ms, &before, now_ms)
     }
@@ -99,13 +99,13 @@ impl<D: Disk> Engine<D> {
         if !before.counted.existed {
             return Ok(None);
         }
-        self.check_may_stamp()?;
+        self.check_may_assign_dot()?;
         self.check_may_write(false, true)?;
         if self.is_memory() && self.config.is_alone {
             // A node alone is its own floor, and there is no log that could bring the value back.
             let hash = IndexHash::of(key.hash);
             let entry = self.index.remove(key.partition, hash).expect("the key is there");
-            self.forget_in_memory(key.partition, &entry);
+            self.drop_from_memory(key.partition, &entry);
             let dot = Dot::new(self.clock.stamp(now_ms, before.above), self.actor);
             return Ok(Some(Written { dot, existed: true, after: None }));
         }
@@ -114,10 +114,10 @@ impl<D: Disk> Engine<D> {
 
     /// Deletes every key of this core. The stamp is above all that there is, so that nothing is half deleted.
     pub fn flush_all(&mut self, now_ms: u64) -> Result<Written, Refusal> {
-        self.check_may_stamp()?;
+        self.check_may_assign_dot()?;
         self.check_may_write(false, true)?;
-        let counted = Counted { existed: true, known: true, counts: false, entry: None };
-        let before = Before { counted, above: self.clock.last().max(self.highest), seen: None };
+        let counted = KeyPresence { existed: true, known: true, counts: false, entry: None };
+        let before = PriorState { counted, above: self.clock.last().max(self.highest), seen: None };
         if self.is_memory() {
             self.index.clear();
             self.side.clear();
@@ -163,7 +163,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether this node may stamp: not while it waits for another incarnation.
-    fn check_may_stamp(&mut self) -> Result<(), Refusal> {
+    fn check_may_assign_dot(&mut self) -> Result<(), Refusal> {
         if self.failures.read_only {
             return Err(Refusal::ReadOnly);
         }
@@ -210,14 +210,14 @@ impl<D: Disk> Engine<D> {
         kind: Kind,
         value: &[u8],
         expires_at_ms: u64,
-        before: &Before,
+        before: &PriorState,
         now_ms: u64,
     ) -> Result<Written, Refusal> {
         // The floor covers all versions that this node had merged when it opened, and the dot covers the actor's own later ones.
         // Only other versions have entries in the context.
         let seen = before.seen.as_ref().map(|seen| {
             let mut seen = seen.clone();
-            seen.raise_floor(self.floor);
+            seen.raise_floor(self.context_floor);
             seen
         });
         let mut fields = RecordFields {
@@ -226,7 +226,7 @@ impl<D: Disk> Engine<D> {
             partition: key.partition,
             partition_incarnation: 0,
             kind,
-            floor: seen.as_ref().map_or(self.floor, Context::floor),
+            floor: seen.as_ref().map_or(self.context_floor, Context::floor),
             expires_at_ms,
             context: seen.as_ref().map_or(&[], Context::entries),
             value_dot: None,
@@ -287,7 +287,7 @@ impl<D: Disk> Engine<D> {
         key: &Key<'_>,
         fields: &RecordFields<'_>,
         (bytes, instance): (usize, u8),
-        counted: &Counted,
+        counted: &KeyPresence,
     ) -> Commit {
         // The record is found again by these two when it has become durable.
         assert!((fields.partition, fields.hash) == (key.partition, key.hash), "the record is the key's");
@@ -296,8 +296,11 @@ impl<D: Disk> Engine<D> {
         let (commit, place) = log.append(bytes, oldest_clock(fields), self.now_us, &self.config.limits);
         record::encode(fields, place);
         if fields.kind == Kind::Mark {
-            assert!(self.newest_mark() < Some(fields.dot.clock), "a FLUSHALL hides more than the one before it");
-            self.pending_mark = Some(PendingMark { clock: fields.dot.clock, commit });
+            assert!(
+                self.newest_flush_marker() < Some(fields.dot.clock),
+                "a FLUSHALL hides more than the one before it"
+            );
+            self.pending_flush_marker = Some(PendingFlushMarker { clock: fields.dot.clock, commit });
             self.pending_keys = 0;
             return commit;
         }
@@ -351,8 +354,8 @@ impl<D: Disk> Engine<D> {
                 self.pacing.write_began_us[instance] = self.now_us;
                 self.segments.get(file).file.start_write(operation, offset, buffer, skip);
             }
-            Err(Idle::NoSegment) => self.want_segment(instance),
-            Err(Idle::Nothing) => {}
+            Err(NoWrite::NoSegment) => self.want_segment(instance),
+            Err(NoWrite::Nothing) => {}
         }
     }
 
@@ -380,7 +383,7 @@ impl<D: Disk> Engine<D> {
         self.takes_values() || !self.failures.read_only && self.check_disk_room(true).is_ok() && has_reserve()
     }
 
-    pub(crate) fn next_write(&mut self, instance: usize) -> Result<Write, Idle> {
+    pub(crate) fn next_write(&mut self, instance: usize) -> Result<Write, NoWrite> {
         let ceiling_ms = self.clock.last().unix_ms() + self.config.limits.clock_ceiling_ms;
         let ceiling = Clock::from_unix_ms(ceiling_ms, 0);
         // After a crash the clock goes on above it: a smaller one would let a dot be issued twice.
@@ -420,9 +423,9 @@ pub(crate) fn is_expired(expires_at_ms: u64, now_ms: u64) -> bool {
 
 /// The key's state before a write, as far as the write needs it. Nearly always a stamp covers all of it without naming anything:
 /// its own actor's earlier dots, and everything up to its floor.
-pub(crate) struct Before {
+pub(crate) struct PriorState {
     /// Whether the key is there, and whether it is counted.
-    counted: Counted,
+    counted: KeyPresence,
     /// The stamp must be above this clock.
     above: Clock,
     /// The state's context, where a stamp's own actor and floor do not cover it.
@@ -430,7 +433,7 @@ pub(crate) struct Before {
 }
 
 /// Whether a key is there before a write, and whether it is counted.
-pub(crate) struct Counted {
+pub(crate) struct KeyPresence {
     /// Whether it has a value to be shown, as far as is known without its record.
     existed: bool,
     /// Whether memory holds anything of it.
@@ -443,7 +446,7 @@ pub(crate) struct Counted {
 
 impl<D: Disk> Engine<D> {
     /// The key's state, as far as a write must know it.
-    fn before(&mut self, key: &Key<'_>, now_ms: u64) -> Before {
+    fn before(&mut self, key: &Key<'_>, now_ms: u64) -> PriorState {
         let counted = self.counted(key, now_ms);
         let plain = match (self.pending.get(key.hash), &counted.entry) {
             (Some(pending), _) => self.plain_clock_of_record(&pending.view()),
@@ -451,10 +454,10 @@ impl<D: Disk> Engine<D> {
             (None, None) => Some(Clock::ZERO),
         };
         if let Some(above) = plain.filter(|_| !self.waiting_merges.is_waiting(key.hash)) {
-            return Before { counted, above, seen: None };
+            return PriorState { counted, above, seen: None };
         }
         let seen = self.versions(key).context;
-        Before { counted, above: seen.highest(), seen: Some(seen) }
+        PriorState { counted, above: seen.highest(), seen: Some(seen) }
     }
 
     /// The clock of a state of which a stamp's own actor and floor cover everything: nearly always. `None` of another one.
@@ -475,23 +478,23 @@ impl<D: Disk> Engine<D> {
     /// Whether a stamp of now covers a version without saying so.
     #[inline]
     fn is_covered(&self, dot: Dot, floor: Clock) -> bool {
-        floor <= self.floor && (dot.actor == self.actor || dot.clock <= self.floor)
+        floor <= self.context_floor && (dot.actor == self.actor || dot.clock <= self.context_floor)
     }
 
     /// What a key counts for. A value that has expired is noted to be, so that the count of keys changes once.
-    pub(crate) fn counted(&mut self, key: &Key<'_>, now_ms: u64) -> Counted {
+    pub(crate) fn counted(&mut self, key: &Key<'_>, now_ms: u64) -> KeyPresence {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
-            let counts = !record.deletes() && !self.is_flushed(record.dot().clock);
-            let existed = record.is_shown(now_ms) && !self.is_flushed(record.dot().clock);
-            return Counted { existed, known: true, counts, entry: None };
+            let counts = !record.deletes() && !self.is_hidden_by_flush_all(record.dot().clock);
+            let existed = record.is_shown(now_ms) && !self.is_hidden_by_flush_all(record.dot().clock);
+            return KeyPresence { existed, known: true, counts, entry: None };
         }
         let hash = IndexHash::of(key.hash);
         let Some(entry) = self.index.get(key.partition, hash) else {
-            return Counted { existed: false, known: false, counts: false, entry: None };
+            return KeyPresence { existed: false, known: false, counts: false, entry: None };
         };
-        if self.is_flushed(entry.clock) {
-            return Counted { existed: false, known: true, counts: false, entry: Some(entry) };
+        if self.is_hidden_by_flush_all(entry.clock) {
+            return KeyPresence { existed: false, known: true, counts: false, entry: Some(entry) };
         }
         let mut entry = Some(entry);
         let mut counts = entry.is_some_and(|entry| !entry.is_tombstone());
@@ -502,19 +505,19 @@ impl<D: Disk> Engine<D> {
         }
         // Of several siblings with values it is not known here that all have expired.
         let existed = counts || entry.is_some_and(|entry| self.has_sibling_with_value(key.partition, &entry));
-        Counted { existed, known: entry.is_some(), counts, entry }
+        KeyPresence { existed, known: entry.is_some(), counts, entry }
     }
 
     /// Whether a FLUSHALL, durable or under way, hides what was stamped at `clock`.
     #[inline]
-    pub(crate) fn is_flushed(&self, clock: Clock) -> bool {
-        self.pending_mark.is_some_and(|mark| clock <= mark.clock) || self.is_dead(clock)
+    pub(crate) fn is_hidden_by_flush_all(&self, clock: Clock) -> bool {
+        self.pending_flush_marker.is_some_and(|marker| clock <= marker.clock) || self.is_deleted_by_flush_all(clock)
     }
 
     /// Whether a durable FLUSHALL has deleted what was stamped at `clock`.
     #[inline]
-    pub(crate) fn is_dead(&self, clock: Clock) -> bool {
-        clock <= self.flushed.to || self.mark.is_some_and(|(mark, _)| clock <= mark)
+    pub(crate) fn is_deleted_by_flush_all(&self, clock: Clock) -> bool {
+        clock <= self.cluster_flush_all.to || self.flush_marker.is_some_and(|(marker, _)| clock <= marker)
     }
 
     #[inline]

@@ -5,17 +5,17 @@
 
 use annulus_object::Clock;
 
-use super::input::{Few, Next};
-use super::output::{Part, Target, Writer};
-use super::step::{Step, WriteOp};
-use super::{Compaction, Input, Reader, weight};
+use super::input::{Next, RecordBatch};
+use super::output::{RunId, RunTarget, RunWriter};
+use super::step::{CompactionStep, WriteOp};
+use super::{Compaction, CompactionInput, InputReader, weight};
 use crate::disk::Disk;
 use crate::disk::buffer::AlignedBuffer;
 use crate::engine::Engine;
 use crate::format::frame::BLOCK_BYTES;
 use crate::format::record::{Kind, RecordRef};
 use crate::format::sealed_run::{PartitionFileHeader, RUN_BLOCK_BYTES, Replayed};
-use crate::gc::context_pruning::shortened;
+use crate::gc::context_pruning::with_pruned_context;
 use crate::gc::purge::as_tombstone;
 use crate::index::{Flags, IndexHash, Place, class_bytes, size_class};
 use crate::read::expiries_in;
@@ -25,13 +25,13 @@ const RECEIVED_BUFFER_BYTES: usize = 2 << 20;
 /// Bytes that a gentle step reads, writes or seals.
 const GENTLE_BYTES: usize = 64 << 10;
 /// Bytes that another step takes out of the writers beyond their budget. Each run that is written costs the turn an allocation.
-const FLUSHED_BYTES_MAX: usize = 1 << 20;
+const SPILLED_BYTES_MAX: usize = 1 << 20;
 /// Entries of a footer that are sorted and encoded in the time of one [`weight`].
 const SEALED_PER_WEIGHT: usize = 8;
 
 impl<F> Compaction<F> {
     /// One of the fullest writers, if any has a whole block. A quarter of them is listed at a time, since that means looking at all.
-    fn next_fullest(&mut self) -> Option<Part> {
+    fn next_fullest(&mut self) -> Option<RunId> {
         if self.fullest.is_empty() {
             let sizes = self.writers.iter().map(|(part, writer)| (writer.buffer.len(), *part));
             let mut sizes: Vec<_> = sizes.filter(|(bytes, _)| *bytes >= BLOCK_BYTES).collect();
@@ -49,9 +49,9 @@ impl<D: Disk> Engine<D> {
     }
 
     /// The next read, with writes of the fullest writers where these hold too much.
-    pub(super) fn read_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
-        let mut step = Step { writes: self.flush_writers(job), ..Step::default() };
-        if let Some(reader) = job.readers.front().filter(|_| !job.has_unjudged) {
+    pub(super) fn read_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
+        let mut step = CompactionStep { writes: self.spill_writers(job), ..CompactionStep::default() };
+        if let Some(reader) = job.readers.front().filter(|_| !job.has_unfiltered) {
             let (offset, bytes) = reader.wanted(self.read_portion());
             if bytes > 0 {
                 step.read = Some((reader.file.clone(), offset, bytes));
@@ -65,16 +65,18 @@ impl<D: Disk> Engine<D> {
     }
 
     /// When writers hold more than the budget, the fullest are written out until they are well below it.
-    fn flush_writers(&mut self, job: &mut Compaction<D::File>) -> Vec<WriteOp<D::File>> {
+    fn spill_writers(&mut self, job: &mut Compaction<D::File>) -> Vec<WriteOp<D::File>> {
         let budget = match job.input {
             // Their sender waits until they are on the disk, so writing begins early.
-            Input::Received => self.config.limits.compaction_buffer_bytes.min(RECEIVED_BUFFER_BYTES),
-            Input::Drain { .. } | Input::Sets { .. } => self.config.limits.compaction_buffer_bytes,
+            CompactionInput::Received => self.config.limits.compaction_buffer_bytes.min(RECEIVED_BUFFER_BYTES),
+            CompactionInput::LogFlush { .. } | CompactionInput::Partitions { .. } => {
+                self.config.limits.compaction_buffer_bytes
+            }
         };
         if job.buffered <= budget {
             return Vec::new();
         }
-        let enough = budget - self.pacing.portion((budget / 2).min(FLUSHED_BYTES_MAX), GENTLE_BYTES);
+        let enough = budget - self.pacing.portion((budget / 2).min(SPILLED_BYTES_MAX), GENTLE_BYTES);
         let mut writes = Vec::new();
         while job.buffered > enough
             && let Some(part) = job.next_fullest()
@@ -95,7 +97,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Works on the bytes of a read, or on what the last turn has left of them. An error names a record that counts and cannot be read.
-    pub(super) fn judge_records(
+    pub(super) fn filter_records(
         &mut self,
         job: &mut Compaction<D::File>,
         bytes: Option<AlignedBuffer>,
@@ -103,25 +105,25 @@ impl<D: Disk> Engine<D> {
         let hidden_from = self.hidden_from(job);
         let mut reader = job.readers.pop_front().expect("something was read");
         bytes.iter().for_each(|bytes| reader.push(bytes));
-        let (mut records, mut left, mut end) = (Few::new(), self.step_weight(), None);
+        let (mut records, mut left, mut end) = (RecordBatch::new(), self.step_weight(), None);
         while end.is_none() && left > 0 {
-            end = reader.next_few(&mut records, GENTLE_BYTES);
-            self.warm_few(&reader, &records);
+            end = reader.next_batch(&mut records, GENTLE_BYTES);
+            self.prefetch_batch(&reader, &records);
             for &(offset, bytes) in &records {
                 let partition = reader.record(offset, bytes).partition();
-                self.judge_record(job, &reader, (offset, bytes), hidden_from).map_err(|what| (partition, what))?;
+                self.filter_record(job, &reader, (offset, bytes), hidden_from).map_err(|what| (partition, what))?;
                 left = left.saturating_sub(weight(1, bytes));
             }
         }
-        job.has_unjudged = end.is_none();
+        job.has_unfiltered = end.is_none();
         if !matches!(end, Some(Next::End)) {
-            self.note_trail(job, &reader);
+            self.note_relocation(job, &reader);
             job.readers.push_front(reader);
             return Ok(());
         }
-        self.note_trail(job, &reader);
+        self.note_relocation(job, &reader);
         self.counts.compaction_damaged_records += reader.damaged;
-        if reader.damaged > 0 && matches!(job.input, Input::Sets { .. }) {
+        if reader.damaged > 0 && matches!(job.input, CompactionInput::Partitions { .. }) {
             // Damage may hide whole records behind it. Only a reader of listed records knows which ones are lost.
             let is_bad = |place: Place| place.file == reader.place_file && reader.is_bad(place.offset());
             if !reader.is_listed() || self.list_damaged_at(reader.partition, is_bad) > 0 {
@@ -132,7 +134,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Asks for the index' memory of some records, all at once.
-    pub(crate) fn warm_few(&self, reader: &Reader<D::File>, records: &Few) {
+    pub(crate) fn prefetch_batch(&self, reader: &InputReader<D::File>, records: &RecordBatch) {
         for is_near in [false, true] {
             let records = records.iter().map(|(offset, bytes)| reader.record(*offset, *bytes));
             for record in records.filter(|record| self.partitions.contains(record.partition())) {
@@ -142,13 +144,13 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Notes how far the input and the output of a set have come.
-    fn note_trail(&self, job: &mut Compaction<D::File>, reader: &Reader<D::File>) {
+    fn note_relocation(&self, job: &mut Compaction<D::File>, reader: &InputReader<D::File>) {
         let (partition, writers) = (reader.partition, &job.writers);
         let last = writers.range((partition, 0)..=(partition, u16::MAX)).next_back();
-        if let (Input::Sets { .. }, Some((_, writer))) = (&job.input, last) {
+        if let (CompactionInput::Partitions { .. }, Some((_, writer))) = (&job.input, last) {
             let set = self.partition_files.set(partition);
             let old = (set.file(reader.place_file).number, reader.position());
-            job.trails.entry(partition).or_default().note(old, (writer.header.number, writer.end()), set.bytes());
+            job.relocations.entry(partition).or_default().note(old, (writer.header.number, writer.end()), set.bytes());
         }
     }
 
@@ -158,16 +160,16 @@ impl<D: Disk> Engine<D> {
             return Clock::ZERO;
         }
         let but: &[u16] = match &job.input {
-            Input::Drain { segments, .. } => segments,
-            Input::Sets { .. } | Input::Received => &[],
+            CompactionInput::LogFlush { segments, .. } => segments,
+            CompactionInput::Partitions { .. } | CompactionInput::Received => &[],
         };
         self.replayed_from(but)
     }
 
-    fn judge_record(
+    fn filter_record(
         &mut self,
         job: &mut Compaction<D::File>,
-        reader: &Reader<D::File>,
+        reader: &InputReader<D::File>,
         (offset, bytes): (u64, usize),
         hidden_from: Clock,
     ) -> Result<(), &'static str> {
@@ -193,12 +195,13 @@ impl<D: Disk> Engine<D> {
         }
         // A drain leaves older runs of the partition in place, which may have older records of the key.
         let older_run = match job.input {
-            Input::Drain { .. } => self.partition_files.set(partition).min_clock(),
-            Input::Sets { .. } | Input::Received => None,
+            CompactionInput::LogFlush { .. } => self.partition_files.set(partition).min_clock(),
+            CompactionInput::Partitions { .. } | CompactionInput::Received => None,
         };
         if !entry.is_only_tombstone() && !entry.is_gone() {
-            let forgotten_to = self.forgotten_to(partition, entry.clock, older_run.into_iter().chain([hidden_from]));
-            return match shortened(&record, forgotten_to) {
+            let prunable_up_to =
+                self.prunable_up_to(partition, entry.clock, older_run.into_iter().chain([hidden_from]));
+            return match with_pruned_context(&record, prunable_up_to) {
                 Some(shorter) => self.copy(job, &RecordRef::checked_before(&shorter)),
                 None => self.copy(job, &record),
             };
@@ -209,12 +212,12 @@ impl<D: Disk> Engine<D> {
         );
         let hides_run = older_run.is_some_and(|min| min <= entry.clock);
         // Where others may have older versions, nothing that hides them is forgotten.
-        let is_forgotten = self.config.is_alone || entry.is_gone();
-        if is_forgotten && entry.clock < hidden_from && !hides_run {
+        let is_purgeable = self.config.is_alone || entry.is_gone();
+        if is_purgeable && entry.clock < hidden_from && !hides_run {
             job.dropped.push((partition, hash, entry.clock));
             return Ok(());
         }
-        if entry.is_gone() && matches!(job.input, Input::Sets { .. }) {
+        if entry.is_gone() && matches!(job.input, CompactionInput::Partitions { .. }) {
             self.partition_files.set_mut(partition).note_held(entry.clock);
         }
         if record.kind() != Kind::Value {
@@ -233,7 +236,7 @@ impl<D: Disk> Engine<D> {
             last => {
                 let part = last.map_or(0, |((_, part), _)| part + 1);
                 let target = self.target(job, partition, part > 0).ok_or("a partition has as many files as it can")?;
-                let mut writer = Writer::new(target, self.index.len_in(partition));
+                let mut writer = RunWriter::new(target, self.index.len_in(partition));
                 if self.passed_ms > 0 {
                     // All members know that versions end, so nobody goes back to a program that does not.
                     writer.footer.tell_expiry();
@@ -256,17 +259,17 @@ impl<D: Disk> Engine<D> {
         job: &Compaction<D::File>,
         partition: u16,
         is_second: bool,
-    ) -> Option<Target<D::File>> {
+    ) -> Option<RunTarget<D::File>> {
         let limit = self.config.limits.partition_file_bytes_max;
         let (cluster_id, node) = (self.config.cluster_id, self.actor.node());
         let set = self.partition_files.set_mut(partition);
-        let appends = !matches!(job.input, Input::Sets { .. }) && !is_second && !set.has_bad_bytes();
+        let appends = !matches!(job.input, CompactionInput::Partitions { .. }) && !is_second && !set.has_bad_bytes();
         if let Some((place_file, newest)) = set.newest_file().filter(|(_, newest)| appends && newest.bytes < limit) {
             let last = set.runs().last().map(|run| run.trailer.end());
             assert_eq!(last, Some(newest.bytes), "the next run is written behind the newest one");
             let header = PartitionFileHeader { cluster_id, node: newest.node, number: newest.number, partition };
             let (file, path, end) = (Some(newest.file.clone()), newest.path.clone(), newest.bytes);
-            return Some(Target { header, file, path, place_file: Some(place_file), end });
+            return Some(RunTarget { header, file, path, place_file: Some(place_file), end });
         }
         if set.files().count() >= usize::from(Place::FILES_MAX - Place::LOG_FILES) - 1 {
             return None;
@@ -274,14 +277,14 @@ impl<D: Disk> Engine<D> {
         let number = set.next_number();
         let header = PartitionFileHeader { cluster_id, node, number, partition };
         let path = self.partition_file_path(partition, number);
-        Some(Target { header, file: None, path, place_file: None, end: RUN_BLOCK_BYTES as u64 })
+        Some(RunTarget { header, file: None, path, place_file: None, end: RUN_BLOCK_BYTES as u64 })
     }
 
     /// Seals some runs and writes their remaining bytes.
-    pub(super) fn seal_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
-        let mut step = Step::default();
+    pub(super) fn seal_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
+        let mut step = CompactionStep::default();
         let (mut bytes, mut entries) = (0, 0);
-        if let Input::Sets { partitions } = job.input.clone() {
+        if let CompactionInput::Partitions { partitions } = job.input.clone() {
             for partition in partitions
                 .into_iter()
                 .filter(|partition| !job.writers.contains_key(&(*partition, 0)))
@@ -290,7 +293,7 @@ impl<D: Disk> Engine<D> {
                 // No record of the partition counts any more. An empty run replaces the old ones, so that none comes back when a
                 // crash leaves some of the old files.
                 let target = self.target(job, partition, false).expect("a set that goes leaves room for a file");
-                let writer = Writer::new(target, 0);
+                let writer = RunWriter::new(target, 0);
                 job.buffered += writer.buffer.len();
                 job.footer_bytes += writer.footer.memory_bytes();
                 job.writers.insert((partition, 0), writer);
@@ -319,16 +322,16 @@ impl<D: Disk> Engine<D> {
         step
     }
 
-    fn run_identity(&self, job: &Compaction<D::File>, (partition, number): Part) -> (u64, u64, Option<Replayed>) {
+    fn run_identity(&self, job: &Compaction<D::File>, (partition, number): RunId) -> (u64, u64, Option<Replayed>) {
         let first = self.partition_files.set(partition).next_sequence();
         let sequence = first + u64::from(number);
         match &job.input {
-            Input::Drain { instance, through, .. } => {
+            CompactionInput::LogFlush { instance, through, .. } => {
                 let (layout, core) = (self.config.layout, self.config.core);
                 (sequence, 0, Some(Replayed { layout, core, instance: *instance, through: *through }))
             }
-            Input::Received => (sequence, 0, None),
-            Input::Sets { .. } => {
+            CompactionInput::Received => (sequence, 0, None),
+            CompactionInput::Partitions { .. } => {
                 let is_last = !job.writers.contains_key(&(partition, number + 1));
                 (sequence, if is_last { first } else { 0 }, None)
             }

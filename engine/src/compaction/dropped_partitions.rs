@@ -4,14 +4,14 @@
 //! them to the owners, which may have forgotten that some of these keys were deleted. So they count like hints: while any can still be
 //! removed, this core lets no floor rise ([`Engine::low`]).
 
-use super::Input;
+use super::CompactionInput;
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::log::write_ahead_log::{LARGE, SMALL};
 
 /// Records of partitions that were given up may be on the disk.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Leftovers {
+pub(crate) struct DroppedPartitions {
     /// When the last one was given up.
     since_us: u64,
     /// The newest segment of the log that may have any.
@@ -20,43 +20,43 @@ pub(crate) struct Leftovers {
 
 impl<D: Disk> Engine<D> {
     /// A partition was given up.
-    pub(crate) fn note_leftovers(&mut self, partition: u16) {
+    pub(crate) fn note_dropped_partition(&mut self, partition: u16) {
         if !self.is_memory() {
             self.partition_files.set_mut(partition).must_compact = true;
-            self.pacing.leftovers = Some(Leftovers { since_us: self.now_us, through: self.sequence });
+            self.pacing.dropped_partitions = Some(DroppedPartitions { since_us: self.now_us, through: self.sequence });
         }
     }
 
     /// Asks for the drains and compactions that are still needed.
-    pub(super) fn clear_leftovers(&mut self) {
-        let Some(Leftovers { since_us, through }) = self.pacing.leftovers else { return };
+    pub(super) fn clean_up_dropped_partitions(&mut self) {
+        let Some(DroppedPartitions { since_us, through }) = self.pacing.dropped_partitions else { return };
         let is_blocked = |instance: u8| {
-            let first = self.logs[usize::from(instance)].sealed.get(self.drainable(instance).count());
+            let first = self.logs[usize::from(instance)].sealed.get(self.flushable_segments(instance).count());
             first.is_some_and(|damaged| self.segments.get(*damaged).sequence <= through)
         };
         if self.pacing.stopped || self.failures.read_only || is_blocked(SMALL) || is_blocked(LARGE) {
             // One core that cannot empty its log must not keep the whole cluster from forgetting.
             tracing::warn!(core = self.config.core, "records of partitions that were handed over cannot be removed");
-            self.pacing.leftovers = None;
+            self.pacing.dropped_partitions = None;
             return;
         }
         // Partitions are given up many at a time, and one drain is to serve them all. Where nothing else is left a drain costs nothing.
         let waits = !self.index.is_empty() && self.now_us < since_us + self.config.limits.leftovers_kept_us;
-        if waits || !self.may_drain() {
+        if waits || !self.may_flush_log() {
             return;
         }
         let is_in_files = self.partition_files.iter().any(|(_, set)| set.must_compact && set.may_compact());
-        self.pacing.tidies_gone |= is_in_files;
-        self.pacing.empties_through = self.pacing.empties_through.max(through);
+        self.pacing.compacts_purged |= is_in_files;
+        self.pacing.force_flush_through = self.pacing.force_flush_through.max(through);
         let is_in_log = [0, 1].map(|instance| self.close_through(instance, through)).contains(&true);
         let is_under_way = self.compaction.as_ref().is_some_and(|job| match &job.input {
-            Input::Sets { partitions } => {
+            CompactionInput::Partitions { partitions } => {
                 partitions.iter().any(|partition| self.partition_files.set(*partition).had_to_compact)
             }
-            Input::Drain { .. } | Input::Received => false,
+            CompactionInput::LogFlush { .. } | CompactionInput::Received => false,
         });
         if !(is_in_files || is_in_log || is_under_way) {
-            self.pacing.leftovers = None;
+            self.pacing.dropped_partitions = None;
         }
     }
 

@@ -22,16 +22,16 @@ const AT_REST_BYTES: u64 = 16 << 10;
 const SWEPT_BYTES: u64 = 300_000;
 
 impl<D: Disk> Engine<D> {
-    /// Closes the segments that are written to, if the log is to be emptied. Drains do the rest: see [`Engine::is_emptying`].
-    pub(super) fn maybe_empty_log(&mut self) {
-        let is_due = self.now_us >= self.pacing.emptied_us + self.config.limits.log_emptied_every_us;
-        if !is_due || !self.may_drain() || (self.index.tombstones() == 0 && !self.contexts.are_long()) {
+    /// Closes the segments that are written to, if the log is to be emptied. Drains do the rest: see [`Engine::is_flush_forced`].
+    pub(super) fn maybe_force_log_flush(&mut self) {
+        let is_due = self.now_us >= self.pacing.forced_flush_us + self.config.limits.log_emptied_every_us;
+        if !is_due || !self.may_flush_log() || (self.index.tombstones() == 0 && !self.contexts.has_any()) {
             return;
         }
         self.pacing.sweeps = self.may_sweep();
-        self.pacing.tidies_gone = true;
-        if !self.is_kept_for_gone() {
-            return self.end_look();
+        self.pacing.compacts_purged = true;
+        if !self.is_log_mostly_purged() {
+            return self.end_forced_flush_check();
         }
         // One that is written to all the time is drained anyway.
         let is_full = |instance: &usize| {
@@ -44,14 +44,14 @@ impl<D: Disk> Engine<D> {
             return self.want_segment(instance);
         }
         full.into_iter().for_each(|instance| self.logs[instance].seal(&mut self.segments));
-        self.pacing.empties_through = self.sequence;
-        self.contexts.on_log_emptied();
-        self.end_look();
+        self.pacing.force_flush_through = self.sequence;
+        self.contexts.on_forced_flush();
+        self.end_forced_flush_check();
     }
 
     /// The times until the next look and the next sweep begin.
-    fn end_look(&mut self) {
-        self.pacing.emptied_us = self.now_us;
+    fn end_forced_flush_check(&mut self) {
+        self.pacing.forced_flush_us = self.now_us;
         if self.pacing.sweeps {
             self.pacing.swept_us = self.now_us;
         }
@@ -59,29 +59,30 @@ impl<D: Disk> Engine<D> {
 
     fn may_sweep(&self) -> bool {
         let seconds = self.now_us.saturating_sub(self.pacing.swept_us) / 1_000_000;
-        let has_gone = self.segments.iter().any(|(_, segment)| segment.gone > 0)
-            || self.partition_files.iter().any(|(_, set)| set.gone() > 0);
+        let has_purged = self.segments.iter().any(|(_, segment)| segment.purged > 0)
+            || self.partition_files.iter().any(|(_, set)| set.purged() > 0);
         let bytes = estimate(self.live_bytes(), self.partitions.len() as u64);
-        let is_under_way = self.pacing.sweeps && self.pacing.tidies_gone;
-        has_gone && self.pacing.ingest < AT_REST_BYTES && (is_under_way || seconds >= bytes / SWEPT_BYTES)
+        let is_under_way = self.pacing.sweeps && self.pacing.compacts_purged;
+        has_purged && self.pacing.write_rate < AT_REST_BYTES && (is_under_way || seconds >= bytes / SWEPT_BYTES)
     }
 
     /// Whether as much of the log is there for keys of which nothing is left as for all others; in a sweep, whether anything is.
-    fn is_kept_for_gone(&self) -> bool {
+    fn is_log_mostly_purged(&self) -> bool {
         let used = self.segments.iter().filter(|(_, segment)| !segment.damaged);
-        let (gone, live) = used.fold((0, 0), |(gone, live), (_, segment)| {
-            (gone + u64::from(segment.gone), live + u64::from(segment.live))
+        let (purged, live) = used.fold((0, 0), |(purged, live), (_, segment)| {
+            (purged + u64::from(segment.purged), live + u64::from(segment.live))
         });
         let replayed_from = self.replayed_from(&[]);
-        let held = self.partition_files.iter().filter(|(_, set)| set.is_held(replayed_from)).map(|(_, set)| set.gone());
-        let gone = gone + held.sum::<u64>() + self.contexts.long_in_log();
-        gone > 0 && (self.pacing.sweeps || 2 * gone >= live)
+        let held =
+            self.partition_files.iter().filter(|(_, set)| set.is_held(replayed_from)).map(|(_, set)| set.purged());
+        let purged = purged + held.sum::<u64>() + self.contexts.count_in_log();
+        purged > 0 && (self.pacing.sweeps || 2 * purged >= live)
     }
 
     /// Whether an instance still has what was there when the log was to be emptied.
-    pub(super) fn is_emptying(&self, instance: u8) -> bool {
-        let oldest = self.drainable(instance).next();
-        oldest.is_some_and(|file| self.segments.get(file).sequence <= self.pacing.empties_through)
+    pub(super) fn is_flush_forced(&self, instance: u8) -> bool {
+        let oldest = self.flushable_segments(instance).next();
+        oldest.is_some_and(|file| self.segments.get(file).sequence <= self.pacing.force_flush_through)
     }
 
     /// The smallest clock that a start after a crash would find in the log; some segments are left out.

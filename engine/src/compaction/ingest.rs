@@ -22,7 +22,7 @@ use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event, keyed_hash};
 use crate::format::record::{Kind, RecordError, RecordRef};
-use crate::index::update::{FieldsView, Pieces};
+use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
 
@@ -198,20 +198,20 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether a record says all that the store knows of its key, and more.
-    fn is_news(&self, record: &RecordRef<'_>) -> bool {
+    fn supersedes_stored(&self, record: &RecordRef<'_>) -> bool {
         let (partition, hash) = (record.partition(), record.hash());
         let is_arriving = self.pending.get(hash).is_some() || self.waiting_merges.is_waiting(hash);
-        if is_arriving || self.is_flushed(record.oldest_clock()) || self.has_ended(record) {
+        if is_arriving || self.is_hidden_by_flush_all(record.oldest_clock()) || self.has_ended(record) {
             return false;
         }
         self.index.get(partition, IndexHash::of(hash)).is_none_or(|entry| {
-            let pieces = Pieces::of(record);
-            self.relation(partition, &entry, &FieldsView::of_record(record, &pieces)) == Relation::Newer
+            let lists = RecordLists::of(record);
+            self.relation(partition, &entry, &FieldsView::of_record(record, &lists)) == Relation::Newer
         })
     }
 
     fn take_into_memory(&mut self, record: &RecordRef<'_>) {
-        if self.is_news(record) {
+        if self.supersedes_stored(record) {
             self.adopt_clocks(record.siblings().map(|sibling| sibling.dot), self.now_ms);
             self.enter_in_memory(record.partition(), record.bytes().to_vec());
             self.counts.records_taken += 1;
@@ -228,10 +228,10 @@ impl<D: Disk> Engine<D> {
             self.received.batches[next].error = Some(error);
             return Ok(());
         }
-        let (mut warming, mut has_room) = (self.begin_warming(&records), false);
+        let (mut cursor, mut has_room) = (self.begin_prefetch(&records), false);
         for record in records_of(&records) {
-            self.warm_next(&mut warming);
-            if self.is_news(&record) && self.received.note(&record) {
+            self.prefetch_next(&mut cursor);
+            if self.supersedes_stored(&record) && self.received.note(&record) {
                 self.copy(job, &record).map_err(TakeError::NotStored)?;
                 // The run exists now. Its buffer grows once for the batch, with room for a footer.
                 if !std::mem::replace(&mut has_room, true)
@@ -259,8 +259,9 @@ impl<D: Disk> Engine<D> {
             self.adopt_clocks(view.dots(), self.now_ms);
             let oldest = view.dots().map(|dot| dot.clock).min().unwrap_or(entry.clock);
             let old = self.index.get(partition, entry.hash);
-            let is_news = old.is_none_or(|old| self.relation(partition, &old, &view) == Relation::Newer);
-            if !is_news || self.is_flushed(oldest) || arriving.binary_search(&entry.hash).is_ok() {
+            let supersedes_stored = old.is_none_or(|old| self.relation(partition, &old, &view) == Relation::Newer);
+            if !supersedes_stored || self.is_hidden_by_flush_all(oldest) || arriving.binary_search(&entry.hash).is_ok()
+            {
                 continue;
             }
             let place = Place { file: sealed.place_file, block: entry.place.block };
@@ -284,7 +285,7 @@ impl<D: Disk> Engine<D> {
 
     /// The batches of the compaction that was under way have ended.
     pub(super) fn end_received(&mut self, result: &Result<(), TakeError>) {
-        self.transfer_pace.note_moving(self.now_us);
+        self.transfer_throttle.note_moving(self.now_us);
         let count = std::mem::take(&mut self.received.begun);
         (self.received.copied, self.received.begun_bytes) = (0, 0);
         self.received.keys.clear();

@@ -13,7 +13,7 @@ use crate::disk::buffer::AlignedBuffer;
 use crate::format::frame::{BLOCK_BYTES, CRC_START, FRAME_HEADER_BYTES, FrameHeader};
 use crate::format::record::{RECORD_HEADER_BYTES, RecordRef, peek_total_bytes};
 use crate::index::IndexHash;
-use crate::write::commit::WARM_RECORDS;
+use crate::write::commit::PREFETCH_RECORDS;
 
 /// The layout of the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(crate) enum Layout {
 
 /// One input.
 #[derive(Debug)]
-pub(crate) struct Reader<F> {
+pub(crate) struct InputReader<F> {
     pub(crate) file: F,
     /// The file number of its places.
     pub(crate) place_file: u16,
@@ -62,15 +62,15 @@ struct FrameSum {
     start: u64,
     expected: u32,
     hasher: crc32fast::Hasher,
-    is_whole: bool,
+    is_complete: bool,
 }
 
 /// Offsets and lengths of records whose places in the index are asked for together.
-pub(crate) type Few = SmallVec<[(u64, usize); WARM_RECORDS as usize]>;
+pub(crate) type RecordBatch = SmallVec<[(u64, usize); PREFETCH_RECORDS as usize]>;
 
 /// The next item of the input.
 pub(crate) enum Next {
-    /// A record of so many bytes, at this offset of the file; [`Reader::record`] gives it.
+    /// A record of so many bytes, at this offset of the file; [`InputReader::record`] gives it.
     Record { offset: u64, bytes: usize },
     /// More bytes have to be read first.
     NeedsBytes,
@@ -78,7 +78,7 @@ pub(crate) enum Next {
     End,
 }
 
-impl<F> Reader<F> {
+impl<F> InputReader<F> {
     /// A reader of the bytes of a file from `from`, the start of a block, to `end`.
     pub(crate) fn new(file: F, (place_file, partition): (u16, u16), layout: Layout, (from, end): (u64, u64)) -> Self {
         assert!(from.is_multiple_of(BLOCK_BYTES as u64) && from <= end);
@@ -171,14 +171,14 @@ impl<F> Reader<F> {
         self.bytes.capacity()
     }
 
-    /// The record that [`Reader::next`] told of.
+    /// The record that [`InputReader::next`] told of.
     pub(crate) fn record(&self, offset: u64, bytes: usize) -> RecordRef<'_> {
         RecordRef::checked_before(&self.held(offset)[..bytes])
     }
 
     /// Goes on over the next few records, until they have `bytes_max`: their offsets and lengths replace `records`. Tells what has
     /// ended them before that. They can be looked at until more bytes are pushed.
-    pub(crate) fn next_few(&mut self, records: &mut Few, bytes_max: usize) -> Option<Next> {
+    pub(crate) fn next_batch(&mut self, records: &mut RecordBatch, bytes_max: usize) -> Option<Next> {
         records.clear();
         let mut room = bytes_max;
         while room > 0 && records.len() < records.inline_size() {
@@ -214,7 +214,7 @@ impl<F> Reader<F> {
                 measure = self.end_single(measure);
             }
             match measure {
-                Measure::Whole(bytes) => {
+                Measure::Complete(bytes) => {
                     let offset = self.at;
                     if let Some(mut frame) = self.frame.take() {
                         frame.hasher.update(&self.held(offset)[..bytes]);
@@ -227,7 +227,7 @@ impl<F> Reader<F> {
                 // Where the next record begins is not known if the length is wrong; the next frame's start is.
                 Measure::Damaged(bytes) => {
                     let next = bytes.map_or(end, |bytes| self.at + bytes as u64);
-                    self.frame.iter_mut().for_each(|frame| frame.is_whole = false);
+                    self.frame.iter_mut().for_each(|frame| frame.is_complete = false);
                     self.note_bad(self.at, next);
                     self.at = next;
                 }
@@ -245,8 +245,8 @@ impl<F> Reader<F> {
         self.within = None;
         match (listed, measure) {
             (None, measure) => measure,
-            (Some((at, hash)), Measure::Whole(bytes)) if IndexHash::of(self.record(at, bytes).hash()) == hash => {
-                Measure::Whole(bytes)
+            (Some((at, hash)), Measure::Complete(bytes)) if IndexHash::of(self.record(at, bytes).hash()) == hash => {
+                Measure::Complete(bytes)
             }
             (Some(_), _) => Measure::Damaged(Some(1)),
         }
@@ -263,7 +263,7 @@ impl<F> Reader<F> {
     fn end_frame(&mut self) {
         let Some(frame) = self.frame.take() else { return };
         // With all its records whole it is the header that is not.
-        if frame.is_whole && frame.hasher.finalize() != frame.expected {
+        if frame.is_complete && frame.hasher.finalize() != frame.expected {
             self.note_bad(frame.start, frame.start + FRAME_HEADER_BYTES as u64);
         }
     }
@@ -311,7 +311,7 @@ impl<F> Reader<F> {
         if self.checks_frames {
             let mut hasher = crc32fast::Hasher::new();
             hasher.update(&self.held(self.at)[CRC_START..FRAME_HEADER_BYTES]);
-            self.frame = Some(FrameSum { start: self.at, expected: header.crc, hasher, is_whole: true });
+            self.frame = Some(FrameSum { start: self.at, expected: header.crc, hasher, is_complete: true });
         }
         let records = self.at + FRAME_HEADER_BYTES as u64;
         self.within = Some((records + u64::from(header.payload_bytes), self.at + header.total_bytes() as u64));
@@ -327,7 +327,7 @@ impl<F> Reader<F> {
         match peek_total_bytes(held) {
             Ok(bytes) if bytes > left => Measure::Damaged(None),
             Ok(bytes) if bytes > held.len() => Measure::NeedsBytes,
-            Ok(bytes) if RecordRef::check(&held[..bytes]).is_ok() => Measure::Whole(bytes),
+            Ok(bytes) if RecordRef::check(&held[..bytes]).is_ok() => Measure::Complete(bytes),
             Ok(bytes) => Measure::Damaged(Some(bytes)),
             Err(_) => Measure::Damaged(None),
         }
@@ -341,7 +341,7 @@ impl<F> Reader<F> {
 }
 
 enum Measure {
-    Whole(usize),
+    Complete(usize),
     NeedsBytes,
     /// And how long it is, if its lengths agree.
     Damaged(Option<usize>),

@@ -5,13 +5,13 @@
 use annulus_object::{Clock, Dot};
 
 use super::output::Sealed;
-use super::step::{Step, StepDone};
-use super::{Compaction, Input};
+use super::step::{CompactionStep, CompactionStepDone};
+use super::{Compaction, CompactionInput};
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::format::record::{self, Kind, RecordFields};
 use crate::index::{Entry, Flags, Place};
-use crate::log::segments::Use;
+use crate::log::segments::SegmentState;
 use crate::log::write_ahead_log::SMALL;
 use crate::partition_files::Run;
 use crate::work::Work;
@@ -22,19 +22,19 @@ const MOVED_PER_WEIGHT: usize = 4;
 
 impl<D: Disk> Engine<D> {
     /// Makes all that was written durable.
-    pub(super) fn sync_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
+    pub(super) fn sync_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
         assert_eq!(job.buffered, 0, "all that was held is written before it is synced");
         assert!(job.readers.is_empty(), "all input was read before the runs are synced");
         let names_changed = job.writers.values().any(|writer| writer.is_new);
         let names_in = if names_changed { self.partition_directories() } else { Vec::new() };
         let syncs = job.writers.values().map(|writer| writer.file.clone().expect("what was written is open")).collect();
-        Step { syncs, names_in, ..Step::default() }
+        CompactionStep { syncs, names_in, ..CompactionStep::default() }
     }
 
     /// Writes trailers that were kept back, of each partition the next one: a run counts when those before it do, and the last
     /// one of a set makes its old files go.
-    pub(super) fn trailer_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
-        let (mut step, mut last) = (Step::default(), None);
+    pub(super) fn trailer_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
+        let (mut step, mut last) = (CompactionStep::default(), None);
         for (part, writer) in job.writers.iter_mut().filter(|(_, writer)| !writer.has_trailer) {
             if last.replace(part.0) == Some(part.0) {
                 continue;
@@ -47,8 +47,8 @@ impl<D: Disk> Engine<D> {
 
     /// Adds the runs, which are durable, to their partitions' chains.
     pub(super) fn adopt_runs(&mut self, job: &mut Compaction<D::File>) {
-        for (partition, trail) in std::mem::take(&mut job.trails) {
-            self.partition_files.set_mut(partition).trail = trail;
+        for (partition, relocations) in std::mem::take(&mut job.relocations) {
+            self.partition_files.set_mut(partition).relocations = relocations;
         }
         for ((partition, _), mut writer) in std::mem::take(&mut job.writers) {
             assert!(writer.is_sealed && writer.has_trailer, "a run counts when a crash would leave all of it");
@@ -70,14 +70,14 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Lets the index point at the new runs, some entries at a time.
-    pub(super) fn move_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
+    pub(super) fn move_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
         let mut left = self.config.limits.compaction_move_entries.min(MOVED_PER_WEIGHT * self.step_weight());
         while left > 0
             && let Some(mut sealed) = job.sealed.pop_front()
         {
             let entries = sealed.footer.iter_behind(sealed.moved).take(left);
             let count = match job.input {
-                Input::Received => self.enter_received(&sealed, entries),
+                CompactionInput::Received => self.enter_received(&sealed, entries),
                 _ => entries.map(|moved| self.move_entry(job, &sealed, moved)).count(),
             };
             left -= count;
@@ -88,7 +88,7 @@ impl<D: Disk> Engine<D> {
                 job.footer_bytes -= sealed.footer.memory_bytes();
             }
         }
-        Step::default()
+        CompactionStep::default()
     }
 
     fn move_entry(&mut self, job: &Compaction<D::File>, sealed: &Sealed, moved: Entry) {
@@ -127,45 +127,45 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Lets the input go; `None` while something else has to happen first.
-    pub(super) fn release_step(&mut self, job: &mut Compaction<D::File>) -> Option<Step<D::File>> {
+    pub(super) fn release_step(&mut self, job: &mut Compaction<D::File>) -> Option<CompactionStep<D::File>> {
         self.drop_tombstones(job);
         match &job.input {
-            Input::Drain { instance, segments, through } => {
+            CompactionInput::LogFlush { instance, segments, through } => {
                 let (instance, segments, through) = (usize::from(*instance), segments.clone(), *through);
-                if !self.release_mark(job, &segments) {
+                if !self.release_flush_marker(job, &segments) {
                     return None;
                 }
                 if segments.iter().any(|file| self.segments.get(*file).live > 0) {
-                    self.pacing.kept_drain = Some(job.input.clone());
-                    return Some(self.keep_drained(&segments));
+                    self.pacing.suspended_flush = Some(job.input.clone());
+                    return Some(self.keep_flushed_segments(&segments));
                 }
                 let log = &self.logs[instance];
                 assert!(log.sealed.iter().take(segments.len()).eq(&segments), "a drain takes the oldest segments");
-                assert!(through > log.drained_through, "every drain ends behind the one before it");
+                assert!(through > log.flushed_through, "every drain ends behind the one before it");
                 segments.iter().for_each(|file| self.segments.get_mut(*file).held = false);
                 self.counts.drains += 1;
                 self.counts.segments_drained += segments.len() as u64;
                 self.advance_tail(instance);
                 // A run that was drained from several segments does not count while the log has one of them.
-                let are_passed = segments.iter().all(|file| self.segments.get(*file).state == Use::Passed);
+                let are_passed = segments.iter().all(|file| self.segments.get(*file).state == SegmentState::Passed);
                 assert!(are_passed, "the tail passes all segments of a drain at once");
                 let log = &mut self.logs[instance];
-                log.drained_through = through;
+                log.flushed_through = through;
                 if log.is_quiet() && !self.failures.read_only {
                     // The next write may be far away, and the segments are wanted before.
                     log.append_empty(self.now_us);
                 }
-                Some(Step::default())
+                Some(CompactionStep::default())
             }
-            Input::Received => {
+            CompactionInput::Received => {
                 self.end_received(&Ok(()));
-                Some(Step::default())
+                Some(CompactionStep::default())
             }
-            Input::Sets { partitions } => {
+            CompactionInput::Partitions { partitions } => {
                 self.counts.compactions += partitions.len() as u64;
-                let mut step = Step { names_in: self.partition_directories(), ..Step::default() };
+                let mut step = CompactionStep { names_in: self.partition_directories(), ..CompactionStep::default() };
                 for partition in partitions {
-                    self.contexts_are_short(*partition);
+                    self.on_contexts_pruned(*partition);
                     let set = self.partition_files.set_mut(*partition);
                     let first = set.runs().last().expect("it was just written").trailer.replaces_below;
                     assert!(first > 0, "the newest run of a set replaces all others");
@@ -197,7 +197,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// A record that counts could not be read: the log keeps all segments of the drain until it is repaired.
-    fn keep_drained(&mut self, segments: &[u16]) -> Step<D::File> {
+    fn keep_flushed_segments(&mut self, segments: &[u16]) -> CompactionStep<D::File> {
         self.counts.compactions_failed += 1;
         self.pacing.stopped = true;
         for file in segments {
@@ -209,7 +209,7 @@ impl<D: Disk> Engine<D> {
         for partition in self.partitions.all() {
             self.list_damaged_at(partition, |place| segments.contains(&place.file));
         }
-        Step::default()
+        CompactionStep::default()
     }
 
     /// Removes the tombstones that were left out from the index.
@@ -223,7 +223,7 @@ impl<D: Disk> Engine<D> {
             assert!(entry.is_only_tombstone() || entry.is_gone(), "no value is forgotten");
             self.index.remove(partition, hash);
             self.lost(partition, &entry);
-            self.tree_lost(partition, &entry);
+            self.tree_remove(partition, &entry);
             if entry.flags.contains(Flags::EXTRA) {
                 assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
             }
@@ -233,30 +233,30 @@ impl<D: Disk> Engine<D> {
 
     /// Whether no FLUSHALL mark keeps the segments: it goes with them when it hides nothing any more, and otherwise is written
     /// anew at the log's end first.
-    fn release_mark(&mut self, job: &mut Compaction<D::File>, segments: &[u16]) -> bool {
-        let Some((clock, file)) = self.mark.filter(|(_, file)| segments.contains(file)) else {
+    fn release_flush_marker(&mut self, job: &mut Compaction<D::File>, segments: &[u16]) -> bool {
+        let Some((clock, file)) = self.flush_marker.filter(|(_, file)| segments.contains(file)) else {
             return true;
         };
         if !self.hides_anything(clock, segments) {
-            self.segments.lost_mark(file);
-            self.mark = None;
+            self.segments.remove_flush_marker(file);
+            self.flush_marker = None;
             return true;
         }
-        if !job.mark_carried {
-            job.mark_carried = self.carry_mark(clock);
+        if !job.flush_marker_rewritten {
+            job.flush_marker_rewritten = self.append_flush_marker(clock);
         }
         false
     }
 
     /// Writes the mark anew at the log's end; whether there was room.
-    pub(crate) fn carry_mark(&mut self, clock: Clock) -> bool {
+    pub(crate) fn append_flush_marker(&mut self, clock: Clock) -> bool {
         let fields = RecordFields {
             dot: Dot::new(clock, self.actor),
             hash: 0,
             partition: self.config.partitions.start,
             partition_incarnation: 0,
             kind: Kind::Mark,
-            floor: self.floor,
+            floor: self.context_floor,
             expires_at_ms: 0,
             context: &[],
             value_dot: None,
@@ -275,8 +275,8 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Removes everything that an abandoned compaction has written.
-    pub(super) fn tidy_up(&mut self, job: Compaction<D::File>) {
-        let mut step = Step { names_in: self.partition_directories(), ..Step::default() };
+    pub(super) fn clean_up(&mut self, job: Compaction<D::File>) {
+        let mut step = CompactionStep { names_in: self.partition_directories(), ..CompactionStep::default() };
         for ((partition, _), writer) in job.writers {
             let written_to = writer.end();
             match (writer.place_file, writer.file) {
@@ -291,28 +291,28 @@ impl<D: Disk> Engine<D> {
             }
         }
         match &job.input {
-            Input::Drain { segments, .. } => {
+            CompactionInput::LogFlush { segments, .. } => {
                 segments.iter().for_each(|file| self.segments.get_mut(*file).held = job.is_resumed);
             }
-            Input::Sets { partitions } => {
+            CompactionInput::Partitions { partitions } => {
                 for partition in partitions {
                     let set = self.partition_files.set_mut(*partition);
-                    set.flushed_to = Clock::ZERO;
+                    set.flush_all_clock = Clock::ZERO;
                     set.must_compact |= set.had_to_compact;
                 }
             }
-            Input::Received => {}
+            CompactionInput::Received => {}
         }
-        self.pacing.tidying = true;
+        self.pacing.is_cleaning_up = true;
         self.work.push_back(Work::compact(self.disk.clone(), step));
     }
 
-    pub(super) fn on_tidied(&mut self, done: StepDone<D::File>) {
-        self.pacing.tidying = false;
+    pub(super) fn on_cleaned_up(&mut self, done: CompactionStepDone<D::File>) {
+        self.pacing.is_cleaning_up = false;
         if let Err(error) = done.result {
             tracing::error!(core = self.config.core, %error,
                 "the files of a failed compaction cannot be removed: nothing is compacted until the next start");
-            (self.pacing.stopped, self.pacing.kept_drain) = (true, None);
+            (self.pacing.stopped, self.pacing.suspended_flush) = (true, None);
         }
     }
 }

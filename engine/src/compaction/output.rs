@@ -14,10 +14,10 @@ use crate::index::Place;
 const BLOCK: u64 = RUN_BLOCK_BYTES as u64;
 
 /// A partition, and the number of the run among those that the compaction writes for it.
-pub(crate) type Part = (u16, u16);
+pub(crate) type RunId = (u16, u16);
 
 /// A run that is being written.
-pub(crate) struct Writer<F> {
+pub(crate) struct RunWriter<F> {
     pub(crate) header: PartitionFileHeader,
     /// `None` until it is made.
     pub(crate) file: Option<F>,
@@ -49,7 +49,7 @@ pub(crate) struct Sealed {
 }
 
 /// Where a run is written to.
-pub(crate) struct Target<F> {
+pub(crate) struct RunTarget<F> {
     pub(crate) header: PartitionFileHeader,
     pub(crate) file: Option<F>,
     pub(crate) path: String,
@@ -58,10 +58,10 @@ pub(crate) struct Target<F> {
     pub(crate) end: u64,
 }
 
-impl<F: Clone> Writer<F> {
+impl<F: Clone> RunWriter<F> {
     /// A run at the end of a file, of about `expected` records.
-    pub(crate) fn new(target: Target<F>, expected: usize) -> Self {
-        let Target { header, file, path, place_file, end } = target;
+    pub(crate) fn new(target: RunTarget<F>, expected: usize) -> Self {
+        let RunTarget { header, file, path, place_file, end } = target;
         let is_new = file.is_none();
         assert!(end >= BLOCK && end.is_multiple_of(BLOCK), "a run begins at a block behind the header");
         assert_eq!(is_new, place_file.is_none(), "only a file that is there has a number for places");
@@ -108,7 +108,7 @@ impl<F: Clone> Writer<F> {
     }
 
     /// Takes the whole blocks of the buffer out to be written.
-    pub(crate) fn take_blocks(&mut self, part: Part) -> Option<WriteOp<F>> {
+    pub(crate) fn take_blocks(&mut self, part: RunId) -> Option<WriteOp<F>> {
         let whole = self.buffer.len() & !(BLOCK_BYTES - 1);
         if whole == 0 {
             return None;
@@ -146,7 +146,7 @@ impl<F: Clone> Writer<F> {
     }
 
     /// The run's last block once more, now with its trailer.
-    pub(crate) fn take_trailer(&mut self, part: Part) -> WriteOp<F> {
+    pub(crate) fn take_trailer(&mut self, part: RunId) -> WriteOp<F> {
         assert!(self.buffer.is_empty(), "everything else was written");
         assert!(self.is_sealed && !self.has_trailer, "a trailer is written once");
         self.has_trailer = true;

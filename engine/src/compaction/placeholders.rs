@@ -17,7 +17,7 @@ use crate::merkle::trees::version_of;
 
 impl<D: Disk> Engine<D> {
     /// Drains the listed records of purged keys in a segment without reading them. Returns their places, ascending.
-    pub(super) fn drain_purged(&mut self, job: &mut Compaction<D::File>, segment: u16) -> Vec<Place> {
+    pub(super) fn flush_purged(&mut self, job: &mut Compaction<D::File>, segment: u16) -> Vec<Place> {
         let hidden_from = self.hidden_from(job);
         let purged: Vec<(u16, Entry)> = self.damaged_in_segment(segment).filter(|(_, entry)| entry.is_gone()).collect();
         for (partition, entry) in &purged {

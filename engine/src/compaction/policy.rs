@@ -11,14 +11,14 @@ const LOG_PER_MILLE: u64 = 220;
 /// From here on compaction goes as fast as it can.
 const SPACE_PER_MILLE_MAX: u64 = 1_550;
 /// A drain begins when so much of the log's budget is sealed, and takes so much of it.
-const DRAIN_BEGINS_PER_CENT: u64 = 70;
-const DRAIN_TAKES_PER_CENT: u64 = 50;
+const FLUSH_BEGINS_PER_CENT: u64 = 70;
+const FLUSH_TAKES_PER_CENT: u64 = 50;
 /// Bytes of partitions that are compacted for each byte that was drained, while both are due.
-pub(crate) const SETS_PER_DRAIN: u64 = 3;
+pub(crate) const COMPACTED_PER_FLUSHED: u64 = 3;
 /// Log writes are never put off longer than this.
 const WRITE_DELAY_US_MAX: u64 = 100_000;
 /// Bytes a second into the log from which on background work is gentle: some fifty commits.
-const GENTLE_INGEST_MIN: u64 = 200_000;
+const GENTLE_WRITE_RATE_MIN: u64 = 200_000;
 /// It hurries when the log has room for fewer seconds.
 const GENTLE_ROOM_S: u64 = 1;
 
@@ -37,17 +37,17 @@ pub(crate) struct LogState {
 
 /// How many of the oldest segments to drain now at most, if any. Where space is short, all of them: each partition costs some
 /// blocks however little goes there, and a drain of few segments might set nothing free.
-pub(crate) fn segments_to_drain(log: LogState) -> Option<usize> {
-    let begins = (log.budget_bytes * DRAIN_BEGINS_PER_CENT / 100).max(log.segment_bytes);
+pub(crate) fn segments_to_flush(log: LogState) -> Option<usize> {
+    let begins = (log.budget_bytes * FLUSH_BEGINS_PER_CENT / 100).max(log.segment_bytes);
     let is_due = log.sealed_bytes >= begins || (log.hurry && log.sealed_bytes > 0);
-    let takes = log.budget_bytes * DRAIN_TAKES_PER_CENT / 100;
+    let takes = log.budget_bytes * FLUSH_TAKES_PER_CENT / 100;
     let takes = (takes.max(if log.hurry { log.sealed_bytes } else { 0 }) / log.segment_bytes).max(1);
     is_due.then(|| usize::try_from(takes).expect("a log has few segments"))
 }
 
 /// Files and live bytes of a core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Space {
+pub(crate) struct SpaceUsage {
     /// Bytes of the partitions' files and of the log, but of the log not more than [`LOG_PER_MILLE`] of what is live: where
     /// there is little data, compacting partitions does not make the log shorter.
     pub(crate) file_bytes: u64,
@@ -57,7 +57,7 @@ pub(crate) struct Space {
     pub(crate) hurry: bool,
 }
 
-impl Space {
+impl SpaceUsage {
     /// A core's files and what is live in them.
     pub(crate) fn new((partition_bytes, log_bytes): (u64, u64), live_bytes: u64, hurry: bool) -> Self {
         let log_bytes = log_bytes.min(live_bytes / 1000 * LOG_PER_MILLE);
@@ -66,45 +66,45 @@ impl Space {
 }
 
 /// True when garbage should go.
-pub(crate) fn is_wasteful(space: Space, space_per_mille: u64) -> bool {
+pub(crate) fn is_wasteful(space: SpaceUsage, space_per_mille: u64) -> bool {
     let limit = if space.hurry { space_per_mille.min(1_200) } else { space_per_mille };
     per_mille(space.file_bytes, space.live_bytes) > limit
 }
 
-/// Whether background work goes in small steps with pauses: clients would feel it, and it has time. The log takes `ingest` bytes a
+/// Whether background work goes in small steps with pauses: clients would feel it, and it has time. The log takes `write_rate` bytes a
 /// second, and `room` bytes before writers wait.
-pub(crate) fn is_gentle(ingest: u64, room: u64, space: Space) -> bool {
-    (GENTLE_INGEST_MIN..room / GENTLE_ROOM_S).contains(&ingest) && !space.hurry
+pub(crate) fn is_gentle(write_rate: u64, room: u64, space: SpaceUsage) -> bool {
+    (GENTLE_WRITE_RATE_MIN..room / GENTLE_ROOM_S).contains(&write_rate) && !space.hurry
 }
 
 /// One partition's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SetState {
+pub(crate) struct FileSetState {
     pub(crate) partition: u16,
     /// Bytes of its files.
     pub(crate) file_bytes: u64,
     /// What of them a compaction would set free: records that do not count, and what several runs take more than one.
     pub(crate) garbage_bytes: u64,
     /// Everything in it, or much, was deleted by a FLUSHALL whose mark waits for it to go.
-    pub(crate) is_flushed: bool,
+    pub(crate) is_hidden_by_flush_all: bool,
     /// Of many of its keys nothing is left, and their entries go with the next compaction.
-    pub(crate) is_gone: bool,
+    pub(crate) has_many_purged: bool,
 }
 
 /// The partitions to compact together: those that a mark waits for, those of which much is gone, and those with the greatest share of garbage, until their
 /// files are `most` bytes; of the latter none without a least share.
-pub(crate) fn choose_sets(
-    sets: impl Iterator<Item = SetState>,
+pub(crate) fn choose_partitions(
+    sets: impl Iterator<Item = FileSetState>,
     garbage_per_mille_min: Option<u64>,
     most: u64,
 ) -> Vec<u16> {
-    let share = |set: &SetState| per_mille(set.garbage_bytes, set.file_bytes);
-    let has_enough = |set: &SetState| garbage_per_mille_min.is_some_and(|min| share(set) >= min);
-    let is_worth_it = |set: &SetState| set.is_flushed || set.is_gone || has_enough(set);
-    let mut sets: Vec<SetState> = sets.filter(is_worth_it).collect();
-    sets.sort_unstable_by_key(|set| std::cmp::Reverse((set.is_flushed, share(set), set.partition)));
+    let share = |set: &FileSetState| per_mille(set.garbage_bytes, set.file_bytes);
+    let has_enough = |set: &FileSetState| garbage_per_mille_min.is_some_and(|min| share(set) >= min);
+    let is_worth_it = |set: &FileSetState| set.is_hidden_by_flush_all || set.has_many_purged || has_enough(set);
+    let mut sets: Vec<FileSetState> = sets.filter(is_worth_it).collect();
+    sets.sort_unstable_by_key(|set| std::cmp::Reverse((set.is_hidden_by_flush_all, share(set), set.partition)));
     let mut bytes = 0;
-    let fits = |set: &&SetState| {
+    let fits = |set: &&FileSetState| {
         let is_first = bytes == 0;
         bytes += set.file_bytes;
         is_first || bytes <= most
@@ -116,10 +116,10 @@ pub(crate) fn choose_sets(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Load {
     /// Bytes a second that go into the log.
-    pub(crate) ingest: u64,
+    pub(crate) write_rate: u64,
     /// The log takes more than its budget.
     pub(crate) is_log_full: bool,
-    pub(crate) space: Space,
+    pub(crate) space: SpaceUsage,
     pub(crate) rate_min: u64,
     /// Writers wait much longer for the disk than while nothing is compacted, or there is no hurry.
     pub(crate) disturbs: bool,
@@ -155,7 +155,7 @@ pub(crate) fn rate(load: Load) -> u64 {
     if load.is_log_full || load.space.hurry {
         return u64::MAX;
     }
-    let base = load.rate_min.max(load.ingest.saturating_mul(4));
+    let base = load.rate_min.max(load.write_rate.saturating_mul(4));
     match () {
         () if waste > SPACE_PER_MILLE_MAX => base.saturating_mul(2),
         () if load.disturbs => base / 2,
@@ -182,42 +182,42 @@ mod tests {
 
     #[test]
     fn work_is_gentle_only_beside_clients_and_while_there_is_room() {
-        let space = Space::new((0, 0), 0, false);
+        let space = SpaceUsage::new((0, 0), 0, false);
         assert!(is_gentle(5 << 20, 64 << 20, space));
         assert!(!is_gentle(0, 64 << 20, space) && !is_gentle(5 << 20, 4 << 20, space) && !is_gentle(5 << 20, 0, space));
-        assert!(!is_gentle(5 << 20, 64 << 20, Space { hurry: true, ..space }));
+        assert!(!is_gentle(5 << 20, 64 << 20, SpaceUsage { hurry: true, ..space }));
     }
 
     #[test]
     fn drains_begin_in_time_and_take_half() {
         let log = LogState { sealed_bytes: 0, segment_bytes: 16, budget_bytes: 128, hurry: false };
-        assert_eq!(segments_to_drain(log), None);
-        assert_eq!(segments_to_drain(LogState { sealed_bytes: 80, ..log }), None);
-        assert_eq!(segments_to_drain(LogState { sealed_bytes: 96, ..log }), Some(4));
-        assert_eq!(segments_to_drain(LogState { sealed_bytes: 16, hurry: true, ..log }), Some(4));
-        assert_eq!(segments_to_drain(LogState { sealed_bytes: 256, hurry: true, ..log }), Some(16));
+        assert_eq!(segments_to_flush(log), None);
+        assert_eq!(segments_to_flush(LogState { sealed_bytes: 80, ..log }), None);
+        assert_eq!(segments_to_flush(LogState { sealed_bytes: 96, ..log }), Some(4));
+        assert_eq!(segments_to_flush(LogState { sealed_bytes: 16, hurry: true, ..log }), Some(4));
+        assert_eq!(segments_to_flush(LogState { sealed_bytes: 256, hurry: true, ..log }), Some(16));
         let large = LogState { sealed_bytes: 64, segment_bytes: 64, budget_bytes: 32, hurry: false };
-        assert_eq!(segments_to_drain(large), Some(1));
+        assert_eq!(segments_to_flush(large), Some(1));
     }
 
     #[test]
     fn the_partition_with_most_garbage_goes_first_and_marks_before_all() {
-        let set = |partition, file_bytes, garbage_bytes| SetState {
+        let set = |partition, file_bytes, garbage_bytes| FileSetState {
             partition,
             file_bytes,
             garbage_bytes,
-            is_flushed: false,
-            is_gone: false,
+            is_hidden_by_flush_all: false,
+            has_many_purged: false,
         };
         let sets = [set(1, 100, 40), set(2, 1000, 600), set(3, 100, 10)];
-        assert_eq!(choose_sets(sets.into_iter(), Some(150), 50), [2]);
-        assert_eq!(choose_sets(sets.into_iter(), Some(150), 1100), [2, 1]);
-        assert!(choose_sets(sets.into_iter(), None, 50).is_empty());
-        assert!(choose_sets([set(3, 100, 10)].into_iter(), Some(150), 50).is_empty());
-        let flushed = SetState { is_flushed: true, ..set(4, 100, 0) };
-        assert_eq!(choose_sets(sets.into_iter().chain([flushed]), None, 50), [4]);
-        let gone = SetState { is_gone: true, ..set(5, 100, 0) };
-        assert_eq!(choose_sets(sets.into_iter().chain([gone]), None, 50), [5]);
+        assert_eq!(choose_partitions(sets.into_iter(), Some(150), 50), [2]);
+        assert_eq!(choose_partitions(sets.into_iter(), Some(150), 1100), [2, 1]);
+        assert!(choose_partitions(sets.into_iter(), None, 50).is_empty());
+        assert!(choose_partitions([set(3, 100, 10)].into_iter(), Some(150), 50).is_empty());
+        let below_marker = FileSetState { is_hidden_by_flush_all: true, ..set(4, 100, 0) };
+        assert_eq!(choose_partitions(sets.into_iter().chain([below_marker]), None, 50), [4]);
+        let purged = FileSetState { has_many_purged: true, ..set(5, 100, 0) };
+        assert_eq!(choose_partitions(sets.into_iter().chain([purged]), None, 50), [5]);
     }
 
     #[test]
@@ -244,13 +244,13 @@ mod tests {
 
     #[test]
     fn the_rate_follows_the_load() {
-        let space = Space { file_bytes: 140, live_bytes: 100, hurry: false };
-        let load = Load { ingest: 50, is_log_full: false, space, rate_min: 8, disturbs: false };
+        let space = SpaceUsage { file_bytes: 140, live_bytes: 100, hurry: false };
+        let load = Load { write_rate: 50, is_log_full: false, space, rate_min: 8, disturbs: false };
         assert_eq!(rate(load), 200);
-        assert_eq!(rate(Load { ingest: 1, ..load }), 8);
+        assert_eq!(rate(Load { write_rate: 1, ..load }), 8);
         assert_eq!(rate(Load { disturbs: true, ..load }), 100);
         assert_eq!(rate(Load { is_log_full: true, ..load }), u64::MAX);
-        assert!(rate(Load { space: Space { file_bytes: 160, ..space }, ..load }) > 200);
-        assert!(is_wasteful(Space { file_bytes: 149, ..space }, 1480) && !is_wasteful(space, 1480));
+        assert!(rate(Load { space: SpaceUsage { file_bytes: 160, ..space }, ..load }) > 200);
+        assert!(is_wasteful(SpaceUsage { file_bytes: 149, ..space }, 1480) && !is_wasteful(space, 1480));
     }
 }

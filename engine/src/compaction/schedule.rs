@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use annulus_object::Clock;
 
-use super::input::{Layout, Reader};
-use super::search::Search;
-use super::{Compaction, Input, Stage};
-use crate::compaction::policy::{self as policy, LogState, SetState, Space};
+use super::input::{InputReader, Layout};
+use super::search::IndexSearch;
+use super::{Compaction, CompactionInput, CompactionStage};
+use crate::compaction::policy::{self as policy, FileSetState, LogState, SpaceUsage};
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::disk::watermarks::DiskLevel;
@@ -23,13 +23,13 @@ use crate::format::frame::BLOCK_BYTES;
 use crate::format::sealed_run::RUN_BLOCK_BYTES;
 use crate::index::IndexHash;
 use crate::log::write_ahead_log::{LARGE, SMALL};
-use crate::partition_files::Set;
+use crate::partition_files::FileSet;
 
 /// The log's budget grows by one byte for so many that are live.
 const LIVE_BYTES_PER_LOG_BYTE: u64 = 20;
 
 /// One of so many keys of a partition's files is gone, or tells more than it needs: then these are compacted.
-const GONE_PARTS: u64 = 4;
+const PURGED_PARTS: u64 = 4;
 
 /// A drain of the whole log takes so many seconds at most while another node waits for its end.
 const AWAITED_S_MAX: u64 = 4;
@@ -37,7 +37,7 @@ const AWAITED_S_MAX: u64 = 4;
 impl<D: Disk> Engine<D> {
     /// Sets how many bytes compaction may read until the next tick, and begins a compaction or continues the one under way.
     pub(crate) fn pace_compaction(&mut self) {
-        self.transfer_pace.refill(self.now_us);
+        self.transfer_throttle.refill(self.now_us);
         let elapsed = self.now_us.saturating_sub(self.pacing.refilled_us);
         let space = self.space();
         self.pacing.live_bytes = space.live_bytes;
@@ -50,20 +50,25 @@ impl<D: Disk> Engine<D> {
             let rate_now = u128::from(written) * 1_000_000 / u128::from(elapsed);
             let rate_now = u64::try_from(rate_now).unwrap_or(u64::MAX);
             // About the last second.
-            self.pacing.ingest = self.pacing.ingest - self.pacing.ingest / 32 + rate_now / 32;
+            self.pacing.write_rate = self.pacing.write_rate - self.pacing.write_rate / 32 + rate_now / 32;
             self.pacing.log_bytes = self.counts.bytes_written;
             self.pacing.refilled_us = self.now_us;
             let is_log_full = debts.iter().any(|(bytes, budget)| bytes > budget);
             let disturbs = self.pacing.is_gentle || self.pacing.latency.is_disturbed();
             let rate_min = self.config.limits.compaction_rate_min;
-            let rate =
-                policy::rate(policy::Load { ingest: self.pacing.ingest, is_log_full, space, rate_min, disturbs });
+            let rate = policy::rate(policy::Load {
+                write_rate: self.pacing.write_rate,
+                is_log_full,
+                space,
+                rate_min,
+                disturbs,
+            });
             // Partitions that move wait for the end of what is under way: it goes as fast as they may, and without clients does not take long.
             // Batches that are held back for the clients' sake wait for nothing else.
             let is_awaited = self.may_take_received() || !self.transfers_waiting.is_empty();
             let soon = debts.iter().map(|(bytes, _)| bytes / AWAITED_S_MAX).sum();
             let soon = if self.pacing.is_gentle { 0 } else { soon };
-            let rate = if is_awaited { rate.max(self.transfer_pace.rate()).max(soon) } else { rate };
+            let rate = if is_awaited { rate.max(self.transfer_throttle.rate()).max(soon) } else { rate };
             let tokens = u128::from(rate) * u128::from(elapsed.min(100_000)) / 1_000_000;
             self.pacing.tokens = u64::try_from(tokens).unwrap_or(u64::MAX).max(1);
         }
@@ -75,10 +80,10 @@ impl<D: Disk> Engine<D> {
         let room = room.fold(self.logs[usize::from(SMALL)].room(&self.segments), u64::min);
         // Large records get their segments when they need them.
         let is_pressed = self.closing || self.preparing[usize::from(LARGE)];
-        self.pacing.is_gentle = !is_pressed && policy::is_gentle(self.pacing.ingest, room, space);
+        self.pacing.is_gentle = !is_pressed && policy::is_gentle(self.pacing.write_rate, room, space);
         self.disk.set_gentle(self.pacing.is_gentle);
-        self.maybe_empty_log();
-        self.clear_leftovers();
+        self.maybe_force_log_flush();
+        self.clean_up_dropped_partitions();
         self.carry_tails();
         if self.compaction.is_none() {
             self.maybe_begin_compaction(space);
@@ -111,15 +116,15 @@ impl<D: Disk> Engine<D> {
         bytes <= self.log_budget(number) / 1000 * per_mille
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> SpaceUsage {
         let files = (self.partition_files.bytes(), self.segments.bytes());
-        Space::new(files, self.live_bytes(), self.is_space_short())
+        SpaceUsage::new(files, self.live_bytes(), self.is_space_short())
     }
 
-    fn maybe_begin_compaction(&mut self, space: Space) {
+    fn maybe_begin_compaction(&mut self, space: SpaceUsage) {
         let pacing = &self.pacing;
-        let waits = pacing.stopped || pacing.paused || pacing.tidying || self.now_us < pacing.not_before_us;
-        let settled = self.logs.iter().all(|log| log.drains_are_durable());
+        let waits = pacing.stopped || pacing.paused || pacing.is_cleaning_up || self.now_us < pacing.not_before_us;
+        let settled = self.logs.iter().all(|log| log.flushes_are_durable());
         if self.pacing.stopped || self.failures.read_only {
             self.refuse_waiting();
         }
@@ -129,17 +134,17 @@ impl<D: Disk> Engine<D> {
         // Received records and everything else take turns, so that neither waits for the other for ever.
         let may_take = self.may_take_received();
         if may_take && !self.pacing.took_received {
-            return self.begin(Input::Received, VecDeque::new());
+            return self.begin(CompactionInput::Received, VecDeque::new());
         }
         self.begin_due(space);
         if may_take && self.compaction.is_none() {
-            self.begin(Input::Received, VecDeque::new());
+            self.begin(CompactionInput::Received, VecDeque::new());
         }
     }
 
     /// Whether batches of other nodes wait that may be written now.
     fn may_take_received(&self) -> bool {
-        self.received.waits() && self.transfer_pace.allows()
+        self.received.waits() && self.transfer_throttle.allows()
     }
 
     /// Begins to write the batches that wait, unless something else is under way or is due first.
@@ -150,38 +155,38 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    fn begin_due(&mut self, space: Space) {
+    fn begin_due(&mut self, space: SpaceUsage) {
         // A drain needs space before it frees any. So where the space is used up, garbage in partition files goes first.
         let is_out = self.is_space_out();
         let is_wasteful = is_out || policy::is_wasteful(space, self.config.limits.space_per_mille);
-        let due = [SMALL, LARGE].into_iter().find_map(|instance| self.drain_due(instance));
+        let due = [SMALL, LARGE].into_iter().find_map(|instance| self.log_flush_due(instance));
         // A drain makes garbage of older records in partition files. Where both are due, they take turns by bytes.
         let is_its_turn = !is_wasteful || (self.pacing.owed_bytes == 0 && !is_out);
         if let Some((instance, count)) = due.filter(|_| is_its_turn) {
-            return self.begin_drain(instance, count);
+            return self.begin_log_flush(instance, count);
         }
-        if !is_wasteful && self.mark.is_none() && !self.pacing.tidies_gone {
+        if !is_wasteful && self.flush_marker.is_none() && !self.pacing.compacts_purged {
             return;
         }
         let limits = &self.config.limits;
-        let partitions = policy::choose_sets(
+        let partitions = policy::choose_partitions(
             self.set_states(),
             is_wasteful.then_some(limits.garbage_per_mille_min),
             limits.compaction_sets_bytes.min(self.space_at_hand()),
         );
         if !partitions.is_empty() {
-            return self.begin_sets(partitions);
+            return self.begin_partition_compaction(partitions);
         }
-        (self.pacing.owed_bytes, self.pacing.tidies_gone) = (0, false);
+        (self.pacing.owed_bytes, self.pacing.compacts_purged) = (0, false);
         if let Some((instance, count)) = due {
-            self.begin_drain(instance, count);
+            self.begin_log_flush(instance, count);
         }
     }
 
     /// A drain that is due, and that could let go of what it drains.
-    fn drain_due(&mut self, instance: u8) -> Option<(u8, usize)> {
+    fn log_flush_due(&mut self, instance: u8) -> Option<(u8, usize)> {
         let log = self.log_state(instance);
-        let most = policy::segments_to_drain(log)?;
+        let most = policy::segments_to_flush(log)?;
         let is_pressed = log.hurry || log.sealed_bytes >= log.budget_bytes;
         let most = if is_pressed { most } else { self.segments_settled(instance, most) };
         self.segments_that_fit(instance, most).map(|count| (instance, count))
@@ -206,38 +211,38 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    fn set_states(&self) -> impl Iterator<Item = SetState> {
-        let mark = self.mark.map(|(clock, _)| clock);
-        let (replayed_from, tidies_gone) = (self.replayed_from(&[]), self.pacing.tidies_gone);
+    fn set_states(&self) -> impl Iterator<Item = FileSetState> {
+        let marker = self.flush_marker.map(|(clock, _)| clock);
+        let (replayed_from, compacts_purged) = (self.replayed_from(&[]), self.pacing.compacts_purged);
         let space = self.space_at_hand();
         let sets = self.partition_files.iter().filter(|(_, set)| set.may_compact());
         let sets = sets.filter(move |(_, set)| self.set_fits(set, space));
-        let has_enough_gone = move |partition, set: &Set<D::File>| {
-            self.pacing.sweeps && set.gone() > 0
-                || (set.gone() + self.long_in_files(partition, replayed_from)) * GONE_PARTS >= set.live().max(1)
+        let has_enough_purged = move |partition, set: &FileSet<D::File>| {
+            self.pacing.sweeps && set.purged() > 0
+                || (set.purged() + self.prunable_in_files(partition, replayed_from)) * PURGED_PARTS >= set.live().max(1)
         };
-        sets.map(move |(partition, set)| SetState {
+        sets.map(move |(partition, set)| FileSetState {
             partition,
             file_bytes: set.bytes(),
             garbage_bytes: set.garbage_bytes(replayed_from),
-            is_gone: tidies_gone
+            has_many_purged: compacts_purged
                 && (set.must_compact
                     || set.needs_rewrite
-                    || has_enough_gone(partition, set) && !set.is_held(replayed_from)),
+                    || has_enough_purged(partition, set) && !set.is_held(replayed_from)),
             // A record of siblings stays for those that came later, with the older ones in it: once is enough.
-            is_flushed: mark
-                .is_some_and(|mark| set.flushed_to < mark && set.min_clock().is_some_and(|min| min <= mark)),
+            is_hidden_by_flush_all: marker
+                .is_some_and(|marker| set.flush_all_clock < marker && set.min_clock().is_some_and(|min| min <= marker)),
         })
     }
 
     fn log_state(&self, instance: u8) -> LogState {
         LogState {
-            sealed_bytes: self.drainable(instance).map(|file| self.segments.get(file).bytes).sum(),
+            sealed_bytes: self.flushable_segments(instance).map(|file| self.segments.get(file).bytes).sum(),
             segment_bytes: self.config.segment_bytes(instance),
             budget_bytes: self.log_budget(instance),
             hurry: self.is_space_short()
                 || (instance == SMALL && !self.transfers_waiting.is_empty())
-                || self.is_emptying(instance),
+                || self.is_flush_forced(instance),
         }
     }
 
@@ -247,24 +252,26 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether small records are being drained.
-    pub(crate) fn is_draining(&self) -> bool {
-        self.compaction.as_ref().is_some_and(|job| matches!(job.input, Input::Drain { instance: SMALL, .. }))
+    pub(crate) fn is_flushing_log(&self) -> bool {
+        self.compaction
+            .as_ref()
+            .is_some_and(|job| matches!(job.input, CompactionInput::LogFlush { instance: SMALL, .. }))
     }
 
     /// Whether a drain that somebody waits for would be worth what it costs each partition: small records fill a good part of
     /// the log's budget.
-    pub(crate) fn is_worth_draining(&self) -> bool {
+    pub(crate) fn is_log_flush_worthwhile(&self) -> bool {
         let LogState { sealed_bytes, budget_bytes, .. } = self.log_state(SMALL);
-        self.may_drain() && sealed_bytes >= budget_bytes / 4
+        self.may_flush_log() && sealed_bytes >= budget_bytes / 4
     }
 
     /// Whether drains go on, sooner or later.
-    pub(crate) fn may_drain(&self) -> bool {
+    pub(crate) fn may_flush_log(&self) -> bool {
         !self.pacing.stopped && !self.pacing.paused && !self.failures.read_only && !self.closing
     }
 
     /// The oldest segments of an instance, up to the first one with a record that waits for its repair: a drain could not let go of it.
-    pub(crate) fn drainable(&self, instance: u8) -> impl Iterator<Item = u16> {
+    pub(crate) fn flushable_segments(&self, instance: u8) -> impl Iterator<Item = u16> {
         let sealed = self.logs[usize::from(instance)].sealed.iter().copied();
         sealed.take_while(|file| {
             let segment = self.segments.get(*file);
@@ -273,21 +280,22 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Begins to drain the oldest segments of an instance: at most `count`.
-    pub(crate) fn begin_drain(&mut self, instance: u8, count: usize) {
-        let segments: Vec<u16> = self.drainable(instance).take(count).collect();
+    pub(crate) fn begin_log_flush(&mut self, instance: u8, count: usize) {
+        let segments: Vec<u16> = self.flushable_segments(instance).take(count).collect();
         segments.iter().for_each(|file| self.segments.get_mut(*file).held = true);
         let newest = segments.last().map(|file| self.segments.get(*file).sequence);
         let through = newest.expect("a drain is due when a segment is sealed");
         let sequences = segments.iter().map(|file| self.segments.get(*file).sequence);
         assert!(sequences.is_sorted_by(|a, b| a < b), "a drain takes segments in the order of their sequences");
-        self.begin(Input::Drain { instance, segments, through }, VecDeque::new());
+        self.begin(CompactionInput::LogFlush { instance, segments, through }, VecDeque::new());
     }
 
     /// Begins to compact all files of each of some partitions.
-    pub(crate) fn begin_sets(&mut self, partitions: Vec<u16>) {
+    pub(crate) fn begin_partition_compaction(&mut self, partitions: Vec<u16>) {
         let mut readers = VecDeque::new();
         for partition in &partitions {
-            self.partition_files.set_mut(*partition).flushed_to = self.mark.map_or(Clock::ZERO, |(mark, _)| mark);
+            self.partition_files.set_mut(*partition).flush_all_clock =
+                self.flush_marker.map_or(Clock::ZERO, |(marker, _)| marker);
             let set = self.partition_files.set_mut(*partition);
             set.had_to_compact = std::mem::take(&mut set.must_compact);
             let set = self.partition_files.set(*partition);
@@ -301,13 +309,13 @@ impl<D: Disk> Engine<D> {
                 if let (Some((from, _)), Some((_, end))) = (ranges.front().copied(), ranges.back().copied()) {
                     let (file, place) = (file.file.clone(), (place_file, *partition));
                     readers.push_back(match set.has_bad_bytes() {
-                        true => Reader::of_listed(file, place, self.records_in(*partition, place_file), end),
-                        false => Reader::new(file, place, Layout::Records { ranges }, (from, end)),
+                        true => InputReader::of_listed(file, place, self.records_in(*partition, place_file), end),
+                        false => InputReader::new(file, place, Layout::Records { ranges }, (from, end)),
                     });
                 }
             }
         }
-        self.begin(Input::Sets { partitions }, readers);
+        self.begin(CompactionInput::Partitions { partitions }, readers);
     }
 
     /// Offsets and keys of the records that the index names in a file of a partition, ascending.
@@ -324,14 +332,15 @@ impl<D: Disk> Engine<D> {
 
     /// Goes on with a drain that has kept its segments, once none of their records waits for its repair. The drain reads
     /// the records that are left, and lists again those that it cannot read.
-    pub(crate) fn resume_kept_drain(&mut self) {
-        let Some(Input::Drain { segments, .. }) = &self.pacing.kept_drain else { return };
+    pub(crate) fn resume_suspended_flush(&mut self) {
+        let Some(CompactionInput::LogFlush { segments, .. }) = &self.pacing.suspended_flush else { return };
         let left: Vec<u16> = segments.iter().copied().filter(|file| self.segments.get(*file).live > 0).collect();
         // The list of damaged records may have had no room for all.
         let waits = left.iter().any(|file| !self.damage.has_room() || self.waits_for_repair(*file));
-        let is_busy = self.compaction.is_some() || self.pacing.tidying || self.now_us < self.pacing.not_before_us;
+        let is_busy =
+            self.compaction.is_some() || self.pacing.is_cleaning_up || self.now_us < self.pacing.not_before_us;
         let may_begin = !waits && !is_busy && !self.failures.read_only && !self.closing;
-        let Some(input) = self.pacing.kept_drain.take_if(|_| may_begin) else { return };
+        let Some(input) = self.pacing.suspended_flush.take_if(|_| may_begin) else { return };
         tracing::info!(core = self.config.core, "no record in the log waits for its repair: compactions go on");
         left.into_iter().for_each(|file| self.segments.get_mut(file).damaged = true);
         self.pacing.stopped = false;
@@ -339,19 +348,21 @@ impl<D: Disk> Engine<D> {
         self.compaction.iter_mut().for_each(|job| job.is_resumed = true);
     }
 
-    fn begin(&mut self, input: Input, readers: VecDeque<Reader<D::File>>) {
-        assert!(self.compaction.is_none() && !self.pacing.tidying, "one compaction runs at a time");
+    fn begin(&mut self, input: CompactionInput, readers: VecDeque<InputReader<D::File>>) {
+        assert!(self.compaction.is_none() && !self.pacing.is_cleaning_up, "one compaction runs at a time");
         // Otherwise a crash could leave more than the newest runs half-done.
-        assert!(self.logs.iter().all(|log| log.drains_are_durable()), "the last drain is durably behind the tail");
+        assert!(self.logs.iter().all(|log| log.flushes_are_durable()), "the last drain is durably behind the tail");
         tracing::debug!(core = self.config.core, %input, "a compaction begins");
-        self.pacing.took_received = input == Input::Received;
-        if input == Input::Received {
-            let bytes = self.received.begin(self.transfer_pace.portion());
-            self.transfer_pace.spend(self.now_us, bytes);
+        self.pacing.took_received = input == CompactionInput::Received;
+        if input == CompactionInput::Received {
+            let bytes = self.received.begin(self.transfer_throttle.portion());
+            self.transfer_throttle.spend(self.now_us, bytes);
         }
         let (stage, search) = match &input {
-            Input::Drain { segments, .. } => (Stage::Searching, self.begin_search(segments)),
-            Input::Sets { .. } | Input::Received => (Stage::Reading, Search::default()),
+            CompactionInput::LogFlush { segments, .. } => (CompactionStage::Searching, self.begin_search(segments)),
+            CompactionInput::Partitions { .. } | CompactionInput::Received => {
+                (CompactionStage::Reading, IndexSearch::default())
+            }
         };
         self.compaction = Some(Box::new(Compaction {
             input,
@@ -361,13 +372,13 @@ impl<D: Disk> Engine<D> {
             writers: BTreeMap::new(),
             sealed: VecDeque::new(),
             dropped: Vec::new(),
-            trails: BTreeMap::new(),
+            relocations: BTreeMap::new(),
             buffered: 0,
             footer_bytes: 0,
             fullest: Vec::new(),
             sealed_before: (0, 0),
-            mark_carried: false,
-            has_unjudged: false,
+            flush_marker_rewritten: false,
+            has_unfiltered: false,
             is_resumed: false,
             busy: false,
             refused: None,
@@ -383,17 +394,19 @@ impl<D: Disk> Engine<D> {
         assert!(job.readers.is_empty() && job.writers.is_empty(), "all input was read and all runs were adopted");
         assert!(job.sealed.is_empty() && job.dropped.is_empty(), "the index has moved over to all that was written");
         assert_eq!(self.counted_entries(), self.index.len() as u64, "every entry is counted in one file");
-        if matches!(job.input, Input::Drain { .. }) {
+        if matches!(job.input, CompactionInput::LogFlush { .. }) {
             self.resume_transfers(true);
         }
         let took_ms = self.now_us.saturating_sub(job.began_us) / 1000;
         let read = job.read_bytes;
         self.pacing.owed_bytes = match job.input {
-            Input::Drain { .. } => self.pacing.owed_bytes + read * policy::SETS_PER_DRAIN,
-            Input::Sets { .. } => self.pacing.owed_bytes.saturating_sub(read.max(1)),
-            Input::Received => self.pacing.owed_bytes,
+            CompactionInput::LogFlush { .. } => self.pacing.owed_bytes + read * policy::COMPACTED_PER_FLUSHED,
+            CompactionInput::Partitions { .. } => self.pacing.owed_bytes.saturating_sub(read.max(1)),
+            CompactionInput::Received => self.pacing.owed_bytes,
         };
-        if self.is_space_out() && job.written_bytes > (read + job.spared_bytes) / 8 * 7 && job.input != Input::Received
+        if self.is_space_out()
+            && job.written_bytes > (read + job.spared_bytes) / 8 * 7
+            && job.input != CompactionInput::Received
         {
             // It was hardly worth it, and the next one will not be.
             self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
@@ -473,7 +486,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether there is space for the live records of a partition's files.
-    pub(super) fn set_fits(&self, set: &Set<D::File>, space: u64) -> bool {
+    pub(super) fn set_fits(&self, set: &FileSet<D::File>, space: u64) -> bool {
         estimate(set.live_bytes(), 1) <= space
     }
 }

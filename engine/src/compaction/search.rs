@@ -7,9 +7,9 @@
 
 use std::collections::VecDeque;
 
-use super::input::{Layout, Reader};
-use super::step::Step;
-use super::{Compaction, Input};
+use super::input::{InputReader, Layout};
+use super::step::CompactionStep;
+use super::{Compaction, CompactionInput};
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::format::segment::SEGMENT_HEADER_BYTES;
@@ -28,7 +28,7 @@ const ENTRIES_PER_TABLE: usize = 32;
 
 /// A pass through the index.
 #[derive(Debug, Default)]
-pub(super) struct Search {
+pub(super) struct IndexSearch {
     /// The segments whose records are looked for.
     segments: Vec<u16>,
     /// Those that are left, and where the pass goes on in the first.
@@ -43,7 +43,7 @@ impl<D: Disk> Engine<D> {
     /// with much more are still losing their records: left for later, they cost fewer reads, runs and syncs.
     pub(super) fn segments_settled(&self, instance: u8, most: usize) -> usize {
         let live = |file: &u16| self.segments.get(*file).live;
-        let oldest: Vec<u16> = self.drainable(instance).take(most).collect();
+        let oldest: Vec<u16> = self.flushable_segments(instance).take(most).collect();
         let live_max = oldest.first().map_or(0, |first| live(first).saturating_mul(SETTLED_TIMES)).max(SETTLED_LIVE);
         let settled = &oldest[..oldest.iter().take_while(|file| live(file) <= live_max).count()];
         if self.worth_searching(settled).is_empty() { most } else { settled.len() }
@@ -62,16 +62,16 @@ impl<D: Disk> Engine<D> {
     }
 
     /// The search for a drain of these segments. It is over at once where reading all of them is cheaper, and none is damaged.
-    pub(super) fn begin_search(&self, drained: &[u16]) -> Search {
+    pub(super) fn begin_search(&self, drained: &[u16]) -> IndexSearch {
         let mut segments = self.worth_searching(drained);
         segments.extend(drained.iter().filter(|file| self.segments.get(**file).damaged));
         let partitions = self.partitions.all().filter(|_| !segments.is_empty()).collect();
-        Search { segments, partitions, ..Search::default() }
+        IndexSearch { segments, partitions, ..IndexSearch::default() }
     }
 
     /// Looks at some entries.
-    pub(super) fn search_step(&mut self, job: &mut Compaction<D::File>) -> Step<D::File> {
-        let Search { segments, partitions, from, found } = &mut job.search;
+    pub(super) fn search_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
+        let IndexSearch { segments, partitions, from, found } = &mut job.search;
         let mut left = SEARCHED_PER_WEIGHT * self.step_weight();
         while left > 0
             && let Some(&partition) = partitions.front()
@@ -89,16 +89,18 @@ impl<D: Disk> Engine<D> {
                 0
             });
         }
-        Step::default()
+        CompactionStep::default()
     }
 
     /// Gives a drain its readers, in the order of the log, if the search is over; whether it is.
     pub(super) fn maybe_end_search(&mut self, job: &mut Compaction<D::File>) -> bool {
-        let Input::Drain { segments: drained, .. } = &job.input else { unreachable!("only a drain searches") };
+        let CompactionInput::LogFlush { segments: drained, .. } = &job.input else {
+            unreachable!("only a drain searches")
+        };
         if !job.search.partitions.is_empty() {
             return false;
         }
-        let Search { segments: searched, mut found, .. } = std::mem::take(&mut job.search);
+        let IndexSearch { segments: searched, mut found, .. } = std::mem::take(&mut job.search);
         found.sort_unstable();
         // A segment without live records is not read.
         let drained: Vec<u16> = drained.iter().copied().filter(|file| self.segments.get(*file).live > 0).collect();
@@ -106,25 +108,30 @@ impl<D: Disk> Engine<D> {
             let segment = self.segments.get(file);
             if !searched.contains(&file) {
                 let (layout, all) = (Layout::Frames { sequence: segment.sequence }, SEGMENT_HEADER_BYTES as u64);
-                job.readers.push_back(Reader::new(segment.file.clone(), (file, 0), layout, (all, segment.written)));
+                job.readers.push_back(InputReader::new(
+                    segment.file.clone(),
+                    (file, 0),
+                    layout,
+                    (all, segment.written),
+                ));
                 continue;
             }
             let [from, to] = [file, file + 1].map(|file| found.partition_point(|(place, ..)| place.file < file));
-            let counting = segment.live - u32::from(segment.has_mark);
+            let counting = segment.live - u32::from(segment.has_flush_marker);
             assert!(to - from >= counting as usize, "the search has found every record that counts");
             if segment.damaged {
                 let (handle, end) = (segment.file.clone(), segment.written);
-                let purged = self.drain_purged(job, file);
+                let purged = self.flush_purged(job, file);
                 let records = found[from..to].iter().filter(|(place, ..)| purged.binary_search(place).is_err());
                 let records: VecDeque<_> = records.map(|(place, _, hash)| (place.offset(), *hash)).collect();
                 if !records.is_empty() {
-                    job.readers.push_back(Reader::of_listed(handle, (file, 0), records, end));
+                    job.readers.push_back(InputReader::of_listed(handle, (file, 0), records, end));
                 }
                 continue;
             }
             job.readers.extend(found[from..to].iter().map(|(place, class, _)| {
                 let end = segment.written.min(place.offset() + class_bytes(*class) as u64);
-                Reader::of_record(segment.file.clone(), file, (place.offset(), end))
+                InputReader::of_record(segment.file.clone(), file, (place.offset(), end))
             }));
             job.spared_bytes += segment.written;
         }

@@ -4,7 +4,7 @@
 //!
 //! Invariant: what a step was asked to sync is durable when it has ended well, the names of new and removed files included.
 
-use super::output::Part;
+use super::output::RunId;
 use crate::base::join::{self, both};
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
@@ -13,7 +13,7 @@ use crate::scrub::Fetch;
 
 /// A write to a partition's file.
 pub(crate) struct WriteOp<F> {
-    pub(crate) part: Part,
+    pub(crate) part: RunId,
     /// `None`: it is made, at `path`.
     pub(crate) file: Option<F>,
     pub(crate) path: String,
@@ -22,7 +22,7 @@ pub(crate) struct WriteOp<F> {
 }
 
 /// The operations of a step, in the order of the fields. The read runs beside the writes.
-pub(crate) struct Step<F> {
+pub(crate) struct CompactionStep<F> {
     pub(crate) read: Option<(F, u64, usize)>,
     /// Another file. If the read fails and this file can be read, the disk works and the input has bad blocks.
     pub(crate) probe: Option<F>,
@@ -35,15 +35,15 @@ pub(crate) struct Step<F> {
 }
 
 /// How a step ended.
-pub(crate) struct StepDone<F> {
+pub(crate) struct CompactionStepDone<F> {
     pub(crate) read: Option<AlignedBuffer>,
-    pub(crate) opened: Vec<(Part, F)>,
-    pub(crate) result: Result<(), StepError>,
+    pub(crate) opened: Vec<(RunId, F)>,
+    pub(crate) result: Result<(), CompactionStepError>,
 }
 
 /// Why a step failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum StepError {
+pub(crate) enum CompactionStepError {
     /// It can be tried again.
     #[error("{0}")]
     Disk(DiskError),
@@ -52,7 +52,7 @@ pub(crate) enum StepError {
     Sync(DiskError),
 }
 
-impl<F> Default for Step<F> {
+impl<F> Default for CompactionStep<F> {
     fn default() -> Self {
         Self {
             read: None,
@@ -66,9 +66,9 @@ impl<F> Default for Step<F> {
     }
 }
 
-impl<F: File> Step<F> {
+impl<F: File> CompactionStep<F> {
     /// Does it.
-    pub(crate) async fn run<D: Disk<File = F>>(mut self, disk: &D) -> StepDone<F> {
+    pub(crate) async fn run<D: Disk<File = F>>(mut self, disk: &D) -> CompactionStepDone<F> {
         let mut opened = Vec::new();
         let probe = self.probe.take();
         let Self { read, writes, .. } = &mut self;
@@ -83,10 +83,10 @@ impl<F: File> Step<F> {
         };
         let (read, written) = both(reading, write(disk, writes, &mut opened)).await;
         let (read, result) = match (read, written) {
-            (Err(error), _) | (_, Err(error)) => (None, Err(StepError::Disk(error))),
+            (Err(error), _) | (_, Err(error)) => (None, Err(CompactionStepError::Disk(error))),
             (Ok(read), Ok(())) => (read, finish(disk, self).await),
         };
-        StepDone { read, opened, result }
+        CompactionStepDone { read, opened, result }
     }
 }
 
@@ -105,7 +105,7 @@ async fn read_past_bad_blocks<F: File>(fetch: Fetch<F>, probe: Option<F>) -> Res
 async fn write<D: Disk>(
     disk: &D,
     writes: Vec<WriteOp<D::File>>,
-    opened: &mut Vec<(Part, D::File)>,
+    opened: &mut Vec<(RunId, D::File)>,
 ) -> Result<(), DiskError> {
     // Side by side: to make a file takes longer than to write a small one.
     let new = writes.iter().filter(|write| write.file.is_none());
@@ -121,8 +121,8 @@ async fn write<D: Disk>(
     let mut made = opened.iter();
     let mut ready = Vec::with_capacity(writes.len());
     for WriteOp { file, offset, buffer, .. } in writes {
-        let is_whole = offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES);
-        assert!(is_whole && !buffer.is_empty(), "a write is of whole blocks");
+        let is_complete = offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES);
+        assert!(is_complete && !buffer.is_empty(), "a write is of whole blocks");
         let file = file.unwrap_or_else(|| made.next().expect("every new file was made").1.clone());
         ready.push((file, offset, buffer));
     }
@@ -130,20 +130,20 @@ async fn write<D: Disk>(
 }
 
 /// Carries out the operations behind the writes.
-async fn finish<D: Disk>(disk: &D, step: Step<D::File>) -> Result<(), StepError> {
-    let Step { truncates, syncs, removes, names_in, .. } = step;
+async fn finish<D: Disk>(disk: &D, step: CompactionStep<D::File>) -> Result<(), CompactionStepError> {
+    let CompactionStep { truncates, syncs, removes, names_in, .. } = step;
     for (file, bytes) in truncates {
         assert!(bytes >= BLOCK_BYTES as u64, "a file keeps its header");
-        file.truncate(bytes).await.map_err(StepError::Disk)?;
+        file.truncate(bytes).await.map_err(CompactionStepError::Disk)?;
     }
     if !syncs.is_empty() {
-        disk.sync_many(syncs).await.map_err(StepError::Sync)?;
+        disk.sync_many(syncs).await.map_err(CompactionStepError::Sync)?;
     }
     if !removes.is_empty() {
-        disk.remove_many(removes).await.map_err(StepError::Disk)?;
+        disk.remove_many(removes).await.map_err(CompactionStepError::Disk)?;
     }
     for directory in names_in {
-        disk.sync_directory(&directory).await.map_err(StepError::Sync)?;
+        disk.sync_directory(&directory).await.map_err(CompactionStepError::Sync)?;
     }
     Ok(())
 }

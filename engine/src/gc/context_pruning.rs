@@ -29,40 +29,40 @@ use crate::partitions::Partitions;
 
 /// Keys of a partition that tell more than they need, by where their records are.
 #[derive(Debug, Clone, Copy, Default)]
-struct Long {
+struct PrunableCounts {
     in_log: u64,
     in_files: u64,
 }
 
 /// How many such keys each of a core's own partitions had when its floor was raised last, as far as nothing was done for them since.
 #[derive(Debug)]
-pub(crate) struct Contexts(Vec<Long>);
+pub(crate) struct PrunableContexts(Vec<PrunableCounts>);
 
-impl Contexts {
+impl PrunableContexts {
     /// None yet.
     pub(crate) fn new(partitions: &Partitions) -> Self {
-        Self(vec![Long::default(); partitions.owned().len()])
+        Self(vec![PrunableCounts::default(); partitions.owned().len()])
     }
 
     /// Whether there are any.
-    pub(crate) fn are_long(&self) -> bool {
+    pub(crate) fn has_any(&self) -> bool {
         self.0.iter().any(|long| long.in_log + long.in_files > 0)
     }
 
     /// Those whose records are in the log.
-    pub(crate) fn long_in_log(&self) -> u64 {
+    pub(crate) fn count_in_log(&self) -> u64 {
         self.0.iter().map(|long| long.in_log).sum()
     }
 
     /// The log is emptied into partition files.
-    pub(crate) fn on_log_emptied(&mut self) {
-        self.0.iter_mut().for_each(|long| *long = Long { in_log: 0, in_files: long.in_files + long.in_log });
+    pub(crate) fn on_forced_flush(&mut self) {
+        self.0.iter_mut().for_each(|long| *long = PrunableCounts { in_log: 0, in_files: long.in_files + long.in_log });
     }
 }
 
 impl<D: Disk> Engine<D> {
     /// Takes out of a key's versions what all owners have forgotten: nobody is told of that.
-    pub(crate) fn leave_out_forgotten(&self, partition: u16, versions: &mut Versions) {
+    pub(crate) fn prune_context(&self, partition: u16, versions: &mut Versions) {
         // Nearly all keys have one version, and its writer had seen no other.
         if versions.context.entries().len() <= 1 || self.partitions.is_hints(partition) {
             return;
@@ -73,26 +73,27 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether a floor would make a key forget what it has replaced, and the present one does not.
-    pub(crate) fn has_long_contexts(&self, partition: u16, floor: Clock) -> bool {
-        let own_floor = self.floor(partition);
-        self.long_contexts(partition, floor).any(|entry| entry.clock > own_floor)
+    pub(crate) fn has_prunable_contexts(&self, partition: u16, horizon: Clock) -> bool {
+        let own_horizon = self.floor(partition);
+        self.prunable_contexts(partition, horizon).any(|entry| entry.clock > own_horizon)
     }
 
     /// The keys that tell more than they need with such a floor.
-    fn long_contexts(&self, partition: u16, floor: Clock) -> impl Iterator<Item = Entry> {
+    fn prunable_contexts(&self, partition: u16, horizon: Clock) -> impl Iterator<Item = Entry> {
         let entry_of = move |hash| self.index.get(partition, hash).expect("what has a row is indexed");
         let entries = self.side.with_replaced(partition).map(entry_of);
-        entries.filter(move |entry| entry.clock <= floor && !entry.is_only_tombstone() && !entry.is_gone())
+        entries.filter(move |entry| entry.clock <= horizon && !entry.is_only_tombstone() && !entry.is_gone())
     }
 
     /// The floor of a partition was raised.
-    pub(crate) fn shorten_contexts(&mut self, partition: u16) {
+    pub(crate) fn prune_contexts(&mut self, partition: u16) {
         // Siblings are few, and one of them replaces the others soon.
-        let long = self.long_contexts(partition, self.floor(partition)).filter(|entry| !entry.has_siblings());
+        let long = self.prunable_contexts(partition, self.floor(partition)).filter(|entry| !entry.has_siblings());
         let long: Vec<Entry> = long.collect();
         if self.is_memory() {
             for entry in long {
-                if let Some(shorter) = shortened(&self.record_in_memory(partition, &entry, None), Clock::MAX) {
+                if let Some(shorter) = with_pruned_context(&self.record_in_memory(partition, &entry, None), Clock::MAX)
+                {
                     self.enter_in_memory(partition, shorter);
                 }
             }
@@ -100,11 +101,11 @@ impl<D: Disk> Engine<D> {
         }
         let in_log = long.iter().filter(|entry| !entry.place.is_cold()).count();
         let slot = self.partitions.slot(partition);
-        self.contexts.0[slot] = Long { in_log: in_log as u64, in_files: (long.len() - in_log) as u64 };
+        self.contexts.0[slot] = PrunableCounts { in_log: in_log as u64, in_files: (long.len() - in_log) as u64 };
     }
 
     /// Keys in a partition's files of which compaction would make the contexts short; the log has no record older than `replayed_from`.
-    pub(crate) fn long_in_files(&self, partition: u16, replayed_from: Clock) -> u64 {
+    pub(crate) fn prunable_in_files(&self, partition: u16, replayed_from: Clock) -> u64 {
         match self.partitions.is_hints(partition) || self.floor(partition) >= replayed_from {
             true => 0,
             false => self.contexts.0[self.partitions.slot(partition)].in_files,
@@ -112,7 +113,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// A partition's files were compacted.
-    pub(crate) fn contexts_are_short(&mut self, partition: u16) {
+    pub(crate) fn on_contexts_pruned(&mut self, partition: u16) {
         if !self.partitions.is_hints(partition) {
             self.contexts.0[self.partitions.slot(partition)].in_files = 0;
         }
@@ -120,7 +121,12 @@ impl<D: Disk> Engine<D> {
 
     /// Up to which clock the record of a version that is copied need not say what that has replaced. `older`: the smallest clocks of the
     /// records that stay beside it.
-    pub(crate) fn forgotten_to(&self, partition: u16, version: Clock, older: impl IntoIterator<Item = Clock>) -> Clock {
+    pub(crate) fn prunable_up_to(
+        &self,
+        partition: u16,
+        version: Clock,
+        older: impl IntoIterator<Item = Clock>,
+    ) -> Clock {
         let is_settled = |version| self.config.is_alone || version <= self.floor(partition);
         if self.partitions.is_hints(partition) || !is_settled(version) {
             return Clock::ZERO;
@@ -150,7 +156,7 @@ impl<D: Disk> Engine<D> {
 }
 
 /// The record of one value without what that has replaced up to a clock; `None` where that is nothing.
-pub(crate) fn shortened(record: &RecordRef<'_>, to: Clock) -> Option<Vec<u8>> {
+pub(crate) fn with_pruned_context(record: &RecordRef<'_>, to: Clock) -> Option<Vec<u8>> {
     if record.is_plain() || record.kind() != Kind::Value {
         return None;
     }

@@ -21,20 +21,20 @@ use crate::index::Entry;
 use crate::work::Work;
 
 /// The file, beside the core's log.
-pub(crate) const LOW_FILE: &str = "hints.low";
+pub(crate) const WATERMARK_FILE: &str = "hints.low";
 const MAGIC: [u8; 8] = *b"ANNLOW01";
 /// Bytes before the checksum.
 const FIELDS_BYTES: usize = 24;
 /// For so long after somebody has asked it is kept up to date, and so often.
 const WANTED_MS: u64 = 180_000;
 /// Hints of a node are looked through while they are no more than this. Of more it counts how old the oldest was since there were none.
-const LOOKED_MAX: usize = 4096;
+const SCANNED_HINTS_MAX: usize = 4096;
 
 /// A core's low.
 #[derive(Debug, Default)]
-pub(crate) struct Low {
+pub(crate) struct HintWatermark {
     /// Durable: others may be told.
-    told: Clock,
+    published: Clock,
     /// On its way to the disk.
     writing: Option<Clock>,
     /// The highest that a write was begun for: it may be on the disk though that failed.
@@ -49,12 +49,12 @@ pub(crate) struct Low {
 
 /// What a file of lows says.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct StoredLow {
+pub(crate) struct StoredWatermark {
     number: u64,
     clock: Clock,
 }
 
-impl StoredLow {
+impl StoredWatermark {
     pub(crate) fn clock(self) -> Clock {
         self.clock
     }
@@ -74,14 +74,14 @@ impl StoredLow {
     fn decode(block: &[u8]) -> Option<Self> {
         let (fields, rest) = block.split_first_chunk::<FIELDS_BYTES>()?;
         let number = |at: usize| u64::from_le_bytes(fields[at..at + 8].try_into().expect("eight bytes"));
-        let is_whole = rest.first_chunk() == Some(&crc32fast::hash(fields).to_le_bytes()) && fields[..8] == MAGIC;
-        let clock = Clock::from_raw(number(16)).filter(|_| is_whole)?;
+        let is_complete = rest.first_chunk() == Some(&crc32fast::hash(fields).to_le_bytes()) && fields[..8] == MAGIC;
+        let clock = Clock::from_raw(number(16)).filter(|_| is_complete)?;
         Some(Self { number: number(8), clock })
     }
 
     /// Makes it durable in the place of the one before the last.
     pub(crate) async fn write<D: Disk>(self, disk: &D, directory: &str) -> Result<(), DiskError> {
-        let file = disk.open(&format!("{directory}/{LOW_FILE}"), OpenMode::Prepare).await?;
+        let file = disk.open(&format!("{directory}/{WATERMARK_FILE}"), OpenMode::Prepare).await?;
         let is_new = file.size().await? == 0;
         file.write_at(self.number % 2 * BLOCK_BYTES as u64, self.encode(), 0).await?;
         file.sync().await?;
@@ -93,7 +93,7 @@ impl StoredLow {
 
     /// The last one that a directory has; nothing where it has none.
     pub(crate) async fn read<D: Disk>(disk: &D, directory: &str) -> Result<Self, DiskError> {
-        let file = match disk.open(&format!("{directory}/{LOW_FILE}"), OpenMode::Read).await {
+        let file = match disk.open(&format!("{directory}/{WATERMARK_FILE}"), OpenMode::Read).await {
             Err(DiskError::NotFound) => return Ok(Self::default()),
             file => file?,
         };
@@ -106,26 +106,28 @@ impl<D: Disk> Engine<D> {
     /// No hint that this core keeps is at or below this clock, nor will it take one, over restarts too. Zero while records of a
     /// partition that was given up are on the disk.
     pub fn low(&mut self) -> Clock {
-        self.low.asked_ms = Some(self.now_ms);
-        if self.pacing.leftovers.is_some() { Clock::ZERO } else { self.low.told }
+        self.hint_watermark.asked_ms = Some(self.now_ms);
+        if self.pacing.dropped_partitions.is_some() { Clock::ZERO } else { self.hint_watermark.published }
     }
 
     /// Whether a hint may be taken whose newest version is this.
     pub fn takes_hint(&self, newest: Dot) -> bool {
-        newest.clock > self.low.told.max(self.low.tried)
+        newest.clock > self.hint_watermark.published.max(self.hint_watermark.tried)
     }
 
     /// Whether [`Engine::note_low`] has something to do.
     pub fn wants_low(&self) -> bool {
-        let low = &self.low;
-        let is_asked = low.asked_ms.is_some_and(|asked_ms| self.now_ms.abs_diff(asked_ms) < WANTED_MS);
+        let watermark = &self.hint_watermark;
+        let is_asked = watermark.asked_ms.is_some_and(|asked_ms| self.now_ms.abs_diff(asked_ms) < WANTED_MS);
         // A clock that was set back must not stop this.
-        is_asked && low.writing.is_none() && self.now_ms.abs_diff(low.written_ms) >= self.config.limits.low_every_ms
+        is_asked
+            && watermark.writing.is_none()
+            && self.now_ms.abs_diff(watermark.written_ms) >= self.config.limits.low_every_ms
     }
 
     /// Finds out a new low and stores it. `waiting`: the oldest write that waits outside this store for room in it.
     pub fn note_low(&mut self, waiting: Option<Clock>) {
-        self.low.written_ms = self.now_ms;
+        self.hint_watermark.written_ms = self.now_ms;
         // Later stamps are above it.
         self.clock.observe(Clock::from_unix_ms(self.now_ms, 0));
         // A clock that was ahead for a while must not make this core refuse hints for as long.
@@ -136,25 +138,26 @@ impl<D: Disk> Engine<D> {
         let oldest = [self.oldest_hint(), pending, self.waiting_merges.oldest(), waiting].into_iter().flatten().min();
         let below = oldest
             .map_or(Clock::MAX, |oldest| Clock::from_raw(oldest.raw().saturating_sub(1)).expect("it is no later"));
-        let low = most.min(below);
-        if low <= self.low.told {
+        let watermark = most.min(below);
+        if watermark <= self.hint_watermark.published {
             return;
         }
         if self.is_memory() {
-            self.low.told = low;
+            self.hint_watermark.published = watermark;
             return;
         }
-        self.low.number += 1;
-        (self.low.writing, self.low.tried) = (Some(low), low.max(self.low.tried));
-        let stored = StoredLow { number: self.low.number, clock: low };
-        self.work.push_back(Work::store_low(self.disk.clone(), self.config.directory(), stored));
+        self.hint_watermark.number += 1;
+        (self.hint_watermark.writing, self.hint_watermark.tried) =
+            (Some(watermark), watermark.max(self.hint_watermark.tried));
+        let stored = StoredWatermark { number: self.hint_watermark.number, clock: watermark };
+        self.work.push_back(Work::store_hint_watermark(self.disk.clone(), self.config.directory(), stored));
     }
 
     /// The low is on the disk, or not.
-    pub(crate) fn on_low_stored(&mut self, result: Result<(), DiskError>) {
-        let low = self.low.writing.take().expect("one low is written at a time");
+    pub(crate) fn on_hint_watermark_stored(&mut self, result: Result<(), DiskError>) {
+        let watermark = self.hint_watermark.writing.take().expect("one low is written at a time");
         match result {
-            Ok(()) => self.low.told = low,
+            Ok(()) => self.hint_watermark.published = watermark,
             // It may be there nevertheless: no hint up to it is taken, and a start passes over none that is here now.
             Err(error) => {
                 tracing::warn!(core = self.config.core, %error, "the age of the oldest hint cannot be stored")
@@ -170,7 +173,7 @@ impl<D: Disk> Engine<D> {
                     self.reset_oldest_hint(partition);
                     None
                 }
-                1..=LOOKED_MAX => {
+                1..=SCANNED_HINTS_MAX => {
                     let mut found: Option<Clock> = None;
                     let of = |entry: &Entry| {
                         let extra = self.extra_of(partition, entry);
@@ -189,16 +192,16 @@ impl<D: Disk> Engine<D> {
     }
 
     /// A store that opens takes up what it had told.
-    pub(crate) fn resume_low(&mut self, stored: StoredLow) {
-        (self.low.told, self.low.number) = (stored.clock, stored.number);
+    pub(crate) fn restore_hint_watermark(&mut self, stored: StoredWatermark) {
+        (self.hint_watermark.published, self.hint_watermark.number) = (stored.clock, stored.number);
         self.clock.observe(stored.clock);
     }
 
     /// Passes over hints that were forgotten: their targets have them, and may have deleted them since.
-    pub(crate) fn drop_forgotten_hints(&mut self) {
-        let low = self.low.told;
+    pub(crate) fn drop_hints_below_watermark(&mut self) {
+        let watermark = self.hint_watermark.published;
         for partition in self.partitions.hints() {
-            self.drop_entries(partition, |entry| entry.clock <= low);
+            self.drop_entries(partition, |entry| entry.clock <= watermark);
         }
     }
 }
@@ -212,14 +215,14 @@ mod tests {
     fn the_last_low_that_was_stored_is_found_whatever_became_of_the_next() {
         let (disk, clock) = (MemoryDisk::new(1), |ms| Clock::from_unix_ms(1_800_000_000_000 + ms, 0));
         block_on(disk.create_directory("d")).unwrap();
-        assert_eq!(block_on(StoredLow::read(&disk, "d")), Ok(StoredLow::default()));
+        assert_eq!(block_on(StoredWatermark::read(&disk, "d")), Ok(StoredWatermark::default()));
         for number in 1..5 {
-            let low = StoredLow { number, clock: clock(number) };
-            block_on(low.write(&disk, "d")).unwrap();
-            assert_eq!(block_on(StoredLow::read(&disk, "d")), Ok(low));
+            let watermark = StoredWatermark { number, clock: clock(number) };
+            block_on(watermark.write(&disk, "d")).unwrap();
+            assert_eq!(block_on(StoredWatermark::read(&disk, "d")), Ok(watermark));
         }
         // The write of number 5 is torn.
         disk.flip_bit("d/hints.low", BLOCK_BYTES + 17, 3);
-        assert_eq!(block_on(StoredLow::read(&disk, "d")), Ok(StoredLow { number: 4, clock: clock(4) }));
+        assert_eq!(block_on(StoredWatermark::read(&disk, "d")), Ok(StoredWatermark { number: 4, clock: clock(4) }));
     }
 }

@@ -26,9 +26,9 @@ use crate::partitions::Partitions;
 
 /// The floors of a core's own partitions, by slot.
 #[derive(Debug)]
-pub(crate) struct Floors(Vec<Clock>);
+pub(crate) struct GcHorizons(Vec<Clock>);
 
-impl Floors {
+impl GcHorizons {
     /// None yet.
     pub(crate) fn new(partitions: &Partitions) -> Self {
         Self(vec![Clock::ZERO; partitions.owned().len()])
@@ -39,36 +39,36 @@ impl<D: Disk> Engine<D> {
     /// The floor of one of this core's own partitions: what was stamped up to it and is not here was replaced or deleted.
     #[inline]
     pub fn floor(&self, partition: u16) -> Clock {
-        self.floors.0[self.partitions.slot(partition)]
+        self.gc_horizons.0[self.partitions.slot(partition)]
     }
 
     /// Raises the floor of a partition, and leaves out what it was raised for. A lower one changes nothing.
-    pub fn raise_floor(&mut self, partition: u16, floor: Clock) {
+    pub fn raise_floor(&mut self, partition: u16, horizon: Clock) {
         let slot = self.partitions.slot(partition);
-        self.floors.0[slot] = self.floors.0[slot].max(floor);
-        self.leave_out(partition, floor);
-        self.shorten_contexts(partition);
+        self.gc_horizons.0[slot] = self.gc_horizons.0[slot].max(horizon);
+        self.leave_out(partition, horizon);
+        self.prune_contexts(partition);
     }
 
     /// The partition is not here any more.
-    pub(crate) fn reset_floor(&mut self, partition: u16) {
-        self.floors.0[self.partitions.slot(partition)] = Clock::ZERO;
+    pub(crate) fn reset_gc_horizon(&mut self, partition: u16) {
+        self.gc_horizons.0[self.partitions.slot(partition)] = Clock::ZERO;
     }
 
     /// Takes tombstones up to a clock out of a partition's tree: others have done so. Returns whether there were any.
-    pub fn leave_out(&mut self, partition: u16, floor: Clock) -> bool {
+    pub fn leave_out(&mut self, partition: u16, horizon: Clock) -> bool {
         assert!(self.partitions.owned().contains(&partition), "hints are forgotten one by one");
         // A later stamp at or below the floor would be taken for one that was deleted.
-        self.clock.observe(floor);
+        self.clock.observe(horizon);
         let mut settled = Vec::new();
-        self.visit_deleted(partition, floor, |entry| settled.push(entry));
+        self.visit_purgeable_tombstones(partition, horizon, |entry| settled.push(entry));
         for entry in &settled {
             if entry.has_siblings() {
                 let passed_ms = self.passed_ms;
-                self.take_out_siblings(partition, entry, |version| is_settled(version, floor, passed_ms));
+                self.purge_siblings(partition, entry, |version| is_purgeable(version, horizon, passed_ms));
             } else {
-                self.tree_lost(partition, entry);
-                self.hide_on(partition, entry);
+                self.tree_remove(partition, entry);
+                self.mark_purged(partition, entry);
             }
         }
         !settled.is_empty()
@@ -76,27 +76,27 @@ impl<D: Disk> Engine<D> {
 
     /// Whether others are told of something in a partition that such a floor would make this store forget: of tombstones, or of what
     /// versions have replaced.
-    pub fn has_forgettable(&self, partition: u16, floor: Clock) -> bool {
-        self.has_deleted(partition, floor) || self.has_long_contexts(partition, floor)
+    pub fn has_forgettable(&self, partition: u16, horizon: Clock) -> bool {
+        self.has_purgeable_tombstones(partition, horizon) || self.has_prunable_contexts(partition, horizon)
     }
 
-    fn has_deleted(&self, partition: u16, floor: Clock) -> bool {
+    fn has_purgeable_tombstones(&self, partition: u16, horizon: Clock) -> bool {
         // Most partitions of most stores: nothing to look through.
         if self.index.live_in(partition) == self.index.len_in(partition) && self.side.len_in(partition) == 0 {
             return false;
         }
         let mut any = false;
-        self.visit_deleted(partition, floor, |_| any = true);
+        self.visit_purgeable_tombstones(partition, horizon, |_| any = true);
         any
     }
 
-    fn visit_deleted(&self, partition: u16, floor: Clock, mut visit: impl FnMut(Entry)) {
+    fn visit_purgeable_tombstones(&self, partition: u16, horizon: Clock, mut visit: impl FnMut(Entry)) {
         let has_siblings = |entry: &Entry| {
             let siblings = self.side.get(partition, entry.hash).map_or(&[][..], |extra| extra.siblings);
-            siblings.iter().any(|version| is_settled(version, floor, self.passed_ms))
+            siblings.iter().any(|version| is_purgeable(version, horizon, self.passed_ms))
         };
         self.index.scan(partition, 0, usize::MAX, |entry| {
-            let is_one = entry.is_only_tombstone() && entry.clock <= floor;
+            let is_one = entry.is_only_tombstone() && entry.clock <= horizon;
             if is_one || (entry.has_siblings() && !entry.is_gone() && has_siblings(&entry)) {
                 visit(entry);
             }
@@ -105,16 +105,16 @@ impl<D: Disk> Engine<D> {
 
     /// Another owner has told what is left of a key of which this one has more, known by the index's part of its hash. What is at or
     /// below that one's floor and not there goes: it was replaced or deleted while this node did not notice, or has expired.
-    pub fn bury(&mut self, partition: u16, hash: u128, floor: Clock, left: &Versions) {
+    pub fn bury(&mut self, partition: u16, hash: u128, horizon: Clock, left: &Versions) {
         let hash = IndexHash::of(hash);
         let Some(entry) = self.index.get(partition, hash).filter(|entry| !entry.is_gone()) else { return };
         // Of what was replaced there, the successor comes and takes its place here as well: until then it stays.
         let is_left_out = |version: &Version| {
-            version.dot.clock <= floor && !left.has(version.dot) && !left.context.covers(version.dot)
+            version.dot.clock <= horizon && !left.has(version.dot) && !left.context.covers(version.dot)
         };
         // All owners had it when this one's floor was raised, and nothing has replaced it here.
-        let (own_floor, now_ms) = (self.floor(partition), self.now_ms);
-        let is_held = |version: &Version| version.dot.clock <= own_floor && !version.is_over(now_ms);
+        let (own_horizon, now_ms) = (self.floor(partition), self.now_ms);
+        let is_held = |version: &Version| version.dot.clock <= own_horizon && !version.is_over(now_ms);
         let versions = self.versions_of_entry(partition, &entry).siblings;
         if versions.iter().any(|version| is_left_out(version) && is_held(version)) {
             let core = self.config.core;
@@ -122,38 +122,38 @@ impl<D: Disk> Engine<D> {
             // Or it has expired, and its run does not tell that of siblings. A compaction reads the record, and learns it.
             if entry.has_siblings() && entry.place.is_cold() {
                 self.partition_files.set_mut(partition).must_compact = true;
-                self.pacing.tidies_gone = true;
+                self.pacing.compacts_purged = true;
             }
         }
-        self.take_out(partition, &entry, |version| is_left_out(version) && !is_held(version));
+        self.purge_versions(partition, &entry, |version| is_left_out(version) && !is_held(version));
     }
 
     /// Takes the versions of a key that are over out of its entry and its tree.
-    fn take_out(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
+    fn purge_versions(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
         if entry.has_siblings() {
-            self.take_out_siblings(partition, entry, is_over);
+            self.purge_siblings(partition, entry, is_over);
         } else if self.versions_of_entry(partition, entry).siblings.iter().all(is_over) {
-            self.tree_lost(partition, entry);
-            self.hide_on(partition, entry);
+            self.tree_remove(partition, entry);
+            self.mark_purged(partition, entry);
         }
     }
 
     /// Each sibling leaves by itself, whatever is beside it.
-    pub(crate) fn take_out_siblings(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
+    pub(crate) fn purge_siblings(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
         let extra = self.side.get(partition, entry.hash).expect("siblings are in the side table");
-        let (gone, left): (SiblingDots, SiblingDots) = extra.siblings.iter().copied().partition(is_over);
-        if gone.is_empty() {
+        let (purged, left): (SiblingDots, SiblingDots) = extra.siblings.iter().copied().partition(is_over);
+        if purged.is_empty() {
             return;
         }
-        if !self.keep_siblings(partition, entry, &gone, &left) {
-            self.hide_on(partition, entry);
+        if !self.keep_siblings(partition, entry, &purged, &left) {
+            self.mark_purged(partition, entry);
         }
-        let gone = gone.iter().map(|version| (version.dot, version.dot.clock));
-        self.tree_lost_from(partition, entry.hash, gone);
+        let purged = purged.iter().map(|version| (version.dot, version.dot.clock));
+        self.tree_remove_at(partition, entry.hash, purged);
     }
 
     /// Nothing is left of a key, and no tree has it any more. Its entry only hides older records.
-    pub(crate) fn hide_on(&mut self, partition: u16, entry: &Entry) {
+    pub(crate) fn mark_purged(&mut self, partition: u16, entry: &Entry) {
         if self.is_memory() {
             assert!(self.index.remove(partition, entry.hash).is_some(), "the key is indexed");
             self.store.remove(entry.place.raw());
@@ -180,7 +180,7 @@ impl<D: Disk> Engine<D> {
 
     /// Another node still has versions of a key of which nothing is left here, and this store knows that they were replaced. It becomes a
     /// tombstone once more, which all owners forget together. Only where the floor is not known here can that happen.
-    pub(crate) fn tell_again(&mut self, key: &Key<'_>) {
+    pub(crate) fn restore_tombstone(&mut self, key: &Key<'_>) {
         let hash = IndexHash::of(key.hash);
         let Some(entry) = self.index.get(key.partition, hash).filter(Entry::is_gone) else { return };
         if self.pending.get(key.hash).is_some() {
@@ -192,22 +192,22 @@ impl<D: Disk> Engine<D> {
         let updated = self.index.update(key.partition, hash, |entry| entry.flags = flags).expect("it is there");
         self.gained(key.partition, &updated);
         let (actor, _) = version_of(&self.actors, &self.side, key.partition, &updated);
-        self.tree_took(key.partition, hash, Dot::new(updated.clock, actor), None);
+        self.tree_insert(key.partition, hash, Dot::new(updated.clock, actor), None);
     }
 
     /// This store and another one have each let go of all that the other still has of a key. Their trees would differ for ever, so no
     /// floor would take the rest. It goes now, if it shows nothing and does not end by itself.
-    pub(crate) fn let_go_of_rest(&mut self, key: &Key<'_>) {
+    pub(crate) fn purge_expired_remainder(&mut self, key: &Key<'_>) {
         let is_own = !self.partitions.is_hints(key.partition) && self.pending.get(key.hash).is_none();
         let entry = self.index.get(key.partition, IndexHash::of(key.hash));
         if let Some(entry) = entry.filter(|entry| is_own && !entry.is_gone()) {
             let passed_ms = self.passed_ms;
-            self.take_out(key.partition, &entry, |version| version.ends_at_ms == 0 && version.is_over(passed_ms));
+            self.purge_versions(key.partition, &entry, |version| version.ends_at_ms == 0 && version.is_over(passed_ms));
         }
     }
 
     /// Older records of a key may be on the disk that do not end with its newest one.
-    pub(crate) fn note_hidden(&mut self, partition: u16, hash: IndexHash) {
+    pub(crate) fn note_shadowed_records(&mut self, partition: u16, hash: IndexHash) {
         // Of a hint everything goes when it has ended.
         if !self.partitions.is_hints(partition) && !self.is_memory() {
             let updated = self.index.update(partition, hash, |entry| entry.flags = entry.flags.with(Flags::HIDES));
@@ -217,6 +217,6 @@ impl<D: Disk> Engine<D> {
 }
 
 /// Whether nobody needs a version any more that has this floor.
-fn is_settled(version: &Version, floor: Clock, passed_ms: u64) -> bool {
-    version.dot.clock <= floor && version.is_over(passed_ms)
+fn is_purgeable(version: &Version, horizon: Clock, passed_ms: u64) -> bool {
+    version.dot.clock <= horizon && version.is_over(passed_ms)
 }

@@ -30,22 +30,22 @@ impl<D: Disk> Engine<D> {
         let limits = &self.config.limits;
         self.passed_ms = come_ms.saturating_sub(limits.passed_after_ms);
         // No partition's floor is higher, so no stamp of this node is below one, however slow its clock is.
-        let floors_ms = (come_ms + limits.clock_adopt_ms).saturating_sub(limits.hint_age_ms);
-        self.clock.observe(Clock::from_unix_ms(floors_ms, 0));
+        let horizon_ms = (come_ms + limits.clock_adopt_ms).saturating_sub(limits.hint_age_ms);
+        self.clock.observe(Clock::from_unix_ms(horizon_ms, 0));
     }
 
     /// Lets go of what has ended, and of the bytes of values that have expired; whether there was anything.
-    pub(crate) fn end_passed(&mut self, most: usize) -> bool {
+    pub(crate) fn purge_due(&mut self, most: usize) -> bool {
         let mut due = Vec::new();
         self.side.passed(self.passed_ms, most, &mut due);
         for &(partition, hash) in &due {
             let entry = self.index.get(partition, hash).expect("what ends is indexed");
             let extra = self.side.get(partition, hash).expect("what ends is in the side table");
             if entry.has_siblings() {
-                self.end_siblings(partition, &entry);
+                self.purge_due_siblings(partition, &entry);
             } else if (1..=self.passed_ms).contains(&extra.ends_at_ms) {
                 let versions = self.versions_of_entry(partition, &entry).siblings;
-                self.leave(partition, &entry, &versions);
+                self.purge_key(partition, &entry, &versions);
             } else {
                 self.drop_value(partition, &entry);
             }
@@ -54,23 +54,29 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Each sibling leaves by itself, whatever is beside it.
-    fn end_siblings(&mut self, partition: u16, entry: &Entry) {
+    fn purge_due_siblings(&mut self, partition: u16, entry: &Entry) {
         let extra = self.side.get(partition, entry.hash).expect("siblings are in the side table");
         let has_ended = |version: &&Version| version.has_ended(self.passed_ms);
-        let gone: SmallVec<[Version; 2]> = extra.siblings.iter().filter(has_ended).copied().collect();
+        let purged: SmallVec<[Version; 2]> = extra.siblings.iter().filter(has_ended).copied().collect();
         let left: SmallVec<[Version; 2]> =
             extra.siblings.iter().filter(|version| !has_ended(version)).copied().collect();
-        assert!(!gone.is_empty(), "a sibling was waited for");
-        match self.keep_siblings(partition, entry, &gone, &left) {
-            true => self.tree_ended(partition, entry.hash, &gone),
-            false => self.leave(partition, entry, &gone),
+        assert!(!purged.is_empty(), "a sibling was waited for");
+        match self.keep_siblings(partition, entry, &purged, &left) {
+            true => self.tree_remove_purged(partition, entry.hash, &purged),
+            false => self.purge_key(partition, entry, &purged),
         }
     }
 
     /// Of a key's siblings some have gone, and these are left. False where there are none: then nothing was changed.
-    pub(crate) fn keep_siblings(&mut self, partition: u16, entry: &Entry, gone: &[Version], left: &[Version]) -> bool {
+    pub(crate) fn keep_siblings(
+        &mut self,
+        partition: u16,
+        entry: &Entry,
+        purged: &[Version],
+        left: &[Version],
+    ) -> bool {
         let extra = self.side.get(partition, entry.hash).expect("siblings are in the side table");
-        assert!(extra.siblings.len() == gone.len() + left.len(), "each sibling stays or goes");
+        assert!(extra.siblings.len() == purged.len() + left.len(), "each sibling stays or goes");
         let Some(latest) = left.last().copied() else { return false };
         let (actor, context, database) = (extra.actor, extra.context.to_vec(), extra.database);
         // Where it is not known when the latest of them expires, that is no later than its end.
@@ -121,12 +127,12 @@ impl<D: Disk> Engine<D> {
     }
 
     /// A key's last versions have ended: nothing of it is left.
-    fn leave(&mut self, partition: u16, entry: &Entry, versions: &[Version]) {
+    fn purge_key(&mut self, partition: u16, entry: &Entry, versions: &[Version]) {
         assert!(versions.iter().all(|version| version.has_ended(self.passed_ms)), "what has not ended stays");
         self.counts.ended += 1;
         if entry.flags.contains(Flags::HIDES) {
-            self.hide_on(partition, entry);
-            return self.tree_ended(partition, entry.hash, versions);
+            self.mark_purged(partition, entry);
+            return self.tree_remove_purged(partition, entry.hash, versions);
         }
         assert!(self.index.remove(partition, entry.hash).is_some(), "the key is indexed");
         match self.is_memory() {
@@ -134,7 +140,7 @@ impl<D: Disk> Engine<D> {
             false => self.lost(partition, entry),
         }
         assert!(self.side.remove(partition, entry.hash), "what ends is in the side table");
-        self.tree_ended(partition, entry.hash, versions);
+        self.tree_remove_purged(partition, entry.hash, versions);
     }
 
     /// A value has expired everywhere: it goes on as a version that deletes.
@@ -144,11 +150,11 @@ impl<D: Disk> Engine<D> {
             let tombstone = as_tombstone(&self.record_in_memory(partition, entry, None));
             return self.enter_in_memory(partition, tombstone);
         }
-        self.spend(partition, entry);
+        self.convert_to_tombstone(partition, entry);
     }
 
     /// Only a tombstone is needed of a value that has expired: its bytes are garbage, and go when their file is compacted.
-    pub(crate) fn spend(&mut self, partition: u16, entry: &Entry) {
+    pub(crate) fn convert_to_tombstone(&mut self, partition: u16, entry: &Entry) {
         let extra = self.side.get(partition, entry.hash).expect("what expires is in the side table");
         let (actor, ends_at_ms, context) = (extra.actor, extra.ends_at_ms, extra.context.to_vec());
         let rest = Extra { actor, ends_at_ms, context: &context, ..Extra::default() };
@@ -165,7 +171,11 @@ impl<D: Disk> Engine<D> {
     }
 
     /// What is to be merged of an object: all of it where nothing has ended. `None` where all of it has.
-    pub(crate) fn without_ended<'a>(&self, object: &ObjectView<'a>, rest: &'a mut Vec<u8>) -> Option<ObjectView<'a>> {
+    pub(crate) fn without_purgeable<'a>(
+        &self,
+        object: &ObjectView<'a>,
+        rest: &'a mut Vec<u8>,
+    ) -> Option<ObjectView<'a>> {
         let has_ended = |sibling: &SiblingRef<'_>| sibling.has_ended(self.passed_ms);
         if !object.has_ends() || !object.siblings().any(|sibling| has_ended(&sibling)) {
             return Some(*object);
@@ -177,10 +187,10 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Versions have left by themselves. Every store leaves them out from the cut on at which they may go, whenever it comes to that.
-    fn tree_ended(&mut self, partition: u16, hash: IndexHash, versions: &[Version]) {
+    fn tree_remove_purged(&mut self, partition: u16, hash: IndexHash, versions: &[Version]) {
         let after_ms = self.config.limits.passed_after_ms;
         let gone_from = |version: &Version| Clock::from_unix_ms(version.ends_at_ms.saturating_add(after_ms), 0);
-        self.tree_lost_from(partition, hash, versions.iter().map(|version| (version.dot, gone_from(version))));
+        self.tree_remove_at(partition, hash, versions.iter().map(|version| (version.dot, gone_from(version))));
     }
 
     /// Whether everything that a record says has ended.

@@ -24,7 +24,7 @@ impl<D: Disk> Engine<D> {
         let is_own = |partition: u16| owned.contains(&partition) && is_wanted(partition);
         let wanted = owned.clone().filter(|partition| is_wanted(*partition));
         let durable = || wanted.map(|partition| self.durable_keys_of(partition, database)).sum();
-        let durable = if self.pending_mark.is_some() { 0 } else { durable() };
+        let durable = if self.pending_flush_marker.is_some() { 0 } else { durable() };
         self.with_pending(durable, |write| is_own(write.partition) && write.is_of(database))
     }
 

@@ -10,7 +10,7 @@
 //! w2  number of the details in the slab, plus one (0 = none)
 //! ```
 //!
-//! The instant is that of the expiry; with `ends` the version ends then, too. With `bare` there is no expiry, only the end. Any
+//! The instant is that of the expiry; with `purge_time` the version ends then, too. With `bare` there is no expiry, only the end. Any
 //! other end is in the details.
 //!
 //! A row waits for one instant at a time. First it waits for its expiry, by this node's clock. When that was noted, it waits until
@@ -43,7 +43,7 @@ pub const EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
 const LOOKS_PER_DUE: usize = 16;
 const FILLED: u64 = 1 << 8;
 const EXPIRED: u64 = 1 << 9;
-const ENDS: u64 = 1 << 10;
+const HAS_PURGE_TIME: u64 = 1 << 10;
 const BARE: u64 = 1 << 11;
 const DATABASE_SHIFT: u32 = 12;
 
@@ -115,17 +115,18 @@ impl Awaited {
 fn awaited(details: &Slab<Details>, row: Packed) -> Option<Awaited> {
     let details = row.details().map(|number| details.get(number).expect("details live as long as their slot"));
     let siblings = details.map_or(&[][..], |details| &details.siblings);
-    let of_single = if row.has(ENDS) { row.instant() } else { details.map_or(0, |details| details.ends_at_ms) };
-    let ends = siblings.iter().map(|version| version.ends_at_ms.min(EXPIRY_MS_MAX)).chain([of_single]);
-    let first_end = ends.filter(|ends| *ends > 0).min();
+    let of_single =
+        if row.has(HAS_PURGE_TIME) { row.instant() } else { details.map_or(0, |details| details.ends_at_ms) };
+    let purge_time = siblings.iter().map(|version| version.ends_at_ms.min(EXPIRY_MS_MAX)).chain([of_single]);
+    let first_purge_time = purge_time.filter(|purge_time| *purge_time > 0).min();
     let expires = Some(row.expires_at_ms()).filter(|expires| *expires > 0);
     match expires {
-        Some(expires) if !row.has(EXPIRED) && first_end.is_none_or(|end| expires <= end) => {
+        Some(expires) if !row.has(EXPIRED) && first_purge_time.is_none_or(|end| expires <= end) => {
             Some(Awaited::Expiry(expires))
         }
         // Then its bytes are needed no more.
         Some(expires) if row.has(EXPIRED) && siblings.is_empty() => Some(Awaited::Passed(expires)),
-        _ => first_end.map(Awaited::Passed),
+        _ => first_purge_time.map(Awaited::Passed),
     }
 }
 
@@ -138,8 +139,8 @@ impl Packed {
         let number = details.map_or(0, |number| number + 1);
         let expired = if extra.has_expired { EXPIRED } else { 0 };
         let (instant, flags) = match (extra.expires_at_ms, extra.ends_at_ms) {
-            (0, ends) if ends > 0 => (ends, ENDS | BARE),
-            (expires, ends) if expires == ends && ends > 0 => (expires, ENDS | expired),
+            (0, purge_time) if purge_time > 0 => (purge_time, HAS_PURGE_TIME | BARE),
+            (expires, purge_time) if expires == purge_time && purge_time > 0 => (expires, HAS_PURGE_TIME | expired),
             (expires, _) => (expires, expired),
         };
         let instant = instant.min(EXPIRY_MS_MAX);
@@ -271,7 +272,7 @@ impl SideTable {
         let mut extra = Extra {
             expires_at_ms: slot.expires_at_ms(),
             has_expired: slot.has(EXPIRED),
-            ends_at_ms: if slot.has(ENDS) { slot.instant() } else { 0 },
+            ends_at_ms: if slot.has(HAS_PURGE_TIME) { slot.instant() } else { 0 },
             database: slot.database(),
             ..Extra::default()
         };
@@ -301,7 +302,9 @@ impl SideTable {
             && row.database() == extra.database
             && (row.instant()..=EXPIRY_MS_MAX).contains(&expires_at_ms);
         if may {
-            row.0[1] = expires_at_ms << 16 | row.0[1] & 0xFFFF & !ENDS | if ends_at_ms > 0 { ENDS } else { 0 };
+            row.0[1] = expires_at_ms << 16
+                | row.0[1] & 0xFFFF & !HAS_PURGE_TIME
+                | if ends_at_ms > 0 { HAS_PURGE_TIME } else { 0 };
         }
         may
     }
@@ -342,11 +345,12 @@ impl SideTable {
             return;
         }
         assert!(!extra.has_expired || extra.expires_at_ms > 0, "what has expired was to");
-        let ends_later = extra.expires_at_ms > 0 && extra.ends_at_ms != extra.expires_at_ms && extra.ends_at_ms > 0;
+        let is_purged_later =
+            extra.expires_at_ms > 0 && extra.ends_at_ms != extra.expires_at_ms && extra.ends_at_ms > 0;
         let has_lists = !extra.context.is_empty() || !extra.siblings.is_empty();
-        let details = (extra.actor.is_some() || has_lists || ends_later).then(|| {
+        let details = (extra.actor.is_some() || has_lists || is_purged_later).then(|| {
             let (context, siblings) = (extra.context.into(), extra.siblings.into());
-            let ends_at_ms = if ends_later { extra.ends_at_ms.min(EXPIRY_MS_MAX) } else { 0 };
+            let ends_at_ms = if is_purged_later { extra.ends_at_ms.min(EXPIRY_MS_MAX) } else { 0 };
             let details = Details { ends_at_ms, actor: extra.actor, context, siblings };
             self.heap_bytes += details.heap_bytes();
             self.with_context[self.partitions.slot(partition)] += u32::from(!details.context.is_empty());

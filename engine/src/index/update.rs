@@ -38,12 +38,12 @@ pub(crate) struct FieldsView<'a> {
 }
 
 /// The lists of a record: the entries of its context, and its siblings.
-pub(crate) struct Pieces {
+pub(crate) struct RecordLists {
     context: Vec<(Actor, Clock)>,
     siblings: Option<SiblingDots>,
 }
 
-impl Pieces {
+impl RecordLists {
     pub(crate) fn of(record: &RecordRef<'_>) -> Self {
         // Nearly all records.
         if record.is_plain() {
@@ -55,15 +55,15 @@ impl Pieces {
 }
 
 impl<'a> FieldsView<'a> {
-    pub(crate) fn of_record(record: &RecordRef<'_>, pieces: &'a Pieces) -> Self {
+    pub(crate) fn of_record(record: &RecordRef<'_>, lists: &'a RecordLists) -> Self {
         Self {
             hash: record.hash(),
             dot: record.dot(),
             floor: record.floor(),
             expires_at_ms: record.expires_at_ms(),
             ends_at_ms: record.single_ends_at_ms(),
-            context: &pieces.context,
-            siblings: pieces.siblings.as_deref(),
+            context: &lists.context,
+            siblings: lists.siblings.as_deref(),
             is_tombstone: record.deletes(),
             database: record.database(),
         }
@@ -128,8 +128,10 @@ impl<D: Disk> Engine<D> {
                 && match expires_at_ms {
                     0 => old.flags == Flags::NONE,
                     _ => {
-                        let ends_with_it = ends_at_ms == 0 || ends_at_ms == expires_at_ms;
-                        old.flags == Flags::EXTRA && ends_with_it && self.side.has_instant_only(key.partition, old.hash)
+                        let is_purged_at_expiry = ends_at_ms == 0 || ends_at_ms == expires_at_ms;
+                        old.flags == Flags::EXTRA
+                            && is_purged_at_expiry
+                            && self.side.has_instant_only(key.partition, old.hash)
                     }
                 };
             if is_plain
@@ -147,7 +149,7 @@ impl<D: Disk> Engine<D> {
                     self.side.set(key.partition, old.hash, extra);
                 }
                 let before = Dot::new(old.clock, fields.dot.actor);
-                self.tree_took(key.partition, old.hash, fields.dot, Some(before));
+                self.tree_insert(key.partition, old.hash, fields.dot, Some(before));
                 return;
             }
         }
@@ -157,8 +159,8 @@ impl<D: Disk> Engine<D> {
     /// Puts a record into the memory store as its key's newest; the one before it goes.
     pub(crate) fn enter_in_memory(&mut self, partition: u16, encoded: Vec<u8>) {
         let record = RecordRef::checked_before(&encoded);
-        let (pieces, bytes) = (Pieces::of(&record), record.total_bytes());
-        let view = FieldsView::of_record(&record, &pieces);
+        let (lists, bytes) = (RecordLists::of(&record), record.total_bytes());
+        let view = FieldsView::of_record(&record, &lists);
         let place = Place::from_raw(self.store.insert(encoded));
         if let (_, Some(old)) = self.enter(partition, &view, place, bytes) {
             assert!(old.place != place, "a record is stored before the one that it replaces goes");
@@ -176,8 +178,8 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Drops the record and the row in the side table of an entry that has left the index.
-    pub(crate) fn forget_in_memory(&mut self, partition: u16, entry: &Entry) {
-        self.tree_lost(partition, entry);
+    pub(crate) fn drop_from_memory(&mut self, partition: u16, entry: &Entry) {
+        self.tree_remove(partition, entry);
         self.store.remove(entry.place.raw());
         if entry.flags.contains(Flags::EXTRA) {
             assert!(self.side.remove(partition, entry.hash), "an entry with the flag has a row");
@@ -211,7 +213,7 @@ impl<D: Disk> Engine<D> {
         let entry = Entry { hash, clock: record.dot.clock, actor_slot, place, size_class: size_class(bytes), flags };
         let old = self.index.insert(partition, entry);
         if old.is_some_and(|old| old.is_gone() || old.flags.contains(Flags::HIDES)) {
-            self.note_hidden(partition, hash);
+            self.note_shadowed_records(partition, hash);
         }
         if self.partitions.is_hints(partition) {
             self.note_oldest_hint(partition, siblings.first().map_or(record.dot.clock, |first| first.dot.clock));
@@ -221,9 +223,9 @@ impl<D: Disk> Engine<D> {
                 let (actor, _) = version_of(&self.actors, &self.side, partition, &old);
                 Dot::new(old.clock, actor)
             });
-            self.tree_took(partition, hash, record.dot, old_dot);
+            self.tree_insert(partition, hash, record.dot, old_dot);
         } else {
-            self.tree_took_siblings(partition, record, old);
+            self.tree_insert_siblings(partition, record, old);
         }
         if !extra.is_empty() {
             self.side.set(partition, hash, extra);
@@ -309,7 +311,8 @@ impl<D: Disk> Engine<D> {
 
     /// How many index entries the files were told of. Between two changes of the index it has as many.
     pub(crate) fn counted_entries(&self) -> u64 {
-        let in_log = self.segments.iter().map(|(_, segment)| u64::from(segment.live) - u64::from(segment.has_mark));
+        let in_log =
+            self.segments.iter().map(|(_, segment)| u64::from(segment.live) - u64::from(segment.has_flush_marker));
         in_log.sum::<u64>() + self.partition_files.iter().map(|(_, set)| set.live()).sum::<u64>()
     }
 

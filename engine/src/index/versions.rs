@@ -50,10 +50,10 @@ impl Versions {
 
     /// Whether all of these had ended before anything of `later` was stamped: then that knows nothing of them, and replaces them.
     /// A clock that was ahead may have stamped it, so what ends after `now_ms` has not ended.
-    pub(crate) fn had_ended_before(&self, later: &Self, now_ms: u64) -> bool {
-        let stamped_ms = later.siblings.first().map(|oldest| oldest.dot.clock.unix_ms().min(now_ms));
-        let have_ended = |by_ms| self.siblings.iter().all(|version| version.has_ended(by_ms));
-        !self.siblings.is_empty() && stamped_ms.is_some_and(have_ended)
+    pub(crate) fn was_purgeable_before(&self, later: &Self, now_ms: u64) -> bool {
+        let assigned_ms = later.siblings.first().map(|oldest| oldest.dot.clock.unix_ms().min(now_ms));
+        let have_purged = |by_ms| self.siblings.iter().all(|version| version.has_ended(by_ms));
+        !self.siblings.is_empty() && assigned_ms.is_some_and(have_purged)
     }
 
     /// Those of a record; of a mark, none.
@@ -157,9 +157,9 @@ impl Versions {
     }
 
     /// Everything at or below a FLUSHALL is dead.
-    pub(crate) fn flush(&mut self, mark: Clock) {
-        self.siblings.retain(|version| version.dot.clock > mark);
-        self.context.raise_floor(mark);
+    pub(crate) fn apply_flush_all(&mut self, marker: Clock) {
+        self.siblings.retain(|version| version.dot.clock > marker);
+        self.context.raise_floor(marker);
         self.assert_invariant();
     }
 }

@@ -6,11 +6,11 @@
 use annulus_object::Clock;
 
 use crate::index::{GONE_CLASS, Place, class_bytes};
-use crate::read::log_cache::Blocks;
+use crate::read::log_cache::CachedBlocks;
 
 /// The state of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Use {
+pub enum SegmentState {
     /// Zero-filled or recycled, waiting to be activated.
     Spare,
     /// Being written.
@@ -39,11 +39,11 @@ pub(crate) struct Segment<F> {
     /// Index entries that point here, and a mark.
     pub live: u32,
     /// Those of them of whose keys nothing is left.
-    pub gone: u32,
+    pub purged: u32,
     /// Reads in flight.
     pub pins: u32,
     /// Its state.
-    pub state: Use,
+    pub state: SegmentState,
     /// Size classes of the records that were written in this use, and of those that the index still names, in bytes.
     pub class_bytes: (u64, u64),
     /// Bytes of the records that were written in this use.
@@ -51,12 +51,12 @@ pub(crate) struct Segment<F> {
     /// The smallest clock in it.
     pub min_clock: Clock,
     /// It holds the newest FLUSHALL mark.
-    pub has_mark: bool,
+    pub has_flush_marker: bool,
     /// It is being drained: the log's tail passes all segments of a drain at once, or none. A run that was drained from several
     /// does not count while the log still has one of them, and then it must have all.
     pub held: bool,
     /// Which of its blocks are in memory.
-    pub resident: Blocks,
+    pub log_cache: CachedBlocks,
     /// Its header was found damaged. Its sequence was read from its frames.
     pub header_damaged: bool,
     /// Records that count cannot be read any more: it is not drained.
@@ -65,7 +65,7 @@ pub(crate) struct Segment<F> {
 
 impl<F> Segment<F> {
     /// A segment that holds nothing yet.
-    pub fn new(file: F, path: String, bytes: u64, state: Use) -> Self {
+    pub fn new(file: F, path: String, bytes: u64, state: SegmentState) -> Self {
         Self {
             file,
             path,
@@ -73,15 +73,15 @@ impl<F> Segment<F> {
             sequence: 0,
             written: 0,
             live: 0,
-            gone: 0,
+            purged: 0,
             pins: 0,
             state,
             class_bytes: (0, 0),
             record_bytes: 0,
             min_clock: Clock::MAX,
-            has_mark: false,
+            has_flush_marker: false,
             held: false,
-            resident: Blocks::default(),
+            log_cache: CachedBlocks::default(),
             header_damaged: false,
             damaged: false,
         }
@@ -175,9 +175,12 @@ impl<F> Segments<F> {
     /// An index entry points into `file` from now on.
     pub fn gained(&mut self, file: u16, class: u8) {
         let segment = self.get_mut(file);
-        assert!(matches!(segment.state, Use::Active | Use::Sealed), "the index names records of segments that stay");
+        assert!(
+            matches!(segment.state, SegmentState::Active | SegmentState::Sealed),
+            "the index names records of segments that stay"
+        );
         segment.live += 1;
-        segment.gone += u32::from(class == GONE_CLASS);
+        segment.purged += u32::from(class == GONE_CLASS);
         segment.class_bytes.1 += class_bytes(class) as u64;
     }
 
@@ -186,24 +189,27 @@ impl<F> Segments<F> {
         let segment = self.get_mut(file);
         assert!(segment.live > 0, "an entry is counted once");
         segment.live -= 1;
-        segment.gone -= u32::from(class == GONE_CLASS);
+        segment.purged -= u32::from(class == GONE_CLASS);
         segment.class_bytes.1 -= class_bytes(class) as u64;
-        let is_empty = segment.live == u32::from(segment.has_mark);
+        let is_empty = segment.live == u32::from(segment.has_flush_marker);
         assert!(!is_empty || segment.class_bytes.1 == 0, "entries leave with the size class that they came with");
     }
 
     /// The newest FLUSHALL mark is in `file` from now on.
-    pub fn gained_mark(&mut self, file: u16) {
+    pub fn add_flush_marker(&mut self, file: u16) {
         let segment = self.get_mut(file);
-        assert!(!std::mem::replace(&mut segment.has_mark, true), "there is one newest mark");
-        assert!(matches!(segment.state, Use::Active | Use::Sealed), "the newest mark is in a segment that stays");
+        assert!(!std::mem::replace(&mut segment.has_flush_marker, true), "there is one newest mark");
+        assert!(
+            matches!(segment.state, SegmentState::Active | SegmentState::Sealed),
+            "the newest mark is in a segment that stays"
+        );
         segment.live += 1;
     }
 
     /// The newest FLUSHALL mark has left `file`.
-    pub fn lost_mark(&mut self, file: u16) {
+    pub fn remove_flush_marker(&mut self, file: u16) {
         let segment = self.get_mut(file);
-        assert!(std::mem::replace(&mut segment.has_mark, false), "the mark was counted");
+        assert!(std::mem::replace(&mut segment.has_flush_marker, false), "the mark was counted");
         segment.live -= 1;
     }
 

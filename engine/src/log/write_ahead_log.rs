@@ -19,7 +19,7 @@ use crate::format::frame::{self, BLOCK_BYTES, FRAME_HEADER_BYTES, FrameFields};
 use crate::format::record::RECORD_ALIGNMENT;
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::limits::Limits;
-use crate::log::segments::{Segments, Use};
+use crate::log::segments::{SegmentState, Segments};
 
 /// The instance of records up to `Limits::small_record_bytes_max`.
 pub const SMALL: u8 = 0;
@@ -35,14 +35,14 @@ struct Active {
 
 /// One instance.
 #[derive(Debug)]
-pub(crate) struct HotLog {
+pub(crate) struct WriteAheadLog {
     instance: u8,
     active: Option<Active>,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<WaitingFrame>,
     waiting_bytes: usize,
-    pub(crate) in_flight: Option<InFlight>,
+    pub(crate) in_flight: Option<InFlightFrame>,
     /// The newest durable frame and its bytes, while its records are still pending. It lies in the active segment.
-    pub(crate) unentered: Option<(InFlight, AlignedBuffer)>,
+    pub(crate) unentered: Option<(InFlightFrame, AlignedBuffer)>,
     /// Prepared segments.
     pub(crate) spares: VecDeque<u16>,
     /// Full ones that are still needed, oldest first.
@@ -59,12 +59,12 @@ pub(crate) struct HotLog {
     /// The ordinal of the newest durable frame.
     durable_ordinal: u64,
     /// The newest sequence that was drained.
-    pub(crate) drained_through: u64,
+    pub(crate) flushed_through: u64,
 }
 
 /// The fields of a new segment's header that are the same for all segments of the core.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Identity {
+pub(crate) struct SegmentIdentity {
     pub(crate) layout: u32,
     pub(crate) core: u16,
     pub(crate) cores: u16,
@@ -72,7 +72,7 @@ pub(crate) struct Identity {
     pub(crate) cluster_id: [u8; 16],
 }
 
-impl HotLog {
+impl WriteAheadLog {
     pub(crate) fn new(instance: u8) -> Self {
         Self {
             instance,
@@ -90,7 +90,7 @@ impl HotLog {
             log_tail: 0,
             durable_tail: 0,
             durable_ordinal: 0,
-            drained_through: 0,
+            flushed_through: 0,
         }
     }
 
@@ -116,7 +116,7 @@ impl HotLog {
     }
 
     fn fits_last(&self, bytes: usize, limits: &Limits) -> bool {
-        let last = self.waiting.back().map(Waiting::payload_bytes);
+        let last = self.waiting.back().map(WaitingFrame::payload_bytes);
         self.instance == SMALL && last.is_some_and(|payload| payload + bytes <= limits.frame_bytes_max)
     }
 
@@ -124,7 +124,7 @@ impl HotLog {
         let mut buffer = self.free_buffers.pop().unwrap_or_default();
         buffer.resize(PAYLOAD_START);
         let ordinal = self.next_ordinal;
-        self.waiting.push_back(Waiting { ordinal, buffer, records: 0, began_us: now_us, min_clock: Clock::MAX });
+        self.waiting.push_back(WaitingFrame { ordinal, buffer, records: 0, began_us: now_us, min_clock: Clock::MAX });
         self.next_ordinal += 1;
     }
 
@@ -144,7 +144,7 @@ impl HotLog {
         let start = last.buffer.len();
         last.buffer.resize(start + bytes);
         // The device has read this memory last. A record's checksum would wait until all of it is back in the cache.
-        last.buffer.prefetch_behind(WARM_BYTES);
+        last.buffer.prefetch_behind(PREFETCH_BYTES);
         let commit = Commit { instance: self.instance, ordinal: last.ordinal };
         (commit, &mut last.buffer.as_mut_slice()[start..])
     }
@@ -176,11 +176,11 @@ impl HotLog {
         &mut self,
         segments: &mut Segments<F>,
         sequence: &mut u64,
-        identity: &Identity,
+        identity: &SegmentIdentity,
         clock_ceiling: Clock,
-    ) -> Result<Write, Idle> {
+    ) -> Result<Write, NoWrite> {
         if self.in_flight.is_some() || self.waiting.is_empty() {
-            return Err(Idle::Nothing);
+            return Err(NoWrite::Nothing);
         }
         let payload_bytes = self.waiting[0].payload_bytes();
         let frame_bytes = frame::frame_bytes(payload_bytes);
@@ -189,14 +189,15 @@ impl HotLog {
         }
         let active = match self.active {
             Some(active) => active,
-            None => self.activate(segments, sequence).ok_or(Idle::NoSegment)?,
+            None => self.activate(segments, sequence).ok_or(NoWrite::NoSegment)?,
         };
         let segment = segments.get(active.file);
         assert!(active.offset.is_multiple_of(BLOCK_BYTES as u64), "frames begin at blocks");
         assert!(active.offset + frame_bytes as u64 <= segment.bytes, "a frame fits its segment");
         assert_eq!(active.number == 0, active.offset == HEADROOM as u64, "the header is written with the first frame");
         assert!(self.log_tail >= self.durable_tail, "the log's tail only moves forward");
-        let Waiting { ordinal, mut buffer, records, min_clock, .. } = self.waiting.pop_front().expect("checked above");
+        let WaitingFrame { ordinal, mut buffer, records, min_clock, .. } =
+            self.waiting.pop_front().expect("checked above");
         self.waiting_bytes -= payload_bytes;
         buffer.resize(HEADROOM + frame_bytes);
         let (header, frame_part) = buffer.as_mut_slice().split_at_mut(HEADROOM);
@@ -217,7 +218,7 @@ impl HotLog {
         }
         let frame_offset = active.offset;
         let log_tail = self.log_tail;
-        self.in_flight = Some(InFlight {
+        self.in_flight = Some(InFlightFrame {
             ordinal,
             records,
             payload_bytes,
@@ -237,11 +238,11 @@ impl HotLog {
         let file = self.spares.pop_front()?;
         *sequence += 1;
         let segment = segments.get_mut(file);
-        assert_eq!(segment.state, Use::Spare);
+        assert_eq!(segment.state, SegmentState::Spare);
         assert!(segment.live == 0 && segment.pins == 0 && !segment.held, "a spare segment holds nothing");
         assert_eq!(segment.sequence, 0, "no plan for a read names a spare segment");
-        segment.state = Use::Active;
-        segment.resident.clear();
+        segment.state = SegmentState::Active;
+        segment.log_cache.clear();
         segment.sequence = *sequence;
         segment.written = HEADROOM as u64;
         segment.begin_use();
@@ -261,14 +262,14 @@ impl HotLog {
         assert!(self.unentered.is_none(), "all records of a sealed segment have entered the index");
         let newest = self.sealed.back().map(|file| segments.get(*file).sequence);
         let segment = segments.get_mut(active.file);
-        assert_eq!(segment.state, Use::Active);
+        assert_eq!(segment.state, SegmentState::Active);
         assert!(newest < Some(segment.sequence), "segments are sealed in the order of their sequences");
-        segment.state = Use::Sealed;
+        segment.state = SegmentState::Sealed;
         self.sealed.push_back(active.file);
     }
 
     /// The write in flight has ended well.
-    pub(crate) fn on_written<F>(&mut self, segments: &mut Segments<F>) -> InFlight {
+    pub(crate) fn on_written<F>(&mut self, segments: &mut Segments<F>) -> InFlightFrame {
         let written = self.in_flight.take().expect("a write that ended was in flight");
         let active = self.active.as_mut().expect("a segment stays active while it is written");
         assert_eq!((active.file, active.offset), (written.file, written.frame_offset), "frames lie back to back");
@@ -287,7 +288,7 @@ impl HotLog {
     }
 
     /// The write in flight has failed: its segment takes no more.
-    pub(crate) fn on_failed<F>(&mut self, segments: &mut Segments<F>) -> InFlight {
+    pub(crate) fn on_failed<F>(&mut self, segments: &mut Segments<F>) -> InFlightFrame {
         let failed = self.in_flight.take().expect("a write that ended was in flight");
         let active = self.active.expect("a segment stays active while it is written");
         assert_eq!(
@@ -301,14 +302,14 @@ impl HotLog {
         if active.number == 0 {
             // Nothing durable is in it, so the log never begins with it.
             let file = self.sealed.pop_back().expect("it was just sealed");
-            segments.get_mut(file).state = Use::Passed;
+            segments.get_mut(file).state = SegmentState::Passed;
             self.passed.push_back(file);
         }
         failed
     }
 
     /// Takes the first waiting frame out. The caller fails it.
-    pub(crate) fn pop_waiting(&mut self) -> Option<Waiting> {
+    pub(crate) fn pop_waiting(&mut self) -> Option<WaitingFrame> {
         let waiting = self.waiting.pop_front()?;
         self.waiting_bytes -= waiting.payload_bytes();
         Some(waiting)
@@ -355,8 +356,8 @@ impl HotLog {
     }
 }
 
-fn segment_header(sequence: u64, segment_bytes: u64, instance: u8, identity: &Identity) -> SegmentHeader {
-    let Identity { layout, core, cores, node, cluster_id } = *identity;
+fn segment_header(sequence: u64, segment_bytes: u64, instance: u8, identity: &SegmentIdentity) -> SegmentHeader {
+    let SegmentIdentity { layout, core, cores, node, cluster_id } = *identity;
     SegmentHeader { sequence, layout, core, cores, segment_bytes, node, cluster_id, instance }
 }
 
@@ -365,7 +366,7 @@ fn segment_header(sequence: u64, segment_bytes: u64, instance: u8, identity: &Id
 const HEADROOM: usize = SEGMENT_HEADER_BYTES;
 
 /// Bytes behind a record that are asked for: room for the next one or two of the usual size.
-const WARM_BYTES: usize = 384;
+const PREFETCH_BYTES: usize = 384;
 
 /// Where the records begin in a frame's buffer.
 const PAYLOAD_START: usize = HEADROOM + FRAME_HEADER_BYTES;
@@ -381,7 +382,7 @@ pub struct Commit {
 
 /// Records that will be written together.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitingFrame {
     pub(crate) ordinal: u64,
     pub(crate) buffer: AlignedBuffer,
     pub(crate) records: u32,
@@ -390,7 +391,7 @@ pub(crate) struct Waiting {
     min_clock: Clock,
 }
 
-impl Waiting {
+impl WaitingFrame {
     fn payload_bytes(&self) -> usize {
         self.buffer.len() - PAYLOAD_START
     }
@@ -403,7 +404,7 @@ impl Waiting {
 
 /// A frame on its way to the disk.
 #[derive(Debug)]
-pub(crate) struct InFlight {
+pub(crate) struct InFlightFrame {
     pub(crate) ordinal: u64,
     pub(crate) records: u32,
     pub(crate) payload_bytes: usize,
@@ -419,7 +420,7 @@ pub(crate) struct InFlight {
     pub(crate) clock_ceiling: Clock,
 }
 
-impl InFlight {
+impl InFlightFrame {
     /// The records in the buffer that came back.
     pub(crate) fn payload<'a>(&self, buffer: &'a AlignedBuffer) -> &'a [u8] {
         assert_eq!(buffer.len(), HEADROOM + frame::frame_bytes(self.payload_bytes), "the buffer is this frame's");
@@ -443,14 +444,14 @@ pub(crate) struct Write {
 
 /// Why nothing can be written now.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Idle {
+pub(crate) enum NoWrite {
     /// A write is in flight, or nothing waits.
     Nothing,
     /// A segment is needed first.
     NoSegment,
 }
 
-impl HotLog {
+impl WriteAheadLog {
     /// True when a segment should be prepared: the next one when the active one is half full or there is none, and for small
     /// records one more, which stays in reserve when the disk is full: a start on a full disk then still has where to write
     /// deletes.
@@ -485,8 +486,8 @@ impl HotLog {
     }
 
     /// Whether a start after a crash would leave out every segment that was drained.
-    pub(crate) fn drains_are_durable(&self) -> bool {
-        self.drained_through == 0 || self.durable_tail > self.drained_through
+    pub(crate) fn flushes_are_durable(&self) -> bool {
+        self.flushed_through == 0 || self.durable_tail > self.flushed_through
     }
 
     /// The segments that a crash would replay, oldest first: those that only memory has let go of are among them.

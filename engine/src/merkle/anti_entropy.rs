@@ -16,7 +16,7 @@ use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::index::IndexHash;
 use crate::index::versions::Versions;
-use crate::merkle::epochs::{Epochs, TreeAtCut};
+use crate::merkle::epochs::{Epochs, TreeAtCutoff};
 use crate::read::ObjectFound;
 use crate::write::PendingWrite;
 
@@ -35,13 +35,13 @@ impl<D: Disk> Engine<D> {
         self.partitions.owned()
     }
 
-    fn tree_at(&self, partition: u16, cut: u64) -> TreeAtCut<'_> {
-        TreeAtCut { tree: self.trees.tree(partition), deltas: self.trees.deltas(partition), cut }
+    fn tree_at(&self, partition: u16, cutoff: u64) -> TreeAtCutoff<'_> {
+        TreeAtCutoff { tree: self.trees.tree(partition), deltas: self.trees.deltas(partition), cutoff }
     }
 
     /// The root of a partition's tree at a cut: the last epoch that counts.
-    pub fn root_at(&self, partition: u16, cut: u64) -> u128 {
-        self.tree_at(partition, cut).root()
+    pub fn root_at(&self, partition: u16, cutoff: u64) -> u128 {
+        self.tree_at(partition, cutoff).root()
     }
 
     /// Whether a partition has an acknowledged version up to a clock that is not on the disk yet, and so in no tree. Only interval
@@ -59,13 +59,13 @@ impl<D: Disk> Engine<D> {
     }
 
     /// The tree at a cut has 2^this leaves: 6 to 16.
-    pub fn leaf_bits_at(&self, partition: u16, cut: u64) -> u32 {
-        self.tree_at(partition, cut).leaf_bits()
+    pub fn leaf_bits_at(&self, partition: u16, cutoff: u64) -> u32 {
+        self.tree_at(partition, cutoff).leaf_bits()
     }
 
     /// Appends the sums of some nodes of the level with 2^`bits` nodes, at most [`Engine::leaf_bits_at`] (asserted).
-    pub fn sums_at(&self, partition: u16, cut: u64, bits: u32, nodes: Range<usize>, out: &mut Vec<u64>) {
-        let tree = self.tree_at(partition, cut);
+    pub fn sums_at(&self, partition: u16, cutoff: u64, bits: u32, nodes: Range<usize>, out: &mut Vec<u64>) {
+        let tree = self.tree_at(partition, cutoff);
         out.extend(nodes.map(|node| tree.node(bits, node)));
     }
 
@@ -79,14 +79,14 @@ impl<D: Disk> Engine<D> {
         max: usize,
         mut visit: impl FnMut(u128, &Versions),
     ) -> Option<u64> {
-        let mark = self.newest_mark();
+        let marker = self.newest_flush_marker();
         let next = self.index.scan(partition, *hashes.start(), max, |entry| {
-            if entry.hash.high > *hashes.end() || self.is_flushed(entry.clock) || entry.is_gone() {
+            if entry.hash.high > *hashes.end() || self.is_hidden_by_flush_all(entry.clock) || entry.is_gone() {
                 return;
             }
             let mut versions = self.versions_of_entry(partition, &entry);
-            mark.into_iter().for_each(|mark| versions.flush(mark));
-            self.leave_out_forgotten(partition, &mut versions);
+            marker.into_iter().for_each(|marker| versions.apply_flush_all(marker));
+            self.prune_context(partition, &mut versions);
             let hash = u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << UNKNOWN_BITS;
             visit(hash, &versions);
         });
@@ -103,12 +103,12 @@ impl<D: Disk> Engine<D> {
         (key_out, object_out): (&mut Vec<u8>, &mut Vec<u8>),
     ) -> ObjectFound {
         let entry = self.index.get(partition, IndexHash::of(hash));
-        let Some(entry) = entry.filter(|entry| !self.is_flushed(entry.clock) && !entry.is_gone()) else {
+        let Some(entry) = entry.filter(|entry| !self.is_hidden_by_flush_all(entry.clock) && !entry.is_gone()) else {
             return ObjectFound::Absent { after: None };
         };
         let mut versions = self.versions_of_entry(partition, &entry);
-        self.newest_mark().into_iter().for_each(|mark| versions.flush(mark));
-        self.leave_out_forgotten(partition, &mut versions);
+        self.newest_flush_marker().into_iter().for_each(|marker| versions.apply_flush_all(marker));
+        self.prune_context(partition, &mut versions);
         self.object_of_entry((partition, &entry), &versions, fetched, (key_out, object_out))
     }
 }

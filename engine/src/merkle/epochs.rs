@@ -105,25 +105,25 @@ impl Deltas {
     }
 
     /// What does not count at a cut.
-    fn above(&self, cut: u64) -> impl Iterator<Item = &MerkleTree> {
-        self.open.iter().filter(move |(epoch, _)| *epoch > cut).map(|(_, delta)| delta)
+    fn above(&self, cutoff: u64) -> impl Iterator<Item = &MerkleTree> {
+        self.open.iter().filter(move |(epoch, _)| *epoch > cutoff).map(|(_, delta)| delta)
     }
 }
 
 /// A tree as it is at a cut.
-pub(crate) struct TreeAtCut<'a> {
+pub(crate) struct TreeAtCutoff<'a> {
     pub(crate) tree: &'a MerkleTree,
     pub(crate) deltas: &'a Deltas,
-    pub(crate) cut: u64,
+    pub(crate) cutoff: u64,
 }
 
-impl TreeAtCut<'_> {
+impl TreeAtCutoff<'_> {
     /// See [`MerkleTree::root`].
     pub(crate) fn root(&self) -> u128 {
         // Either half is a sum by itself.
         let halves = |root: u128| [(root >> 64) as u64, root as u64];
         let mut sums = halves(self.tree.root());
-        for delta in self.deltas.above(self.cut) {
+        for delta in self.deltas.above(self.cutoff) {
             for (sum, less) in sums.iter_mut().zip(halves(delta.root())) {
                 *sum = sum.wrapping_sub(less);
             }
@@ -133,13 +133,13 @@ impl TreeAtCut<'_> {
 
     /// Of the finest level that all of it has.
     pub(crate) fn leaf_bits(&self) -> u32 {
-        let trees = self.deltas.above(self.cut).chain(std::iter::once(self.tree));
+        let trees = self.deltas.above(self.cutoff).chain(std::iter::once(self.tree));
         trees.map(|tree| tree.leaf_count().ilog2()).min().expect("there is a tree")
     }
 
     /// See [`MerkleTree::node`].
     pub(crate) fn node(&self, bits: u32, node: usize) -> u64 {
-        let less = self.deltas.above(self.cut).map(|delta| delta.node(bits, node));
+        let less = self.deltas.above(self.cutoff).map(|delta| delta.node(bits, node));
         less.fold(self.tree.node(bits, node), u64::wrapping_sub)
     }
 }

@@ -24,7 +24,7 @@ use crate::partitions::Partitions;
 const FINER_ENTRIES: usize = 64;
 
 /// A tree with more leaves, which takes the place of a partition's when it is whole. No request waits for all of it.
-struct Finer {
+struct GrowingTree {
     /// The sum over the entries whose hashes begin below `until`.
     tree: MerkleTree,
     until: u64,
@@ -34,7 +34,7 @@ struct Finer {
 pub(crate) struct Trees {
     partitions: Partitions,
     trees: Vec<MerkleTree>,
-    finer: BTreeMap<u16, Finer>,
+    finer: BTreeMap<u16, GrowingTree>,
     /// Of the core's own partitions.
     deltas: Vec<Deltas>,
     /// None while nobody compares anything.
@@ -151,12 +151,12 @@ impl Trees {
         }
     }
 
-    fn take_finer(&mut self, partition: u16) -> Option<Finer> {
+    fn take_finer(&mut self, partition: u16) -> Option<GrowingTree> {
         self.finer.remove(&partition).inspect(|finer| self.bytes -= finer.tree.bytes())
     }
 
     /// What recent epochs have changed is not known any more.
-    fn forget_deltas(&mut self, partition: u16) {
+    fn drop_deltas(&mut self, partition: u16) {
         if let Some(deltas) = self.deltas.get_mut(self.partitions.slot(partition)) {
             self.bytes -= deltas.bytes();
             *deltas = Deltas::default();
@@ -216,13 +216,13 @@ impl<D: Disk> Engine<D> {
         if !self.trees.follows {
             return;
         }
-        self.trees.forget_deltas(partition);
+        self.trees.drop_deltas(partition);
         self.trees.refit(partition, self.recount_merkle_tree(partition));
     }
 
     /// The index has a version of a key, in place of another if there is an `old` one.
     #[inline]
-    pub(crate) fn tree_took(&mut self, partition: u16, hash: IndexHash, new: Dot, old: Option<Dot>) {
+    pub(crate) fn tree_insert(&mut self, partition: u16, hash: IndexHash, new: Dot, old: Option<Dot>) {
         if !self.trees.follows || old == Some(new) {
             return;
         }
@@ -234,9 +234,9 @@ impl<D: Disk> Engine<D> {
         });
     }
 
-    /// As [`Engine::tree_took`], where one of the two may have any number of siblings. To be told while the side table still
+    /// As [`Engine::tree_insert`], where one of the two may have any number of siblings. To be told while the side table still
     /// has what belongs to the old entry.
-    pub(crate) fn tree_took_siblings(&mut self, partition: u16, new: &FieldsView<'_>, old: Option<Entry>) {
+    pub(crate) fn tree_insert_siblings(&mut self, partition: u16, new: &FieldsView<'_>, old: Option<Entry>) {
         if !self.trees.follows {
             return;
         }
@@ -247,7 +247,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// The index has an entry no more. To be told while the side table still has what belongs to it.
-    pub(crate) fn tree_lost(&mut self, partition: u16, entry: &Entry) {
+    pub(crate) fn tree_remove(&mut self, partition: u16, entry: &Entry) {
         if !self.trees.follows {
             return;
         }
@@ -257,11 +257,16 @@ impl<D: Disk> Engine<D> {
     }
 
     /// A key's versions are gone, each from a moment on.
-    pub(crate) fn tree_lost_from(&mut self, partition: u16, hash: IndexHash, gone: impl Iterator<Item = (Dot, Clock)>) {
+    pub(crate) fn tree_remove_at(
+        &mut self,
+        partition: u16,
+        hash: IndexHash,
+        purged: impl Iterator<Item = (Dot, Clock)>,
+    ) {
         if !self.trees.follows {
             return;
         }
-        gone.for_each(|(dot, from)| self.trees.change(partition, hash, from, |tree| tree.remove(hash, dot)));
+        purged.for_each(|(dot, from)| self.trees.change(partition, hash, from, |tree| tree.remove(hash, dot)));
         self.shrink_tree(partition);
     }
 
@@ -281,11 +286,11 @@ impl<D: Disk> Engine<D> {
         let tree = self.trees.tree(partition);
         let wanted = tree.wants_leaves(self.index.len_in(partition));
         let Some(more) = wanted.filter(|leaves| self.trees.follows && *leaves > tree.leaf_count()) else { return };
-        let begin = || Finer { tree: MerkleTree::build(more, []), until: 0 };
-        let Finer { mut tree, until } = self.trees.take_finer(partition).unwrap_or_else(begin);
+        let begin = || GrowingTree { tree: MerkleTree::build(more, []), until: 0 };
+        let GrowingTree { mut tree, until } = self.trees.take_finer(partition).unwrap_or_else(begin);
         if let Some(until) = self.add_entries(&mut tree, partition, until, FINER_ENTRIES) {
             self.trees.bytes += tree.bytes();
-            self.trees.finer.insert(partition, Finer { tree, until });
+            self.trees.finer.insert(partition, GrowingTree { tree, until });
         } else {
             debug_assert_eq!(tree.root(), self.trees.tree(partition).root(), "both trees have the same versions");
             self.trees.refit(partition, tree);

@@ -36,7 +36,7 @@ const PART_BYTES: usize = 64 << 20;
 /// A part doubles its table by itself up to between one and two times so many records, which is quick.
 const GROWN_RECORDS: usize = 2048;
 
-type Records = QuickCache<KeyedHash, Rc<[u8]>, Weigh, BuildPassThrough>;
+type RecordCache = QuickCache<KeyedHash, Rc<[u8]>, Weigh, BuildPassThrough>;
 
 #[derive(Clone)]
 struct Weigh;
@@ -51,22 +51,22 @@ impl Weighter<KeyedHash, Rc<[u8]>> for Weigh {
 /// A byte-bounded cache of encoded records, by keyed hash.
 pub struct Cache {
     /// None when the capacity is too small for anything: the cache is off.
-    parts: Vec<Part>,
+    parts: Vec<CacheShard>,
     capacity_bytes: usize,
     hits: u64,
     misses: u64,
 }
 
 /// The records of some hashes.
-struct Part {
-    records: Records,
+struct CacheShard {
+    records: RecordCache,
     capacity_bytes: usize,
     /// With so many records it takes room for all that it will have. Each part does that at another moment.
     reserves_at: Option<usize>,
 }
 
-impl Part {
-    fn new(capacity_bytes: usize, reserves_at: usize) -> Part {
+impl CacheShard {
+    fn new(capacity_bytes: usize, reserves_at: usize) -> CacheShard {
         let options = OptionsBuilder::new()
             .shards(1)
             .estimated_items_capacity(capacity_bytes / BYTES_PER_ITEM)
@@ -76,7 +76,7 @@ impl Part {
             .expect("capacity and estimate are given");
         let records =
             QuickCache::with_options(options, Weigh, BuildPassThrough::default(), DefaultLifecycle::default());
-        Part { records, capacity_bytes, reserves_at: Some(reserves_at) }
+        CacheShard { records, capacity_bytes, reserves_at: Some(reserves_at) }
     }
 
     #[inline]
@@ -161,12 +161,12 @@ impl Cache {
         fast_range(hash as u64, self.parts.len())
     }
 
-    fn build(capacity_bytes: usize) -> Vec<Part> {
+    fn build(capacity_bytes: usize) -> Vec<CacheShard> {
         if capacity_bytes < BYTES_PER_ITEM {
             return Vec::new();
         }
         let count = (capacity_bytes / PART_BYTES).max(1);
-        let part = |number| Part::new(capacity_bytes / count, GROWN_RECORDS + GROWN_RECORDS * number / count);
+        let part = |number| CacheShard::new(capacity_bytes / count, GROWN_RECORDS + GROWN_RECORDS * number / count);
         (0..count).map(part).collect()
     }
 }

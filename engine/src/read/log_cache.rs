@@ -2,7 +2,7 @@
 //!
 //! Frames are copied one behind the other into an arena that is written round and round, so keeping a value costs its share
 //! of one sequential copy, and nothing is allocated or looked up by hash: the index says where a record lies in the log, and
-//! [`Blocks`] says where that part of the log lies here.
+//! [`CachedBlocks`] says where that part of the log lies here.
 //!
 //! Invariant: a position is good until the arena's capacity has been written after it.
 
@@ -13,25 +13,31 @@ const NOWHERE: u64 = u64::MAX;
 
 /// The arena. Positions count every byte ever written, so an old one is told from a new one.
 #[derive(Debug)]
-pub(crate) struct Resident {
+pub(crate) struct LogCache {
     arena: Vec<u8>,
     head: u64,
 }
 
 /// Where the blocks of one segment lie in the arena, if they do.
 #[derive(Debug, Default)]
-pub(crate) struct Blocks {
+pub(crate) struct CachedBlocks {
     positions: Vec<u64>,
 }
 
-impl Resident {
+impl LogCache {
     /// An arena of so many bytes; 0 keeps nothing. Memory is taken as it is first written.
     pub(crate) fn new(capacity_bytes: usize) -> Self {
         Self { arena: vec![0; capacity_bytes], head: 0 }
     }
 
     /// Keeps the records of a frame that begins at `frame_offset` of a segment of `segment_bytes`; `false` when it does not.
-    pub(crate) fn keep(&mut self, payload: &[u8], frame_offset: u64, segment_bytes: u64, blocks: &mut Blocks) -> bool {
+    pub(crate) fn keep(
+        &mut self,
+        payload: &[u8],
+        frame_offset: u64,
+        segment_bytes: u64,
+        blocks: &mut CachedBlocks,
+    ) -> bool {
         // The header is not kept, but has its room, so that blocks map to the arena as they lie.
         let bytes = FRAME_HEADER_BYTES + payload.len();
         // A frame that would take much of the arena is not worth what it would push out.
@@ -53,7 +59,7 @@ impl Resident {
 
     /// The bytes from `offset` of a segment on, with whatever follows; and whether they will be written over soon.
     #[inline]
-    pub(crate) fn bytes(&self, blocks: &Blocks, offset: u64) -> Option<(&[u8], bool)> {
+    pub(crate) fn bytes(&self, blocks: &CachedBlocks, offset: u64) -> Option<(&[u8], bool)> {
         let (block, rest) = (offset / BLOCK_BYTES as u64, offset % BLOCK_BYTES as u64);
         let position = *blocks.positions.get(usize::try_from(block).ok()?)?;
         let capacity = self.arena.len() as u64;
@@ -76,7 +82,7 @@ impl Resident {
     }
 }
 
-impl Blocks {
+impl CachedBlocks {
     fn note(&mut self, position: u64, bytes: usize, frame_offset: u64, segment_bytes: u64) {
         if self.positions.is_empty() {
             let blocks = usize::try_from(segment_bytes).expect("segments fit memory") / BLOCK_BYTES;
@@ -100,16 +106,16 @@ mod tests {
 
     #[test]
     fn what_was_kept_is_found_until_it_is_written_over() {
-        let mut resident = Resident::new(64 << 10);
-        let mut blocks = Blocks::default();
+        let mut log_cache = LogCache::new(64 << 10);
+        let mut blocks = CachedBlocks::default();
         let frame = |byte: u8| vec![byte; 5000];
         let mut oldest = 0;
         for number in 0..40_u8 {
-            assert!(resident.keep(&frame(number), u64::from(number) * 8192, 1 << 20, &mut blocks));
+            assert!(log_cache.keep(&frame(number), u64::from(number) * 8192, 1 << 20, &mut blocks));
             for earlier in 0..=number {
                 // The first and the second block of each frame.
                 for offset in [100, 4096 + 900] {
-                    match resident.bytes(&blocks, u64::from(earlier) * 8192 + offset) {
+                    match log_cache.bytes(&blocks, u64::from(earlier) * 8192 + offset) {
                         Some((bytes, _)) => assert_eq!(bytes[..4], [earlier; 4], "{earlier} of {number}"),
                         None => oldest = oldest.max(earlier),
                     }
@@ -118,14 +124,14 @@ mod tests {
             assert!(number - oldest >= number.min(9), "about 12 frames fit");
         }
         assert!(oldest > 20, "old frames went");
-        assert!(resident.bytes(&blocks, 500 * 4096).is_none());
+        assert!(log_cache.bytes(&blocks, 500 * 4096).is_none());
     }
 
     #[test]
     fn nothing_is_kept_without_room() {
-        let mut resident = Resident::new(0);
-        let mut blocks = Blocks::default();
-        assert!(!resident.keep(&[1; 100], 4096, 1 << 20, &mut blocks));
-        assert!(resident.bytes(&blocks, 4096).is_none());
+        let mut log_cache = LogCache::new(0);
+        let mut blocks = CachedBlocks::default();
+        assert!(!log_cache.keep(&[1; 100], 4096, 1 << 20, &mut blocks));
+        assert!(log_cache.bytes(&blocks, 4096).is_none());
     }
 }

@@ -54,11 +54,11 @@ impl<D: Disk> Engine<D> {
     /// As [`Engine::object`]; `fetched`, from the plan of an earlier look-up, serves while it has all that is live now.
     pub fn object_with(&mut self, key: &Key<'_>, fetched: Option<&Rc<Record>>, out: &mut Vec<u8>) -> ObjectFound {
         if !self.is_known(key) {
-            return ObjectFound::Absent { after: self.after_flush() };
+            return ObjectFound::Absent { after: self.after_flush_all() };
         }
         let after = self.open_commit(key).and_then(|commit| self.wait_for(commit));
         let mut versions = self.stored_versions(key);
-        self.leave_out_forgotten(key.partition, &mut versions);
+        self.prune_context(key.partition, &mut versions);
         let wanted = live_dots(&versions);
         if wanted.is_empty() {
             encode(&versions, None, out);
@@ -84,11 +84,11 @@ impl<D: Disk> Engine<D> {
     ) -> ObjectFound {
         let key = Key { bytes: &[], partition, hash };
         if !self.is_known(&key) {
-            return ObjectFound::Absent { after: self.after_flush() };
+            return ObjectFound::Absent { after: self.after_flush_all() };
         }
         let after = self.open_commit(&key).and_then(|commit| self.wait_for(commit));
         let mut versions = self.stored_versions(&key);
-        self.leave_out_forgotten(partition, &mut versions);
+        self.prune_context(partition, &mut versions);
         let wanted = live_dots(&versions);
         match self.stored_record((partition, hash), &wanted, fetched) {
             Stored::OnDisk(plan) => ObjectFound::OnDisk(plan),
@@ -132,7 +132,7 @@ impl<D: Disk> Engine<D> {
                 entry.filter(|entry| !entry.is_gone()).map(|entry| entry.clock)
             }
         };
-        clock.is_some_and(|clock| !self.is_flushed(clock))
+        clock.is_some_and(|clock| !self.is_hidden_by_flush_all(clock))
     }
 
     /// A record of a key that is there (asserted), with the values of all `wanted` dots, which are live.
@@ -161,7 +161,7 @@ impl<D: Disk> Engine<D> {
         if self.is_memory() {
             return Stored::Here(self.record_in_memory(partition, entry, hash));
         }
-        let Self { cache, resident, segments, partition_files, .. } = self;
+        let Self { cache, log_cache, segments, partition_files, .. } = self;
         let serves = |record: &RecordRef<'_>| {
             let has = |dot: &Dot| record.siblings().any(|sibling| sibling.dot == *dot && sibling.value.is_some());
             IndexHash::of(record.hash()) == entry.hash && wanted.iter().all(has)
@@ -170,8 +170,8 @@ impl<D: Disk> Engine<D> {
             return Stored::Here(record);
         }
         let in_log = (!entry.place.is_cold()).then(|| segments.get(entry.place.file));
-        if let Some((bytes, _)) = in_log.and_then(|segment| resident.bytes(&segment.resident, entry.place.offset())) {
-            self.resident_hits += 1;
+        if let Some((bytes, _)) = in_log.and_then(|segment| log_cache.bytes(&segment.log_cache, entry.place.offset())) {
+            self.log_cache_hits += 1;
             return Stored::Here(RecordRef::checked_before(bytes));
         }
         let cached = hash.and_then(|hash| cache.get(hash)).map(|bytes| RecordRef::checked_before(bytes));

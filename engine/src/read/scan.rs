@@ -78,7 +78,7 @@ impl<D: Disk> Engine<D> {
 
     fn pending_entry(&self, pending: &PendingWrite, now_ms: u64) -> Option<ScanEntry> {
         let record = pending.view();
-        (record.is_shown(now_ms) && !self.is_flushed(record.dot().clock))
+        (record.is_shown(now_ms) && !self.is_hidden_by_flush_all(record.dot().clock))
             .then(|| ScanEntry::InMemory(Rc::new(Record::new(Rc::clone(&pending.record)))))
     }
 
@@ -88,8 +88,8 @@ impl<D: Disk> Engine<D> {
             return ScanEntry::InMemory(Rc::new(Record::new(Rc::from(bytes))));
         }
         let in_log = (!entry.place.is_cold()).then(|| self.segments.get(entry.place.file));
-        let resident = in_log.and_then(|segment| self.resident.bytes(&segment.resident, entry.place.offset()));
-        if let Some((bytes, _)) = resident {
+        let in_cache = in_log.and_then(|segment| self.log_cache.bytes(&segment.log_cache, entry.place.offset()));
+        if let Some((bytes, _)) = in_cache {
             let record = RecordRef::checked_before(bytes).bytes();
             return ScanEntry::InMemory(Rc::new(Record::new(Rc::from(record))));
         }

@@ -11,8 +11,8 @@ use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::engine::Engine;
 use crate::format::frame::{BLOCK_BYTES, FrameHeader, FrameRef};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader};
-use crate::gc::hint_watermark::LOW_FILE;
-use crate::log::segments::{Segment, Use};
+use crate::gc::hint_watermark::WATERMARK_FILE;
+use crate::log::segments::{Segment, SegmentState};
 use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::partition_files::{parse_hints_name, parse_partition_name};
 
@@ -22,7 +22,7 @@ impl<D: Disk> Engine<D> {
         &mut self,
         directory: &str,
         owner: (u32, u16, u16),
-        state: Use,
+        state: SegmentState,
     ) -> Result<Vec<(u16, SegmentHeader)>, Error> {
         let disk = self.disk.clone();
         let at = |path: &str| {
@@ -33,18 +33,18 @@ impl<D: Disk> Engine<D> {
         for name in disk.list(directory).await.map_err(at(directory))? {
             let Some(number) = segment_number(&name) else { continue };
             let path = format!("{directory}/{name}");
-            if state == Use::Sealed {
+            if state == SegmentState::Sealed {
                 self.next_segment_number = self.next_segment_number.max(number);
             }
             // A segment of this log is written again when it is reused: it must be open for that from the start.
-            let mode = if state == Use::Sealed { OpenMode::Log } else { OpenMode::Read };
+            let mode = if state == SegmentState::Sealed { OpenMode::Log } else { OpenMode::Read };
             let file = disk.open(&path, mode).await.map_err(at(&path))?;
             // Direct I/O cannot read a part of a block, and no whole frame ends in one.
             let bytes = file.size().await.map_err(at(&path))? & !(BLOCK_BYTES as u64 - 1);
             let Some((header, header_damaged)) = self.identify(&file, (&name, &path), bytes, owner).await? else {
                 // The segment was never activated, or it is unreadable and was reported. An unreadable file stays for inspection.
                 let is_reported = self.recovery.corruption.last().is_some_and(|last| last.path == path);
-                if state == Use::Sealed && !is_reported {
+                if state == SegmentState::Sealed && !is_reported {
                     self.discard(&path).await;
                 }
                 continue;
@@ -154,7 +154,7 @@ impl<D: Disk> Engine<D> {
             let log = &mut self.logs[usize::from(instance)];
             if right_size && log.spares.len() < self.config.limits.spare_segments {
                 let segment = self.segments.get_mut(file);
-                segment.state = Use::Spare;
+                segment.state = SegmentState::Spare;
                 segment.sequence = 0;
                 self.logs[usize::from(instance)].spares.push_back(file);
             } else {
@@ -169,7 +169,7 @@ impl<D: Disk> Engine<D> {
 /// Whether a file is named as an engine names its own.
 pub fn is_file_name(name: &str) -> bool {
     let is_of_partition = parse_partition_name(name).is_some() || parse_hints_name(name).is_some();
-    is_of_partition || segment_number(name).is_some() || name == LOW_FILE
+    is_of_partition || segment_number(name).is_some() || name == WATERMARK_FILE
 }
 
 /// The number in a segment's file name; `None` for other files.

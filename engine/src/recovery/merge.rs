@@ -13,12 +13,12 @@ use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameRef};
 use crate::format::record::{Kind, RecordRef};
 use crate::hints::target_of;
 use crate::index::update::gained;
-use crate::index::update::{FieldsView, Pieces};
+use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
 use crate::index::{Entry, Flags, IndexHash, Place, size_class};
 
 /// When all of a record has ended, if it ever has.
-fn last_end(view: &FieldsView<'_>) -> u64 {
+fn last_purge_time(view: &FieldsView<'_>) -> u64 {
     last_of(view.siblings, view.ends_at_ms)
 }
 
@@ -69,8 +69,8 @@ impl<D: Disk> Engine<D> {
         if record.kind() == Kind::Mark {
             let clock = record.dot().clock;
             self.clock.observe(clock);
-            if self.mark.is_none_or(|(mark, _)| mark < clock) {
-                self.mark = Some((clock, place.file));
+            if self.flush_marker.is_none_or(|(marker, _)| marker < clock) {
+                self.flush_marker = Some((clock, place.file));
             }
             return Ok(());
         }
@@ -84,58 +84,58 @@ impl<D: Disk> Engine<D> {
             }
         } else if !self.partitions.owned().contains(&partition) {
             assert!(self.config.migrate_from.is_some(), "a core logs its own partitions only");
-            record.siblings().for_each(|sibling| self.meet(sibling.dot));
+            record.siblings().for_each(|sibling| self.observe_dot(sibling.dot));
             return Ok(());
         }
-        let pieces = Pieces::of(record);
-        let view = FieldsView::of_record(record, &pieces);
+        let lists = RecordLists::of(record);
+        let view = FieldsView::of_record(record, &lists);
         self.merge_version(partition, &view, place, record.total_bytes());
         Ok(())
     }
 
     /// Merges the versions of one record into the index.
     pub(super) fn merge_version(&mut self, partition: u16, view: &FieldsView<'_>, place: Place, bytes: usize) {
-        view.dots().for_each(|dot| self.meet(dot));
+        view.dots().for_each(|dot| self.observe_dot(dot));
         let (hash, mut hides) = (IndexHash::of(view.hash), false);
         if let Some(old) = self.index.get(partition, hash) {
             match self.relation(partition, &old, view) {
                 Relation::Older => {
-                    if last_end(view) > self.last_end_of(partition, &old) {
-                        self.note_hidden(partition, hash);
+                    if last_purge_time(view) > self.last_purge_time_of(partition, &old) {
+                        self.note_shadowed_records(partition, hash);
                     }
                     return;
                 }
-                Relation::Newer => hides = self.last_end_of(partition, &old) > last_end(view),
+                Relation::Newer => hides = self.last_purge_time_of(partition, &old) > last_purge_time(view),
                 Relation::Concurrent => {
                     let (known, found, now_ms) =
                         (self.versions_of_entry(partition, &old), view.versions(), self.config.now_unix_ms);
-                    if found.had_ended_before(&known, now_ms) {
+                    if found.was_purgeable_before(&known, now_ms) {
                         return;
                     }
                     // Else it is such as the new session under the name of one that had gone by itself.
-                    if !known.had_ended_before(&found, now_ms) {
-                        return self.scatter(partition, &old, view, (place, bytes));
+                    if !known.was_purgeable_before(&found, now_ms) {
+                        return self.note_unmerged(partition, &old, view, (place, bytes));
                     }
                 }
                 // The same, copied. A value that has expired may have gone on as a tombstone; and one record that says it all
                 // counts for more than several.
                 Relation::Same if view.is_tombstone && !old.is_tombstone() => {}
-                Relation::Same if self.scattered.has(partition, hash) => {}
+                Relation::Same if self.unmerged.has(partition, hash) => {}
                 // The later record may be the repair of a damaged one.
                 Relation::Same if old.place.is_cold() && view.is_tombstone == old.is_tombstone() => {}
                 Relation::Same => return,
             }
-            self.scattered.forget(partition, hash);
+            self.unmerged.remove(partition, hash);
         }
         self.enter(partition, view, place, bytes);
         if hides {
-            self.note_hidden(partition, hash);
+            self.note_shadowed_records(partition, hash);
         }
         debug_assert!(self.has_merged(partition, view), "the index has the state of the newest record");
     }
 
     /// When all of a key has ended, if it ever has: what is older and ends later would be left then.
-    fn last_end_of(&self, partition: u16, entry: &Entry) -> u64 {
+    fn last_purge_time_of(&self, partition: u16, entry: &Entry) -> u64 {
         let extra = self.extra_of(partition, entry).unwrap_or_default();
         last_of(entry.has_siblings().then_some(extra.siblings), extra.ends_at_ms)
     }
@@ -147,7 +147,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Takes note of a dot: later stamps are above it. Clocks far ahead are adopted of this node only.
-    pub(super) fn meet(&mut self, dot: Dot) {
+    pub(super) fn observe_dot(&mut self, dot: Dot) {
         self.highest = self.highest.max(dot.clock);
         let is_own = self.config.is_alone || dot.actor.node() == self.config.actor.node();
         let latest = self.config.now_unix_ms.saturating_add(self.config.limits.clock_adopt_ms);
@@ -157,7 +157,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Drops entries that a FLUSHALL has deleted, in those partitions that its core owned.
-    pub(super) fn drop_flushed(&mut self, clock: Clock, partitions: impl Iterator<Item = u16>) {
+    pub(super) fn apply_flush_marker_at_start(&mut self, clock: Clock, partitions: impl Iterator<Item = u16>) {
         for partition in partitions {
             let (mut dropped, mut left): (Vec<IndexHash>, Vec<Entry>) = (Vec::new(), Vec::new());
             self.index.retain(partition, |entry| {
@@ -173,20 +173,20 @@ impl<D: Disk> Engine<D> {
                 assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
             });
             // Some siblings may be older than the rest.
-            left.into_iter().for_each(|entry| self.flush_siblings(partition, &entry, clock));
+            left.into_iter().for_each(|entry| self.drop_siblings_below_marker(partition, &entry, clock));
         }
     }
 
     /// Ends the recovery: drops entries that FLUSHALL deleted, counts entries by file, and notes expired values.
     pub(super) fn finish_recovery(&mut self) {
-        if let Some((clock, _)) = self.mark {
-            self.drop_flushed(clock, self.partitions.all());
+        if let Some((clock, _)) = self.flush_marker {
+            self.apply_flush_marker_at_start(clock, self.partitions.all());
             assert!(clock <= self.clock.last(), "stamps are above a FLUSHALL");
         }
         // Records that migration wrote anew were counted when they became durable.
         let counts_log = self.config.migrate_from.is_none();
-        if let Some((_, file)) = self.mark.filter(|_| counts_log) {
-            self.segments.gained_mark(file);
+        if let Some((_, file)) = self.flush_marker.filter(|_| counts_log) {
+            self.segments.add_flush_marker(file);
         }
         let Self { index, segments, partition_files, recovery, .. } = self;
         for partition in self.partitions.all() {
@@ -198,10 +198,10 @@ impl<D: Disk> Engine<D> {
             });
         }
         if self.config.is_alone {
-            self.floor = self.clock.last();
-            assert!(self.highest <= self.floor, "the floor covers all that was merged");
+            self.context_floor = self.clock.last();
+            assert!(self.highest <= self.context_floor, "the floor covers all that was merged");
         }
-        self.drop_forgotten_hints();
+        self.drop_hints_below_watermark();
         self.build_trees();
         self.expire_all();
     }

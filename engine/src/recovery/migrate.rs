@@ -19,10 +19,10 @@ use crate::engine::{Engine, Event, Key};
 use crate::format::frame::{FRAME_HEADER_BYTES, FrameRef};
 use crate::format::record::{RecordRef, peek_total_bytes};
 use crate::format::segment::SegmentHeader;
-use crate::gc::hint_watermark::StoredLow;
+use crate::gc::hint_watermark::StoredWatermark;
 use crate::hints::{home_of, target_of};
 use crate::index::{IndexHash, Place};
-use crate::log::segments::Use;
+use crate::log::segments::SegmentState;
 use crate::log::write_ahead_log::{LARGE, SMALL, Write};
 use crate::partition_files::parse_hints_name;
 use crate::write::merge::object_record;
@@ -39,40 +39,40 @@ impl<D: Disk> Engine<D> {
         let (mut logs, mut tails) = (Vec::new(), Vec::new());
         for core in 0..cores {
             let directory = log_directory(layout, core);
-            let found = self.list_segments(&directory, (layout, core, cores), Use::Foreign).await?;
+            let found = self.list_segments(&directory, (layout, core, cores), SegmentState::Foreign).await?;
             tails.extend(self.find_tails((layout, core), &found).await?);
             logs.push(found);
         }
         self.recover_partitions(&tails).await?;
         let mut foreign = Vec::new();
-        let mut flushed = Vec::new();
+        let mut below_marker = Vec::new();
         for (core, found) in (0..cores).zip(logs) {
-            self.low.passed = self.low_of(layout, core).await?;
+            self.hint_watermark.passed = self.hint_watermark_of(layout, core).await?;
             // A mark deletes records of its own core only.
-            let mark = self.mark.take();
+            let marker = self.flush_marker.take();
             for instance in [SMALL, LARGE] {
                 let files = found.iter().filter(|(_, header)| header.instance == instance).copied().collect();
                 self.recover_instance(files, tail_of(&tails, core, instance)).await?;
             }
-            if let Some((clock, _)) = self.mark.take() {
+            if let Some((clock, _)) = self.flush_marker.take() {
                 let partitions = &owned[usize::from(core)];
                 // Records of an old core are of its partitions, in its log or in their files.
                 let own = self.partitions.owned();
-                self.drop_flushed(clock, partitions.clone().filter(|partition| own.contains(partition)));
-                flushed.extend(self.flushed_sets(clock, partitions));
+                self.apply_flush_marker_at_start(clock, partitions.clone().filter(|partition| own.contains(partition)));
+                below_marker.extend(self.partitions_below_marker(clock, partitions));
             }
-            self.mark = mark;
+            self.flush_marker = marker;
             foreign.extend(found);
         }
         self.move_hints(layout, cores).await?;
-        self.join_scattered(true).await?;
+        self.merge_unmerged(true).await?;
         self.write_anew(&foreign).await?;
         tracing::info!(core = self.config.core, from = %layout_directory(layout), moved = self.recovery.moved, "moved");
         debug_assert!(self.names_nothing_in(&foreign), "all that counts was written anew");
         for (file, _) in foreign {
             self.segments.remove(file);
         }
-        Ok(flushed)
+        Ok(below_marker)
     }
 
     /// Whether no index entry points into these segments. Looks at all entries.
@@ -87,17 +87,17 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Partitions whose files hold records that a mark of the old log hides. The mark is removed with that log.
-    fn flushed_sets(&self, clock: Clock, partitions: &Range<u16>) -> Vec<u16> {
+    fn partitions_below_marker(&self, clock: Clock, partitions: &Range<u16>) -> Vec<u16> {
         let sets = self.partition_files.iter().filter(|(partition, _)| partitions.contains(partition));
-        let flushed = sets.filter(|(_, set)| set.min_clock().is_some_and(|min| min <= clock));
-        flushed.map(|(partition, _)| partition).collect()
+        let below_marker = sets.filter(|(_, set)| set.min_clock().is_some_and(|min| min <= clock));
+        below_marker.map(|(partition, _)| partition).collect()
     }
 
     /// Compacts partitions before the store is used. Tombstones stay: the old log may be read again.
-    pub(super) async fn purge(&mut self, partitions: Vec<u16>) -> Result<(), Error> {
+    pub(super) async fn compact_before_start(&mut self, partitions: Vec<u16>) -> Result<(), Error> {
         for partition in partitions {
             self.pacing.keeps_tombstones = true;
-            self.begin_sets(vec![partition]);
+            self.begin_partition_compaction(vec![partition]);
             while self.compaction.is_some() {
                 self.pacing.tokens = u64::MAX;
                 self.continue_compaction();
@@ -106,7 +106,7 @@ impl<D: Disk> Engine<D> {
                 self.on_work_done(done, self.config.now_unix_ms);
             }
             self.pacing.keeps_tombstones = false;
-            if self.pacing.stopped || self.pacing.tidying || self.compaction.is_some() {
+            if self.pacing.stopped || self.pacing.is_cleaning_up || self.compaction.is_some() {
                 return Err(Error::Purge(partition));
             }
         }
@@ -136,8 +136,8 @@ impl<D: Disk> Engine<D> {
                 }
             }
         }
-        self.flush_now(SMALL).await?;
-        self.flush_now(LARGE).await
+        self.write_waiting_frames(SMALL).await?;
+        self.write_waiting_frames(LARGE).await
     }
 
     pub(super) async fn copy_record(&mut self, record: &RecordRef<'_>) -> Result<(), Error> {
@@ -145,7 +145,7 @@ impl<D: Disk> Engine<D> {
         let bytes = record.total_bytes();
         let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
         if !self.logs[usize::from(instance)].has_room(bytes, &self.config.limits) {
-            self.flush_now(instance).await?;
+            self.write_waiting_frames(instance).await?;
         }
         // The copy takes the place of the record in the index, which must not look like a newer version.
         self.index.remove(record.partition(), IndexHash::of(record.hash()));
@@ -156,7 +156,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Writes all waiting frames of an instance, before the first turn.
-    pub(super) async fn flush_now(&mut self, instance: u8) -> Result<(), Error> {
+    pub(super) async fn write_waiting_frames(&mut self, instance: u8) -> Result<(), Error> {
         let number = usize::from(instance);
         while !self.logs[number].is_quiet() {
             let Write { file, offset, buffer, skip } = match self.next_write(number) {
@@ -193,9 +193,9 @@ pub(crate) struct MovedHint {
 impl<D: Disk> Engine<D> {
     /// Takes a hint of an old core, if its key is this core's now.
     pub(super) fn take_hint(&mut self, record: &RecordRef<'_>) -> Result<(), Error> {
-        record.siblings().for_each(|sibling| self.meet(sibling.dot));
-        let is_forgotten = record.dot().clock <= self.low.passed;
-        if is_forgotten || !self.partitions.owned().contains(&home_of(record.hash())) {
+        record.siblings().for_each(|sibling| self.observe_dot(sibling.dot));
+        let is_dropped = record.dot().clock <= self.hint_watermark.passed;
+        if is_dropped || !self.partitions.owned().contains(&home_of(record.hash())) {
             return Ok(());
         }
         self.hints.moved_bytes += record.total_bytes();
@@ -209,20 +209,21 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Up to which clock an old core had told that it has no hints.
-    async fn low_of(&mut self, layout: u32, core: u16) -> Result<Clock, Error> {
+    async fn hint_watermark_of(&mut self, layout: u32, core: u16) -> Result<Clock, Error> {
         let directory = log_directory(layout, core);
-        let low = StoredLow::read(&self.disk, &directory).await;
-        let low = low.map(StoredLow::clock).map_err(|error| Error::Disk { path: directory, error })?;
+        let watermark = StoredWatermark::read(&self.disk, &directory).await;
+        let watermark =
+            watermark.map(StoredWatermark::clock).map_err(|error| Error::Disk { path: directory, error })?;
         // A floor may be as high, and stamps are above it.
-        self.clock.observe(low);
-        Ok(low)
+        self.clock.observe(watermark);
+        Ok(watermark)
     }
 
     /// Takes hints from the old cores' files of hints, too, and writes all to this core's log.
     pub(super) async fn move_hints(&mut self, layout: u32, cores: u16) -> Result<(), Error> {
         for core in 0..cores {
             let directory = log_directory(layout, core);
-            self.low.passed = self.low_of(layout, core).await?;
+            self.hint_watermark.passed = self.hint_watermark_of(layout, core).await?;
             for name in self.list(&directory).await? {
                 if let Some((partition, _, number)) = parse_hints_name(&name) {
                     self.take_hints_of(format!("{directory}/{name}"), partition, number).await?;
@@ -240,8 +241,8 @@ impl<D: Disk> Engine<D> {
             let record = object_record(&key, &view).ok_or(Error::TooManyHints(object.len()))?;
             self.copy_record(&RecordRef::checked_before(&record)).await?;
         }
-        self.flush_now(SMALL).await?;
-        self.flush_now(LARGE).await
+        self.write_waiting_frames(SMALL).await?;
+        self.write_waiting_frames(LARGE).await
     }
 
     /// Takes the records of a file of hints, whichever of its runs count.

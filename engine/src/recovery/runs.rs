@@ -23,7 +23,7 @@ const BLOCK: u64 = RUN_BLOCK_BYTES as u64;
 const FIRST_RUN: u64 = BLOCK;
 
 /// A trailer, and a part of the file that it is in, from an offset on.
-type Around = (Trailer, u64, AlignedBuffer);
+type TrailerWindow = (Trailer, u64, AlignedBuffer);
 
 /// The sequence of a run whose trailer is damaged and that no other run follows. It gets a number when all files of the
 /// partition were read.
@@ -104,20 +104,20 @@ pub(super) async fn read_runs<D: Disk>(
         interrupted: 0,
         damage: Vec::new(),
     };
-    let mut search = Search { found, header, records_step };
+    let mut search = RunSearch { found, header, records_step };
     search.check_header().await?;
     search.walk(is_interrupted).await?;
     search.found.runs.reverse();
     Ok(search.found)
 }
 
-struct Search<F> {
+struct RunSearch<F> {
     found: FoundFile<F>,
     header: PartitionFileHeader,
     records_step: usize,
 }
 
-impl<F: File> Search<F> {
+impl<F: File> RunSearch<F> {
     async fn check_header(&mut self) -> Result<(), Error> {
         let block = self.read(0, BLOCK.min(self.found.bytes & !(BLOCK - 1))).await?;
         match PartitionFileHeader::decode(block.as_slice()) {
@@ -180,7 +180,7 @@ impl<F: File> Search<F> {
 
     /// The last trailer that ends at or before `end`, with the bytes around it; and where the last one that is damaged ends,
     /// if that is behind it.
-    async fn last_trailer(&self, end: u64) -> Result<(Option<Around>, Option<u64>), Error> {
+    async fn last_trailer(&self, end: u64) -> Result<(Option<TrailerWindow>, Option<u64>), Error> {
         let (mut window_end, mut damaged_end) = (end, None);
         while window_end > FIRST_RUN {
             let bytes = if window_end == end { WINDOW_BYTES } else { SEARCH_BYTES };

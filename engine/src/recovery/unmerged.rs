@@ -28,15 +28,15 @@ use crate::write::merge::{fields_of, highest_dot, without_idle_expiry};
 use crate::write::oldest_clock;
 
 /// Where a record is, and how long at most.
-type Where = (Place, usize);
+type RecordLocation = (Place, usize);
 
 /// The keys, and where the records are that say a part of their state.
 #[derive(Debug, Default)]
-pub(crate) struct Scattered {
-    keys: BTreeMap<(u16, IndexHash), Vec<Where>>,
+pub(crate) struct UnmergedKeys {
+    keys: BTreeMap<(u16, IndexHash), Vec<RecordLocation>>,
 }
 
-impl Scattered {
+impl UnmergedKeys {
     /// Whether a key is one of them.
     pub(super) fn has(&self, partition: u16, hash: IndexHash) -> bool {
         self.keys.contains_key(&(partition, hash))
@@ -48,22 +48,22 @@ impl Scattered {
     }
 
     /// One record includes all others of a key.
-    pub(super) fn forget(&mut self, partition: u16, hash: IndexHash) {
+    pub(super) fn remove(&mut self, partition: u16, hash: IndexHash) {
         self.keys.remove(&(partition, hash));
     }
 
-    fn note(&mut self, partition: u16, hash: IndexHash, first: Where, next: Option<Where>) {
+    fn note(&mut self, partition: u16, hash: IndexHash, first: RecordLocation, next: Option<RecordLocation>) {
         self.keys.entry((partition, hash)).or_insert_with(|| vec![first]).extend(next);
     }
 }
 
 impl<D: Disk> Engine<D> {
     /// Merges a record into an entry where neither includes the other.
-    pub(super) fn scatter(&mut self, partition: u16, old: &Entry, view: &FieldsView<'_>, found: Where) {
+    pub(super) fn note_unmerged(&mut self, partition: u16, old: &Entry, view: &FieldsView<'_>, found: RecordLocation) {
         let old_place = (old.place, class_bytes(old.size_class));
         let mut merged = self.versions_of_entry(partition, old);
         merged.merge(&view.versions());
-        self.scattered.note(partition, old.hash, old_place, Some(found));
+        self.unmerged.note(partition, old.hash, old_place, Some(found));
         // A tombstone does not say which database its key is of.
         let database = view.database.max(self.database_of(partition, old));
         self.enter_versions(partition, (view.hash, database), &merged, found);
@@ -71,14 +71,14 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Takes the siblings that a FLUSHALL has deleted out of an entry that has others, too.
-    pub(super) fn flush_siblings(&mut self, partition: u16, entry: &Entry, mark: Clock) {
+    pub(super) fn drop_siblings_below_marker(&mut self, partition: u16, entry: &Entry, marker: Clock) {
         let mut versions = self.versions_of_entry(partition, entry);
-        if versions.siblings.first().is_none_or(|oldest| oldest.dot.clock > mark) {
+        if versions.siblings.first().is_none_or(|oldest| oldest.dot.clock > marker) {
             return;
         }
-        versions.flush(mark);
+        versions.apply_flush_all(marker);
         let found = (entry.place, class_bytes(entry.size_class));
-        self.scattered.note(partition, entry.hash, found, None);
+        self.unmerged.note(partition, entry.hash, found, None);
         let hash = u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << 56;
         self.enter_versions(partition, (hash, self.database_of(partition, entry)), &versions, found);
     }
@@ -88,7 +88,7 @@ impl<D: Disk> Engine<D> {
         partition: u16,
         (hash, database): (u128, Database),
         versions: &Versions,
-        (place, bytes): Where,
+        (place, bytes): RecordLocation,
     ) {
         let latest = versions.latest();
         let view = FieldsView {
@@ -106,8 +106,8 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Joins the records of every such key. With `moves`, the index lets go of the key first: its records are in logs that go.
-    pub(super) async fn join_scattered(&mut self, moves: bool) -> Result<(), Error> {
-        let keys = std::mem::take(&mut self.scattered.keys);
+    pub(super) async fn merge_unmerged(&mut self, moves: bool) -> Result<(), Error> {
+        let keys = std::mem::take(&mut self.unmerged.keys);
         if keys.is_empty() {
             return Ok(());
         }
@@ -118,14 +118,14 @@ impl<D: Disk> Engine<D> {
                 self.join_records((partition, &entry), &places, moves).await?;
             }
         }
-        self.flush_now(SMALL).await?;
-        self.flush_now(LARGE).await
+        self.write_waiting_frames(SMALL).await?;
+        self.write_waiting_frames(LARGE).await
     }
 
     async fn join_records(
         &mut self,
         (partition, entry): (u16, &Entry),
-        places: &[Where],
+        places: &[RecordLocation],
         moves: bool,
     ) -> Result<(), Error> {
         let versions = self.versions_of_entry(partition, entry);
@@ -157,7 +157,7 @@ impl<D: Disk> Engine<D> {
         };
         let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
         if !self.logs[usize::from(instance)].has_room(bytes, &self.config.limits) {
-            self.flush_now(instance).await?;
+            self.write_waiting_frames(instance).await?;
         }
         if moves {
             self.index.remove(partition, entry.hash);
@@ -176,7 +176,7 @@ impl<D: Disk> Engine<D> {
     async fn read_record(
         &self,
         (partition, hash): (u16, IndexHash),
-        (place, bytes): Where,
+        (place, bytes): RecordLocation,
     ) -> Result<Option<Vec<u8>>, Error> {
         let (file, path, length) = self.file_of(partition, place);
         let start = place.offset() & !4095;
@@ -207,7 +207,12 @@ impl<D: Disk> Engine<D> {
     }
 
     /// A key's state cannot be put together. Reading the key is an error from now on, and its records stay where they are.
-    fn note_lost(&mut self, (partition, entry): (u16, &Entry), ((place, _), moves): (Where, bool), what: &'static str) {
+    fn note_lost(
+        &mut self,
+        (partition, entry): (u16, &Entry),
+        ((place, _), moves): (RecordLocation, bool),
+        what: &'static str,
+    ) {
         let (_, path, _) = self.file_of(partition, place);
         self.recovery.corruption.push(Corruption { path, offset: place.offset(), what });
         self.partition_files.set_mut(partition).damaged = true;

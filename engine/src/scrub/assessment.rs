@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use annulus_object::Clock;
 
-use super::walk::{Bad, Target};
+use super::walk::{BadRange, ScrubTarget};
 use crate::format::record::RecordRef;
 use crate::index::{Entry, Index, IndexHash, Place, class_bytes};
 
 /// One judgement.
-pub(super) struct Judging {
-    pub(super) bad: Bad,
+pub(super) struct Assessment {
+    pub(super) bad: BadRange,
     /// Partitions whose entries are still to be looked through, and where in the first of them to go on.
     partitions: VecDeque<u16>,
     from: u64,
@@ -36,15 +36,15 @@ pub(super) struct Suspect {
     bytes: usize,
 }
 
-impl Judging {
+impl Assessment {
     /// Of bytes that any of these partitions' entries may point into.
-    pub(super) fn new(bad: Bad, partitions: VecDeque<u16>) -> Self {
+    pub(super) fn new(bad: BadRange, partitions: VecDeque<u16>) -> Self {
         let partitions = if bad.has_records { partitions } else { VecDeque::new() };
         Self { bad, partitions, from: 0, suspects: Vec::new(), next: 0, lost: Vec::new() }
     }
 
     /// Looks through about so many entries more; whether that was all.
-    pub(super) fn search(&mut self, index: &Index, target: &Target, most: usize) -> bool {
+    pub(super) fn search(&mut self, index: &Index, target: &ScrubTarget, most: usize) -> bool {
         let mut left = most;
         while let Some(&partition) = self.partitions.front().filter(|_| left > 0) {
             let range = self.bad.from..self.bad.to;
@@ -75,7 +75,7 @@ impl Judging {
     }
 
     /// Judges the suspect whose bytes came.
-    pub(super) fn judge(&mut self, bytes: &[u8]) {
+    pub(super) fn assess(&mut self, bytes: &[u8]) {
         let Some(suspect) = self.suspects.get(self.next) else { return };
         let start = usize::try_from(suspect.place.offset() % 4096).expect("below 4096");
         match RecordRef::check(&bytes[start..]) {
@@ -130,12 +130,12 @@ pub struct DamagedPlace {
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     newest: VecDeque<DamagedPlace>,
-    known: BTreeMap<(Target, u64), u64>,
+    known: BTreeMap<(ScrubTarget, u64), u64>,
 }
 
 impl Findings {
     /// Keeps a place; whether it is new.
-    pub(super) fn note(&mut self, target: Target, place: &DamagedPlace) -> bool {
+    pub(super) fn note(&mut self, target: ScrubTarget, place: &DamagedPlace) -> bool {
         let of_target = (target, place.offset);
         if self.known.get(&of_target).is_some_and(|keys| *keys >= place.keys) {
             return false;

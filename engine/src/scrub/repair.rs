@@ -83,7 +83,7 @@ impl<D: Disk> Engine<D> {
         if self.partition_files.set(partition).damaged && !waits {
             let set = self.partition_files.set_mut(partition);
             set.must_compact |= !std::mem::replace(&mut set.is_repaired, true);
-            self.pacing.tidies_gone = true;
+            self.pacing.compacts_purged = true;
         }
     }
 
@@ -123,7 +123,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn schedule_rewrite(&mut self, partition: u16, file: u16) {
         if file < Place::LOG_FILES {
             self.mark_segment_damaged(file);
-            self.pacing.empties_through = self.pacing.empties_through.max(self.segments.get(file).sequence);
+            self.pacing.force_flush_through = self.pacing.force_flush_through.max(self.segments.get(file).sequence);
         } else {
             self.partition_files.set_mut(partition).needs_rewrite = true;
         }
@@ -186,16 +186,20 @@ impl<D: Disk> Engine<D> {
         self.damage.next_review_us = self.now_us + REVIEW_US;
         let listed: Vec<(u16, IndexHash)> = self.damage.records.keys().copied().collect();
         // Damage that waits for its repair may hold the drains back.
-        let drains_all = |instance| self.drainable(instance).count() == self.logs[usize::from(instance)].sealed.len();
-        let may_empty_log = !listed.is_empty() && self.may_drain() && drains_all(SMALL) && drains_all(LARGE);
+        let can_flush_all_segments =
+            |instance| self.flushable_segments(instance).count() == self.logs[usize::from(instance)].sealed.len();
+        let may_force_flush = !listed.is_empty()
+            && self.may_flush_log()
+            && can_flush_all_segments(SMALL)
+            && can_flush_all_segments(LARGE);
         for &(partition, hash) in &listed {
             match self.damaged_entry(partition, hash) {
                 // The log is emptied of the record, or of older ones that it hides: see `compaction::placeholders`.
                 Some(entry)
                     if entry.is_gone() && (!entry.place.is_cold() || entry.clock >= self.replayed_from(&[])) =>
                 {
-                    if may_empty_log && self.pacing.leftovers.is_none() {
-                        self.note_leftovers(partition);
+                    if may_force_flush && self.pacing.dropped_partitions.is_none() {
+                        self.note_dropped_partition(partition);
                     }
                 }
                 Some(entry) if entry.is_gone() => self.drop_damaged_purged(partition, &entry),
@@ -208,17 +212,17 @@ impl<D: Disk> Engine<D> {
         }
         if self.partition_files.totals().damaged > 0 {
             self.partitions.hints().for_each(|partition| self.discard_damaged_files(partition));
-            self.pacing.tidies_gone |=
+            self.pacing.compacts_purged |=
                 self.partition_files.iter().any(|(_, set)| set.needs_rewrite && set.may_compact());
         }
-        self.resume_kept_drain();
+        self.resume_suspended_flush();
     }
 
     /// No replica has a key any more that was purged, so its record cannot be repaired. It hides only older records in
     /// its partition's files, and their footers tell a start of it until a compaction replaces all of them at once.
     fn drop_damaged_purged(&mut self, partition: u16, entry: &Entry) {
         assert!(entry.place.is_cold(), "a start would not know of a damaged record in the log");
-        self.pacing.tidies_gone = true;
+        self.pacing.compacts_purged = true;
         self.damage.remove(partition, entry.hash);
         self.index.remove(partition, entry.hash);
         self.lost(partition, entry);

@@ -6,13 +6,13 @@ use crate::limits::Limits;
 
 /// What may be read.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct ScrubThrottle {
     /// In bytes times a cycle's microseconds, so that a small store's bytes an hour are counted exactly. A step is a debt.
     credit: i128,
     refilled_us: u64,
 }
 
-impl Pace {
+impl ScrubThrottle {
     /// Time has gone on; so many bytes are there in all.
     pub(super) fn refill(&mut self, now_us: u64, bytes: u64, limits: &Limits) {
         let elapsed = now_us.saturating_sub(self.refilled_us);
@@ -44,7 +44,7 @@ mod tests {
 
     /// Bytes that are read in so many seconds of a store of `bytes`.
     fn read_in(seconds: u64, bytes: u64, limits: &Limits) -> u64 {
-        let (mut pace, mut read) = (Pace::default(), 0);
+        let (mut pace, mut read) = (ScrubThrottle::default(), 0);
         let step = limits.compaction_read_bytes as u64;
         for tick in 1..=seconds * 50 {
             pace.refill(tick * 20_000, bytes, limits);
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn a_small_store_is_read_slowly_but_read() {
         let limits = Limits::PRODUCTION;
-        let mut pace = Pace::default();
+        let mut pace = ScrubThrottle::default();
         pace.spend(limits.compaction_read_bytes as u64, &limits);
         // A quarter of a mebibyte of one: a quarter of a cycle.
         let quarter_us = limits.scrub_cycle_s * 250_000;

@@ -9,18 +9,18 @@
 
 use std::collections::VecDeque;
 
-use crate::compaction::{Layout, Next, Reader};
+use crate::compaction::{InputReader, Layout, Next};
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{DiskError, File};
 use crate::format::frame::BLOCK_BYTES;
 use crate::format::sealed_run::{FooterRef, PartitionFileHeader, RUN_BLOCK_BYTES, RunError, Trailer};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::log::segments::Segment;
-use crate::partition_files::{PartitionFile, Set};
+use crate::partition_files::{FileSet, PartitionFile};
 
 /// A file, as it was when the scrub came to its partition or to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Target {
+pub(crate) struct ScrubTarget {
     /// Of a segment, any of the core.
     pub(super) partition: u16,
     /// As in a place.
@@ -31,7 +31,7 @@ pub(crate) struct Target {
 
 /// Bytes that are not what was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Bad {
+pub(super) struct BadRange {
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) what: &'static str,
@@ -41,67 +41,72 @@ pub(super) struct Bad {
 
 /// A walk.
 pub(super) struct Walk<F> {
-    pub(super) target: Target,
+    pub(super) target: ScrubTarget,
     pub(super) path: String,
     pub(super) file: F,
     /// Where the file ends for the scrub.
     pub(super) end: u64,
-    parts: VecDeque<Part<F>>,
+    parts: VecDeque<FileRegion<F>>,
     /// Up to here its bytes were counted; some blocks are read twice.
     covered: u64,
-    pub(super) bad: VecDeque<Bad>,
+    pub(super) bad: VecDeque<BadRange>,
 }
 
-enum Part<F> {
+enum FileRegion<F> {
     SegmentHeader { sequence: u64 },
     FileHeader(PartitionFileHeader),
-    Records(Reader<F>),
+    Records(InputReader<F>),
     Ending { trailer: Box<Trailer>, held: AlignedBuffer },
 }
 
 impl<F: Clone> Walk<F> {
     /// Through a segment that is written no more.
-    pub(super) fn of_segment(target: Target, segment: &Segment<F>) -> Self {
+    pub(super) fn of_segment(target: ScrubTarget, segment: &Segment<F>) -> Self {
         let (from, end) = (SEGMENT_HEADER_BYTES as u64, segment.written.max(SEGMENT_HEADER_BYTES as u64));
         let layout = Layout::Frames { sequence: segment.sequence };
-        let reader = Reader::new(segment.file.clone(), (target.file, target.partition), layout, (from, end));
-        let header = Part::SegmentHeader { sequence: segment.sequence };
-        let parts = VecDeque::from([header, Part::Records(reader.checking_frames())]);
+        let reader = InputReader::new(segment.file.clone(), (target.file, target.partition), layout, (from, end));
+        let header = FileRegion::SegmentHeader { sequence: segment.sequence };
+        let parts = VecDeque::from([header, FileRegion::Records(reader.checking_frames())]);
         Self::new(target, (segment.path.clone(), segment.file.clone()), end, parts)
     }
 
     /// Through a partition's file, as far as its runs of now reach.
-    pub(super) fn of_file(target: Target, set: &Set<F>, file: &PartitionFile<F>, cluster_id: [u8; 16]) -> Self {
+    pub(super) fn of_file(
+        target: ScrubTarget,
+        set: &FileSet<F>,
+        file: &PartitionFile<F>,
+        cluster_id: [u8; 16],
+    ) -> Self {
         let PartitionFile { number, node, .. } = *file;
         let header = PartitionFileHeader { cluster_id, node, number, partition: target.partition };
-        let mut parts = VecDeque::from([Part::FileHeader(header)]);
+        let mut parts = VecDeque::from([FileRegion::FileHeader(header)]);
         for run in set.runs().iter().filter(|run| run.file == target.file) {
             let trailer = run.trailer;
             let range = (trailer.run_start, trailer.footer_start());
             if trailer.records_bytes > 0 {
                 let layout = Layout::Records { ranges: VecDeque::from([range]) };
-                parts.push_back(Part::Records(Reader::new(
+                parts.push_back(FileRegion::Records(InputReader::new(
                     file.file.clone(),
                     (target.file, target.partition),
                     layout,
                     range,
                 )));
             }
-            parts.push_back(Part::Ending { trailer: Box::new(trailer), held: AlignedBuffer::default() });
+            parts.push_back(FileRegion::Ending { trailer: Box::new(trailer), held: AlignedBuffer::default() });
         }
         Self::new(target, (file.path.clone(), file.file.clone()), file.bytes, parts)
     }
 
-    fn new(target: Target, (path, file): (String, F), end: u64, parts: VecDeque<Part<F>>) -> Self {
+    fn new(target: ScrubTarget, (path, file): (String, F), end: u64, parts: VecDeque<FileRegion<F>>) -> Self {
         Self { target, path, file, end, parts, covered: 0, bad: VecDeque::new() }
     }
 
     /// What to read next; `None` at the end.
     pub(super) fn wanted(&self, most: usize) -> Option<Fetch<F>> {
         let (offset, bytes) = match self.parts.front()? {
-            Part::SegmentHeader { .. } | Part::FileHeader(_) => (0, BLOCK_BYTES),
-            Part::Records(reader) => reader.wanted(most),
-            Part::Ending { trailer, held } => {
+            FileRegion::SegmentHeader { .. } | FileRegion::FileHeader(_) => (0, BLOCK_BYTES),
+            FileRegion::Records(reader) => reader.wanted(most),
+            FileRegion::Ending { trailer, held } => {
                 let offset = ending_start(trailer) + held.len() as u64;
                 let left = usize::try_from(trailer.end() - offset).unwrap_or(most);
                 (offset, left.min(most))
@@ -124,34 +129,34 @@ impl<F: Clone> Walk<F> {
     }
 
     /// Whether the part is through.
-    fn check(&mut self, part: &mut Part<F>, bytes: &AlignedBuffer) -> bool {
-        let mut bad = |from, to, what| self.bad.push_back(Bad { from, to, what, has_records: false });
+    fn check(&mut self, part: &mut FileRegion<F>, bytes: &AlignedBuffer) -> bool {
+        let mut bad = |from, to, what| self.bad.push_back(BadRange { from, to, what, has_records: false });
         match part {
-            Part::SegmentHeader { sequence } => {
+            FileRegion::SegmentHeader { sequence } => {
                 let header = SegmentHeader::decode(bytes.as_slice());
                 if !header.is_ok_and(|header| header.sequence == *sequence) {
                     bad(0, SEGMENT_HEADER_BYTES as u64, "the segment's header");
                 }
                 true
             }
-            Part::FileHeader(expected) => {
+            FileRegion::FileHeader(expected) => {
                 if PartitionFileHeader::decode(bytes.as_slice()) != Ok(*expected) {
                     bad(0, RUN_BLOCK_BYTES as u64, "the file's header");
                 }
                 true
             }
-            Part::Records(reader) => {
+            FileRegion::Records(reader) => {
                 reader.push(bytes);
                 let is_over = pass_over(reader);
                 if is_over {
                     let what = if self.target.is_log() { "a frame" } else { "a record" };
                     let found =
-                        reader.bad.iter().map(|(from, to)| Bad { from: *from, to: *to, what, has_records: true });
+                        reader.bad.iter().map(|(from, to)| BadRange { from: *from, to: *to, what, has_records: true });
                     self.bad.extend(found);
                 }
                 is_over
             }
-            Part::Ending { trailer, held } => {
+            FileRegion::Ending { trailer, held } => {
                 held.extend_from_slice(bytes.as_slice());
                 let is_over = ending_start(trailer) + held.len() as u64 >= trailer.end();
                 if is_over {
@@ -172,14 +177,14 @@ impl<F: Clone> Walk<F> {
     /// Memory in use.
     pub(super) fn memory_bytes(&self) -> usize {
         match self.parts.front() {
-            Some(Part::Records(reader)) => reader.memory_bytes(),
-            Some(Part::Ending { held, .. }) => held.capacity(),
+            Some(FileRegion::Records(reader)) => reader.memory_bytes(),
+            Some(FileRegion::Ending { held, .. }) => held.capacity(),
             _ => 0,
         }
     }
 }
 
-impl Target {
+impl ScrubTarget {
     /// Whether it is a segment of the log.
     pub(super) fn is_log(&self) -> bool {
         self.file < crate::index::Place::LOG_FILES
@@ -204,7 +209,7 @@ fn check_ending(trailer: &Trailer, held: &[u8]) -> (Result<(), RunError>, bool) 
 }
 
 /// Lets all records go by that are there; whether there will be no more.
-fn pass_over<F>(reader: &mut Reader<F>) -> bool {
+fn pass_over<F>(reader: &mut InputReader<F>) -> bool {
     loop {
         match reader.next() {
             Next::Record { .. } => {}

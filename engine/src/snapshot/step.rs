@@ -12,7 +12,7 @@ use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::format::frame::BLOCK_BYTES;
 
 /// The work of a step.
-pub(crate) enum Step<F> {
+pub(crate) enum SnapshotStep<F> {
     /// Looks whether the core's part is not there yet, and makes its directories.
     Begin { directory: String, log_directory: String, manifest: String },
     /// Gives files a second name. Each pair is the old path and the new one.
@@ -36,7 +36,7 @@ pub(crate) struct Piece<F> {
 }
 
 /// The result of a step.
-pub(crate) enum Stepped<F> {
+pub(crate) enum SnapshotStepOutcome<F> {
     Begun,
     /// Those of the links, by their number, that the file system does not make.
     Linked(Vec<usize>),
@@ -45,24 +45,27 @@ pub(crate) enum Stepped<F> {
 }
 
 /// How a step ended, and of which snapshot it was.
-pub(crate) struct StepDone<F> {
+pub(crate) struct SnapshotStepDone<F> {
     pub(crate) id: u64,
-    pub(crate) result: Result<Stepped<F>, SnapshotError>,
+    pub(crate) result: Result<SnapshotStepOutcome<F>, SnapshotError>,
 }
 
-impl<F: File> Step<F> {
+impl<F: File> SnapshotStep<F> {
     /// Does it.
-    pub(crate) async fn run<D: Disk<File = F>>(self, disk: &D) -> Result<Stepped<F>, SnapshotError> {
+    pub(crate) async fn run<D: Disk<File = F>>(self, disk: &D) -> Result<SnapshotStepOutcome<F>, SnapshotError> {
         match self {
-            Step::Begin { directory, log_directory, manifest } => {
-                begin(disk, &directory, &log_directory, &manifest).await.map(|()| Stepped::Begun)
+            SnapshotStep::Begin { directory, log_directory, manifest } => {
+                begin(disk, &directory, &log_directory, &manifest).await.map(|()| SnapshotStepOutcome::Begun)
             }
-            Step::Link(links) => link(disk, links).await.map(Stepped::Linked),
-            Step::Copy(piece) => {
+            SnapshotStep::Link(links) => link(disk, links).await.map(SnapshotStepOutcome::Linked),
+            SnapshotStep::Copy(piece) => {
                 let path = piece.path.clone();
-                copy(disk, piece).await.map(Stepped::Copied).map_err(|error| SnapshotError::Disk { path, error })
+                copy(disk, piece)
+                    .await
+                    .map(SnapshotStepOutcome::Copied)
+                    .map_err(|error| SnapshotError::Disk { path, error })
             }
-            Step::End { directories, files, manifest, text } => {
+            SnapshotStep::End { directories, files, manifest, text } => {
                 let mut present = BTreeSet::new();
                 for path in directories {
                     let failed = |error| SnapshotError::Disk { path: path.clone(), error };
@@ -74,7 +77,7 @@ impl<F: File> Step<F> {
                 }
                 let written = write(disk, &manifest, text.as_bytes()).await;
                 written.map_err(|error| SnapshotError::Disk { path: manifest, error })?;
-                Ok(Stepped::Ended)
+                Ok(SnapshotStepOutcome::Ended)
             }
         }
     }

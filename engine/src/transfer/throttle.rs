@@ -18,7 +18,7 @@ const RATE_MAX: u64 = 8 << 30;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct TransferPace {
+pub(crate) struct TransferThrottle {
     /// How long log writes take: while nothing moves, learned from the last few hundred; while something does, from the last few.
     quiet_us: f64,
     moving_us: f64,
@@ -40,7 +40,7 @@ pub(crate) struct TransferPace {
     moved_us: Option<u64>,
 }
 
-impl TransferPace {
+impl TransferThrottle {
     /// Nothing has moved yet; never slower than `rate_min` bytes a second.
     pub(crate) fn new(rate_min: u64) -> Self {
         assert!(rate_min > 0, "what moves arrives");
@@ -160,7 +160,7 @@ mod tests {
     /// Clients write every millisecond, which takes 1 ms, and a further 1 ms for every 20 MiB a second that move. Returns the MiB that
     /// were moved in each second.
     fn moved(seconds: u64, clients_from: u64, clients_to: u64) -> Vec<u64> {
-        let mut pace = TransferPace::new(8 * MIB);
+        let mut pace = TransferThrottle::new(8 * MIB);
         let (mut moved, mut load) = (vec![0; usize::try_from(seconds).unwrap()], 0);
         for tick in 0..(seconds + 10) * 1_000_000 / TICK_US {
             let now_us = tick * TICK_US;

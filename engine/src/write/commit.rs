@@ -14,18 +14,18 @@ use crate::engine::{Engine, Event};
 use crate::format::frame::frame_bytes;
 use crate::format::record::{Kind, RecordRef};
 use crate::index::update::lost;
-use crate::index::update::{FieldsView, Pieces};
+use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
 use crate::index::{Entry, Flags, IndexHash, Place, size_class};
-use crate::log::write_ahead_log::{Commit, InFlight};
+use crate::log::write_ahead_log::{Commit, InFlightFrame};
 use crate::write::{PendingWrite, commit_of};
 
 /// Records whose place in the index is asked for together.
-pub(crate) const WARM_RECORDS: u32 = 16;
+pub(crate) const PREFETCH_RECORDS: u32 = 16;
 
 /// The records for which memory has yet to be asked: that which says where a key's slots are (`far`), and the slots (`near`). Both stay
 /// some records ahead of the one that is entered, so that its memory has come.
-pub(crate) struct Warming<'a> {
+pub(crate) struct PrefetchCursor<'a> {
     far: &'a [u8],
     near: &'a [u8],
 }
@@ -39,7 +39,7 @@ impl<D: Disk> Engine<D> {
             Ok(()) => {
                 let took_us = self.now_us.saturating_sub(self.pacing.write_began_us[instance]);
                 self.pacing.latency.note(took_us, self.compaction.is_some());
-                self.transfer_pace.note(self.now_us, took_us);
+                self.transfer_throttle.note(self.now_us, took_us);
                 let written = self.logs[instance].on_written(&mut self.segments);
                 self.pacing.commit_weight = weight(written.records as usize, written.payload_bytes);
                 self.kept_clock = self.kept_clock.max(written.clock_ceiling);
@@ -55,7 +55,7 @@ impl<D: Disk> Engine<D> {
                 let failed = self.logs[instance].on_failed(&mut self.segments);
                 tracing::error!(core = self.config.core, segment = %self.segments.get(failed.file).path, %error, "a log write failed");
                 self.counts.write_failures += 1;
-                self.vanish(commit_of(instance, failed.ordinal), failed.payload(&buffer), failed.records);
+                self.roll_back_frame(commit_of(instance, failed.ordinal), failed.payload(&buffer), failed.records);
                 self.note_failure();
                 self.logs[instance].recycle_buffer(buffer, &self.config.limits);
             }
@@ -66,9 +66,9 @@ impl<D: Disk> Engine<D> {
     /// Whether a frame of so many records may stay pending although it is durable.
     fn may_enter_later(&self, records: u32) -> bool {
         // A core that has become read-only may have given up the FLUSHALL that stood for an earlier one in this frame.
-        let may_have_mark = self.pending_mark.is_some() || self.failures.read_only;
+        let may_have_flush_marker = self.pending_flush_marker.is_some() || self.failures.read_only;
         // Other owners compare by the index, and count on its having all that was acknowledged.
-        self.config.is_alone && records >= self.config.limits.entered_later_records && !may_have_mark
+        self.config.is_alone && records >= self.config.limits.entered_later_records && !may_have_flush_marker
     }
 
     /// Whether [`Engine::enter_durable`] has anything to do.
@@ -89,25 +89,25 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Keeps a durable frame's bytes, and enters its records into the index.
-    pub(crate) fn apply(&mut self, instance: usize, written: &InFlight, payload: &[u8]) {
+    pub(crate) fn apply(&mut self, instance: usize, written: &InFlightFrame, payload: &[u8]) {
         let segment = self.segments.get_mut(written.file);
-        let is_resident = self.resident.keep(payload, written.frame_offset, segment.bytes, &mut segment.resident);
+        let is_in_log_cache = self.log_cache.keep(payload, written.frame_offset, segment.bytes, &mut segment.log_cache);
         let mut offset = 0;
-        let mut warming = self.begin_warming(payload);
+        let mut cursor = self.begin_prefetch(payload);
         for _ in 0..written.records {
-            self.warm_next(&mut warming);
+            self.prefetch_next(&mut cursor);
             let record = RecordRef::checked_before(&payload[offset..]);
             let bytes = record.total_bytes();
             let place = Place::at(written.file, written.payload_offset() + offset as u64);
-            self.apply_record(&record, place, commit_of(instance, written.ordinal), is_resident);
+            self.apply_record(&record, place, commit_of(instance, written.ordinal), is_in_log_cache);
             offset += bytes;
         }
         assert_eq!(offset, payload.len(), "a frame holds the records that it counts");
-        if written.min_clock <= self.flushed.to {
+        if written.min_clock <= self.cluster_flush_all.to {
             // Hints that were on their way when everything was deleted counted as such that would be there.
             self.recount_hints();
         }
-        self.purge_forgotten();
+        self.prune_dropped_hints();
         self.has_hidden_writes &= !self.pending.is_empty();
         self.writes_databases &= !self.pending.is_empty();
         self.counts.commits += 1;
@@ -116,23 +116,23 @@ impl<D: Disk> Engine<D> {
         self.counts.bytes_written += frame_bytes(written.payload_bytes) as u64;
     }
 
-    /// Asks for the index' memory of the first of some records; [`Engine::warm_next`] is to be called before each is entered.
-    pub(crate) fn begin_warming<'a>(&self, records: &'a [u8]) -> Warming<'a> {
-        let mut warming = Warming { far: records, near: records };
-        (0..WARM_RECORDS).for_each(|_| self.warm_first(&mut warming.far, false));
-        (0..WARM_RECORDS / 2).for_each(|_| self.warm_first(&mut warming.near, true));
-        warming
+    /// Asks for the index' memory of the first of some records; [`Engine::prefetch_next`] is to be called before each is entered.
+    pub(crate) fn begin_prefetch<'a>(&self, records: &'a [u8]) -> PrefetchCursor<'a> {
+        let mut cursor = PrefetchCursor { far: records, near: records };
+        (0..PREFETCH_RECORDS).for_each(|_| self.prefetch_first(&mut cursor.far, false));
+        (0..PREFETCH_RECORDS / 2).for_each(|_| self.prefetch_first(&mut cursor.near, true));
+        cursor
     }
 
     /// Goes on by one record.
     #[inline]
-    pub(crate) fn warm_next(&self, warming: &mut Warming<'_>) {
-        self.warm_first(&mut warming.far, false);
-        self.warm_first(&mut warming.near, true);
+    pub(crate) fn prefetch_next(&self, cursor: &mut PrefetchCursor<'_>) {
+        self.prefetch_first(&mut cursor.far, false);
+        self.prefetch_first(&mut cursor.near, true);
     }
 
     #[inline(always)]
-    fn warm_first(&self, records: &mut &[u8], is_near: bool) {
+    fn prefetch_first(&self, records: &mut &[u8], is_near: bool) {
         if records.is_empty() {
             return;
         }
@@ -146,24 +146,24 @@ impl<D: Disk> Engine<D> {
         *records = &records[record.total_bytes()..];
     }
 
-    fn apply_record(&mut self, record: &RecordRef<'_>, place: Place, commit: Commit, is_resident: bool) {
+    fn apply_record(&mut self, record: &RecordRef<'_>, place: Place, commit: Commit, is_in_log_cache: bool) {
         let dot = record.dot();
         if record.kind() == Kind::Mark {
-            return self.apply_mark(dot.clock, place.file);
+            return self.apply_flush_marker(dot.clock, place.file);
         }
         let hash = record.hash();
         self.segments.wrote(place.file, record.total_bytes(), size_class(record.total_bytes()));
         let pending = self.pending.remove_if(hash, |pending| pending.commit == commit && pending.view().dot() == dot);
-        self.settle_earlier(hash, commit);
+        self.drop_earlier_write(hash, commit);
         let was_pending = pending.is_some() || self.pending.get(hash).is_some();
         // A mark that is not durable yet may fail; until it is known, it only hides.
-        let is_dead = self.is_dead(dot.clock);
+        let is_deleted_by_flush_all = self.is_deleted_by_flush_all(dot.clock);
         let partition = record.partition();
-        if is_dead || self.was_forgotten(hash, commit) {
+        if is_deleted_by_flush_all || self.was_hint_dropped(hash, commit) {
             return;
         }
-        let pieces = Pieces::of(record);
-        let view = FieldsView::of_record(record, &pieces);
+        let lists = RecordLists::of(record);
+        let view = FieldsView::of_record(record, &lists);
         // Records of the other instance may become durable later than newer ones, which include them.
         if let Some(entry) = self.index.get(partition, IndexHash::of(hash)) {
             let relation = self.relation(partition, &entry, &view);
@@ -171,12 +171,12 @@ impl<D: Disk> Engine<D> {
             debug_assert!(
                 relation != Relation::Concurrent
                     || record.has_ends()
-                    || record.oldest_clock() <= self.flushed.to
+                    || record.oldest_clock() <= self.cluster_flush_all.to
                     || record.kind() == Kind::Siblings && record.siblings().any(|one| !one.is_live(u64::MAX)),
                 "a record includes what was written of its key before"
             );
             let is_past = relation == Relation::Concurrent
-                && view.versions().had_ended_before(&self.versions_of_entry(partition, &entry), self.now_ms);
+                && view.versions().was_purgeable_before(&self.versions_of_entry(partition, &entry), self.now_ms);
             if relation == Relation::Older || is_past {
                 return;
             }
@@ -187,39 +187,39 @@ impl<D: Disk> Engine<D> {
             Some(old) => self.lost(partition, &old),
             None => self.note_added_hint(partition, false),
         }
-        let dead = self.flushed.to;
+        let dead = self.cluster_flush_all.to;
         if entry.has_siblings() && record.oldest_clock() <= dead {
             // It was on its way when everything was deleted.
-            self.take_out_siblings(partition, &entry, |version| version.dot.clock <= dead);
+            self.purge_siblings(partition, &entry, |version| version.dot.clock <= dead);
         }
         // There is no pending entry if a newer write had replaced it and has failed.
-        if self.pending_mark.is_none() && was_pending && !self.partitions.is_hints(partition) {
+        if self.pending_flush_marker.is_none() && was_pending && !self.partitions.is_hints(partition) {
             let was_live = old.is_some_and(|old| !old.is_tombstone());
             self.pending_keys -= i64::from(!view.is_tombstone) - i64::from(was_live);
         }
         // The cache may still hold an older record of the key. Readers compare its dot with the index.
-        if let (Some(pending), false, false) = (pending, view.is_tombstone, is_resident) {
+        if let (Some(pending), false, false) = (pending, view.is_tombstone, is_in_log_cache) {
             self.cache.insert(hash, pending.record);
         }
     }
 
     /// A FLUSHALL is durable: everything at or below its clock goes.
-    fn apply_mark(&mut self, clock: Clock, file: u16) {
+    fn apply_flush_marker(&mut self, clock: Clock, file: u16) {
         // A drain may have written an old mark anew while a newer FLUSHALL was not durable yet.
-        if self.mark.is_some_and(|(newest, _)| newest > clock) {
+        if self.flush_marker.is_some_and(|(newest, _)| newest > clock) {
             return;
         }
-        let old = self.mark.replace((clock, file));
+        let old = self.flush_marker.replace((clock, file));
         if let Some((_, old)) = old {
-            self.segments.lost_mark(old);
+            self.segments.remove_flush_marker(old);
         }
-        self.segments.gained_mark(file);
+        self.segments.add_flush_marker(file);
         // A drain writes the mark anew, as it is; and what a cluster deletes has gone before its mark is written.
-        if old.is_none_or(|(old, _)| old < clock) && clock > self.flushed.to {
+        if old.is_none_or(|(old, _)| old < clock) && clock > self.cluster_flush_all.to {
             self.drop_up_to(clock);
         }
-        if self.pending_mark.is_some_and(|pending| pending.clock <= clock) {
-            self.pending_mark = None;
+        if self.pending_flush_marker.is_some_and(|pending| pending.clock <= clock) {
+            self.pending_flush_marker = None;
             self.recount_pending();
         }
     }
@@ -241,8 +241,8 @@ impl<D: Disk> Engine<D> {
         assert!(self.partitions.owned().contains(&partition), "hints are forgotten one by one");
         assert!(!self.is_arriving(partition), "what arrives now would be all that is left of the partition");
         self.drop_entries(partition, |_| true);
-        self.reset_floor(partition);
-        self.note_leftovers(partition);
+        self.reset_gc_horizon(partition);
+        self.note_dropped_partition(partition);
         assert!(!self.has_any(partition), "a partition that was given up is empty");
     }
 
@@ -285,7 +285,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Makes the writes of a failed frame invisible, and reports the failure.
-    pub(crate) fn vanish(&mut self, commit: Commit, payload: &[u8], records: u32) {
+    pub(crate) fn roll_back_frame(&mut self, commit: Commit, payload: &[u8], records: u32) {
         // A write that fails may have taken the place of an acknowledged one in `pending`.
         self.enter_durable();
         let mut offset = 0;
@@ -293,24 +293,28 @@ impl<D: Disk> Engine<D> {
             let record = RecordRef::checked_before(&payload[offset..]);
             offset += record.total_bytes();
             if record.kind() == Kind::Mark {
-                self.pending_mark = self.pending_mark.filter(|mark| mark.clock != record.dot().clock);
-                self.flushed.wants_mark |= record.dot().clock == self.flushed.to;
+                self.pending_flush_marker =
+                    self.pending_flush_marker.filter(|marker| marker.clock != record.dot().clock);
+                self.cluster_flush_all.wants_marker |= record.dot().clock == self.cluster_flush_all.to;
             }
-            self.settle_earlier(record.hash(), commit);
+            self.drop_earlier_write(record.hash(), commit);
             if let Some(failed) = self.pending.remove_if(record.hash(), |pending| pending.commit == commit) {
-                self.bring_back(record.hash(), failed.earlier);
+                self.restore_earlier_write(record.hash(), failed.earlier);
             }
         }
         assert_eq!(offset, payload.len(), "all records of a failed frame are taken back");
-        assert!(self.pending_mark.is_none_or(|mark| mark.commit != commit), "a FLUSHALL that failed hides nothing");
+        assert!(
+            self.pending_flush_marker.is_none_or(|marker| marker.commit != commit),
+            "a FLUSHALL that failed hides nothing"
+        );
         debug_assert!(self.pending.iter().all(|(_, write)| write.commit != commit), "a failed write is not visible");
-        self.purge_forgotten();
+        self.prune_dropped_hints();
         self.recount_pending();
         self.events.push_back(Event::Failed(commit));
     }
 
     /// A commit has ended. Drops its write of this key if a later write of the other instance hides it.
-    fn settle_earlier(&mut self, hash: u128, commit: Commit) {
+    fn drop_earlier_write(&mut self, hash: u128, commit: Commit) {
         if !self.has_hidden_writes {
             return;
         }
@@ -325,12 +329,12 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Makes a write visible again that only a failed one hid, unless something newer is durable.
-    fn bring_back(&mut self, hash: u128, earlier: Option<Box<PendingWrite>>) {
+    fn restore_earlier_write(&mut self, hash: u128, earlier: Option<Box<PendingWrite>>) {
         let Some(earlier) = earlier else { return };
         let entry = self.index.get(earlier.partition, IndexHash::of(hash));
         let is_newer = entry.is_none_or(|entry| {
-            let pieces = Pieces::of(&earlier.view());
-            let view = FieldsView::of_record(&earlier.view(), &pieces);
+            let lists = RecordLists::of(&earlier.view());
+            let view = FieldsView::of_record(&earlier.view(), &lists);
             !matches!(self.relation(earlier.partition, &entry, &view), Relation::Older | Relation::Same)
         });
         if is_newer {
@@ -347,11 +351,11 @@ impl<D: Disk> Engine<D> {
 
     /// By how much some pending writes change the number of keys.
     pub(crate) fn change_by_pending(&self, is_wanted: impl Fn(&PendingWrite) -> bool) -> i64 {
-        let is_live = |entry: Entry| !entry.is_tombstone() && !self.is_flushed(entry.clock);
+        let is_live = |entry: Entry| !entry.is_tombstone() && !self.is_hidden_by_flush_all(entry.clock);
         let change = |(hash, write): (u128, &PendingWrite)| {
             let entry = self.index.get(write.partition, IndexHash::of(hash));
             let record = write.view();
-            let is_value = !record.deletes() && !self.is_flushed(record.dot().clock);
+            let is_value = !record.deletes() && !self.is_hidden_by_flush_all(record.dot().clock);
             i64::from(is_value) - i64::from(entry.is_some_and(is_live))
         };
         self.pending.iter().filter(|(_, write)| is_wanted(write)).map(change).sum()

@@ -13,11 +13,11 @@ use crate::index::Entry;
 
 /// What a store knows of FLUSHALLs of its cluster.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Flushed {
+pub(crate) struct ClusterFlushAll {
     /// Everything up to here is dead.
     pub(crate) to: Clock,
     /// The log has no mark of that yet.
-    pub(crate) wants_mark: bool,
+    pub(crate) wants_marker: bool,
 }
 
 impl<D: Disk> Engine<D> {
@@ -31,27 +31,28 @@ impl<D: Disk> Engine<D> {
 
     /// Everything that was stamped up to a clock is dead, what comes later from elsewhere too. A lower one changes nothing.
     pub fn flush_to(&mut self, clock: Clock) {
-        if clock <= self.flushed.to {
+        if clock <= self.cluster_flush_all.to {
             return;
         }
         self.clock.observe(clock);
-        self.flushed = Flushed { to: clock, wants_mark: !self.is_memory() && self.hides_anything(clock, &[]) };
+        self.cluster_flush_all =
+            ClusterFlushAll { to: clock, wants_marker: !self.is_memory() && self.hides_anything(clock, &[]) };
         self.drop_up_to(clock);
         self.recount_pending();
-        self.write_flush_mark();
+        self.write_flush_marker();
     }
 
     /// Writes the mark that is missing, if there is room.
-    pub(crate) fn write_flush_mark(&mut self) {
-        if self.flushed.wants_mark {
-            self.flushed.wants_mark = !self.carry_mark(self.flushed.to);
+    pub(crate) fn write_flush_marker(&mut self) {
+        if self.cluster_flush_all.wants_marker {
+            self.cluster_flush_all.wants_marker = !self.append_flush_marker(self.cluster_flush_all.to);
         }
     }
 
     /// Whether the disk has records that a mark deletes; some segments are left out.
-    pub(crate) fn hides_anything(&self, mark: Clock, but: &[u16]) -> bool {
+    pub(crate) fn hides_anything(&self, marker: Clock, but: &[u16]) -> bool {
         let in_files = self.partition_files.iter().filter_map(|(_, set)| set.min_clock()).min();
-        self.replayed_from(but) <= mark || in_files.is_some_and(|min| min <= mark)
+        self.replayed_from(but) <= marker || in_files.is_some_and(|min| min <= marker)
     }
 
     /// Takes the siblings that a FLUSHALL deletes out of entries that have others, too.
@@ -63,7 +64,7 @@ impl<D: Disk> Engine<D> {
         let is_mixed = |entry: &Entry| entry.clock > clock && entry.has_siblings() && !entry.is_gone();
         self.index.scan(partition, 0, usize::MAX, |entry| left.extend(Some(entry).filter(is_mixed)));
         for entry in left {
-            self.take_out_siblings(partition, &entry, |version| version.dot.clock <= clock);
+            self.purge_siblings(partition, &entry, |version| version.dot.clock <= clock);
         }
     }
 }

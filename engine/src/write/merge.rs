@@ -27,7 +27,7 @@ use crate::index::{Entry, IndexHash, Place};
 use crate::log::write_ahead_log::Commit;
 use crate::merkle::trees::version_of;
 use crate::read::Stored;
-use crate::write::Counted;
+use crate::write::KeyPresence;
 use crate::write::waiting_merges::WaitingMerge;
 use crate::{MergeTicket, ReadPlan, Record, Refusal};
 
@@ -55,7 +55,7 @@ pub struct Merged {
 }
 
 /// One try.
-enum Tried {
+enum MergeAttempt {
     Done(Merged),
     NeedsRead(ReadPlan),
 }
@@ -73,10 +73,10 @@ impl<D: Disk> Engine<D> {
     /// wait for a read before they are merged (rule S2). Two keys with the same 72 bits of hash are not told apart.
     pub fn versions(&self, key: &Key<'_>) -> Versions {
         let mut versions = self.known_versions(key, false);
-        self.leave_out_forgotten(key.partition, &mut versions);
+        self.prune_context(key.partition, &mut versions);
         self.waiting_merges.join(key.hash, &mut versions);
-        if let Some(mark) = self.newest_mark() {
-            versions.flush(mark);
+        if let Some(marker) = self.newest_flush_marker() {
+            versions.apply_flush_all(marker);
         }
         // That a FLUSHALL has deleted a key is no knowledge of it: all stores know that, and nobody is to ask for what is left.
         if versions.siblings.is_empty() && versions.context.entries().is_empty() {
@@ -94,7 +94,7 @@ impl<D: Disk> Engine<D> {
         };
         let is_settled = self.pending.get(key.hash).is_none() && !self.waiting_merges.is_waiting(key.hash);
         let has_only = is_settled
-            && !self.is_flushed(dot.clock)
+            && !self.is_hidden_by_flush_all(dot.clock)
             && self.index.get(key.partition, IndexHash::of(key.hash)).is_some_and(is_it);
         debug_assert!(!has_only || matches!(*self.versions(key).siblings, [only] if only.dot == dot));
         has_only
@@ -115,17 +115,17 @@ impl<D: Disk> Engine<D> {
                 entry.map(|entry| self.versions_of_entry(key.partition, &entry)).unwrap_or_default()
             }
         };
-        if let Some(mark) = self.newest_mark() {
-            versions.flush(mark);
+        if let Some(marker) = self.newest_flush_marker() {
+            versions.apply_flush_all(marker);
         }
         versions
     }
 
     /// The newest FLUSHALL, durable or under way.
-    pub(crate) fn newest_mark(&self) -> Option<Clock> {
-        let pending = self.pending_mark.map(|mark| mark.clock);
-        let of_cluster = Some(self.flushed.to).filter(|clock| *clock > Clock::ZERO);
-        pending.max(self.mark.map(|(clock, _)| clock)).max(of_cluster)
+    pub(crate) fn newest_flush_marker(&self) -> Option<Clock> {
+        let pending = self.pending_flush_marker.map(|marker| marker.clock);
+        let of_cluster = Some(self.cluster_flush_all.to).filter(|clock| *clock > Clock::ZERO);
+        pending.max(self.flush_marker.map(|(clock, _)| clock)).max(of_cluster)
     }
 
     /// Merges an object into the stored state of a key. Refusals change nothing. A tombstone is a version like any other; a merge
@@ -134,17 +134,17 @@ impl<D: Disk> Engine<D> {
     /// What has ended counts as merged, and is not kept.
     pub fn merge(&mut self, key: &Key<'_>, object: &ObjectView<'_>, now_ms: u64) -> Result<Merge, Refusal> {
         let mut rest = Vec::new();
-        let Some(object) = &self.without_ended(object, &mut rest) else {
+        let Some(object) = &self.without_purgeable(object, &mut rest) else {
             self.counts.merges_unchanged += 1;
             return Ok(Merge::Done(Merged { changed: false, after: None }));
         };
         match self.try_merge(key, object, None, now_ms)? {
-            Tried::Done(merged) => Ok(Merge::Done(merged)),
-            Tried::NeedsRead(_) if self.waiting_merges.len() >= self.config.limits.reads_max => {
+            MergeAttempt::Done(merged) => Ok(Merge::Done(merged)),
+            MergeAttempt::NeedsRead(_) if self.waiting_merges.len() >= self.config.limits.reads_max => {
                 self.counts.stalls += 1;
                 Err(Refusal::Stall)
             }
-            Tried::NeedsRead(plan) => {
+            MergeAttempt::NeedsRead(plan) => {
                 self.counts.merge_reads += 1;
                 let ticket = self.waiting_merges.next_ticket();
                 self.waiting_merges.insert(ticket, WaitingMerge::new(key, object));
@@ -167,13 +167,13 @@ impl<D: Disk> Engine<D> {
     fn go_on(&mut self, ticket: MergeTicket, fetched: Option<&Rc<Record>>, now_ms: u64) -> Result<Merge, Refusal> {
         let waiting = self.waiting_merges.remove(ticket);
         let tried = self.try_merge(&waiting.key(), &waiting.object(), fetched, now_ms);
-        if let Ok(Tried::Done(merged)) = tried {
+        if let Ok(MergeAttempt::Done(merged)) = tried {
             return Ok(Merge::Done(merged));
         }
         self.waiting_merges.insert(ticket, waiting);
         tried.map(|tried| match tried {
-            Tried::Done(merged) => Merge::Done(merged),
-            Tried::NeedsRead(plan) => Merge::NeedsRead { ticket, plan },
+            MergeAttempt::Done(merged) => Merge::Done(merged),
+            MergeAttempt::NeedsRead(plan) => Merge::NeedsRead { ticket, plan },
         })
     }
 
@@ -194,7 +194,7 @@ impl<D: Disk> Engine<D> {
         object: &ObjectView<'_>,
         fetched: Option<&Rc<Record>>,
         now_ms: u64,
-    ) -> Result<Tried, Refusal> {
+    ) -> Result<MergeAttempt, Refusal> {
         let incoming = Versions::of_object(object);
         let counted = self.counted(key, now_ms);
         let mut merged = self.stored_versions(key);
@@ -202,15 +202,15 @@ impl<D: Disk> Engine<D> {
         let damaged = if is_known { self.repaired_by(key, &merged, object) } else { None };
         if is_known && damaged.is_none() || !merged.take_in(&incoming) {
             match is_known {
-                true => self.tell_again(key),
-                false => self.let_go_of_rest(key),
+                true => self.restore_tombstone(key),
+                false => self.purge_expired_remainder(key),
             }
             self.counts.merges_unchanged += 1;
             let after = self.open_commit(key).and_then(|commit| self.wait_for(commit));
-            return Ok(Tried::Done(Merged { changed: false, after }));
+            return Ok(MergeAttempt::Done(Merged { changed: false, after }));
         }
         debug_assert!(merged.includes(&incoming), "a merge loses nothing of what it takes in");
-        if self.is_settling(key.hash) {
+        if self.is_hint_drop_pending(key.hash) {
             self.counts.stalls += 1;
             return Err(Refusal::Stall);
         }
@@ -225,7 +225,7 @@ impl<D: Disk> Engine<D> {
             true => None,
             false => match self.join_stored(key, &merged, object, fetched) {
                 Ok(joined) => joined,
-                Err(plan) => return Ok(Tried::NeedsRead(plan)),
+                Err(plan) => return Ok(MergeAttempt::NeedsRead(plan)),
             },
         };
         let source = joined.as_deref().map_or(*object, ObjectView::checked_before);
@@ -240,7 +240,7 @@ impl<D: Disk> Engine<D> {
             }
             self.counts.siblings_written += u64::from(merged.siblings.len() > 1);
             debug_assert!(self.stored_versions(key).includes(&merged), "what was merged is visible at once");
-            Tried::Done(Merged { changed: true, after })
+            MergeAttempt::Done(Merged { changed: true, after })
         })
     }
 
@@ -296,7 +296,7 @@ impl<D: Disk> Engine<D> {
         key: &Key<'_>,
         merged: &Versions,
         source: &ObjectView<'_>,
-        counted: &Counted,
+        counted: &KeyPresence,
     ) -> Result<Option<Commit>, Refusal> {
         let siblings: SmallVec<[SiblingRef<'_>; 4]> = merged
             .siblings

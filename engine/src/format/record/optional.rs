@@ -14,16 +14,17 @@ pub(super) const TAG_CONTEXT: u16 = 2;
 pub(super) const TAG_VALUE_DOT: u16 = 3;
 /// When the version ends: an instant, or nothing where it is that of the expiry. Whoever does not know it keeps the version for ever,
 /// which costs room and nothing else.
-pub(super) const TAG_ENDS: u16 = TAG_SKIPPABLE | 4;
+pub(super) const TAG_PURGE_TIME: u16 = TAG_SKIPPABLE | 4;
 const FIELD_HEADER_BYTES: usize = 8;
 const EXPIRY_FIELD_BYTES: usize = FIELD_HEADER_BYTES + 8;
 const CONTEXT_ENTRY_BYTES: usize = 16;
 const VALUE_DOT_FIELD_BYTES: usize = FIELD_HEADER_BYTES + 16;
-const ENDS_FIELD_BYTES_MAX: usize = FIELD_HEADER_BYTES + 8;
+const PURGE_TIME_FIELD_BYTES_MAX: usize = FIELD_HEADER_BYTES + 8;
 const CONTEXT_FIELD_BYTES_MAX: usize = FIELD_HEADER_BYTES + CONTEXT_ENTRIES_MAX * CONTEXT_ENTRY_BYTES;
 
 const _: () = assert!(
-    EXPIRY_FIELD_BYTES + CONTEXT_FIELD_BYTES_MAX + VALUE_DOT_FIELD_BYTES + ENDS_FIELD_BYTES_MAX <= OPTIONAL_BYTES_MAX
+    EXPIRY_FIELD_BYTES + CONTEXT_FIELD_BYTES_MAX + VALUE_DOT_FIELD_BYTES + PURGE_TIME_FIELD_BYTES_MAX
+        <= OPTIONAL_BYTES_MAX
 );
 
 #[inline]
@@ -31,15 +32,15 @@ pub(super) fn bytes(fields: &RecordFields<'_>) -> usize {
     let expiry = if fields.expires_at_ms == 0 { 0 } else { EXPIRY_FIELD_BYTES };
     let value_dot = if fields.value_dot.is_none() { 0 } else { VALUE_DOT_FIELD_BYTES };
     let context = if fields.context.is_empty() { 0 } else { context_bytes(fields) };
-    expiry + context + value_dot + ends_bytes(fields)
+    expiry + context + value_dot + purge_time_bytes(fields)
 }
 
 #[inline]
-fn ends_bytes(fields: &RecordFields<'_>) -> usize {
+fn purge_time_bytes(fields: &RecordFields<'_>) -> usize {
     match fields.ends_at_ms {
         0 => 0,
-        ends if ends == fields.expires_at_ms => FIELD_HEADER_BYTES,
-        _ => ENDS_FIELD_BYTES_MAX,
+        purge_time if purge_time == fields.expires_at_ms => FIELD_HEADER_BYTES,
+        _ => PURGE_TIME_FIELD_BYTES_MAX,
     }
 }
 
@@ -69,9 +70,9 @@ pub(super) fn encode(fields: &RecordFields<'_>, mut out: &mut [u8]) {
         field[8..].copy_from_slice(&fields.expires_at_ms.to_le_bytes());
         out = rest;
     }
-    let (rest, ends) = out.split_at_mut(out.len() - ends_bytes(fields));
-    if let Some((head, instant)) = ends.split_first_chunk_mut::<FIELD_HEADER_BYTES>() {
-        *head = field_header(TAG_ENDS, instant.len());
+    let (rest, purge_time) = out.split_at_mut(out.len() - purge_time_bytes(fields));
+    if let Some((head, instant)) = purge_time.split_first_chunk_mut::<FIELD_HEADER_BYTES>() {
+        *head = field_header(TAG_PURGE_TIME, instant.len());
         instant.copy_from_slice(&fields.ends_at_ms.to_le_bytes()[..instant.len()]);
     }
     let (context, value_dot) = rest.split_at_mut(context_bytes(fields));
@@ -115,8 +116,8 @@ pub(super) fn check(bytes: &[u8], kind: Kind, floor: Clock, own: (Actor, Clock))
                 check_context(bytes, floor, own)?;
             }
             TAG_VALUE_DOT if kind == Kind::Value => check_value_dot(bytes, own)?,
-            TAG_ENDS if is_end(bytes, kind, expires_at_ms) => {}
-            TAG_EXPIRY | TAG_CONTEXT | TAG_VALUE_DOT | TAG_ENDS => return Err(RecordError::Field(tag)),
+            TAG_PURGE_TIME if is_end(bytes, kind, expires_at_ms) => {}
+            TAG_EXPIRY | TAG_CONTEXT | TAG_VALUE_DOT | TAG_PURGE_TIME => return Err(RecordError::Field(tag)),
             _ if tag & TAG_SKIPPABLE != 0 => {}
             _ => return Err(RecordError::UnknownField(tag)),
         }

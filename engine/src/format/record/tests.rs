@@ -133,8 +133,8 @@ fn objects_go_through_records() {
     let error = RecordError::Siblings(DecodeError::Truncated);
     assert_eq!(RecordRef::check(&encoded(&torn)).map(|_| ()), Err(error));
 
-    let mark = RecordFields { kind: Kind::Mark, ..fields(b"", b"") };
-    let bytes = encoded(&mark);
+    let marker = RecordFields { kind: Kind::Mark, ..fields(b"", b"") };
+    let bytes = encoded(&marker);
     assert_eq!(RecordRef::check(&bytes).unwrap().object(), None);
 }
 

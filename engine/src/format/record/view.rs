@@ -5,7 +5,7 @@
 //! Invariant: a [`RecordRef`] covers exactly one record whose lengths and contents were checked, so
 //! that no accessor can fail; only [`RecordRef::check`] also verifies the checksum.
 
-use super::optional::{self, Fields, TAG_CONTEXT, TAG_ENDS, TAG_EXPIRY, TAG_VALUE_DOT, clock};
+use super::optional::{self, Fields, TAG_CONTEXT, TAG_EXPIRY, TAG_PURGE_TIME, TAG_VALUE_DOT, clock};
 use super::{Kind, RECORD_HEADER_BYTES, RecordError, RecordHeader, array, peek_total_bytes};
 use annulus_object::{
     Actor, Clock, Context, Database, Dot, Object, ObjectView, Sibling, SiblingRef, encode_object, shown,
@@ -306,7 +306,7 @@ impl<'a> RecordRef<'a> {
     #[must_use]
     #[inline]
     pub fn single_ends_at_ms(&self) -> u64 {
-        match self.fields().flatten().find(|field| field.0 == TAG_ENDS) {
+        match self.fields().flatten().find(|field| field.0 == TAG_PURGE_TIME) {
             None => 0,
             Some((_, [])) => self.single_expires_at_ms(),
             Some((_, bytes)) => u64::from_le_bytes(array(bytes, 0)),

@@ -22,7 +22,7 @@ use crate::index::{
 /// Beside the clock of a sibling's dot: it is a tombstone.
 pub(super) const SIBLING_DELETES: u64 = 1 << 63;
 /// Beside the bit that says whether an extra has an actor: ends follow.
-pub(super) const HAS_ENDS: u32 = 2;
+pub(super) const HAS_PURGE_TIMES: u32 = 2;
 /// Beside the same bit: where the number of the key's database begins.
 pub(super) const DATABASE_SHIFT: u32 = 8;
 /// Set in a sibling's end: the version never ends, and this is when its value expires.
@@ -229,7 +229,7 @@ fn encode_extra(extra: &OwnedExtra, out: &mut AlignedBuffer) {
     out.extend_from_slice(&actor.raw().to_le_bytes());
     out.extend_from_slice(&floor.raw().to_le_bytes());
     let has_ends = extra.has_ends();
-    let has = u32::from(extra.actor.is_some()) | if has_ends { HAS_ENDS } else { 0 };
+    let has = u32::from(extra.actor.is_some()) | if has_ends { HAS_PURGE_TIMES } else { 0 };
     let has = has | u32::from(extra.database.number()) << DATABASE_SHIFT;
     out.extend_from_slice(&has.to_le_bytes());
     let context = u32::try_from(extra.context.len()).expect("contexts are bounded");

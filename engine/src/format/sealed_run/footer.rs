@@ -4,7 +4,7 @@
 
 use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, Database, Dot, Version};
 
-use super::builder::{DATABASE_SHIFT, HAS_ENDS, ONLY_EXPIRES, SIBLING_DELETES};
+use super::builder::{DATABASE_SHIFT, HAS_PURGE_TIMES, ONLY_EXPIRES, SIBLING_DELETES};
 use super::{ENTRY_BYTES, FORMAT_SIBLINGS, RunError, Trailer};
 use crate::index::{ACTOR_IN_SIDE_TABLE, Entry, Flags, PackedEntry};
 
@@ -13,7 +13,7 @@ const EXTRA_BYTES: usize = 32;
 /// How many siblings there are.
 const COUNT_BYTES: usize = 8;
 const DOT_BYTES: usize = 16;
-const END_BYTES: usize = 8;
+const PURGE_TIME_BYTES: usize = 8;
 
 /// One record of a run, as its footer tells.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -138,14 +138,15 @@ impl<'a> FooterRef<'a> {
                 found.floor = clock(u64_at(actors, slot + 8));
             }
             if entry.flags.contains(Flags::EXTRA) {
-                let Split { extra, siblings, ends, rest } = split_extra(extras, entry.has_siblings()).expect("checked");
+                let Split { extra, siblings, purge_times, rest } =
+                    split_extra(extras, entry.has_siblings()).expect("checked");
                 extras = rest;
-                let mut ends = ends.chunks_exact(END_BYTES).map(|end| u64_at(end, 0));
+                let mut purge_times = purge_times.chunks_exact(PURGE_TIME_BYTES).map(|end| u64_at(end, 0));
                 if entry.has_siblings() {
                     let siblings = siblings.chunks_exact(DOT_BYTES);
-                    found.siblings = Some(siblings.map(|dot| sibling(dot, ends.next().unwrap_or(0))).collect());
+                    found.siblings = Some(siblings.map(|dot| sibling(dot, purge_times.next().unwrap_or(0))).collect());
                 } else {
-                    found.ends_at_ms = ends.next().unwrap_or(0);
+                    found.ends_at_ms = purge_times.next().unwrap_or(0);
                 }
                 found.expires_at_ms = u64_at(extra, 0);
                 found.database = database_of(extra).expect("checked");
@@ -167,15 +168,15 @@ struct Split<'a> {
     /// Dots of siblings.
     siblings: &'a [u8],
     /// When each version ends, if any does.
-    ends: &'a [u8],
+    purge_times: &'a [u8],
     rest: &'a [u8],
 }
 
 fn split_extra(bytes: &[u8], has_siblings: bool) -> Option<Split<'_>> {
     let head = bytes.get(..EXTRA_BYTES)?;
     let entries = u32_at(head, 28) as usize;
-    let has_ends = u32_at(head, 24) & HAS_ENDS != 0;
-    let has_unknown = u32_at(head, 24) & 0xFF > 1 | HAS_ENDS || database_of(head).is_none();
+    let has_ends = u32_at(head, 24) & HAS_PURGE_TIMES != 0;
+    let has_unknown = u32_at(head, 24) & 0xFF > 1 | HAS_PURGE_TIMES || database_of(head).is_none();
     if entries > CONTEXT_ENTRIES_MAX || has_unknown || Clock::from_raw(u64_at(head, 16)).is_none() {
         return None;
     }
@@ -185,8 +186,8 @@ fn split_extra(bytes: &[u8], has_siblings: bool) -> Option<Split<'_>> {
         return None;
     }
     if !has_siblings {
-        let (ends, rest) = rest.split_at_checked(if has_ends { END_BYTES } else { 0 })?;
-        return Some(Split { extra, siblings: &[], ends, rest });
+        let (purge_times, rest) = rest.split_at_checked(if has_ends { PURGE_TIME_BYTES } else { 0 })?;
+        return Some(Split { extra, siblings: &[], purge_times, rest });
     }
     let (count, rest) = rest.split_at_checked(COUNT_BYTES)?;
     let count = usize::try_from(u64_at(count, 0)).ok()?;
@@ -200,8 +201,8 @@ fn split_extra(bytes: &[u8], has_siblings: bool) -> Option<Split<'_>> {
         }
         last = Some(dot);
     }
-    let (ends, rest) = rest.split_at_checked(if has_ends { count * END_BYTES } else { 0 })?;
-    Some(Split { extra, siblings, ends, rest })
+    let (purge_times, rest) = rest.split_at_checked(if has_ends { count * PURGE_TIME_BYTES } else { 0 })?;
+    Some(Split { extra, siblings, purge_times, rest })
 }
 
 /// The database that an extra tells; `None` of a number that there is not.

@@ -260,8 +260,8 @@ fn encode(raw: &RawTrailer, out: &mut [u8]) {
 
 fn decode(bytes: &[u8], magic: [u8; 8]) -> Result<RawTrailer, RunError> {
     let raw: RawTrailer = bytemuck::pod_read_unaligned(&bytes[..RAW_BYTES]);
-    let is_whole = raw.crc == crc32fast::hash(&bytes[CRC_START..]);
-    match (raw.magic == magic, is_whole) {
+    let is_complete = raw.crc == crc32fast::hash(&bytes[CRC_START..]);
+    match (raw.magic == magic, is_complete) {
         (true, true) => {}
         (false, false) => return Err(RunError::Foreign),
         // Headers of other kinds have a magic of their own. Bytes with a good checksum and no known magic have a flipped bit in

@@ -21,12 +21,12 @@ impl std::ops::AddAssign for DatabaseKeys {
 }
 
 /// Of one partition, by the number of the database.
-pub(super) type Counts = [DatabaseKeys; Database::COUNT];
+pub(super) type DatabaseCounts = [DatabaseKeys; Database::COUNT];
 
 /// See the module. Most stores use one database only, and pay a word for each partition.
 #[derive(Debug, Default)]
 pub(super) struct Databases {
-    by_partition: Vec<Option<Box<Counts>>>,
+    by_partition: Vec<Option<Box<DatabaseCounts>>>,
     boxes: usize,
 }
 
@@ -56,7 +56,7 @@ impl Databases {
     }
 
     /// `None` where no key ever came.
-    pub(super) fn of(&self, partition: usize) -> Option<&Counts> {
+    pub(super) fn of(&self, partition: usize) -> Option<&DatabaseCounts> {
         self.by_partition[partition].as_deref()
     }
 
@@ -65,6 +65,7 @@ impl Databases {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.by_partition.capacity() * size_of::<Option<Box<Counts>>>() + self.boxes * size_of::<Counts>()
+        self.by_partition.capacity() * size_of::<Option<Box<DatabaseCounts>>>()
+            + self.boxes * size_of::<DatabaseCounts>()
     }
 }

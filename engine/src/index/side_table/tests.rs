@@ -25,14 +25,14 @@ impl Owned {
 
     /// When its expiry is to be noted, or else when something of it has to have passed everywhere.
     fn awaits(&self) -> (Option<u64>, Option<u64>) {
-        let ends = self.siblings.iter().map(|version| version.ends_at_ms).chain([self.ends_at_ms]);
-        let first_end = ends.filter(|ends| *ends > 0).min();
+        let purge_time = self.siblings.iter().map(|version| version.ends_at_ms).chain([self.ends_at_ms]);
+        let first_purge_time = purge_time.filter(|purge_time| *purge_time > 0).min();
         let is_expiring = self.expires_at_ms > 0 && !self.has_expired;
-        if is_expiring && first_end.is_none_or(|end| self.expires_at_ms <= end) {
+        if is_expiring && first_purge_time.is_none_or(|end| self.expires_at_ms <= end) {
             return (Some(self.expires_at_ms), None);
         }
         let drops_value = self.has_expired && self.siblings.is_empty();
-        (None, if drops_value { Some(self.expires_at_ms) } else { first_end })
+        (None, if drops_value { Some(self.expires_at_ms) } else { first_purge_time })
     }
 }
 
@@ -81,8 +81,8 @@ fn check(table: &mut SideTable, truth: &BTreeMap<(u16, IndexHash), Owned>) {
         assert_eq!(found, DatabaseKeys { keys: live.len() as u64, expiring });
     }
     let has_details = |owned: &&Owned| {
-        let ends_later = owned.expires_at_ms > 0 && owned.ends_at_ms > owned.expires_at_ms;
-        owned.actor.is_some() || !owned.context.is_empty() || !owned.siblings.is_empty() || ends_later
+        let is_purged_later = owned.expires_at_ms > 0 && owned.ends_at_ms > owned.expires_at_ms;
+        owned.actor.is_some() || !owned.context.is_empty() || !owned.siblings.is_empty() || is_purged_later
     };
     assert_eq!(table.details.len(), truth.values().filter(has_details).count());
     assert_eq!(table.slot_bytes, table.tables.iter().map(Table::bytes).sum::<usize>());
@@ -98,11 +98,11 @@ proptest! {
     ) {
         let mut table = SideTable::new(&Partitions::new(5..8, 100));
         let mut truth: BTreeMap<(u16, IndexHash), Owned> = BTreeMap::new();
-        for (partition, key, low, expires_at_ms, more, ends, database) in operations {
+        for (partition, key, low, expires_at_ms, more, purge_time, database) in operations {
             // Some keys share the upper bits of their hash.
             let (partition, hash) = (partition + 5, IndexHash { low, ..hash(key) });
             let sibling = |n: u64| {
-                let ends_at_ms = if n == 0 { ends } else { 0 };
+                let ends_at_ms = if n == 0 { purge_time } else { 0 };
                 Version { dot: Dot::new(pair(n).1, pair(n).0), deletes: n == 1, ends_at_ms, expires_at_ms: 0 }
             };
             let siblings: Vec<_> = (0..more.saturating_sub(5)).map(sibling).collect();
@@ -110,7 +110,7 @@ proptest! {
                 expires_at_ms,
                 has_expired: false,
                 // A value ends when it has expired, or later.
-                ends_at_ms: if siblings.is_empty() && ends > 0 { expires_at_ms + ends - 1 } else { 0 },
+                ends_at_ms: if siblings.is_empty() && purge_time > 0 { expires_at_ms + purge_time - 1 } else { 0 },
                 actor: (more == 3).then(|| pair(key)),
                 context: (0..more.saturating_sub(4)).map(pair).collect(),
                 siblings,

@@ -70,12 +70,12 @@ proptest! {
     }
 
     #[test]
-    fn a_flush_is_a_context_with_its_clock_as_the_floor(a in any_object(), mark in 0..10u64) {
-        let mark = Clock::from_raw(mark).unwrap();
+    fn a_flush_is_a_context_with_its_clock_as_the_floor(a in any_object(), marker in 0..10u64) {
+        let marker = Clock::from_raw(marker).unwrap();
         let mut flushed = versions(&a);
-        flushed.flush(mark);
+        flushed.apply_flush_all(marker);
         let mut merged = versions(&a);
-        merged.merge(&Versions { siblings: SiblingDots::new(), context: Context::with_floor(mark) });
+        merged.merge(&Versions { siblings: SiblingDots::new(), context: Context::with_floor(marker) });
         prop_assert_eq!(flushed, merged);
     }
 }

@@ -57,8 +57,9 @@ impl Store {
         self.trees.replace(0, write.hash(), &new, &old);
     }
 
-    fn at(&self, cut: u64) -> (u128, Vec<u64>) {
-        let tree = crate::merkle::epochs::TreeAtCut { tree: self.trees.tree(0), deltas: self.trees.deltas(0), cut };
+    fn at(&self, cutoff: u64) -> (u128, Vec<u64>) {
+        let tree =
+            crate::merkle::epochs::TreeAtCutoff { tree: self.trees.tree(0), deltas: self.trees.deltas(0), cutoff };
         (tree.root(), (0..64).map(|node| tree.node(6, node)).collect())
     }
 
@@ -110,8 +111,8 @@ proptest! {
                     }
                 }
             }
-            let cut = (now_ms >> BITS) - 2;
-            prop_assert_eq!(stores[0].at(cut), stores[1].at(cut), "at {}", now_ms - BEGIN_MS);
+            let cutoff = (now_ms >> BITS) - 2;
+            prop_assert_eq!(stores[0].at(cutoff), stores[1].at(cutoff), "at {}", now_ms - BEGIN_MS);
         }
         for store in &stores {
             prop_assert_eq!(store.trees.tree(0), &store.recounted());
@@ -136,9 +137,9 @@ fn live_trees_of_healthy_stores_differ_and_trees_at_a_cut_do_not() {
         if step >= 5 {
             stores[1].take(now_ms, write(step - 5, (step - 5) % 7));
         }
-        let cut = (now_ms >> BITS) - 2;
+        let cutoff = (now_ms >> BITS) - 2;
         live += u32::from(stores[0].trees.tree(0) != stores[1].trees.tree(0));
-        at_cut += u32::from(stores[0].at(cut) != stores[1].at(cut));
+        at_cut += u32::from(stores[0].at(cutoff) != stores[1].at(cutoff));
     }
     assert_eq!((live, at_cut), (200, 0));
 }
@@ -147,15 +148,15 @@ fn live_trees_of_healthy_stores_differ_and_trees_at_a_cut_do_not() {
 fn what_is_late_or_impossibly_early_counts_at_every_cut() {
     let mut store = Store::new();
     let now_ms = 10 * EPOCH_MS;
-    let cut = ((BEGIN_MS + now_ms) >> BITS) - 2;
+    let cutoff = ((BEGIN_MS + now_ms) >> BITS) - 2;
     store.take(BEGIN_MS + now_ms, write(0, 1));
     store.take(BEGIN_MS + now_ms, write(now_ms + 3_600_000, 2));
-    assert_eq!(store.at(cut).0, store.trees.tree(0).root());
+    assert_eq!(store.at(cutoff).0, store.trees.tree(0).root());
     store.take(BEGIN_MS + now_ms, write(now_ms, 3));
     store.take(BEGIN_MS + now_ms, write(now_ms + EPOCH_MS, 4));
-    assert_ne!(store.at(cut).0, store.trees.tree(0).root());
-    assert_ne!(store.at(cut + 2).0, store.trees.tree(0).root());
-    assert_eq!(store.at(cut + 3).0, store.trees.tree(0).root());
+    assert_ne!(store.at(cutoff).0, store.trees.tree(0).root());
+    assert_ne!(store.at(cutoff + 2).0, store.trees.tree(0).root());
+    assert_eq!(store.at(cutoff + 3).0, store.trees.tree(0).root());
 }
 
 #[test]
@@ -163,23 +164,23 @@ fn what_came_and_went_leaves_nothing_at_any_cut_and_other_leaves_no_difference()
     let mut store = Store::new();
     store.take(BEGIN_MS, write(0, 1));
     let before = store.at(u64::MAX);
-    let (new, cut) = (write(EPOCH_MS, 2), BEGIN_MS >> BITS);
-    store.trees.open(Epochs::new(cut + 1, BITS));
+    let (new, cutoff) = (write(EPOCH_MS, 2), BEGIN_MS >> BITS);
+    store.trees.open(Epochs::new(cutoff + 1, BITS));
     store.trees.replace(0, new.hash(), &[new.dot()], &[]);
-    assert_eq!(store.at(cut), before);
+    assert_eq!(store.at(cutoff), before);
     store.trees.replace(0, new.hash(), &[], &[new.dot()]);
-    assert_eq!((store.at(cut), store.at(u64::MAX)), (before.clone(), before.clone()));
+    assert_eq!((store.at(cutoff), store.at(u64::MAX)), (before.clone(), before.clone()));
 
     store.trees.replace(0, new.hash(), &[new.dot()], &[]);
     let items = [(write(0, 1).hash(), write(0, 1).dot()), (new.hash(), new.dot())];
     store.trees.refit(0, MerkleTree::build(256, items));
-    assert_eq!(store.at(cut), before, "the changes have fewer leaves than the tree");
+    assert_eq!(store.at(cutoff), before, "the changes have fewer leaves than the tree");
     store.trees.refit(0, MerkleTree::build(64, items));
-    assert_eq!(store.at(cut), before);
+    assert_eq!(store.at(cutoff), before);
     let counted = |store: &Store| store.trees.tree(0).bytes() + store.trees.deltas(0).bytes();
     assert_eq!(store.trees.bytes, counted(&store), "memory is counted");
-    store.trees.open(Epochs::new(cut + 9, BITS));
+    store.trees.open(Epochs::new(cutoff + 9, BITS));
     assert_eq!(store.trees.bytes, counted(&store), "and given back");
-    store.trees.forget_deltas(0);
+    store.trees.drop_deltas(0);
     assert_eq!(store.trees.bytes, store.trees.tree(0).bytes());
 }
