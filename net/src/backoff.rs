@@ -1,8 +1,9 @@
-//! How long to wait before trying again what has failed.
+//! Exponential backoff with jitter.
 //!
-//! Invariant: a wait is never longer than the longest, and never shorter than half the shortest.
+//! Invariant: a delay is at most the longest delay, and at least half the shortest.
 
-/// Doubles with every failure in a row. Half of a wait is chance, so that many that failed together do not try together.
+/// A retry delay that doubles with each consecutive failure. Half of it is random, so that callers that failed together
+/// do not retry together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     shortest_us: u64,
@@ -11,26 +12,26 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Waits between these two, in microseconds; the first is not 0 and not the longer one, asserted.
+    /// Takes the bounds in microseconds. Asserts `0 < shortest_us <= longest_us`.
     pub const fn new(shortest_us: u64, longest_us: u64) -> Self {
         assert!(shortest_us > 0 && shortest_us <= longest_us);
         Self { shortest_us, longest_us, next_us: shortest_us }
     }
 
-    /// It failed: how long to wait, by a random number.
+    /// Records a failure and returns the delay, jittered by `random`.
     pub fn failed(&mut self, random: u64) -> u64 {
         let most = self.next_us;
         self.next_us = most.saturating_mul(2).min(self.longest_us);
         most - most / 2 + random % (most / 2 + 1)
     }
 
-    /// It failed in a way that trying soon cannot mend: the longest wait, by a random number.
+    /// Records a failure that a quick retry cannot fix. Returns the longest delay, jittered by `random`.
     pub fn failed_for_long(&mut self, random: u64) -> u64 {
         self.next_us = self.longest_us;
         self.failed(random)
     }
 
-    /// It succeeded.
+    /// Resets the delay after a success.
     pub fn succeeded(&mut self) {
         self.next_us = self.shortest_us;
     }

@@ -1,23 +1,22 @@
-//! What two nodes say to each other before a link stands: that they belong together, and that both know the secret, which is never
-//! sent.
+//! The peer handshake: mutual challenge-response authentication with a shared secret, which is never sent. It also
+//! checks that both nodes belong to the same cluster, and negotiates the protocol version.
 //!
 //! ```text
 //! dialler                                              acceptor
-//!   Hello      who I am, whom I want, nonce      ──▶
-//!              ◀──   Challenge   who I am, what we both speak, nonce, proofs under my secrets
-//!   Proof      under the secret that we share    ──▶
-//!              ◀──   Welcome     a proof of its own; to one that has no cluster yet, also which one this is
-//!   Refused, in either direction, instead of any of them
+//!   Hello      identity, target core, nonce      ──▶
+//!              ◀──   Challenge   identity, negotiated version, nonce, one proof per secret
+//!   Proof      under the shared secret           ──▶
+//!              ◀──   Welcome     a final proof; for a node without a cluster, also the cluster id
+//!   Refused, in either direction, can replace any of these
 //! ```
 //!
-//! A proof is a BLAKE3 keyed hash of everything that was said so far, behind what it is for: it can be neither replayed, for both
-//! nonces are in it, nor turned round, for each side's begins differently. Every side proves before it is told anything but who
-//! the other is.
+//! A proof is a BLAKE3 keyed hash of a purpose label and the transcript so far. It cannot be replayed, because it
+//! covers both nonces, nor reflected, because each side uses its own label. Until a side has authenticated, it learns
+//! only the other's identity.
 //!
-//! Nothing here reads a clock, a random source or a socket: time and nonces come in, frames go out.
+//! The module does no I/O: the caller passes in time and nonces, and sends the returned frames.
 //!
-//! Invariant: who comes to [`Established`] has seen a proof, over all that both sides said, by somebody who knows a secret of its
-//! own.
+//! Invariant: a side that reaches [`Established`] has verified a proof of the transcript under one of its own secrets.
 
 mod acceptor;
 mod codec;
@@ -34,100 +33,100 @@ pub use dialler::{Dialled, Dialler, Proven};
 pub use error::{HandshakeError, RefusalCode};
 pub use proof::Keys;
 
-/// Bytes of a host's name at most.
+/// Maximum length of a host name in bytes.
 pub const HOST_BYTES_MAX: usize = 255;
-/// The protocol versions that this build speaks. Since 2 nodes say what they hold, and hand it over; since 3 they know
-/// that versions end, since 4 they agree on what a FLUSHALL deletes, since 5 they pass on published messages and know
-/// databases, since 6 they answer bundles of questions, and since 7 replicas report conflicts.
+/// The protocol versions that this build supports. Version 2 added replica states and partition handoff, 3 purge times
+/// of versions, 4 agreement on what a FLUSHALL deletes, 5 forwarding of published messages and databases, 6 batched
+/// digest reads, and 7 conflict reports by replicas.
 pub const VERSIONS: RangeInclusive<u16> = 1..=7;
 
-/// What a node says of itself, and what the other side has to agree with.
+/// A node's description of itself, which the peer checks for compatibility.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Which node: never 0.
+    /// The node id; never 0.
     pub node: u64,
-    /// Which life of its identity: the larger one is the newer.
+    /// The generation of this identity; a larger one is newer.
     pub generation: u64,
     /// Hash of the cluster's name.
     pub cluster_name: [u8; 8],
-    /// Which cluster; zeros while it has none.
+    /// The cluster id; zeros until the node has a cluster.
     pub cluster_id: [u8; 16],
-    /// Slices of the key space.
+    /// Number of partitions.
     pub partitions: u32,
-    /// Copies of a key that are wanted.
+    /// The replication factor, N.
     pub copies: u16,
-    /// Where others reach its peers' port: at most [`HOST_BYTES_MAX`] printable characters; empty when it is not known.
+    /// The advertised host of the peer port: at most [`HOST_BYTES_MAX`] printable characters; empty if unknown.
     pub host: String,
-    /// Its port.
+    /// The advertised peer port.
     pub port: u16,
-    /// The versions that it speaks.
+    /// The supported protocol versions.
     pub versions: RangeInclusive<u16>,
-    /// What it can do, one bit each.
+    /// Capability flags.
     pub capabilities: u64,
 }
 
-/// What a dialler wants.
+/// The dialler's request: the purpose of the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wish {
     /// A link between two cores.
     Link {
-        /// The node that is expected there.
+        /// The node id expected at the dialled address.
         node: u64,
         /// The dialler's core.
         from_core: u16,
-        /// The other's.
+        /// The acceptor's core.
         to_core: u16,
     },
-    /// To be told which cluster this is. The connection ends after it.
+    /// Asks for the cluster's id and hash key. The connection closes afterwards.
     Introduction,
 }
 
-/// What both sides know when a handshake has come to its end.
+/// The result of a successful handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Established {
-    /// The other node.
+    /// The peer's node id.
     pub node: u64,
-    /// Which life of it.
+    /// The peer's generation.
     pub generation: u64,
     /// The dialler's core.
     pub from_core: u16,
     /// The acceptor's core.
     pub to_core: u16,
-    /// The newest version that both speak.
+    /// The negotiated protocol version: the newest that both support.
     pub version: u16,
-    /// What both can do.
+    /// The capabilities that both have.
     pub capabilities: u64,
-    /// How far the other's clock is ahead, in milliseconds; off by as much as the network takes.
+    /// How far the peer's clock is ahead, in milliseconds; accurate to within the network latency.
     pub skew_ms: i64,
 }
 
-/// What a node that has no cluster yet is told.
+/// The reply to an introduction, for a node that has no cluster yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Introduced {
-    /// Which cluster.
+    /// The cluster id.
     pub cluster_id: [u8; 16],
-    /// The key of the hash over keys.
+    /// The key of the hash function that is applied to keys.
     pub hash_key: [u8; 16],
-    /// The node that told it.
+    /// The id of the node that replied.
     pub node: u64,
-    /// How far its clock is ahead of this side's, in milliseconds.
+    /// How far that node's clock is ahead, in milliseconds.
     pub skew_ms: i64,
-    /// Who had been at the very place where the newcomer is, and does not answer any more.
+    /// An unreachable member that had the newcomer's address, if any.
     pub known: Option<KnownNode>,
 }
 
-/// A node that a newcomer may be the return of.
+/// A member whose identity the newcomer may be resuming.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KnownNode {
-    /// Its number.
+    /// Its node id.
     pub node: u64,
-    /// The greatest incarnation that anybody knows of.
+    /// Its highest known incarnation.
     pub incarnation: u16,
-    /// The greatest generation that anybody knows of.
+    /// Its highest known generation.
     pub generation: u64,
 }
 
-/// The newest version of both ranges.
+/// The newest version in both ranges.
 fn common_version(a: &RangeInclusive<u16>, b: &RangeInclusive<u16>) -> Option<u16> {
     let newest = *a.end().min(b.end());
     (newest >= *a.start().max(b.start())).then_some(newest)

@@ -1,10 +1,11 @@
-//! Bytes and sockets: frames, never their meaning.
+//! Sockets and framing. This crate never interprets a command or a peer message.
 //!
-//! * [`resp`]: the Redis protocol as bytes; [`limits`]: what a client may send.
-//! * [`ring`]: the core's ring; sockets, hot-log writes, record reads, wake-ups from other cores.
-//! * [`peer_frame`], [`link`]: bytes between nodes; [`handshake`]: what comes before them; [`backoff`]: when to try again.
+//! * [`resp`]: the Redis wire protocol; [`limits`]: limits on requests and peer links.
+//! * [`ring`]: each core's io_uring, for sockets, write-ahead log writes, record reads and wake-ups from other cores.
+//! * [`peer_frame`], [`link`]: the transport between nodes; [`handshake`]: peer authentication; [`backoff`]: retry
+//!   delays.
 //! * [`listener`]: listening sockets and socket options.
-//! * [`probe`]: why this machine may refuse such a ring.
+//! * [`probe`]: diagnoses why io_uring is unavailable on this machine.
 
 pub mod backoff;
 pub mod handshake;

@@ -1,18 +1,17 @@
-//! Limits on what a client may send, and on a connection to another node; not the ring's sizes, which are in
-//! [`crate::ring`].
+//! Limits on client requests and on peer links. The io_uring sizes are in [`crate::ring`].
 //!
 //! Invariant: every position inside one unfinished command fits 32 bits ([`Limits::assert_valid`]).
 
 /// The largest `bulk_bytes_max` that may be configured: the log stores no larger record.
 pub const BULK_BYTES_CEILING: usize = 32 * 1024 * 1024;
 
-/// Bytes around one argument at most: `$`, eight digits, CR LF before it and CR LF after it.
+/// Maximum framing bytes per argument: `$`, eight digits and CR LF before it, and CR LF after it.
 const ARGUMENT_FRAME_BYTES: usize = 13;
 
 /// Limits on one client's requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of an inline command, and of a header line, before its end of line has to appear.
+    /// Maximum bytes of an inline command or a header line before its line ending.
     pub inline_bytes_max: usize,
     /// Bytes of one argument.
     pub bulk_bytes_max: usize,
@@ -27,7 +26,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// What production uses unless configured otherwise.
+    /// The production defaults.
     pub const PRODUCTION: Self = Self {
         inline_bytes_max: 64 * 1024,
         bulk_bytes_max: 16 * 1024 * 1024,
@@ -50,7 +49,7 @@ impl Limits {
         assert!(u32::try_from(self.buffer_bytes_max()).is_ok(), "positions fit 32 bits");
     }
 
-    /// Bytes of one unfinished command that a connection may have to hold.
+    /// Maximum bytes that a connection may have to buffer for one incomplete command.
     pub fn buffer_bytes_max(&self) -> usize {
         self.command_bytes_max + self.arguments_max * ARGUMENT_FRAME_BYTES + self.inline_bytes_max + 2
     }
@@ -65,37 +64,37 @@ impl Default for Limits {
 /// Limits on one connection to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkLimits {
-    /// Bytes of a message.
+    /// Maximum bytes of a message.
     pub message_bytes_max: usize,
-    /// Bytes of a message that travels in one frame; what is longer is cut into chunks of this size.
+    /// Maximum bytes of a single-frame message. Longer messages are split into chunks of this size.
     pub chunk_bytes: usize,
-    /// Bytes that wait to be sent before no further message is taken: of messages longer than a chunk, of shorter ones, and of
-    /// urgent ones. One message may go beyond it, so that the largest fits.
+    /// Queued bytes at which further messages are rejected, counted separately for long (chunked), short and urgent
+    /// messages. One message may overshoot the limit, so that the largest message fits.
     pub queue_bytes_max: usize,
-    /// Messages that wait to be sent.
+    /// Maximum number of queued messages.
     pub queue_messages_max: usize,
-    /// Bytes that leave as one buffer, unless one frame is longer.
+    /// Maximum bytes of one send buffer, unless a single frame is longer.
     pub output_bytes: usize,
-    /// Long messages that are under way at the same time, in one direction.
+    /// Maximum number of chunked messages in flight per direction.
     pub streams_max: usize,
-    /// Bytes of these messages together, in one direction.
+    /// Maximum total bytes of those messages per direction.
     pub stream_bytes_max: usize,
-    /// After so long without a byte the other end is asked whether it is there, in microseconds.
+    /// Microseconds without a received byte after which the link sends a ping.
     pub ask_idle_us: u64,
-    /// The same while it owes us something: what was sent has been followed by nothing.
+    /// Microseconds after a send, with nothing received since, after which the link sends a ping.
     pub ask_awaited_us: u64,
-    /// After so long without a byte since something was sent, the other end is taken for dead, in microseconds.
+    /// Microseconds after a send, with nothing received since, after which the peer is considered dead.
     pub dead_us: u64,
-    /// A send that took this long waited for the other end to take bytes, and so shows that it did, in microseconds.
+    /// A send that takes this many microseconds was blocked until the peer read, so it counts as a sign of life.
     pub slow_send_us: u64,
 }
 
 impl LinkLimits {
-    /// What production uses.
+    /// The production defaults.
     ///
-    /// A cut is noticed within [`LinkLimits::dead_us`] by whoever waits for something, as long as a client waits (the deadline's
-    /// default), and within another [`LinkLimits::ask_idle_us`] by whoever does not. The question is asked early enough to be
-    /// answered by a core that stalls for half a second.
+    /// A side that awaits a reply detects a network partition within [`LinkLimits::dead_us`], which equals the default
+    /// request timeout. An idle side needs up to [`LinkLimits::ask_idle_us`] more. The ping is sent early enough for a
+    /// core that stalls for half a second to answer it.
     pub const PRODUCTION: Self = Self {
         message_bytes_max: 64 << 20,
         chunk_bytes: 64 << 10,
@@ -122,5 +121,5 @@ impl LinkLimits {
     }
 }
 
-/// Bytes that the first chunk of a message begins with.
+/// Size of the header in a message's first chunk.
 pub(crate) const CHUNK_HEAD_BYTES: usize = 8;

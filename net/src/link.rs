@@ -1,21 +1,22 @@
-//! One established connection between two nodes' cores: messages in, buffers out, and the reverse. It owns no socket and no clock.
+//! An established connection between cores of two nodes, as a state machine without I/O or clock. It turns messages
+//! into send buffers, and received bytes into messages.
 //!
 //! ```text
 //! send ──▶ outbox ── take_output ──▶ one buffer to send ──▶ on_sent
-//!            ▲ questions and answers                             at most one buffer is away
+//!            ▲ pings and pongs                                   at most one buffer is in flight
 //! on_received ──▶ decoder ──▶ whole messages ──▶ deliver
 //!                         └─▶ chunks ──▶ incoming streams ──▶ whole messages ──▶ deliver
 //! ```
 //!
-//! Messages that fit one frame keep their order among each other. Longer ones are cut into chunks, take turns, and are overtaken
-//! by what comes after them, so that a large value does not hold the line; only messages of one lane keep their order whatever
-//! their lengths.
+//! Single-frame messages arrive in order. Longer messages are split into interleaved chunks, and later messages may
+//! overtake them, so that a large value causes no head-of-line blocking. Only messages in the same lane stay in order
+//! regardless of length.
 //!
-//! Time is in microseconds of a steady clock that stands still while this process does, so that whoever was stopped does not
-//! take the others for dead when it goes on.
+//! Times are microseconds of a monotonic clock that pauses while this process is stopped, so that a resumed process
+//! does not consider its peers dead.
 //!
-//! Invariants: whatever the other end sends, at most [`LinkLimits::stream_bytes_max`] and one frame are held for it; what
-//! [`Link::send`] has taken leaves unless the connection ends.
+//! Invariants: whatever the peer sends, at most [`LinkLimits::stream_bytes_max`] plus one frame is buffered for it. A
+//! message that [`Link::send`] has accepted is sent unless the connection closes.
 
 mod heartbeat;
 mod outbox;
@@ -34,61 +35,61 @@ use streams::IncomingStreams;
 
 pub use streams::StreamError;
 
-/// Why a message was not taken; nothing of it will be sent.
+/// The reason why a message was rejected; no part of it is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// Too much waits to be sent already.
+    /// The send queue is full.
     #[error("the queue to the peer is full")]
     Full,
-    /// No link carries it.
+    /// The message exceeds the size limit.
     #[error("a message of {bytes} bytes; the maximum is {most}")]
     TooLong {
-        /// What it has.
+        /// The message's length.
         bytes: usize,
-        /// What may be.
+        /// The limit.
         most: usize,
     },
 }
 
-/// Why the connection has to end.
+/// A protocol error after which the connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
-    /// No frame.
+    /// An invalid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// No chunk that could come now.
+    /// An invalid or unexpected chunk.
     #[error(transparent)]
     Stream(#[from] StreamError),
-    /// A frame on a channel that links do not have, or with marks that its channel does not.
+    /// A frame on a channel that links do not use, or with fields that its channel does not allow.
     #[error("a frame that does not belong on a link (channel {0})")]
     Misplaced(u8),
 }
 
-/// Whether the other end is there, as far as one can tell.
+/// The peer's liveness, according to the heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// It has sent something lately, or was not asked yet.
+    /// The peer has sent something recently, or has not been pinged yet.
     Alive,
-    /// It was asked and has not answered yet.
+    /// A ping is unanswered.
     Doubtful,
-    /// It has not answered for so long that the connection is to be ended.
+    /// The peer has timed out; the caller must close the connection.
     Dead,
 }
 
-/// What went through a link.
+/// Traffic counters of a link.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LinkCounts {
-    /// Bytes received, frames' headers and all.
+    /// Bytes received, including frame headers.
     pub bytes_in: u64,
     /// Bytes handed over to be sent.
     pub bytes_out: u64,
     /// Messages delivered.
     pub messages_in: u64,
-    /// Messages taken.
+    /// Messages accepted for sending.
     pub messages_out: u64,
 }
 
-/// See the module.
+/// One end of a peer connection: send queue, frame decoder and heartbeat.
 #[derive(Debug)]
 pub struct Link {
     limits: LinkLimits,
@@ -96,13 +97,13 @@ pub struct Link {
     heartbeat: Heartbeat,
     decoder: FrameDecoder,
     streams: IncomingStreams,
-    /// A buffer is away.
+    /// A send buffer is in flight.
     is_sending: bool,
     counts: LinkCounts,
 }
 
 impl Link {
-    /// A link that may be filled before its connection stands.
+    /// Creates a link. Messages may be queued before its connection is established.
     pub fn new(limits: LinkLimits, now_us: u64) -> Self {
         limits.assert_valid();
         Self {
@@ -116,26 +117,26 @@ impl Link {
         }
     }
 
-    /// Its connection stands as of now: the other end is awaited from here on.
+    /// Restarts the heartbeat; call it when the connection is established.
     pub fn begin(&mut self, now_us: u64) {
         self.heartbeat = Heartbeat::new(now_us);
     }
 
-    /// Takes a message for a channel below [`CHANNELS_RESERVED`], asserted. Its bytes are copied, once.
+    /// Queues a message, copying it once. Asserts that `channel` is below [`CHANNELS_RESERVED`].
     ///
     /// Errors: see [`SendError`].
     pub fn send(&mut self, channel: u8, message: &[u8]) -> Result<(), SendError> {
         self.take(channel, None, message)
     }
 
-    /// The same, for messages whose order matters: those of one lane arrive in the order of their sending, on whatever channels.
-    /// One that is behind a long one waits for it, so lanes should be many.
+    /// Like `send`, but messages in one lane arrive in send order, whatever their channels. A long message delays those
+    /// behind it in its lane, so use many lanes.
     pub fn send_in_lane(&mut self, channel: u8, lane: u32, message: &[u8]) -> Result<(), SendError> {
         self.take(channel, Some(lane), message)
     }
 
-    /// The same for a message that must not wait for others, and of which there are few: it leaves before all that waits. One that
-    /// is too long for a frame goes with the others.
+    /// Like `send`, but the message goes ahead of everything queued. Use it sparingly. A message that is too long for
+    /// one frame is queued normally.
     ///
     /// Errors: see [`SendError`].
     pub fn send_urgent(&mut self, channel: u8, message: &[u8]) -> Result<(), SendError> {
@@ -160,15 +161,15 @@ impl Link {
         !self.is_sending && (!self.outbox.is_empty() || self.heartbeat.has_output())
     }
 
-    /// What to send next: all short messages that wait, or one chunk of a long one. `None` while a buffer is away or nothing
-    /// waits. The buffer comes back by [`Link::on_sent`].
+    /// Returns the next buffer to send: a batch of short messages, or one chunk of a long one. `None` if a buffer is in
+    /// flight or nothing is queued. Return the buffer with [`Link::on_sent`].
     pub fn take_output(&mut self, now_us: u64) -> Option<Vec<u8>> {
         if !self.has_output() {
             return None;
         }
         let mut buffer = self.outbox.take();
         let has_messages = !buffer.is_empty();
-        // Behind what leaves now rather than behind everything that waits.
+        // Pings and pongs go at the end of this buffer, not at the end of the queue.
         if let Some(number) = self.heartbeat.take_answer() {
             write(Label { channel: CHANNEL_ANSWER, flags: 0, stream: number }, [&[], &[]], &mut buffer);
         }
@@ -181,7 +182,7 @@ impl Link {
         Some(buffer)
     }
 
-    /// The buffer was sent, all of it.
+    /// Takes back a buffer that was sent completely.
     pub fn on_sent(&mut self, buffer: Vec<u8>, now_us: u64) {
         assert!(self.is_sending, "only a buffer that is away comes back");
         self.is_sending = false;
@@ -189,9 +190,9 @@ impl Link {
         self.outbox.recycle(buffer);
     }
 
-    /// Bytes came; each message that is whole now is delivered with its channel.
+    /// Decodes received bytes, and delivers each complete message with its channel.
     ///
-    /// Errors: see [`LinkError`]; the connection has to end. What was delivered before the error was right.
+    /// Errors: see [`LinkError`]; the connection must be closed. Messages delivered before the error are valid.
     pub fn on_received(
         &mut self,
         bytes: &[u8],
@@ -223,27 +224,27 @@ impl Link {
         Ok(())
     }
 
-    /// Looks at the time; to be called every few dozen milliseconds. It may have something to send after it.
+    /// Checks the heartbeat timeouts, and may queue a ping. Call it every few dozen milliseconds.
     pub fn tick(&mut self, now_us: u64) -> Standing {
         self.heartbeat.tick(now_us, &self.limits)
     }
 
-    /// As of the last tick, and never dead.
+    /// Whether a ping is unanswered. Only `tick` reports a dead peer.
     pub fn is_doubtful(&self) -> bool {
         self.heartbeat.is_asked()
     }
 
-    /// Bytes that wait to be sent.
+    /// Bytes in the send queue.
     pub fn queued_bytes(&self) -> usize {
         self.outbox.bytes()
     }
 
-    /// Messages that wait to be sent.
+    /// Messages in the send queue.
     pub fn queued_messages(&self) -> usize {
         self.outbox.messages()
     }
 
-    /// What went through so far.
+    /// The traffic counters.
     pub fn counts(&self) -> LinkCounts {
         self.counts
     }

@@ -5,12 +5,12 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-/// Clients that may wait to be accepted; the kernel's own `somaxconn` caps it.
+/// Length of the accept queue; the kernel caps it at `somaxconn`.
 const BACKLOG: i32 = 4096;
 /// Linux refuses a longer time before or between keep-alive probes (`MAX_TCP_KEEPIDLE`).
 const KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
 
-/// Binds and listens. Errors: the kernel's, with the address named by the caller.
+/// Binds and listens. Errors: the kernel's; the caller adds the address.
 pub fn bind(address: SocketAddr) -> io::Result<OwnedFd> {
     let listener = TcpListener::bind(address)?;
     // The standard library listens with a backlog of 128; listening again only changes it.
@@ -18,8 +18,8 @@ pub fn bind(address: SocketAddr) -> io::Result<OwnedFd> {
     Ok(listener.into())
 }
 
-/// Sets what every client connection wants: no delay of small replies, and keep-alive probes so that a vanished peer is
-/// noticed (`None` = no probes). A time that the kernel would refuse is brought into its range.
+/// Sets `TCP_NODELAY`, and keep-alive probes to detect a vanished peer (`None` = no probes). The keep-alive time is
+/// clamped to the range that the kernel accepts.
 pub fn configure(socket: impl AsFd, keepalive: Option<Duration>) -> io::Result<()> {
     use rustix::net::sockopt;
     sockopt::set_tcp_nodelay(&socket, true)?;

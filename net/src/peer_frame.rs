@@ -1,46 +1,46 @@
-//! One frame between nodes: a fixed header and a payload.
+//! Framing between nodes: a fixed header and a payload.
 //!
 //! ```text
-//!  0  4  CRC-32 of everything behind this field
+//!  0  4  CRC-32 of everything after this field
 //!  4  4  bytes of the payload
 //!  8  1  channel
 //!  9  1  flags
 //! 10  2  zero
-//! 12  4  stream, or number of a question
+//! 12  4  stream, or ping number
 //! 16     the payload
 //! ```
 //!
-//! Numbers have their lowest byte first. Channels below [`CHANNELS_RESERVED`] belong to whoever uses a link; net knows only their
-//! numbers.
+//! Integers are little-endian. Channels below [`CHANNELS_RESERVED`] belong to the link's user; this crate does not
+//! interpret them.
 //!
-//! Invariant: a frame is given out whole and with its checksum right, or not at all; whatever bytes come, the decoder holds one
-//! unfinished frame at most, and answers with an error rather than a panic.
+//! Invariant: only complete frames with a valid checksum are returned. On any input, the decoder buffers at most one
+//! incomplete frame, and returns an error rather than panicking.
 
 #[cfg(test)]
 mod tests;
 
 use bytemuck::{Pod, Zeroable};
 
-/// Bytes in front of a payload.
+/// Size of the frame header.
 pub const HEADER_BYTES: usize = size_of::<Header>();
-/// Bytes of a payload at most; what is longer travels as chunks.
+/// Maximum payload size; longer messages are sent in chunks.
 pub const PAYLOAD_BYTES_MAX: usize = 256 << 10;
 
 /// The first channel that is not for messages.
 pub const CHANNELS_RESERVED: u8 = 0xf0;
 /// A part of a message that is too long for one frame.
 pub const CHANNEL_CHUNK: u8 = 0xf0;
-/// "Are you there?"
+/// A heartbeat ping.
 pub const CHANNEL_QUESTION: u8 = 0xf1;
-/// "I am."
+/// A heartbeat pong.
 pub const CHANNEL_ANSWER: u8 = 0xf2;
-/// Before a link stands: see [`crate::handshake`].
+/// Frames of the [`crate::handshake`], before the link is established.
 pub const CHANNEL_HANDSHAKE: u8 = 0xff;
 
-/// The chunk is the first one of its stream, and begins with what the message is.
+/// Marks the first chunk of a stream, which starts with the message's length and channel.
 pub const FLAG_FIRST: u8 = 1;
 
-/// As it is sent.
+/// The header in wire layout.
 #[derive(Debug, Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 struct Header {
@@ -57,7 +57,7 @@ impl Header {
         u32::from_le_bytes(self.payload_bytes) as usize
     }
 
-    /// What can be said before the payload is there. Nothing is reserved for a length that no sender may announce.
+    /// Validates the header before the payload arrives, so that nothing is allocated for an illegal length.
     fn check(&self, payload_bytes_max: usize) -> Result<(), FrameError> {
         if self.payload_bytes() > payload_bytes_max {
             return Err(FrameError::TooLong { bytes: self.payload_bytes(), most: payload_bytes_max });
@@ -66,53 +66,53 @@ impl Header {
     }
 }
 
-/// What a frame is, beside its payload.
+/// A frame's metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Label {
-    /// Whom it is for.
+    /// The channel, which selects the consumer.
     pub channel: u8,
-    /// Of chunks: [`FLAG_FIRST`]. Otherwise 0.
+    /// [`FLAG_FIRST`] on a first chunk, otherwise 0.
     pub flags: u8,
-    /// Of chunks which message they belong to, of a question and its answer its number. Otherwise 0.
+    /// A chunk's stream number, or the number of a ping or pong; otherwise 0.
     pub stream: u32,
 }
 
 impl Label {
-    /// Of a whole message.
+    /// The label of a single-frame message.
     pub const fn message(channel: u8) -> Self {
         Self { channel, flags: 0, stream: 0 }
     }
 }
 
-/// A frame whose checksum is right.
+/// A frame with a verified checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// What it is.
+    /// Channel, flags and stream.
     pub label: Label,
-    /// What it carries.
+    /// The bytes after the header.
     pub payload: &'a [u8],
 }
 
-/// Why a connection is of no more use: where the next frame begins is not known.
+/// A framing error. The connection is unusable afterwards, because the next frame boundary is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The header announces more than may be.
+    /// The announced payload exceeds the limit.
     #[error("a frame of {bytes} bytes; the maximum is {most}")]
     TooLong {
-        /// What it announces.
+        /// The announced length.
         bytes: usize,
-        /// What may be.
+        /// The limit.
         most: usize,
     },
     /// The checksum is wrong.
     #[error("a frame's checksum is wrong")]
     Damaged,
-    /// A header that no sender writes.
+    /// The header is invalid.
     #[error("a frame's header is malformed")]
     Malformed,
 }
 
-/// Appends a frame whose payload is `parts`, one after the other; together they are no longer than [`PAYLOAD_BYTES_MAX`], asserted.
+/// Appends a frame whose payload is the concatenation of `parts`. Asserts that it fits [`PAYLOAD_BYTES_MAX`].
 pub fn write(label: Label, parts: [&[u8]; 2], out: &mut Vec<u8>) {
     let bytes = parts[0].len() + parts[1].len();
     assert!(bytes <= PAYLOAD_BYTES_MAX, "what is longer is sent in chunks");
@@ -127,12 +127,12 @@ pub fn write(label: Label, parts: [&[u8]; 2], out: &mut Vec<u8>) {
     out[start..start + sum.len()].copy_from_slice(&sum);
 }
 
-/// The checksum of a whole frame, in one piece: each further piece costs about as much as a short message.
+/// Checksums a frame in one call: each extra call costs about as much as a short message.
 fn checksum(frame: &[u8]) -> u32 {
     crc32fast::hash(&frame[size_of::<u32>()..])
 }
 
-/// How many bytes the frame at the beginning of `bytes` takes; as long as its header is not there, how many that takes.
+/// Returns the length of the frame at the start of `bytes`, or the header's length if the header is incomplete.
 fn needed(bytes: &[u8], payload_bytes_max: usize) -> Result<usize, FrameError> {
     let Some(head) = bytes.get(..HEADER_BYTES) else {
         return Ok(HEADER_BYTES);
@@ -142,7 +142,7 @@ fn needed(bytes: &[u8], payload_bytes_max: usize) -> Result<usize, FrameError> {
     Ok(HEADER_BYTES + header.payload_bytes())
 }
 
-/// The frame that `bytes` are, as many as were needed.
+/// Verifies and decodes `bytes`, which must be exactly one frame.
 fn check(bytes: &[u8]) -> Result<Frame<'_>, FrameError> {
     let (head, payload) = bytes.split_at_checked(HEADER_BYTES).ok_or(FrameError::Malformed)?;
     let header: Header = bytemuck::pod_read_unaligned(head);
@@ -153,46 +153,45 @@ fn check(bytes: &[u8]) -> Result<Frame<'_>, FrameError> {
     Ok(Frame { label, payload })
 }
 
-/// The payload's length that a header announces, of a reader that takes one frame at a time.
+/// Returns the payload length that a header announces, for callers that read one frame at a time.
 ///
-/// Errors: see [`FrameError`]; the checksum is not looked at, the payload is not there yet.
+/// Errors: see [`FrameError`]. The checksum is not verified, because the payload has not been read yet.
 pub fn announced_bytes(header: &[u8; HEADER_BYTES], payload_bytes_max: usize) -> Result<usize, FrameError> {
     let header: Header = bytemuck::pod_read_unaligned(header);
     header.check(payload_bytes_max)?;
     Ok(header.payload_bytes())
 }
 
-/// One whole frame and nothing else.
+/// Decodes a buffer that holds exactly one frame.
 ///
-/// Errors: see [`FrameError`]; one that is cut is `Malformed`.
+/// Errors: see [`FrameError`]; a truncated frame is `Malformed`.
 pub fn decode_one(bytes: &[u8], payload_bytes_max: usize) -> Result<Frame<'_>, FrameError> {
     let is_whole = bytes.len() == needed(bytes, payload_bytes_max)?;
     if is_whole { check(bytes) } else { Err(FrameError::Malformed) }
 }
 
-/// Finds frames in bytes as they come. A frame that lies whole in what was received is lent from there; one that does not is
+/// An incremental frame decoder. A frame that arrives in one piece is borrowed from the receive buffer; any other is
 /// copied once.
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
-    /// The beginning of a frame whose end has not come.
+    /// The received part of an incomplete frame.
     unfinished: Vec<u8>,
-    /// `unfinished` is a frame that was given out.
+    /// `unfinished` holds a frame that has already been returned.
     is_given: bool,
 }
 
 impl FrameDecoder {
-    /// Bytes of an unfinished frame's buffer that are kept for the next one.
+    /// Buffer capacity that is kept for the next incomplete frame.
     const KEEP_BYTES: usize = 64 << 10;
 
-    /// One that stands between two frames.
+    /// Creates a decoder at a frame boundary.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The next frame; `received` is what is left of the bytes that came, of which it takes what it has looked at. With `None`
-    /// nothing is left of them.
+    /// Returns the next frame, and advances `received` past the consumed bytes. After `None`, `received` is empty.
     ///
-    /// Errors: see [`FrameError`]; the connection has to end, and the decoder is not to be used again.
+    /// Errors: see [`FrameError`]; close the connection and discard the decoder.
     pub fn next<'s, 'r: 's>(&'s mut self, received: &mut &'r [u8]) -> Result<Option<Frame<'s>>, FrameError> {
         if self.is_given {
             self.is_given = false;
@@ -223,7 +222,7 @@ impl FrameDecoder {
         check(&self.unfinished).map(Some)
     }
 
-    /// Bytes that wait for the rest of their frame.
+    /// Buffered bytes of an incomplete frame.
     pub fn unfinished_bytes(&self) -> usize {
         if self.is_given { 0 } else { self.unfinished.len() }
     }

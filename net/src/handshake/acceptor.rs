@@ -1,6 +1,6 @@
-//! The side that was dialled.
+//! The accepting side of the handshake (unrelated to the Paxos acceptor).
 //!
-//! Invariant: nothing of the cluster but its id is told before the dialler's proof was checked.
+//! Invariant: the acceptor reveals nothing about the cluster but its id until it has verified the dialler's proof.
 
 use super::codec::{self, HelloView};
 use super::error::{HandshakeError, RefusalCode};
@@ -8,18 +8,18 @@ use super::proof::{Keys, Purpose};
 use super::{Established, Identity, KnownNode, common_version};
 use crate::peer_frame::Frame;
 
-/// Whether a node takes links at all.
+/// Whether a node accepts links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gate {
-    /// It does.
+    /// The node accepts links.
     Open,
-    /// It reads what its disk holds.
+    /// The node is loading its data from disk.
     Loading,
-    /// It ends.
+    /// The node is shutting down.
     Draining,
 }
 
-/// One that has been told hello, and has answered with a challenge.
+/// The acceptor's state after it has answered a Hello with a Challenge.
 #[derive(Debug)]
 pub struct Acceptor<'a> {
     identity: &'a Identity,
@@ -28,25 +28,25 @@ pub struct Acceptor<'a> {
     challenge: Vec<u8>,
     nonces: [[u8; 16]; 2],
     established: Established,
-    /// The newcomer's own place, where it asks for an introduction.
+    /// The dialler's advertised address, if it asks for an introduction.
     newcomer: Option<(String, u16)>,
 }
 
-/// A dialler that has proved itself.
+/// The outcome once the dialler has authenticated.
 #[derive(Debug)]
 pub enum Accepted<'a> {
-    /// The link stands as soon as the frame is sent.
+    /// The link is established as soon as `welcome` is sent.
     Link {
-        /// The last frame.
+        /// The Welcome frame.
         welcome: Vec<u8>,
-        /// The facts.
+        /// The negotiated parameters.
         established: Established,
     },
-    /// It wants to know which cluster this is.
+    /// The dialler asks for the cluster's id and hash key.
     Introduction(Introduction<'a>),
 }
 
-/// A newcomer that has proved itself.
+/// The pending introduction of an authenticated newcomer.
 #[derive(Debug)]
 pub struct Introduction<'a> {
     acceptor: Acceptor<'a>,
@@ -55,9 +55,9 @@ pub struct Introduction<'a> {
 }
 
 impl<'a> Acceptor<'a> {
-    /// Takes a Hello; the frame to send is the challenge. `nonce` is random, `clock_ms` the Unix time.
+    /// Checks a Hello and returns the Challenge frame to send. `nonce` is random, `clock_ms` the Unix time.
     ///
-    /// Errors: why the dialler is refused, for it to be told by [`refusal`].
+    /// Errors: the reason for refusing the dialler; [`refusal`] encodes it for sending.
     pub fn challenge(
         identity: &'a Identity,
         keys: &'a Keys,
@@ -91,9 +91,9 @@ impl<'a> Acceptor<'a> {
         Ok((Self { identity, keys, hello: said, challenge, nonces, established, newcomer }, frame))
     }
 
-    /// Takes the dialler's proof.
+    /// Verifies the dialler's proof.
     ///
-    /// Errors: why the dialler is refused, or that it has refused.
+    /// Errors: either side has refused the other.
     pub fn check(self, proof: &Frame<'_>) -> Result<Accepted<'a>, HandshakeError> {
         let payload = codec::payload(proof)?;
         let proof = codec::read_proof(payload)?;
@@ -107,7 +107,7 @@ impl<'a> Acceptor<'a> {
         Ok(Accepted::Link { welcome, established: self.established })
     }
 
-    /// The last frame, proved.
+    /// Appends the final proof to `body` and frames it.
     fn welcome(&self, mut body: Vec<u8>, which: usize, proof: &[u8]) -> Vec<u8> {
         let last = self.keys.prove(which, Purpose::Welcome, &[&self.hello, &self.challenge, proof, &body]);
         body.extend_from_slice(&last);
@@ -116,17 +116,17 @@ impl<'a> Acceptor<'a> {
 }
 
 impl Introduction<'_> {
-    /// Which number the newcomer has taken for the time being.
+    /// The newcomer's provisional node id.
     pub fn node(&self) -> u64 {
         self.acceptor.established.node
     }
 
-    /// Where it says that its peers' port is: the host is empty when it does not know.
+    /// The newcomer's advertised peer address. The host is empty if the newcomer does not know it.
     pub fn place(&self) -> (&str, u16) {
         self.acceptor.newcomer.as_ref().map_or(("", 0), |(host, port)| (host, *port))
     }
 
-    /// The last frame: which cluster this is, and who was at that place before.
+    /// Builds the Welcome frame: the cluster id, the masked hash key, and the previous member at that address.
     pub fn welcome(&self, hash_key: [u8; 16], known: Option<KnownNode>) -> Vec<u8> {
         let Acceptor { identity, keys, nonces, .. } = &self.acceptor;
         let hidden = keys.mask(self.which, hash_key, &[&nonces[0], &nonces[1]]);
@@ -135,12 +135,12 @@ impl Introduction<'_> {
     }
 }
 
-/// The frame that tells the other side why it is refused; `None` when it was the other side that did.
+/// Builds the Refused frame for `error`; `None` if the refusal came from the peer.
 pub fn refusal(error: &HandshakeError) -> Option<Vec<u8>> {
     (!error.is_by_peer).then(|| codec::framed(&codec::refused(error)))
 }
 
-/// Whether the two belong together; the version to speak.
+/// Checks that the two nodes are compatible, and returns the protocol version to use.
 fn check(identity: &Identity, cores: u16, gate: Gate, hello: &HelloView<'_>) -> Result<u16, HandshakeError> {
     let ours = HandshakeError::ours;
     let (versions, own) = (hello.versions(), &identity.versions);

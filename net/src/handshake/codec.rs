@@ -1,8 +1,8 @@
-//! The handshake's frames as bytes. All travel on one channel, begin with what they are, and have numbers with their lowest byte
-//! first; see the README for the layouts.
+//! Encoding of handshake frames. All use one channel, start with a kind byte, and are little-endian; see the README for
+//! the layouts.
 //!
-//! Invariant: what is read of a Hello stays where it is in all versions: later ones append. Whatever bytes come, reading them
-//! ends in a frame or in an error.
+//! Invariant: the fields of a Hello keep their offsets in all versions; later versions only append. Decoding any input
+//! returns a frame or an error.
 
 use bytemuck::{Pod, Zeroable};
 
@@ -11,7 +11,7 @@ use super::proof::{PROOF_BYTES, SECRETS_MAX};
 use super::{HOST_BYTES_MAX, Identity, KnownNode, Wish};
 use crate::peer_frame::{CHANNEL_HANDSHAKE, Frame, Label, write};
 
-/// Bytes of a handshake frame's payload at most.
+/// Maximum payload of a handshake frame in bytes.
 pub const FRAME_BYTES_MAX: usize = 1024;
 
 const MAGIC: [u8; 8] = *b"ANNLPEER";
@@ -23,7 +23,7 @@ const KIND_REFUSED: u8 = 5;
 const PURPOSE_LINK: u8 = 0;
 const PURPOSE_INTRODUCTION: u8 = 1;
 
-/// Behind it the host's name.
+/// Followed by the host name.
 #[derive(Debug, Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 pub(super) struct Hello {
@@ -48,7 +48,7 @@ pub(super) struct Hello {
     zero: u8,
 }
 
-/// Behind it the proofs.
+/// Followed by the proofs.
 #[derive(Debug, Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 pub(super) struct Challenge {
@@ -72,7 +72,7 @@ struct Proof {
     proof: [u8; PROOF_BYTES],
 }
 
-/// Behind it a proof. All but the kind is zero unless this is an introduction.
+/// Followed by a proof. All fields but `kind` are zero unless this is an introduction.
 #[derive(Debug, Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 struct Welcome {
@@ -86,7 +86,7 @@ struct Welcome {
     known_generation: [u8; 8],
 }
 
-/// Behind it the words.
+/// Followed by the detail text.
 #[derive(Debug, Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 struct Refused {
@@ -96,7 +96,7 @@ struct Refused {
     zero: u8,
 }
 
-/// What a dialler says first, read.
+/// A decoded Hello.
 #[derive(Debug, Clone)]
 pub(super) struct HelloView<'a> {
     pub(super) raw: Hello,
@@ -138,7 +138,7 @@ impl HelloView<'_> {
     }
 }
 
-/// What an acceptor answers, read.
+/// A decoded Challenge.
 #[derive(Debug, Clone)]
 pub(super) struct ChallengeView {
     pub(super) raw: Challenge,
@@ -167,13 +167,13 @@ impl ChallengeView {
     }
 }
 
-/// The acceptor's last word, read.
+/// A decoded Welcome.
 #[derive(Debug, Clone)]
 pub(super) struct WelcomeView<'a> {
-    /// What the proof is over.
+    /// The bytes that the proof covers.
     pub(super) body: &'a [u8],
     pub(super) proof: [u8; PROOF_BYTES],
-    /// The cluster's id, its hash key hidden, and who was there before.
+    /// The cluster id, the masked hash key, and the previous member at the newcomer's address.
     pub(super) introduction: Option<([u8; 16], [u8; 16], Option<KnownNode>)>,
 }
 
@@ -209,7 +209,7 @@ pub(super) fn hello(identity: &Identity, wish: Wish, nonce: [u8; 16], clock_ms: 
     payload
 }
 
-/// What goes on behind the fields of this version is of later ones, and only theirs.
+/// Decodes a Hello. Trailing bytes are allowed only if the sender supports a version above `newest_known`.
 pub(super) fn read_hello<'a>(payload: &'a [u8], newest_known: u16) -> Result<HelloView<'a>, HandshakeError> {
     let (head, rest) = head(payload, KIND_HELLO)?;
     let raw: Hello = bytemuck::pod_read_unaligned(head);
@@ -231,7 +231,7 @@ pub(super) fn read_hello<'a>(payload: &'a [u8], newest_known: u16) -> Result<Hel
     }
 }
 
-/// Without its proofs, for which there is room.
+/// Encodes a Challenge; the caller appends the proofs.
 pub(super) fn challenge(identity: &Identity, version: u16, proofs: usize, nonce: [u8; 16], clock_ms: u64) -> Vec<u8> {
     let challenge = Challenge {
         kind: KIND_CHALLENGE,
@@ -248,7 +248,7 @@ pub(super) fn challenge(identity: &Identity, version: u16, proofs: usize, nonce:
     bytemuck::bytes_of(&challenge).to_vec()
 }
 
-/// A challenge, and the part of it that its proofs are over.
+/// Decodes a Challenge, and also returns the bytes that its proofs cover.
 pub(super) fn read_challenge(payload: &[u8]) -> Result<(ChallengeView, &[u8]), HandshakeError> {
     let (head, rest) = head(payload, KIND_CHALLENGE)?;
     let raw: Challenge = bytemuck::pod_read_unaligned(head);
@@ -274,7 +274,7 @@ pub(super) fn read_proof(payload: &[u8]) -> Result<[u8; PROOF_BYTES], HandshakeE
     }
 }
 
-/// Without its proof: the cluster's id, its hash key hidden, and who was there before, of an introduction.
+/// Encodes a Welcome without its proof. `introduction` is the cluster id, the masked hash key and the previous member.
 pub(super) fn welcome(introduction: Option<([u8; 16], [u8; 16], Option<KnownNode>)>) -> Vec<u8> {
     let mut welcome = Welcome { kind: KIND_WELCOME, ..Welcome::zeroed() };
     if let Some((cluster_id, hash_key, known)) = introduction {
@@ -312,7 +312,7 @@ pub(super) fn refused(error: &HandshakeError) -> Vec<u8> {
     payload
 }
 
-/// The fixed part of a frame that has to be of one kind, and the rest; the other side's refusal in its place is an error.
+/// Splits a frame of the expected `kind` into its fixed part and the rest. A Refused frame becomes an error.
 fn head(payload: &[u8], kind: u8) -> Result<(&[u8], &[u8]), HandshakeError> {
     let bytes = match kind {
         KIND_HELLO => size_of::<Hello>(),
@@ -338,14 +338,14 @@ fn read_refused(payload: &[u8]) -> HandshakeError {
     HandshakeError::theirs(RefusalCode::from_number(raw.code), detail)
 }
 
-/// A payload of this handshake, on its channel.
+/// Wraps `payload` in a frame on the handshake channel.
 pub(super) fn framed(payload: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     write(Label::message(CHANNEL_HANDSHAKE), [payload, &[]], &mut out);
     out
 }
 
-/// The payload of a frame of a handshake.
+/// Returns the payload, or an error if this is not a handshake frame.
 pub(super) fn payload<'a>(frame: &Frame<'a>) -> Result<&'a [u8], HandshakeError> {
     if frame.label == Label::message(CHANNEL_HANDSHAKE) {
         Ok(frame.payload)

@@ -1,6 +1,6 @@
-//! The side that dials.
+//! The dialling side of the handshake.
 //!
-//! Invariant: it proves itself only to somebody who has.
+//! Invariant: the dialler sends its proof only after it has verified the acceptor's.
 
 use super::acceptor::skew_ms;
 use super::codec::{self, ChallengeView};
@@ -9,7 +9,7 @@ use super::proof::{Keys, Purpose};
 use super::{Established, Identity, Introduced, Wish};
 use crate::peer_frame::Frame;
 
-/// One that has said hello.
+/// The dialler's state after sending Hello.
 #[derive(Debug)]
 pub struct Dialler<'a> {
     identity: &'a Identity,
@@ -20,7 +20,7 @@ pub struct Dialler<'a> {
     clock_ms: u64,
 }
 
-/// One that has proved itself and waits for the last word.
+/// The dialler's state after sending its proof, waiting for Welcome.
 #[derive(Debug)]
 pub struct Proven<'a> {
     dialler: Dialler<'a>,
@@ -31,17 +31,17 @@ pub struct Proven<'a> {
     established: Established,
 }
 
-/// What a dialler has come to.
+/// The dialler's result of a successful handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialled {
-    /// The link stands.
+    /// The link is established.
     Link(Established),
-    /// The cluster is known.
+    /// The reply to an introduction.
     Introduced(Introduced),
 }
 
 impl<'a> Dialler<'a> {
-    /// The first frame. `nonce` is random, `clock_ms` the Unix time.
+    /// Starts a handshake and returns the Hello frame. `nonce` is random, `clock_ms` the Unix time.
     pub fn hello(
         identity: &'a Identity,
         keys: &'a Keys,
@@ -54,9 +54,9 @@ impl<'a> Dialler<'a> {
         (Self { identity, keys, wish, hello, nonce, clock_ms }, frame)
     }
 
-    /// Takes the challenge; the frame to send is the proof.
+    /// Verifies the Challenge and returns the Proof frame to send.
     ///
-    /// Errors: why the acceptor is refused, for it to be told by [`super::refusal`], or that it has refused.
+    /// Errors: the acceptor has refused, or is refused; [`super::refusal`] encodes the latter for sending.
     pub fn prove(self, challenge: &Frame<'_>, clock_ms: u64) -> Result<(Proven<'a>, Vec<u8>), HandshakeError> {
         let challenge = codec::payload(challenge)?;
         let (view, proved) = codec::read_challenge(challenge)?;
@@ -65,7 +65,7 @@ impl<'a> Dialler<'a> {
         let which = self.keys.find(&view.proofs, Purpose::Accept, &[&self.hello, proved]).ok_or_else(wrong)?;
         let proof = codec::proof(self.keys.prove(which, Purpose::Dial, &[&self.hello, challenge]));
         let frame = codec::framed(&proof);
-        // The other clock was read about half way between the two looks at this one.
+        // Assume that the peer read its clock halfway between our two readings.
         let between_ms = self.clock_ms + clock_ms.saturating_sub(self.clock_ms) / 2;
         let (from_core, to_core) = match self.wish {
             Wish::Link { from_core, to_core, .. } => (from_core, to_core),
@@ -84,7 +84,7 @@ impl<'a> Dialler<'a> {
         Ok((Proven { dialler: self, challenge, acceptor_nonce, proof, which, established }, frame))
     }
 
-    /// Whether the two belong together. What the acceptor says here is proved in the same frame, and checked right after.
+    /// Checks that the two nodes are compatible. The caller verifies the proof of these fields right afterwards.
     fn check(&self, challenge: &ChallengeView) -> Result<(), HandshakeError> {
         let ours = HandshakeError::ours;
         let own = &self.identity.versions;
@@ -110,9 +110,9 @@ impl<'a> Dialler<'a> {
 }
 
 impl Proven<'_> {
-    /// Takes the last word.
+    /// Verifies the Welcome and completes the handshake.
     ///
-    /// Errors: that the acceptor has refused, or did not keep to the handshake.
+    /// Errors: the acceptor has refused, or has violated the protocol.
     pub fn finish(self, welcome: &Frame<'_>) -> Result<Dialled, HandshakeError> {
         let welcome = codec::read_welcome(codec::payload(welcome)?)?;
         let Dialler { identity, keys, wish, hello, nonce, .. } = &self.dialler;

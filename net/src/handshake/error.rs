@@ -1,48 +1,48 @@
-//! Why a handshake comes to nothing, in words for the logs of both sides.
+//! Handshake errors, with texts for the logs of both sides.
 //!
-//! Invariant: a code never gets another meaning; one that is not known reads as [`RefusalCode::Other`].
+//! Invariant: a code never changes its meaning; an unknown code decodes as [`RefusalCode::Other`].
 
 use std::fmt;
 
-/// Bytes of a refusal's own words.
+/// Maximum length of a refusal's detail text in bytes.
 pub(super) const DETAIL_BYTES_MAX: usize = 200;
 
-/// Why one side will not have the other.
+/// The reason why one side refuses the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RefusalCode {
     /// The clusters have different names.
     OtherClusterName,
-    /// The clusters have the same name, and are different ones.
+    /// The clusters have the same name but different ids.
     OtherClusterId,
     /// The other side does not know the secret.
     WrongSecret,
-    /// No protocol version is spoken by both.
+    /// The nodes have no protocol version in common.
     NoCommonVersion,
-    /// Both nodes have the same number, or it is the same node.
+    /// Both nodes have the same node id, or a node has dialled itself.
     SameNode,
-    /// Another node is at this address than the one that was wanted.
+    /// The node at this address is not the expected one.
     OtherNode,
-    /// The key space is cut differently.
+    /// The partition counts differ.
     OtherPartitions,
-    /// Another number of copies is wanted.
+    /// The replication factors differ.
     OtherCopies,
-    /// The node has fewer cores.
+    /// The requested core does not exist.
     NoSuchCore,
-    /// It reads what its disk holds, and will be there soon.
+    /// The node is still loading its data from disk.
     Loading,
-    /// It ends.
+    /// The node is shutting down.
     Draining,
-    /// It has as many connections as it takes.
+    /// The node has reached its connection limit.
     TooMany,
-    /// It has no cluster yet itself.
+    /// The accepting node has no cluster yet.
     NoCluster,
-    /// What came is no handshake.
+    /// The received bytes are not a valid handshake.
     Malformed,
-    /// A reason that a later build has.
+    /// An unknown code, from a newer build.
     Other,
 }
 
-/// All of them with their numbers in a frame and their words.
+/// Each code with its wire number and its text.
 const CODES: [(RefusalCode, u8, &str); 15] = [
     (RefusalCode::OtherClusterName, 1, "other cluster name"),
     (RefusalCode::OtherClusterId, 2, "other cluster id"),
@@ -62,52 +62,52 @@ const CODES: [(RefusalCode, u8, &str); 15] = [
 ];
 
 impl RefusalCode {
-    /// As in a frame.
+    /// The code's number on the wire.
     pub fn number(self) -> u8 {
         let row = CODES.iter().find(|(code, ..)| *code == self);
         row.expect("every code has its row").1
     }
 
-    /// The inverse, for any number.
+    /// Decodes a wire number; an unknown one gives `Other`.
     pub fn from_number(number: u8) -> Self {
         CODES.iter().find(|(_, other, _)| *other == number).map_or(Self::Other, |(code, ..)| *code)
     }
 
-    /// In words.
+    /// The text for logs.
     pub fn text(self) -> &'static str {
         let row = CODES.iter().find(|(code, ..)| *code == self);
         row.expect("every code has its row").2
     }
 
-    /// Whether trying again soon may help.
+    /// Whether the refusal is transient, so that a quick retry may succeed.
     pub fn is_passing(self) -> bool {
         matches!(self, Self::Loading | Self::Draining | Self::TooMany | Self::NoCluster)
     }
 }
 
-/// Why a handshake came to nothing.
+/// A failed handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandshakeError {
-    /// Why.
+    /// The reason.
     pub code: RefusalCode,
-    /// What about it, for instance both values; may be empty.
+    /// Further detail, such as the two values that differ; may be empty.
     pub detail: String,
-    /// The other side has refused; otherwise this one did.
+    /// Whether the peer refused, rather than this side.
     pub is_by_peer: bool,
 }
 
 impl HandshakeError {
-    /// This side refuses.
+    /// A refusal by this side.
     pub fn ours(code: RefusalCode, detail: &str) -> Self {
         Self { code, detail: detail.to_owned(), is_by_peer: false }
     }
 
-    /// What came is no handshake.
+    /// A refusal of an invalid handshake frame.
     pub fn malformed(detail: &str) -> Self {
         Self::ours(RefusalCode::Malformed, detail)
     }
 
-    /// The other side has refused; its words are shown in logs, so only printable ones count.
+    /// A refusal by the peer. The detail goes into logs, so unprintable characters are dropped.
     pub(super) fn theirs(code: RefusalCode, detail: &[u8]) -> Self {
         let is_printable = |byte: &u8| byte.is_ascii_graphic() || *byte == b' ';
         let detail = detail.iter().take(DETAIL_BYTES_MAX).filter(|byte| is_printable(byte));

@@ -1,4 +1,4 @@
-//! Proofs of knowing a secret, and the hiding of the hash key on its way.
+//! Proofs of the shared secret (BLAKE3 MACs), and masking of the hash key in transit.
 //!
 //! Invariant: proofs are compared in constant time, and no two purposes hash the same bytes.
 
@@ -8,11 +8,11 @@ use blake3::{Hash, Hasher};
 
 /// Bytes of a proof.
 pub(super) const PROOF_BYTES: usize = blake3::OUT_LEN;
-/// Secrets that are in use at the same time at most: the one that is, and the one that was or will be.
+/// Maximum number of secrets in use at once: the current one, and the previous or next one.
 pub(super) const SECRETS_MAX: usize = 2;
 
-/// What the proofs of a cluster's nodes are made with, one per secret. Each is accepted, so that a secret can be replaced while
-/// the cluster runs.
+/// The MAC keys, one per secret. A proof under any of them is accepted, so that the secret can be rotated while the
+/// cluster runs.
 #[derive(Clone)]
 pub struct Keys(Vec<[u8; 32]>);
 
@@ -23,13 +23,12 @@ impl fmt::Debug for Keys {
 }
 
 impl Keys {
-    /// One or two, asserted.
+    /// Asserts that there are one or two keys.
     pub fn new(keys: &[[u8; 32]]) -> Self {
         assert!((1..=SECRETS_MAX).contains(&keys.len()), "a cluster has a secret, or two while one is replaced");
         Self(keys.to_vec())
     }
 
-    /// How many there are.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -44,9 +43,9 @@ impl Keys {
         *keyed(&self.0[which], purpose, said).as_bytes()
     }
 
-    /// Which key one of the proofs was made with.
+    /// Returns the index of the first key under which one of `proofs` is valid.
     pub(super) fn find(&self, proofs: &[[u8; PROOF_BYTES]], purpose: Purpose, said: &[&[u8]]) -> Option<usize> {
-        // The comparison of hashes takes constant time.
+        // `Hash` compares in constant time.
         let is_under = |key: &[u8; 32]| {
             let right = keyed(key, purpose, said);
             proofs.iter().any(|proof| right == Hash::from_bytes(*proof))
@@ -54,32 +53,32 @@ impl Keys {
         self.0.iter().position(is_under)
     }
 
-    /// Whether a proof was made with that key.
+    /// Whether `proof` is valid under key `which`.
     pub(super) fn check(&self, which: usize, proof: &[u8; PROOF_BYTES], purpose: Purpose, said: &[&[u8]]) -> bool {
         keyed(&self.0[which], purpose, said) == Hash::from_bytes(*proof)
     }
 
-    /// Hides sixteen bytes, or shows them again.
+    /// Masks or unmasks 16 bytes by XOR with a keyed hash.
     pub(super) fn mask(&self, which: usize, bytes: [u8; 16], said: &[&[u8]]) -> [u8; 16] {
         let stream = keyed(&self.0[which], Purpose::Mask, said);
         std::array::from_fn(|at| bytes[at] ^ stream.as_bytes()[at])
     }
 }
 
-/// What a hash is for.
+/// The domain separation label of a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The acceptor proves.
+    /// The acceptor's proof in Challenge.
     Accept,
-    /// The dialler proves.
+    /// The dialler's proof.
     Dial,
-    /// The acceptor's last word is the acceptor's.
+    /// The acceptor's proof in Welcome.
     Welcome,
-    /// Nothing is proved: sixteen bytes are hidden.
+    /// The keystream that masks the hash key.
     Mask,
 }
 
-/// Everything that is hashed has its length in front, so that no two lists of parts hash alike.
+/// Each part is length-prefixed, so that different lists of parts never give the same input.
 fn keyed(key: &[u8; 32], purpose: Purpose, said: &[&[u8]]) -> Hash {
     let name: &[u8] = match purpose {
         Purpose::Accept => b"accept",

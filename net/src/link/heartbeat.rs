@@ -1,9 +1,9 @@
-//! Whether the other end of a link still answers.
+//! The link's heartbeat: pings (`question`) and pongs (`answer`) that detect a dead peer.
 //!
-//! Something is awaited from when a message or a question has left until anything comes. An answer to a question awaits nothing,
-//! or two idle ends would question each other for ever.
+//! After sending a message or a ping, the link awaits any byte from the peer. A pong awaits nothing; otherwise two idle
+//! ends would ping each other forever.
 //!
-//! Invariant: between two arrivals at most one question is asked, for the bytes of a connection come in order or not at all.
+//! Invariant: at most one ping is sent between two receives, because TCP delivers in order or not at all.
 
 use super::Standing;
 use crate::limits::LinkLimits;
@@ -11,13 +11,13 @@ use crate::limits::LinkLimits;
 #[derive(Debug)]
 pub(super) struct Heartbeat {
     heard_us: u64,
-    /// Since when the other end owes us something.
+    /// The time since which a response has been awaited.
     awaited_since_us: Option<u64>,
     is_asked: bool,
-    /// A question has to leave.
+    /// The number of a ping that is waiting to be sent.
     question: Option<u32>,
     questions: u32,
-    /// An answer has to leave.
+    /// The number of a pong that is waiting to be sent.
     answer: Option<u32>,
     sending_since_us: u64,
 }
@@ -58,8 +58,8 @@ impl Heartbeat {
         }
     }
 
-    /// A send that had to wait for room shows that the other end has made some. One that had not shows nothing: the kernel takes
-    /// bytes for a node that is gone.
+    /// A send that blocked and then completed shows that the peer is reading. A fast send shows nothing: the kernel
+    /// also buffers bytes for a dead node.
     pub(super) fn on_sent(&mut self, now_us: u64, limits: &LinkLimits) {
         if now_us.saturating_sub(self.sending_since_us) >= limits.slow_send_us
             && let Some(since_us) = &mut self.awaited_since_us
@@ -75,7 +75,7 @@ impl Heartbeat {
         self.question = None;
     }
 
-    /// The newest question's answer stands for those before it.
+    /// One pong for the newest ping also answers the earlier ones.
     pub(super) fn on_question(&mut self, number: u32) {
         self.answer = Some(number);
     }

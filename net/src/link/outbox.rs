@@ -1,18 +1,18 @@
-//! What waits to be sent on a link.
+//! The send queue of a link.
 //!
-//! Messages that fit one frame are written, as frames, into the buffer in which they will leave. Longer ones are cut when they
-//! come, each chunk in a buffer of its own: in both cases the bytes are copied once. Buffers of short messages and single chunks
-//! leave by turns; of the long messages the first few have begun, and their chunks take turns.
+//! A short (single-frame) message is framed directly into its send buffer, a batch. A long message is split when it is
+//! queued, one buffer per chunk. Either way the bytes are copied once. Batches and chunks are sent alternately. The
+//! first few long messages are active, and send their chunks round-robin.
 //!
-//! A long message begins after everything that was there before it, so it overtakes nothing. What comes after it passes it, unless
-//! it is in the same lane: then it waits behind it, as a long message of one chunk. Short messages that follow each other there share
-//! that chunk's buffer.
+//! A long message starts after everything queued before it, so it overtakes nothing. Later messages overtake it, unless
+//! they are in the same lane: such a message waits behind it as a stream of one chunk. Consecutive short messages in
+//! that lane share that chunk's buffer.
 //!
-//! Long messages, short ones and urgent ones fill room of their own: large values never keep out the answers that others wait for.
-//! What is urgent leaves before all else.
+//! Long, short and urgent messages have separate byte limits, so that large values never crowd out replies. Urgent
+//! messages are sent first.
 //!
-//! Invariant: the other end's bounds on what is under way ([`LinkLimits::streams_max`], [`LinkLimits::stream_bytes_max`]) are kept
-//! here, so that it never has to refuse.
+//! Invariant: the sender observes the receiver's limits on messages in flight ([`LinkLimits::streams_max`],
+//! [`LinkLimits::stream_bytes_max`]), so the receiver never has to reject one.
 
 use std::collections::VecDeque;
 
@@ -22,10 +22,10 @@ use super::SendError;
 use crate::limits::LinkLimits;
 use crate::peer_frame::{CHANNEL_CHUNK, FLAG_FIRST, HEADER_BYTES, Label, write};
 
-/// Emptied buffers that are kept.
+/// Number of empty buffers kept for reuse.
 const SPARE_BUFFERS: usize = 2;
 
-/// What the first chunk of a message begins with.
+/// The header in a message's first chunk.
 #[derive(Debug, Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 pub(super) struct ChunkHead {
@@ -34,51 +34,51 @@ pub(super) struct ChunkHead {
     pub(super) zero: [u8; 3],
 }
 
-/// Frames that leave together.
+/// Frames that are sent in one buffer.
 #[derive(Debug, Default)]
 struct Batch {
     bytes: Vec<u8>,
     messages: usize,
 }
 
-/// A message in chunks.
+/// A chunked message.
 #[derive(Debug)]
 struct Outgoing {
-    /// Those that have not left.
+    /// The unsent chunks.
     chunks: VecDeque<Vec<u8>>,
     /// Bytes of the message.
     total: usize,
-    /// One, and the short messages that follow a short one in its buffer.
+    /// One, plus the short messages that `join_last_stream` has appended.
     messages: usize,
     lane: Option<u32>,
-    /// So many batches have to leave before it.
+    /// The message may start once `Outbox::batches` has reached this value.
     after_batches: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Outbox {
     limits: LinkLimits,
-    /// Being filled.
+    /// The batch being filled.
     open: Batch,
-    /// Filled, because something before them has not left yet.
+    /// Full batches, waiting to be sent.
     full: VecDeque<Batch>,
-    /// Leaves before all else.
+    /// The batch that is sent before all others.
     urgent: Batch,
-    /// Batches that have left.
+    /// Number of batches sent.
     batches: u64,
-    /// In the order of their coming; the first `begun` may send chunks.
+    /// Chunked messages in queue order; the first `begun` are active and may send chunks.
     streams: VecDeque<Outgoing>,
     begun: usize,
-    /// Of the messages that have begun.
+    /// Total size of the active messages.
     begun_bytes: usize,
-    /// Whose turn it is among those that have begun.
+    /// Round-robin index into the active messages.
     turn: usize,
     next_stream: u32,
-    /// What left last was a batch.
+    /// The last buffer sent was a batch.
     is_chunks_turn: bool,
     spare: Vec<Vec<u8>>,
     bytes: usize,
-    /// Of these, those of messages that are longer than a chunk.
+    /// The part of `bytes` that belongs to messages longer than a chunk.
     long_bytes: usize,
     messages: usize,
 }
@@ -126,7 +126,7 @@ impl Outbox {
             return Err(SendError::Full);
         }
         self.messages += 1;
-        // An empty one has nothing that could be cut, and says nothing that could be out of order.
+        // An empty message cannot be chunked, and has no content whose order could matter.
         let is_behind = lane.is_some() && self.streams.iter().any(|stream| stream.lane == lane);
         if is_behind && self.join_last_stream(channel, lane, message) {
             return Ok(());
@@ -146,7 +146,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// A message of one frame that leaves before all that waits, in the order of its kind.
+    /// Queues a single-frame message ahead of all but earlier urgent messages.
     pub(super) fn push_urgent(&mut self, channel: u8, message: &[u8]) -> Result<(), SendError> {
         if self.urgent.bytes.len() >= self.limits.queue_bytes_max {
             return Err(SendError::Full);
@@ -162,7 +162,7 @@ impl Outbox {
         message_bytes > self.limits.chunk_bytes
     }
 
-    /// The value of `batches` when all short messages that wait have left.
+    /// The value of `batches` once all queued short messages are sent.
     fn batches_queued(&self) -> u64 {
         self.batches + (self.full.len() + usize::from(self.open.messages > 0)) as u64
     }
@@ -203,7 +203,7 @@ impl Outbox {
         self.streams.push_back(Outgoing { chunks, total: message.len(), messages: 1, lane, after_batches });
     }
 
-    /// What leaves next; empty when nothing waits.
+    /// Returns the next buffer to send; it is empty if nothing is queued.
     pub(super) fn take(&mut self) -> Vec<u8> {
         if self.urgent.messages > 0 {
             let urgent = std::mem::take(&mut self.urgent);
@@ -240,7 +240,7 @@ impl Outbox {
             self.begun -= 1;
             self.begun_bytes -= stream.total;
             self.messages -= stream.messages;
-            // Who stood behind it has the next turn.
+            // The next stream moves to index `turn`, so it sends next.
             self.streams.remove(self.turn);
         } else {
             self.turn += 1;
@@ -248,7 +248,7 @@ impl Outbox {
         chunk
     }
 
-    /// As many of the messages in chunks as the other end takes at a time.
+    /// Activates as many chunked messages as the receiver's limits allow.
     fn begin_streams(&mut self) {
         while self.begun < self.limits.streams_max
             && let Some(next) = self.streams.get(self.begun)
@@ -261,9 +261,9 @@ impl Outbox {
         }
     }
 
-    /// A buffer that has left is filled again.
+    /// Keeps a sent buffer for reuse.
     pub(super) fn recycle(&mut self, mut buffer: Vec<u8>) {
-        // What a backlog needed is not kept: links are many, and most of them idle.
+        // Drop buffers that grew during a backlog: there are many links, and most are idle.
         if self.spare.len() < SPARE_BUFFERS && buffer.capacity() <= 2 * self.limits.chunk_bytes {
             buffer.clear();
             self.spare.push(buffer);

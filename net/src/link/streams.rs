@@ -1,4 +1,4 @@
-//! Messages that come in chunks, until they are whole.
+//! Reassembly of chunked messages.
 //!
 //! The first chunk of a message begins with
 //!
@@ -8,28 +8,28 @@
 //!  5  3  zero
 //! ```
 //!
-//! Invariant: no more messages, and no more bytes as announced, are under way than the limits say.
+//! Invariant: the number of incomplete messages and their announced bytes stay within the limits.
 
 use super::outbox::ChunkHead;
 use crate::limits::{CHUNK_HEAD_BYTES, LinkLimits};
 use crate::peer_frame::{CHANNELS_RESERVED, FLAG_FIRST, Label};
 
-/// Why a chunk ends the connection.
+/// An invalid chunk, which closes the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
-    /// It belongs to no message that has begun.
+    /// The chunk belongs to no open stream.
     #[error("a chunk of a message that has not begun")]
     Unknown,
-    /// A message begins under a number that one has which is not whole.
+    /// A first chunk reuses the stream number of an incomplete message.
     #[error("a message begins twice")]
     Twice,
-    /// It holds nothing, more than its message lacks, or what no sender writes.
+    /// The chunk is empty, overruns its message, or has invalid fields.
     #[error("a malformed chunk")]
     Malformed,
-    /// Its message is longer than messages may be.
+    /// The announced length exceeds the message size limit.
     #[error("a message of {0} bytes is announced")]
     TooLong(usize),
-    /// More messages, or more bytes of them, than may be under way.
+    /// Too many messages, or too many bytes, are in flight.
     #[error("too many messages are under way")]
     TooMany,
 }
@@ -46,9 +46,9 @@ struct Incoming {
 #[derive(Debug)]
 pub(super) struct IncomingStreams {
     limits: LinkLimits,
-    /// Few: looked for one by one.
+    /// The incomplete messages. There are few, so a linear search suffices.
     under_way: Vec<Incoming>,
-    /// Announced by those under way.
+    /// Total announced size of the incomplete messages.
     bytes: usize,
 }
 
@@ -57,13 +57,13 @@ impl IncomingStreams {
         Self { limits, under_way: Vec::new(), bytes: 0 }
     }
 
-    /// Bytes that the messages under way were announced with.
+    /// Total announced size of the incomplete messages.
     #[cfg(test)]
     pub(super) fn announced_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Takes a chunk; its channel and message if that is whole now.
+    /// Adds a chunk. Returns the channel and the message if it is now complete.
     pub(super) fn take(&mut self, label: Label, payload: &[u8]) -> Result<Option<(u8, Vec<u8>)>, StreamError> {
         let found = self.under_way.iter().position(|incoming| incoming.stream == label.stream);
         let (at, part) = match (label.flags, found) {
@@ -86,7 +86,7 @@ impl IncomingStreams {
         Ok(Some((whole.channel, whole.message)))
     }
 
-    /// A message begins; what of it is in its first chunk.
+    /// Opens a stream, and returns the message bytes of its first chunk.
     fn begin<'a>(&mut self, stream: u32, payload: &'a [u8]) -> Result<&'a [u8], StreamError> {
         let (head, part) = payload.split_at_checked(CHUNK_HEAD_BYTES).ok_or(StreamError::Malformed)?;
         let head: ChunkHead = bytemuck::pod_read_unaligned(head);
