@@ -1,7 +1,7 @@
-//! Whether this process may have rings like the core's, and if not, exactly why. For the preflight only: the rings built
-//! here are dropped at once.
+//! Preflight check: whether this process can create io_uring instances like the cores', and if not, exactly why. The
+//! test rings are dropped at once.
 //!
-//! Pure but for [`rings`]: the reason is decided by `classify` from the error number and three facts about the machine.
+//! The diagnosis is a pure function, `classify`, of the error number from [`rings`] and three facts about the machine.
 
 use std::fmt;
 use std::fs;
@@ -10,10 +10,10 @@ use io_uring::{IoUring, Probe, opcode};
 
 use rustix::io::Errno;
 
-/// Why a ring is refused. Each variant has one remedy, which the caller words.
+/// The reason why io_uring is unavailable. Each variant has one remedy, whose text the caller supplies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeError {
-    /// A system-call filter forbids it: a container's default profile.
+    /// A seccomp filter forbids io_uring, as a container's default profile does.
     Seccomp,
     /// `kernel.io_uring_disabled` has that value.
     Sysctl(u8),
@@ -32,14 +32,14 @@ pub enum ProbeError {
     Descriptors,
     /// The kernel lacks an operation that the core's ring uses.
     Operation(&'static str),
-    /// Something else, by its error number.
+    /// Any other error, by errno.
     Other(i32),
 }
 
-/// What the machine says about itself.
+/// The kernel settings that can explain an io_uring failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
-    /// As `uname` gives it.
+    /// The release, as reported by `uname`.
     pub kernel_release: String,
     /// `kernel.io_uring_disabled`; `None` when the kernel does not know it.
     pub io_uring_disabled: Option<u8>,
@@ -47,7 +47,7 @@ pub struct Facts {
     pub is_filtered: bool,
 }
 
-/// Oldest kernel whose rings can defer their work to the turn.
+/// The oldest kernel with `IORING_SETUP_DEFER_TASKRUN`.
 pub const KERNEL_MIN: (u32, u32) = (6, 1);
 
 const SUBMISSION_ENTRIES: u32 = 256;
@@ -65,7 +65,7 @@ const OPERATIONS: &[(u8, &str)] = &[
     (opcode::MsgRingData::CODE, "MSG_RING"),
 ];
 
-/// Builds `count` rings as the cores do, all at once, and asks the first for its operations.
+/// Creates `count` rings at once, with the cores' flags, and probes the first for the required opcodes.
 pub fn rings(count: usize) -> Result<(), ProbeError> {
     assert!(count > 0);
     let mut built: Vec<IoUring> = Vec::with_capacity(count);
@@ -100,7 +100,7 @@ pub fn ring() -> Result<(), ProbeError> {
 }
 
 impl Facts {
-    /// Asks the kernel.
+    /// Reads the facts from `/proc` and `uname`.
     pub fn read() -> Self {
         let disabled = fs::read_to_string("/proc/sys/kernel/io_uring_disabled");
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -112,7 +112,7 @@ impl Facts {
         }
     }
 
-    /// True when the release is at least [`KERNEL_MIN`]; releases that cannot be read count as new.
+    /// Whether the release is at least [`KERNEL_MIN`]; one that cannot be parsed counts as new enough.
     pub fn is_kernel_new_enough(&self) -> bool {
         kernel_version(&self.kernel_release).is_none_or(|version| version >= KERNEL_MIN)
     }
@@ -131,14 +131,14 @@ fn classify(errno: i32, facts: &Facts, wanted: usize, built: usize) -> ProbeErro
     match Errno::from_raw_os_error(errno) {
         Errno::NOMEM => ProbeError::LockedMemory { wanted, built },
         Errno::MFILE | Errno::NFILE => ProbeError::Descriptors,
-        // Rings were allowed before: the reasons below are about all of them.
+        // Earlier rings succeeded, and the causes below would have failed them too.
         _ if built > 0 => ProbeError::Other(errno),
         Errno::PERM | Errno::ACCESS if disabled.is_some() => ProbeError::Sysctl(disabled.unwrap_or_default()),
         Errno::PERM | Errno::ACCESS if facts.is_filtered => ProbeError::Seccomp,
         _ if !facts.is_kernel_new_enough() => ProbeError::KernelTooOld(facts.kernel_release.clone()),
         Errno::NOSYS if facts.is_filtered => ProbeError::Seccomp,
         Errno::NOSYS => ProbeError::NotBuilt,
-        // A new kernel's number with an old kernel's answer: an emulation that does not know the flags.
+        // A new kernel version with an old kernel's error: an emulation that lacks the setup flags.
         Errno::INVAL => ProbeError::KernelTooOld(facts.kernel_release.clone()),
         _ => ProbeError::Other(errno),
     }

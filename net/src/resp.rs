@@ -1,5 +1,5 @@
-//! The Redis protocol as bytes: requests in ([`Parser`]), replies out ([`writer`]), replies of other cores read
-//! back ([`reader`]). What a command means is not known here.
+//! RESP2 and RESP3, the Redis wire protocol: parsing requests ([`Parser`]), encoding replies ([`writer`]), and parsing
+//! other cores' replies ([`reader`]). This module does not interpret commands.
 //!
 //! Invariant: nothing here panics or allocates without bound, whatever bytes arrive.
 //!
@@ -30,7 +30,7 @@ pub use passing::{Passed, Passing};
 /// The reply format of a connection; requests look the same in both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
-    /// What every connection starts with.
+    /// The default for a new connection.
     #[default]
     Resp2,
     /// After `HELLO 3`.

@@ -1,8 +1,8 @@
-//! The core's ring: one io_uring per core for everything on the hot path — sockets, hot-log writes, record reads, and
-//! wake-ups from other cores.
+//! One io_uring per core (unrelated to Dynamo's hash ring) for all hot-path I/O: sockets, write-ahead log writes,
+//! record reads, and wake-ups from other cores.
 //!
-//! Commands queue submissions; [`Ring::turn`] hands them to the kernel and collects completions in **one system call**;
-//! [`Ring::next_event`] gives the completions out. The ring knows sockets and buffers, never what the bytes mean.
+//! Methods queue submissions. Once per event-loop iteration, [`Ring::turn`] submits them and reaps completions in **one
+//! system call**, and [`Ring::next_event`] returns the completions. The ring never interprets the bytes.
 //!
 //! Invariants:
 //! * A buffer that the kernel may still touch is owned by the ring: sends and file operations move their buffer in and get
@@ -42,7 +42,7 @@ pub use sockets::ConnectionId;
 /// `IORING_RECVSEND_POLL_FIRST`.
 const RECEIVE_POLL_FIRST: u16 = 1;
 
-// What an operation is, in the top byte of its user data; the lower bytes say which one.
+// The top byte of an operation's user data is its kind; the lower bytes identify the instance.
 const KIND_SHIFT: u32 = 56;
 const KIND_ACCEPT: u64 = 1;
 const KIND_RECEIVE: u64 = 2;
@@ -53,13 +53,13 @@ const KIND_IGNORE: u64 = 6;
 const KIND_ATTEMPT: u64 = 7;
 const KIND_BELL: u64 = 8;
 
-/// Clients that are turned away at a time.
+/// Maximum clients rejected by one call of `turn_away`.
 const TURNED_AWAY_MAX: usize = 64;
-/// The standard streams, which are open from the start, so that no client ever has one of these numbers. Kernels before 6.1.79 may
-/// answer a multishot accept with a flag, which is as small, instead of a descriptor.
+/// The highest standard stream. These are open from the start, so no client has such a descriptor. Kernels before
+/// 6.1.79 may complete a multishot accept with an equally small flag value instead of a descriptor.
 const STANDARD_FD_MAX: RawFd = 2;
 
-/// A descriptor that stands for one to come.
+/// Opens a placeholder that reserves one descriptor.
 fn spare() -> Option<OwnedFd> {
     rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC).ok()
 }
@@ -71,7 +71,7 @@ const fn user_data(kind: u64, which: u64) -> u64 {
 
 /// One core's ring. It must be used on the thread that made it.
 pub struct Ring<B: StableBytes> {
-    // Field order is drop order: the kernel's side goes before the memory it may write to.
+    // Field order is drop order: the io_uring must close before the memory that it may write to is freed.
     io: IoUring,
     provided: ProvidedBuffers,
     sockets: Sockets,
@@ -81,25 +81,25 @@ pub struct Ring<B: StableBytes> {
     next_completion: usize,
     /// The provided buffer that the last event lent out.
     lent: Option<u16>,
-    /// Sends handed to the kernel since the last turn: those that do not fail are done when the turn's system call returns.
+    /// Sends submitted since the last `turn`. Those that do not fail are complete when its system call returns.
     attempted_sends: Vec<ConnectionId>,
-    /// Sends of this turn that are done.
+    /// Sends that completed in this iteration.
     finished_sends: Vec<ConnectionId>,
     rearm_receives: Vec<ConnectionId>,
     rearm_accepts: Vec<u16>,
     /// Listeners that failed to accept and are not armed.
     failed_accepts: Vec<u16>,
-    /// Given up for a moment where no descriptor is left, to tell a client so.
+    /// A reserved descriptor, released briefly when none is left in order to send a client an error.
     spare: Option<OwnedFd>,
     enters: u64,
-    /// Rung by threads that have no ring.
+    /// The eventfd through which threads without a ring wake this one.
     bell: Option<Bell>,
 }
 
 impl<B: StableBytes> Ring<B> {
     /// A ring for the calling thread.
     ///
-    /// Errors: what the kernel says; `annulus check` names the cause.
+    /// Errors: the kernel's; `annulus check` names the cause.
     pub fn new(limits: &RingLimits) -> io::Result<Self> {
         limits.assert_valid();
         let io = IoUring::builder()
@@ -132,7 +132,7 @@ impl<B: StableBytes> Ring<B> {
         })
     }
 
-    /// Where other cores can wake this ring.
+    /// The address at which other cores can wake this ring.
     pub fn address(&self) -> RingAddress {
         RingAddress(self.io.as_raw_fd())
     }
@@ -147,12 +147,12 @@ impl<B: StableBytes> Ring<B> {
         self.sockets.len()
     }
 
-    /// Hands over what was queued, without collecting what is complete.
+    /// Submits the queued operations without reaping completions.
     pub fn submit(&mut self) -> io::Result<()> {
         if self.io.submission().is_empty() { Ok(()) } else { self.enter(0, None) }
     }
 
-    /// True when a turn without waiting would find something, found out without a system call.
+    /// Whether a non-blocking `turn` would find completions. Makes no system call.
     pub fn has_work(&mut self) -> bool {
         let pending = {
             let submissions = self.io.submission();
@@ -166,11 +166,12 @@ impl<B: StableBytes> Ring<B> {
         !self.failed_accepts.is_empty()
     }
 
-    /// Answers clients that wait to be accepted while no descriptor is left, and lets them go: they would else wait until one is.
+    /// Accepts waiting clients while descriptors are exhausted, sends them `reply` and closes them. They would
+    /// otherwise hang until a descriptor is free.
     pub fn turn_away(&mut self, reply: &[u8]) {
         for _ in 0..TURNED_AWAY_MAX {
             self.spare = None;
-            // Nobody may wait here, and the ring's own accepts wait as the listener does: so it is changed for the moment.
+            // This accept must not block, but the ring's accepts need a blocking listener, so switch it temporarily.
             let accept = |listener: &OwnedFd| {
                 rustix::io::ioctl_fionbio(listener, true).ok()?;
                 let client = rustix::net::accept_with(listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK);
@@ -191,12 +192,13 @@ impl<B: StableBytes> Ring<B> {
         }
     }
 
-    /// Accepts again where that failed.
+    /// Re-arms the listeners whose accept failed.
     pub fn retry_accepts(&mut self) {
         self.rearm_accepts.append(&mut self.failed_accepts);
     }
 
-    /// Submits what was queued, and collects what is complete; waits for one completion if `wait` says so and none is there.
+    /// Runs the I/O of one event-loop iteration: submits queued operations and reaps completions. If there are none,
+    /// waits for one as long as `wait` allows.
     pub fn turn(&mut self, wait: Wait) -> io::Result<()> {
         self.give_back_lent();
         self.completions.drain(..std::mem::take(&mut self.next_completion));
@@ -209,7 +211,8 @@ impl<B: StableBytes> Ring<B> {
             }
             Wait::AtMost(duration) => self.enter(1, Some(duration))?,
         }
-        // Only when everything is here does the absence of a completion say that a send is done.
+        // A missing completion means a successful send only once all completions, including overflowed ones, are
+        // reaped.
         loop {
             let completions = self.io.completion();
             self.completions.extend(completions.map(|entry| (entry.user_data(), entry.result(), entry.flags())));
@@ -222,7 +225,7 @@ impl<B: StableBytes> Ring<B> {
         Ok(())
     }
 
-    /// The bytes that the events of this turn have yet to bring, of any connection.
+    /// The received bytes of this iteration's remaining events, across all connections.
     pub fn arrivals(&self) -> impl Iterator<Item = &[u8]> {
         self.completions[self.next_completion..].iter().filter_map(|&(user_data, result, flags)| {
             let buffer = cqueue::buffer_select(flags).filter(|_| user_data >> KIND_SHIFT == KIND_RECEIVE)?;
@@ -230,7 +233,7 @@ impl<B: StableBytes> Ring<B> {
         })
     }
 
-    /// The next completion of this turn.
+    /// Returns the next completion of this iteration.
     pub fn next_event(&mut self) -> Option<Event<'_, B>> {
         self.give_back_lent();
         if let Some(connection) = self.finished_sends.pop() {
@@ -293,8 +296,8 @@ impl<B: StableBytes> Ring<B> {
                 if fd <= STANDARD_FD_MAX {
                     return None;
                 }
-                // SAFETY: a successful accept gives us a descriptor that nobody else owns; what older kernels may answer instead
-                // was left out above.
+                // SAFETY: a successful accept returns a new descriptor that we alone own; the flag values that older
+                // kernels may return instead were excluded above.
                 let socket = unsafe { OwnedFd::from_raw_fd(fd) };
                 Some(Event::Accepted { listener, socket })
             }
@@ -354,7 +357,7 @@ impl<B: StableBytes> Ring<B> {
     }
 
     fn rearm(&mut self) {
-        // Where buffers are short, whoever has gone without for longest comes first.
+        // If buffers are scarce, serve first the connection that has waited longest.
         self.rearm_receives.sort_unstable_by_key(|connection| Reverse(self.sockets.last_arrival(*connection)));
         while let Some(connection) = self.rearm_receives.pop() {
             if self.sockets.wants_receive(connection) {
@@ -373,7 +376,7 @@ impl<B: StableBytes> Ring<B> {
         let entry = match receive {
             Receive::Many => opcode::RecvMulti::new(types::Fd(fd), group as u16).build(),
             Receive::One => single().build().flags(squeue::Flags::BUFFER_SELECT),
-            // A first attempt without a wait would take the few bytes that are there.
+            // Without `POLL_FIRST`, the first attempt would take the few bytes that are already there.
             Receive::Gathered => single().ioprio(RECEIVE_POLL_FIRST).build().flags(squeue::Flags::BUFFER_SELECT),
         };
         self.push(entry, user_data(KIND_RECEIVE, connection.raw()));
@@ -400,10 +403,10 @@ impl<B: StableBytes> Ring<B> {
         }
     }
 
-    /// Hands over everything that is queued, then waits as `enter_once` does.
+    /// Submits everything queued, and waits as `enter_once` does.
     fn enter(&mut self, want: u32, timeout: Option<Duration>) -> io::Result<()> {
         self.enter_once(want, timeout)?;
-        // The kernel stops short when completions overflow; what it leaves was not attempted, and must be.
+        // The kernel stops early when the completion queue overflows; the remaining entries must still be submitted.
         while !self.io.submission().is_empty() {
             let completions = self.io.completion();
             self.completions.extend(completions.map(|entry| (entry.user_data(), entry.result(), entry.flags())));
@@ -430,7 +433,7 @@ impl<B: StableBytes> Ring<B> {
         };
         match result {
             Ok(_) => Ok(()),
-            // Timed out, interrupted, or completions must be reaped first: the caller sees what is there.
+            // Timed out, interrupted, or completions must be reaped first: the caller handles whatever has completed.
             Err(error)
                 if matches!(error.raw_os_error(), Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN)) =>
             {

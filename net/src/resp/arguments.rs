@@ -1,11 +1,11 @@
-//! A command's arguments, borrowed from the query buffer or, for a while longer, owned.
+//! A command's arguments, either borrowed from the query buffer or owned.
 //!
-//! Invariant: spans lie inside the bytes they came with.
+//! Invariant: every span lies inside its buffer.
 
 use std::fmt;
 use std::ops::Index;
 
-/// Where one argument lies; 32 bits suffice by [`crate::limits::Limits::assert_valid`].
+/// The byte range of one argument; 32 bits suffice by [`crate::limits::Limits::assert_valid`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Span {
     start: u32,
@@ -22,7 +22,7 @@ impl Span {
 }
 
 impl Span {
-    /// The argument itself, in the bytes that it was found in.
+    /// Returns the argument, given the buffer that it was parsed from.
     #[inline]
     pub(super) fn of(self, bytes: &[u8]) -> &[u8] {
         &bytes[self.start as usize..self.end as usize]
@@ -41,13 +41,13 @@ impl<'a> Arguments<'a> {
         Self { bytes, spans }
     }
 
-    /// How many there are, the command's name included.
+    /// The number of arguments, including the command name.
     #[inline]
     pub fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// Whether none is there: only after [`Arguments::skip`] went past the last.
+    /// Whether there are no arguments, which happens only after [`Arguments::skip`] has passed the last.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
@@ -66,13 +66,13 @@ impl<'a> Arguments<'a> {
         Self { bytes: self.bytes, spans: self.spans.get(count..).unwrap_or_default() }
     }
 
-    /// All in order.
+    /// Iterates over the arguments in order.
     #[inline]
     pub fn iter(&self) -> Iter<'a> {
         Iter { bytes: self.bytes, spans: self.spans.iter() }
     }
 
-    /// Bytes of all together, frames not counted.
+    /// The total length of the arguments, without RESP framing.
     pub fn total_bytes(&self) -> usize {
         self.iter().map(<[u8]>::len).sum()
     }

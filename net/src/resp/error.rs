@@ -1,11 +1,12 @@
-//! How a request can break the protocol, and what the client is told.
+//! Protocol errors in requests, and their error replies.
 //!
-//! Invariant: the texts are those of Redis 7.2; where a limit is ours, the limit is named after them.
+//! Invariant: the texts are those of Redis 7.2. Where a limit is our own, it is appended to the text.
 
 use super::foreign::Foreign;
 use super::writer;
 
-/// The client broke the protocol. The connection gets [`ProtocolError::reply`] and is closed; the parser is done for.
+/// The client violated the protocol. The connection gets [`ProtocolError::reply`] and is closed; the parser must not be
+/// used again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProtocolError {
@@ -18,13 +19,13 @@ pub enum ProtocolError {
     /// A `$` line without an end of line.
     #[error("Protocol error: too big bulk count string")]
     BulkLineTooBig,
-    /// A `*` line that is no number.
+    /// A `*` line that is not a number.
     #[error("Protocol error: invalid multibulk length")]
     InvalidCount,
     /// More arguments than the limit.
     #[error("Protocol error: invalid multibulk length ({count} arguments; the maximum is {maximum})")]
     TooManyArguments {
-        /// What the client announced.
+        /// The announced count.
         count: i64,
         /// The limit.
         maximum: usize,
@@ -32,19 +33,19 @@ pub enum ProtocolError {
     /// More arguments than a client may send before it has authenticated.
     #[error("Protocol error: unauthenticated multibulk length")]
     UnauthenticatedCount,
-    /// Something else where an argument has to begin.
+    /// An argument does not start with `$`.
     #[error("Protocol error: expected '$', got '{}'", shown(*.found))]
     ExpectedBulk {
         /// The byte that was there.
         found: u8,
     },
-    /// A `$` line that is no number, or a negative one.
+    /// A `$` line that is not a number, or is negative.
     #[error("Protocol error: invalid bulk length")]
     InvalidBulk,
     /// An argument larger than the limit.
     #[error("Protocol error: invalid bulk length ({bytes} bytes; proto-max-bulk-len is {maximum})")]
     BulkTooBig {
-        /// What the client announced.
+        /// The announced length.
         bytes: i64,
         /// The limit.
         maximum: usize,
@@ -74,7 +75,7 @@ pub enum ProtocolError {
     Foreign(Foreign),
 }
 
-/// A byte as Redis' text shows it: a line break would end the reply early and becomes a space.
+/// Formats a byte for the error text as Redis does: CR and LF would end the reply early, so they become a space.
 fn shown(byte: u8) -> String {
     match byte {
         b'\r' | b'\n' => " ".to_owned(),

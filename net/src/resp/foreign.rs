@@ -1,16 +1,16 @@
-//! Other protocols that come to a port for Redis clients: a browser, a health check, a client that wants TLS.
+//! Detection of HTTP and TLS on the Redis port, from a browser, a health check or a TLS client.
 //!
-//! A web page can have its visitor's browser send any text to any port of the visitor's machine. The lines of it would be inline
-//! commands, so nothing that comes behind the first line of HTTP may be one.
+//! This blocks cross-protocol scripting: a web page can make a browser send arbitrary text to a local port, and those
+//! lines would parse as inline commands. So nothing after an HTTP request line may be executed.
 //!
-//! Invariant: no line that Redis would carry out is taken for another protocol.
+//! Invariant: no line that Redis would execute is mistaken for another protocol.
 
-/// What was spoken instead.
+/// The protocol that the client spoke instead of RESP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Foreign {
-    /// Of any version.
+    /// HTTP of any version.
     Http,
-    /// The beginning of a handshake.
+    /// The start of a TLS handshake.
     Tls,
 }
 
@@ -23,22 +23,22 @@ impl std::fmt::Display for Foreign {
     }
 }
 
-/// Recognises a protocol that has no lines: a TLS record of a handshake, version 3.x. No text begins like that.
+/// Recognises the header of a TLS 3.x handshake record. No text command starts with these bytes.
 pub(super) fn by_first_bytes(input: &[u8]) -> Option<Foreign> {
     input.starts_with(&[0x16, 0x03]).then_some(Foreign::Tls)
 }
 
-/// Methods whose request lines are no command: GET has one argument, the others are unknown to Redis.
+/// HTTP methods whose request lines are never valid commands: GET takes one argument, and Redis lacks the others.
 const METHODS: [&[u8]; 9] = [b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"PATCH", b"CONNECT", b"TRACE", b"PRI"];
 
-/// Recognises HTTP by its first line, `METHOD target HTTP/version`, or by one that Redis takes for it: `POST …`, `Host: …`.
+/// Recognises HTTP by its request line, `METHOD target HTTP/version`, or, as Redis does, by `POST …` or `Host: …`.
 pub(super) fn by_line(line: &[u8]) -> Option<Foreign> {
     let mut words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
     let first = words.next()?;
     if first.eq_ignore_ascii_case(b"post") || first.eq_ignore_ascii_case(b"host:") {
         return Some(Foreign::Http);
     }
-    // In quotes it may be one argument.
+    // A quote may join the remaining words into one argument, which makes a valid GET.
     let has_target = words.next().is_some_and(|target| !matches!(target[0], b'"' | b'\''));
     let is_versioned =
         has_target && words.next().is_some_and(|word| word.starts_with(b"HTTP/")) && words.next().is_none();

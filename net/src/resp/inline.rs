@@ -13,8 +13,8 @@ use super::arguments::Span;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Unbalanced;
 
-/// Splits `line` (without its end) into unescaped arguments: their bytes go to `bytes`, where they lie to `spans`; both
-/// are emptied first.
+/// Splits `line` (without its line ending) into unescaped arguments, writing their bytes to `bytes` and their ranges to
+/// `spans`. Both are cleared first.
 pub(super) fn split(line: &[u8], bytes: &mut Vec<u8>, spans: &mut Vec<Span>) -> Result<(), Unbalanced> {
     bytes.clear();
     spans.clear();
@@ -27,7 +27,7 @@ pub(super) fn split(line: &[u8], bytes: &mut Vec<u8>, spans: &mut Vec<Span>) -> 
     Ok(())
 }
 
-/// Redis skips all that C calls space, but only a space, tab or line end terminates a bare word.
+/// Redis skips every C `isspace` byte, but only a space, tab or line ending terminates a bare word.
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c)
 }

@@ -1,4 +1,4 @@
-//! Decimal numbers and the lines that hold one, `*3` CR LF, as Redis reads them.
+//! Parsing of decimal numbers and of header lines such as `*3` CR LF, by Redis' rules.
 //!
 //! Invariant: the result for a line does not depend on how much follows it.
 
@@ -10,7 +10,8 @@ pub(super) enum Line {
     Malformed,
 }
 
-/// Reads the line at `at`, whose type byte is known. Bytes before `scanned` hold no CR but perhaps as their last.
+/// Parses the line at `at`, whose type byte is known. The line has no CR before `scanned`, except possibly in the last
+/// byte.
 #[inline]
 pub(super) fn number_line(input: &[u8], at: usize, scanned: usize, line_bytes_max: usize) -> Line {
     match short_number(input, at + 1) {
@@ -19,7 +20,8 @@ pub(super) fn number_line(input: &[u8], at: usize, scanned: usize, line_bytes_ma
     }
 }
 
-/// One to eight digits without a leading zero, CR LF: nearly every line there is. `None` leaves it to [`long_number`].
+/// Fast path for nearly all lines: one to eight digits without a leading zero, then CR LF. `None` falls back to
+/// [`long_number`].
 #[inline]
 fn short_number(input: &[u8], at: usize) -> Option<(i64, usize)> {
     let line = input.get(at..)?;
@@ -41,7 +43,7 @@ fn short_number(input: &[u8], at: usize) -> Option<(i64, usize)> {
     None
 }
 
-/// Any line, complete or not.
+/// General path: any line, complete or not.
 #[cold]
 fn long_number(input: &[u8], at: usize, scanned: usize, line_bytes_max: usize) -> Line {
     let window_end = input.len().min(at + line_bytes_max + 1);
@@ -61,7 +63,7 @@ fn long_number(input: &[u8], at: usize, scanned: usize, line_bytes_max: usize) -
     }
 }
 
-/// A decimal number as Redis reads one: an optional minus, no plus, no leading zeros, nothing else; 64 bits.
+/// Parses an `i64` as Redis does: an optional minus, no plus, no leading zeros, and nothing else.
 pub(super) fn decimal(text: &[u8]) -> Option<i64> {
     if text == b"0" {
         return Some(0);
@@ -79,7 +81,7 @@ pub(super) fn decimal(text: &[u8]) -> Option<i64> {
         if digit > 9 {
             return None;
         }
-        // Downwards, as there is one more negative number than there are positive ones.
+        // Accumulate negatively, because `i64::MIN` has no positive counterpart.
         value = value.checked_mul(10)?.checked_sub(i64::from(digit))?;
     }
     if negative { Some(value) } else { value.checked_neg() }

@@ -1,8 +1,8 @@
-//! Requests from bytes, a piece at a time. It finds arguments; it neither copies them (inline commands excepted, which
-//! need unescaping) nor knows commands.
+//! An incremental request parser. It locates arguments without copying them (except for inline commands, which need
+//! unescaping), and does not interpret commands.
 //!
-//! Invariant: the result depends on the bytes alone, not on how they were cut into pieces, and no finished argument is
-//! looked at twice.
+//! Invariant: the result does not depend on how the input was split across reads, and no complete argument is scanned
+//! twice.
 
 use super::arguments::{Arguments, Span};
 use super::error::ProtocolError;
@@ -10,7 +10,7 @@ use super::number::{Line, number_line};
 use super::{foreign, inline};
 use crate::limits::Limits;
 
-/// Argument spans kept from one command to the next; a larger command's are given back.
+/// Span capacity kept between commands; a larger command's excess is freed.
 const SPANS_KEPT: usize = 1024;
 /// Bytes of an inline command's arguments kept from one command to the next.
 const SCRATCH_BYTES_KEPT: usize = 4096;
@@ -18,29 +18,29 @@ const SCRATCH_BYTES_KEPT: usize = 4096;
 /// What [`Parser::parse`] found at the start of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Parsed {
-    /// A whole command of so many bytes; [`Parser::arguments`] has its arguments.
+    /// A complete command; [`Parser::arguments`] returns its arguments.
     Command {
         /// Bytes up to and including its end; at least 1.
         consumed: usize,
     },
-    /// Something that asks for nothing and gets no reply: an empty line, `*0`, `*-1`.
+    /// An empty request, which gets no reply: an empty line, `*0` or `*-1`.
     Nothing {
         /// Bytes up to and including its end; at least 1.
         consumed: usize,
     },
-    /// The command is not all there. Call again with the same bytes and more after them.
+    /// The command is incomplete. Call again with the same bytes followed by more.
     Incomplete {
-        /// At least so many bytes are missing; at least 1, and never above what the limits let one argument have.
+        /// A lower bound on the missing bytes: at least 1, and never above the size limit of one argument.
         needed: usize,
     },
 }
 
-/// Where an unfinished command stands. Positions count from its first byte.
+/// Parser state within an incomplete command. Positions are relative to its first byte.
 #[derive(Debug, Clone, Copy, Default)]
 struct Progress {
-    /// First byte not yet understood: of a line, or of an argument whose length is known.
+    /// The first unparsed byte: the start of a line, or of an argument whose length is known.
     position: usize,
-    /// First byte of an unfinished line not yet looked at; meaningless when at or before `position`.
+    /// The first unscanned byte of an incomplete line; meaningless if at or before `position`.
     scanned: usize,
     /// Arguments still to come; 0 before the `*` line.
     missing: usize,
@@ -81,8 +81,8 @@ impl Parser {
         }
     }
 
-    /// The arguments of the command that [`Parser::parse`] has just found; `input` is what it was given. Meaningless
-    /// after any other result.
+    /// The arguments of the command that [`Parser::parse`] has just found in the same `input`. Meaningless after any
+    /// other result.
     #[inline]
     pub fn arguments<'a>(&'a self, input: &'a [u8]) -> Arguments<'a> {
         debug_assert!(!self.is_midway(), "there is no whole command");
@@ -97,17 +97,17 @@ impl Parser {
         (!self.inline).then(|| self.spans.iter().map(|span| span.of(input)))
     }
 
-    /// Forgets an unfinished command: the next input begins with another.
+    /// Discards an incomplete command; the next input starts a new one.
     pub fn reset(&mut self) {
         self.progress = Progress::default();
     }
 
-    /// Whether a command has begun whose end has not arrived.
+    /// Whether a command is partly parsed.
     pub fn is_midway(&self) -> bool {
         self.progress.position > 0 || self.progress.scanned > 0
     }
 
-    /// The limits it was made with.
+    /// The parser's limits.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -144,7 +144,7 @@ impl Parser {
         Ok(Parsed::Command { consumed: progress.position })
     }
 
-    /// Reads the next argument; `Some` is how many bytes it lacks at least.
+    /// Parses the next argument. If it is incomplete, returns a lower bound on the missing bytes.
     #[inline]
     fn argument(
         &mut self,
@@ -214,7 +214,7 @@ impl Parser {
         Ok(if self.spans.is_empty() { Parsed::Nothing { consumed } } else { Parsed::Command { consumed } })
     }
 
-    /// Forgets the last command, and gives back what only a large one needs.
+    /// Clears the previous command, and frees the extra capacity that a large one needed.
     #[inline]
     fn begin(&mut self) {
         self.inline = false;

@@ -1,40 +1,40 @@
-//! A command that is longer than the limits, passed over: it is answered at once, and its bytes are dropped as they come, so that the
-//! client can finish writing, read why nothing was done, and go on with its next command. Most clients write before they read; a
-//! connection that is closed under them tells them nothing.
+//! Skipping of a command that exceeds the limits. The error is replied at once, and the command's bytes are discarded
+//! as they arrive, so that the client can finish writing, read the error and continue. Most clients write before they
+//! read, so they would never see the error if the connection were closed.
 //!
-//! Invariant: what was passed over ends where the parser would have found the command's end.
+//! Invariant: skipping ends exactly where the parser would have found the command's end.
 
 use super::error::ProtocolError;
 use super::number::{Line, number_line};
 
-/// Bytes of a command that are passed over at most; the connection of a client that announces more is closed.
+/// Maximum bytes skipped for one command; a client that announces more is disconnected.
 const BYTES_MAX: usize = 1 << 30;
-/// Bytes of a header line: a type and a number.
+/// Maximum length of a header line: a type byte and a number.
 const LINE_BYTES_MAX: usize = 32;
 
-/// How far a command was passed over.
+/// Progress of skipping a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Passed {
-    /// So many bytes; more of it will come.
+    /// This many bytes were skipped, and more will follow.
     Part(usize),
-    /// The rest of it, which has so many bytes.
+    /// This many bytes were skipped, which ends the command.
     Whole(usize),
 }
 
-/// See the module.
+/// The state of skipping one rejected command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Passing {
     /// Arguments whose length was not read yet; `None` before the first line.
     arguments: Option<usize>,
-    /// Bytes of the argument under way, its end of line included.
+    /// Remaining bytes of the current argument, including its CR LF.
     rest: usize,
     /// Bytes announced so far.
     bytes: usize,
 }
 
 impl Passing {
-    /// Begins with the first byte of a command that the parser has refused, with what to answer; `None` when the client cannot go on
-    /// after it.
+    /// Starts at the first byte of a command that the parser has rejected, and also returns the error reply. `None` if
+    /// the connection cannot continue after this error.
     pub fn begin(why: &ProtocolError) -> Option<(Self, String)> {
         let text = match why {
             ProtocolError::BulkTooBig { bytes, maximum }
@@ -52,13 +52,13 @@ impl Passing {
         Some((Self::of_no_room(), text))
     }
 
-    /// Begins with the first byte of a command for which there is no room.
+    /// Starts at the first byte of a command that there is no room to buffer.
     pub fn of_no_room() -> Self {
         Self { arguments: None, rest: 0, bytes: 0 }
     }
 
-    /// Drops what there is of the command at the start of `input`. Errors: what it announces is more than can be passed over, or is
-    /// no request.
+    /// Discards the part of the command that is at the start of `input`. Errors: the command is malformed, or too large
+    /// to skip.
     pub fn pass(&mut self, input: &[u8]) -> Result<Passed, ProtocolError> {
         let mut at = 0;
         loop {

@@ -1,27 +1,27 @@
-//! Replies from bytes, as far as one core needs it to put together what others answered: where a reply ends, its
-//! number, its elements. It reads what [`super::writer`] writes, so streamed replies of unknown length are malformed.
+//! A minimal reply parser, with which a core merges other cores' replies: it finds a reply's end, integer value or
+//! elements. It parses only the output of [`super::writer`], so streamed replies of unknown length are malformed.
 //!
-//! Invariant: no recursion; work and memory are bounded by the bytes that are there.
+//! Invariant: no recursion; work and memory are bounded by the input size.
 
 use super::number::decimal;
 
 #[cfg(test)]
 mod tests;
 
-/// Aggregates inside aggregates at most.
+/// Maximum nesting depth of aggregates.
 pub const NESTING_MAX: usize = 32;
 
-/// Why bytes are no reply.
+/// The reason why the input is not a valid reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplyError {
     /// Not RESP2 or RESP3.
     #[error("malformed reply at byte {at}")]
     Malformed {
-        /// Where the element begins that is malformed.
+        /// Offset of the malformed element.
         at: usize,
     },
-    /// Larger, by what its headers announce, than the caller takes.
+    /// The headers announce more bytes than the caller's limit.
     #[error("the reply is larger than {limit} bytes")]
     TooLarge {
         /// The caller's limit.
@@ -32,11 +32,11 @@ pub enum ReplyError {
     TooDeep,
 }
 
-/// Bytes of the first reply in `bytes`, attributes before it included; `None` while it is incomplete. A reply that
-/// announces more than `limit` bytes is refused at once. It looks from the start each time, so it is meant for replies
-/// that arrive in few pieces.
+/// Returns the length of the first reply in `bytes`, including leading attributes; `None` while it is incomplete. A
+/// reply that announces more than `limit` bytes is rejected at once. Each call rescans from the start, so it suits
+/// replies that arrive in few pieces.
 pub fn reply_end(bytes: &[u8], limit: usize) -> Result<Option<usize>, ReplyError> {
-    // Elements still to come, per aggregate around the position; level 0 is the reply itself.
+    // Remaining elements of each enclosing aggregate; level 0 is the reply itself.
     let mut missing = [0usize; NESTING_MAX + 1];
     missing[0] = 1;
     let mut level = 0;
@@ -69,12 +69,12 @@ pub fn reply_end(bytes: &[u8], limit: usize) -> Result<Option<usize>, ReplyError
     }
 }
 
-/// The number of an integer reply, which has to be all of `reply`.
+/// Parses `reply` as exactly one integer reply.
 pub fn read_integer(reply: &[u8]) -> Option<i64> {
     decimal(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?)
 }
 
-/// The bytes of a string reply, which has to be all of `reply`; `None` also for a null.
+/// Parses `reply` as exactly one bulk string; `None` also for a null.
 pub fn read_bulk(reply: &[u8]) -> Option<&[u8]> {
     if reply.first() != Some(&b'$') {
         return None;
@@ -83,7 +83,7 @@ pub fn read_bulk(reply: &[u8]) -> Option<&[u8]> {
     (element.next == reply.len()).then_some(element.body).flatten()
 }
 
-/// The text of an error reply, prefix first, which has to be all of `reply`.
+/// Parses `reply` as exactly one error reply, and returns its text including the prefix.
 pub fn read_error(reply: &[u8]) -> Option<&[u8]> {
     let element = element(reply, 0, usize::MAX).ok()??;
     match reply.first()? {
@@ -93,8 +93,8 @@ pub fn read_error(reply: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The elements of an array, set or push (keys and values alternating for a map), which has to be one complete reply
-/// without attributes and all of `reply`; `None` if it is none.
+/// Iterates over the elements of an array, set, push or map (keys and values alternate). `None` unless `reply` is
+/// exactly one such reply, without attributes.
 pub fn array_items(reply: &[u8]) -> Option<Items<'_>> {
     if !matches!(reply.first()?, b'*' | b'~' | b'>' | b'%') {
         return None;

@@ -1,12 +1,12 @@
-//! Replies to bytes: each function appends to the connection's output. Nothing is buffered or sent here.
+//! Reply encoding. Each function appends to the connection's output buffer; nothing is sent here.
 //!
-//! Invariant: what is appended is exactly one reply or one header, whatever text is given. Counts are of elements
-//! (pairs for maps) which the caller appends next.
+//! Invariant: each call appends exactly one reply or one header, whatever text it is given. A header counts the
+//! elements (pairs for maps) that the caller appends next.
 
 use super::{Arguments, Protocol};
 use std::io::Write as _;
 
-/// The most frequent reply of all.
+/// The `OK` status reply.
 pub const OK: &[u8] = b"+OK\r\n";
 /// The reply to a PING.
 pub const PONG: &[u8] = b"+PONG\r\n";
@@ -35,7 +35,7 @@ pub fn integer(out: &mut Vec<u8>, value: i64) {
     number_line(out, b':', value);
 }
 
-/// A string of any bytes.
+/// A bulk string.
 #[inline]
 pub fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() + LINE_BYTES_MAX + 2);
@@ -44,7 +44,7 @@ pub fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// No value.
+/// A null; in RESP2 the null bulk string.
 #[inline]
 pub fn null(out: &mut Vec<u8>, protocol: Protocol) {
     out.extend_from_slice(match protocol {
@@ -53,7 +53,7 @@ pub fn null(out: &mut Vec<u8>, protocol: Protocol) {
     });
 }
 
-/// No array.
+/// A null; in RESP2 the null array.
 pub fn null_array(out: &mut Vec<u8>, protocol: Protocol) {
     out.extend_from_slice(match protocol {
         Protocol::Resp2 => b"*-1\r\n",
@@ -83,7 +83,7 @@ pub fn set_header(out: &mut Vec<u8>, protocol: Protocol, elements: usize) {
     }
 }
 
-/// Begins a message nobody asked for, of `elements`; in RESP2 an array.
+/// Begins an out-of-band push message of `elements`; in RESP2 an array.
 pub fn push_header(out: &mut Vec<u8>, protocol: Protocol, elements: usize) {
     match protocol {
         Protocol::Resp2 => count_line(out, b'*', elements),
@@ -118,7 +118,7 @@ pub fn double(out: &mut Vec<u8>, protocol: Protocol, value: f64) {
     }
 }
 
-/// A truth value; in RESP2 1 or 0.
+/// A boolean; in RESP2 1 or 0.
 pub fn boolean(out: &mut Vec<u8>, protocol: Protocol, value: bool) {
     out.extend_from_slice(match (protocol, value) {
         (Protocol::Resp2, false) => b":0\r\n",
@@ -128,7 +128,7 @@ pub fn boolean(out: &mut Vec<u8>, protocol: Protocol, value: bool) {
     });
 }
 
-/// Text to be shown as it is, with its format (`txt`, `mkd`): three ASCII letters, else this panics. In RESP2 a string.
+/// A verbatim string; in RESP2 a bulk string. Panics unless `format` (`txt`, `mkd`) is three ASCII letters or digits.
 pub fn verbatim(out: &mut Vec<u8>, protocol: Protocol, format: &str, text: &[u8]) {
     assert!(format.len() == 3 && format.bytes().all(|byte| byte.is_ascii_alphanumeric()), "three letters");
     match protocol {
@@ -162,10 +162,10 @@ fn count_line(out: &mut Vec<u8>, kind: u8, count: usize) {
     number_line(out, kind, i64::try_from(count).expect("memory holds fewer than 2^63 elements"));
 }
 
-/// Filled from the back: one append, no intermediate text.
+/// Formats the digits backwards on the stack, then appends once.
 #[inline]
 fn number_line(out: &mut Vec<u8>, kind: u8, value: i64) {
-    // Most lines are this short, and an append of a known length needs no call.
+    // Most numbers are this short, and a fixed-length append needs no `memcpy` call.
     let digit = |power: i64| b'0' + (value / power % 10) as u8;
     match value {
         0..10 => return out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),

@@ -1,4 +1,4 @@
-//! Waking a ring from a thread that has none.
+//! An eventfd that wakes a ring from a thread without its own ring.
 //!
 //! Invariant: while a ring has a bell, exactly one poll of its eventfd is in flight.
 
@@ -11,18 +11,18 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use super::{KIND_BELL, Ring, StableBytes, user_data};
 
-/// Wakes a ring, from any thread, as often as one likes; the ring sees it at least once.
+/// Wakes a ring from any thread. Wake-ups may be coalesced, but the ring sees at least one.
 #[derive(Debug, Clone)]
 pub struct Bell(Arc<OwnedFd>);
 
 impl Bell {
     /// Wakes the ring, now or as soon as it sleeps.
     pub fn ring(&self) {
-        // It fails only when it was rung 2^64 times and never heard: the ring has gone.
+        // This fails only if the counter overflows after 2^64 unread wake-ups, which means that the ring is gone.
         let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
 
-    /// Lets it be rung anew.
+    /// Resets the eventfd's counter.
     fn still(&self) {
         let _ = rustix::io::read(&self.0, &mut [0; 8]);
     }
@@ -42,7 +42,7 @@ impl<B: StableBytes> Ring<B> {
         Ok(bell)
     }
 
-    /// It was rung.
+    /// Resets and re-arms the eventfd after a wake-up.
     pub(super) fn on_bell(&mut self) {
         let bell = self.bell.clone().expect("only a bell that is there is rung");
         bell.still();

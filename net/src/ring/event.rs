@@ -1,4 +1,4 @@
-//! What a ring takes and gives: buffers that stay in place, events, and how long to wait.
+//! Types of the ring's interface: address-stable buffers, events and wait modes.
 
 #![allow(unsafe_code)] // SAFETY: only the declaration of an unsafe trait; its contract is stated there.
 
@@ -32,7 +32,7 @@ unsafe impl StableBytes for std::convert::Infallible {
     }
 }
 
-/// What a completed operation was, given out by `Ring::next_event`.
+/// A completed operation, returned by `Ring::next_event`.
 #[derive(Debug)]
 pub enum Event<'a, B> {
     /// A client connected to the listener with this number; the socket is not yet adopted.
@@ -46,7 +46,7 @@ pub enum Event<'a, B> {
     AcceptFailed {
         /// The number given to `Ring::listen`.
         listener: u16,
-        /// Why.
+        /// The kernel's error.
         error: io::Error,
     },
     /// Bytes arrived. They are valid until the next call.
@@ -56,7 +56,7 @@ pub enum Event<'a, B> {
         /// The bytes, never empty.
         bytes: &'a [u8],
     },
-    /// The peer sends no more (`None`), or receiving failed. The connection can still send until it is closed.
+    /// The peer has closed its side (`None`), or receiving failed. The connection can still send until it is closed.
     Ended {
         /// On which connection.
         connection: ConnectionId,
@@ -90,7 +90,7 @@ pub enum Event<'a, B> {
     Woken,
 }
 
-/// How long a turn may wait for a completion when none is there.
+/// How long `Ring::turn` may wait if no completion is ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
     /// Not at all.
@@ -99,6 +99,6 @@ pub enum Wait {
     AtMost(Duration),
 }
 
-/// Where another core's ring can be woken.
+/// The address of a ring, for waking it from another core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RingAddress(pub(super) RawFd);

@@ -14,7 +14,7 @@ pub struct RingLimits {
 }
 
 impl RingLimits {
-    /// What production uses: 4 MiB of receive buffers a core, and as much for large values.
+    /// The production sizes: 4 MiB of receive buffers per core, and as much again for large values.
     pub const PRODUCTION: Self = Self {
         submission_entries: 256,
         completion_entries: 2048,
@@ -32,7 +32,7 @@ impl RingLimits {
         assert!(self.provided_buffer_bytes >= 512);
     }
 
-    /// How many buffers there are for connections that send large values, and the bytes of each.
+    /// The number and size of the buffers for connections that send large values.
     pub(super) fn large_buffers(&self) -> (u16, usize) {
         const TIMES: u16 = 16;
         (self.provided_buffers.div_ceil(TIMES), self.provided_buffer_bytes * usize::from(TIMES))

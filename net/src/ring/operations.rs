@@ -1,5 +1,5 @@
-//! What can be asked of a ring: listen, receive, send, file operations, waking another core. All but `receive_into` only queue a
-//! submission; the turn's system call hands it over.
+//! Ring operations: listen, receive, send, file I/O and waking another core. All but `receive_into` only queue a
+//! submission, which the event-loop iteration's system call submits.
 
 #![allow(unsafe_code)] // SAFETY: no unsafe block; the proofs for the pointers in submissions stand at each operation.
 
@@ -41,8 +41,8 @@ impl<B: StableBytes> Ring<B> {
 
     /// Sends `buffer`, all of it. At most one send per connection is in flight (asserted).
     ///
-    /// It is first attempted without waiting and without a completion for success, so that the turn's one system call
-    /// neither returns early for it nor carries it; only what the socket does not take at once waits in the kernel.
+    /// The first attempt is non-blocking and posts no completion on success, so that it does not end the iteration's
+    /// wait early. Only the bytes that the socket does not take at once are resubmitted as a blocking send.
     pub fn send(&mut self, connection: ConnectionId, buffer: Vec<u8>) {
         assert!(!buffer.is_empty(), "nothing to send");
         let (fd, pointer, bytes) = self.sockets.start_send(connection, buffer);
@@ -56,7 +56,7 @@ impl<B: StableBytes> Ring<B> {
         self.attempted_sends.push(connection);
     }
 
-    /// Settles the sends that were attempted: done, failed, or to be waited for.
+    /// Resolves each attempted send: it is complete, has failed, or is resubmitted for its remaining bytes.
     pub(super) fn settle_attempts(&mut self) {
         if self.attempted_sends.is_empty() {
             return;
@@ -83,11 +83,13 @@ impl<B: StableBytes> Ring<B> {
         self.attempted_sends = attempted;
     }
 
-    /// Appends what has arrived behind the last `Event::Received` to `buffer`, at once, and makes room there for the `missing` bytes.
-    /// The caller can do nothing with fewer. So with `gathers` they may be left in the socket, and the next event may wait for them.
+    /// Synchronously appends to `buffer` the bytes that arrived after the last `Event::Received`, and reserves room for
+    /// the `missing` bytes that the caller needs to proceed. With `gathers`, the bytes may stay in the socket, and the
+    /// next event may wait for all of them.
     ///
-    /// Bytes keep their order only while no receive is armed. So the first call takes nothing: from then on, and while calls
-    /// follow, the connection has one arrival in a turn. An end of the connection is left to the next receive.
+    /// A direct read keeps byte order only while no receive is armed. So the first call reads nothing and switches the
+    /// connection to single-shot receives, one per iteration, for as long as calls continue. The next receive reports
+    /// any end of stream.
     pub fn receive_into(&mut self, connection: ConnectionId, buffer: &mut Vec<u8>, missing: usize, gathers: bool) {
         if self.sockets.receive_singly(connection) {
             self.cancel_receive(connection);
@@ -104,7 +106,7 @@ impl<B: StableBytes> Ring<B> {
         }
     }
 
-    /// Ends the armed receive. Its last completion arms another one if that is wanted, so bytes keep their order.
+    /// Cancels the armed receive. Its last completion arms the next one if needed, which preserves byte order.
     pub(super) fn cancel_receive(&mut self, connection: ConnectionId) {
         let cancel = types::CancelBuilder::user_data(user_data(KIND_RECEIVE, connection.raw()));
         self.push(opcode::AsyncCancel2::new(cancel).build(), user_data(KIND_IGNORE, 0));
@@ -117,11 +119,11 @@ impl<B: StableBytes> Ring<B> {
         }
     }
 
-    /// Closes a connection at once: what is in flight is cut off. Ends with `Event::Closed`.
+    /// Closes a connection at once, aborting operations in flight. Ends with `Event::Closed`.
     pub fn close(&mut self, connection: ConnectionId) {
         self.sockets.close(connection);
         if self.sockets.is_idle(connection) {
-            // Nothing of the kernel's is left that could report the end, so a no-op does.
+            // No operation is in flight whose completion could report the close, so submit a no-op.
             self.push(opcode::Nop::new().build(), user_data(KIND_RECEIVE, connection.raw()));
             self.sockets.expect_end(connection);
         }
@@ -143,7 +145,7 @@ impl<B: StableBytes> Ring<B> {
         self.push(entry, user_data(KIND_FILE, slot));
     }
 
-    /// Wakes another core's ring at the end of this turn.
+    /// Wakes another core's ring at the end of this event-loop iteration.
     pub fn wake(&mut self, other: RingAddress) {
         let entry = opcode::MsgRingData::new(types::Fd(other.0), 0, user_data(KIND_WAKE, 0), None).build();
         self.push(entry.flags(squeue::Flags::SKIP_SUCCESS), user_data(KIND_IGNORE, 0));
