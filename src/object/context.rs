@@ -1,9 +1,8 @@
-//! What a writer had seen: a set of dots of one key, kept as a floor and one clock per actor.
+//! The causal context of a dotted version vector (Preguiça et al. 2010): the dots of one key that a writer has seen.
 //!
-//! A context denotes `{d : d.clock <= floor} ∪ {d : d.clock <= entries[d.actor]}`. One clock per
-//! actor is enough because an actor's object includes all that it stamped before for the key. The
-//! floor stands for everything that was settled before some instant; a node that is alone stamps
-//! with a floor and needs no entries at all.
+//! It is a version vector with a floor, and denotes `{d : d.clock <= floor} ∪ {d : d.clock <= entries[d.actor]}`. One
+//! clock per actor is enough because an actor's object includes all of that actor's earlier writes of the key. The
+//! floor covers all actors up to one instant, so a standalone node needs no entries at all.
 //!
 //! Invariant (normal form): entries are sorted by actor, one per actor, each above the floor. Equal
 //! sets are therefore equal values with equal encodings.
@@ -11,23 +10,23 @@
 use crate::{Actor, Clock, ContextView, DecodeError, Dot};
 use smallvec::SmallVec;
 
-/// The most entries that a decoder accepts. Merging is not limited; who merges contexts from
-/// outside asks [`Context::fits`] before encoding the result.
+/// The most entries that a decoder accepts. Merging has no limit, so a caller that merges external contexts checks
+/// [`Context::fits`] before encoding the result.
 pub const CONTEXT_ENTRIES_MAX: usize = 4_095;
 
 const HEADER_BYTES: usize = 8 + 4;
 const ENTRY_BYTES: usize = 8 + 8;
-/// A merge of no more entries than this puts them in one by one, which needs no new list.
+/// Up to this many entries are merged by inserting each in place, which needs no new list.
 const INSERTED_ENTRIES_MAX: usize = 4;
 
-/// A set of dots: see the module. The default is the empty set.
+/// A causal context: a set of dots, stored as a floor and a version vector. The default is the empty set.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct Context {
     floor: Clock,
     entries: SmallVec<[(Actor, Clock); 2]>,
 }
 
-/// By hand for `clone_from`, which allocates only where the old value had less room.
+/// Implemented by hand so that `clone_from` reuses the allocation.
 impl Clone for Context {
     fn clone(&self) -> Context {
         Context { floor: self.floor, entries: self.entries.clone() }
@@ -56,13 +55,13 @@ impl Context {
         context
     }
 
-    /// The clock up to which everything is covered, whoever stamped it.
+    /// The clock up to which the dots of all actors are covered.
     #[must_use]
     pub fn floor(&self) -> Clock {
         self.floor
     }
 
-    /// What is covered above the floor: sorted by actor, one clock per actor.
+    /// The version vector above the floor: sorted by actor, one clock per actor.
     #[must_use]
     pub fn entries(&self) -> &[(Actor, Clock)] {
         &self.entries
@@ -92,8 +91,7 @@ impl Context {
         other.floor <= self.floor && other.entries.iter().all(|&(actor, clock)| self.covers(Dot::new(clock, actor)))
     }
 
-    /// The largest clock in the set ([`Clock::ZERO`] if it is empty): a stamp that replaces what
-    /// was seen must be above it.
+    /// The largest clock in the set ([`Clock::ZERO`] if it is empty). A write with this context needs a dot above it.
     #[must_use]
     pub fn highest(&self) -> Clock {
         let clocks = self.entries.iter().map(|&(_, clock)| clock);
@@ -122,7 +120,8 @@ impl Context {
         }
     }
 
-    /// Lets go of all that was seen above the floor, but for the `live` dots: nobody has anything else any more.
+    /// Drops all entries above the floor except those of the `live` dots. Requires that no replica holds any other
+    /// version.
     pub fn keep_only(&mut self, live: impl IntoIterator<Item = Dot>) {
         self.entries.clear();
         live.into_iter().for_each(|dot| self.insert(dot));
@@ -174,7 +173,7 @@ impl Context {
         ContextView::check(bytes).map(ContextView::to_context)
     }
 
-    /// From what is in normal form.
+    /// Builds a context from entries that are already in normal form.
     pub(crate) fn from_normal(floor: Clock, entries: impl ExactSizeIterator<Item = (Actor, Clock)>) -> Context {
         let mut list = SmallVec::with_capacity(entries.len());
         list.extend(entries);
@@ -183,13 +182,13 @@ impl Context {
         context
     }
 
-    /// Costs a look at every entry.
+    /// Checks the normal form, in time linear in the entries.
     fn assert_normal(&self) {
         debug_assert!(self.entries.is_sorted_by(|a, b| a.0 < b.0), "entries ascend by actor");
         debug_assert!(self.entries.iter().all(|(_, clock)| *clock > self.floor), "entries are above the floor");
     }
 
-    /// Becomes the empty set; keeps the memory.
+    /// Empties the set and keeps the allocation.
     pub fn clear(&mut self) {
         self.floor = Clock::ZERO;
         self.entries.clear();

@@ -1,20 +1,20 @@
-//! Databases: SELECT's numbers, and the name under which a key is stored.
+//! Redis' numbered databases (SELECT), implemented as a prefix of the stored key name.
 //!
 //! ```text
 //! database 0      key                       as it is
 //! any database    MARK 8 │ number 1 │ key   where the line above does not hold
 //! ```
 //!
-//! Every layer below the commands sees ordinary keys: a stored name is what is hashed, logged, copied and compared. Only the slot
-//! comes from the user's key, so that equal keys of two databases lie in one partition.
+//! Layers below the commands see ordinary keys: they hash, log, replicate and compare the stored name. Only the slot
+//! comes from the user's key, so equal keys of two databases share a partition.
 //!
-//! A key of database 0 that begins with the mark has a marked name as well, so a name says which key it stands for. Stores that are older
-//! than databases may have such a key under its plain name. The mark has 63 random bits and begins with a byte that no text in UTF-8
-//! has, so nobody will ever meet one by accident: it is neglected.
+//! A key of database 0 that begins with `MARK` is prefixed too, so a stored name is unambiguous. A store that predates
+//! databases may hold such a key unprefixed. That case is ignored: `MARK` has 63 random bits and begins with a byte
+//! that is invalid in UTF-8, so it does not occur by accident.
 //!
 //! Invariant: two keys, or one key in two databases, never have the same stored name.
 
-/// What stored names begin with that are not the user's key alone. Never to be changed: data is stored under it.
+/// The start of every prefixed name. It must never change: data is stored under it.
 const MARK: [u8; 8] = [0xFF, 0x2F, 0xB8, 0xFD, 0x71, 0x5D, 0xB1, 0xFA];
 
 /// One of the databases that SELECT chooses among.
@@ -22,11 +22,11 @@ const MARK: [u8; 8] = [0xFF, 0x2F, 0xB8, 0xFD, 0x71, 0x5D, 0xB1, 0xFA];
 pub struct Database(u8);
 
 impl Database {
-    /// How many there are, as in Redis unless configured.
+    /// The number of databases, as in Redis' default configuration.
     pub const COUNT: usize = 16;
-    /// The one that every connection begins with.
+    /// The database of a new connection.
     pub const ZERO: Self = Self(0);
-    /// A marked name is so much longer than its key.
+    /// The bytes that the prefix adds to a key.
     pub const NAME_BYTES: usize = MARK.len() + 1;
 
     /// The database of that number, if there is one.
@@ -41,19 +41,19 @@ impl Database {
         self.0
     }
 
-    /// All of them.
+    /// All databases, in ascending order.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..).map_while(Self::new)
     }
 
-    /// Whether a key of this database is stored as it is: nearly all are.
+    /// Whether a key of this database is stored without a prefix, as nearly all are.
     #[inline]
     #[must_use]
     pub fn stores_plainly(self, key: &[u8]) -> bool {
         self == Self::ZERO && !key.starts_with(&MARK)
     }
 
-    /// Appends the name of a key that is not stored as it is.
+    /// Appends the stored name of a key that needs a prefix.
     pub fn push_name(self, key: &[u8], out: &mut Vec<u8>) {
         debug_assert!(!self.stores_plainly(key), "a key has one name");
         out.extend_from_slice(&MARK);
@@ -84,7 +84,7 @@ impl Database {
     }
 }
 
-/// What stands behind the mark; `None` where no name has that.
+/// Parses the bytes after `MARK`; `None` if they do not begin with a database number.
 #[cold]
 fn split_marked(marked: &[u8]) -> Option<(Database, &[u8])> {
     let (number, key) = marked.split_first()?;

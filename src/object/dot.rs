@@ -1,10 +1,10 @@
-//! Who wrote and when: actors, hybrid logical clocks, and the dots that they make.
+//! Dots (Preguiça et al. 2010), made of an actor and a hybrid logical clock (Kulkarni et al. 2014).
 //!
-//! A [`Dot`] names one write. Its clock is milliseconds of wall time with a counter behind it, so
-//! that clocks of different nodes can be compared for recency, and an actor is a node in one
-//! incarnation, so that a node that may have forgotten a write never issues its dot again.
+//! A [`Dot`] identifies one write. Instead of the usual per-actor counter it has a clock: wall-clock milliseconds and a
+//! logical counter, so dots of different nodes can be compared for recency. An actor is one incarnation of a node, so a
+//! node that may have lost a write never issues its dot again.
 //!
-//! It never reads a clock: the time is an argument.
+//! This module never reads a clock: the time is an argument.
 //!
 //! Invariant: a [`HybridClock`] only moves forward, whatever the wall clock does.
 
@@ -15,7 +15,7 @@ const LOGICAL_BITS: u32 = 14;
 const LOGICAL_MAX: u16 = (1 << LOGICAL_BITS) - 1;
 const MS_MAX: u64 = (1 << (CLOCK_BITS - LOGICAL_BITS)) - 1;
 pub(crate) const NODE_MAX: u64 = (1 << 48) - 1;
-/// 2020-01-01T00:00:00Z in Unix milliseconds: where clocks begin.
+/// The epoch of all clocks: 2020-01-01T00:00:00Z in Unix milliseconds.
 const EPOCH_UNIX_MS: u64 = 1_577_836_800_000;
 
 /// A node in one incarnation: 48 bits of node id, 16 bits of incarnation.
@@ -23,8 +23,8 @@ const EPOCH_UNIX_MS: u64 = 1_577_836_800_000;
 pub struct Actor(u64);
 
 impl Actor {
-    /// The actor of all writes that have claimed their key, whichever node coordinates them; no node has the id 0. A context has one
-    /// clock for each actor, so such a write replaces every claimed write of its key with an older ballot, seen or not.
+    /// The actor of all CASPaxos writes, whichever node proposes them; no node has the id 0. A context has one clock
+    /// per actor, so such a write replaces every CASPaxos write of its key with an older ballot, seen or not.
     pub const CLAIMS: Actor = Actor::new(0, 1);
 
     /// The actor of `node` (below 2^48, asserted) in `incarnation`.
@@ -46,7 +46,7 @@ impl Actor {
         (self.0 & 0xffff) as u16
     }
 
-    /// Both, as stored and sent.
+    /// Node id and incarnation in one word, as stored and sent.
     #[must_use]
     pub const fn raw(self) -> u64 {
         self.0
@@ -71,13 +71,12 @@ impl fmt::Debug for Actor {
 pub struct Clock(u64);
 
 impl Clock {
-    /// Before every stamp: no dot carries it.
+    /// Below the clock of every dot.
     pub const ZERO: Clock = Clock(0);
-    /// The last clock there is.
+    /// The largest clock.
     pub const MAX: Clock = Clock((1 << CLOCK_BITS) - 1);
 
-    /// The clock at `unix_ms`, clamped to what 42 bits since 2020 hold, with `logical` (below 2^14,
-    /// asserted) behind it.
+    /// The clock at `unix_ms`, clamped to 42 bits since 2020, with the counter `logical` (below 2^14, asserted).
     #[must_use]
     pub const fn from_unix_ms(unix_ms: u64, logical: u16) -> Clock {
         assert!(logical <= LOGICAL_MAX, "the counter has 14 bits");
@@ -98,8 +97,8 @@ impl Clock {
         (self.0 & LOGICAL_MAX as u64) as u16
     }
 
-    /// The next larger clock; a full counter carries into the milliseconds. Panics at
-    /// [`Clock::MAX`]: clocks that come from outside are bounded before they reach a stamp.
+    /// The next larger clock; a full counter carries into the milliseconds. Panics at [`Clock::MAX`]: external clocks
+    /// are bounded before they are used to assign a dot.
     #[must_use]
     pub const fn next(self) -> Clock {
         self.checked_next().expect("the clock has not run out")
@@ -131,13 +130,13 @@ impl fmt::Debug for Clock {
     }
 }
 
-/// The name of one write of one key. Ordered by clock, then actor: the larger dot is the newer
-/// write as far as clocks can tell.
+/// Identifies one write of one key. Ordered by clock, then actor: the larger dot is the newer write as far as clocks
+/// can tell.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
-    /// When it was stamped.
+    /// The time at which the dot was assigned.
     pub clock: Clock,
-    /// Who stamped it.
+    /// The actor that assigned the dot.
     pub actor: Actor,
 }
 
@@ -148,7 +147,7 @@ impl Dot {
         Dot { clock, actor }
     }
 
-    /// Whether this write may have given a value that `made` had made another expiry: it has seen that one, so it is later.
+    /// Whether `made` is a valid value dot for this write. The write has seen that value, so its clock must be later.
     #[must_use]
     pub fn may_touch(self, made: Dot) -> bool {
         Clock::ZERO < made.clock && made.clock < self.clock
@@ -161,14 +160,14 @@ impl fmt::Debug for Dot {
     }
 }
 
-/// Issues clocks that only ever grow, near the wall clock where that is possible.
+/// A hybrid logical clock: issues strictly increasing clocks that stay near the wall clock where possible.
 #[derive(Clone, Debug)]
 pub struct HybridClock {
     last: Clock,
 }
 
 impl HybridClock {
-    /// A clock whose stamps are all above `at_least`.
+    /// A generator that issues only clocks above `at_least`.
     #[must_use]
     pub const fn new(at_least: Clock) -> HybridClock {
         HybridClock { last: at_least }
@@ -180,9 +179,9 @@ impl HybridClock {
         self.last
     }
 
-    /// A new clock: above every earlier one, above `above`, and at least the wall clock
-    /// `now_unix_ms`. A wall clock that stands still or goes backward costs nothing but distance
-    /// from it. Panics when the clock has run out (year 2159, or an unchecked `above`).
+    /// Issues the clock for a new dot: above every earlier one, above `above`, and at least the wall clock
+    /// `now_unix_ms`. If the wall clock stalls or steps back, the result merely runs ahead of it. Panics on overflow
+    /// (year 2159, or an unchecked `above`).
     pub fn stamp(&mut self, now_unix_ms: u64, above: Clock) -> Clock {
         let floor = self.last.max(above);
         let stamp = Clock::from_unix_ms(now_unix_ms, 0).max(floor.next());
@@ -191,7 +190,7 @@ impl HybridClock {
         stamp
     }
 
-    /// Takes note of a clock that another actor issued: later stamps are above it.
+    /// Observes a clock that another actor issued. All clocks issued later are above it.
     pub fn observe(&mut self, clock: Clock) {
         self.last = self.last.max(clock);
     }

@@ -1,12 +1,12 @@
 //! Hash tables whose keys are the 128-bit keyed hashes of keys.
 //!
-//! Such a hash is uniform, and nobody outside can choose keys that collide, so hashing it again would only cost time. Nothing here is
-//! random: the same operations give the same order.
+//! Such a hash is uniform and clients cannot choose colliding keys, so hashing it again would only cost time. The
+//! tables are deterministic: the same operations give the same iteration order.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// A table by [`crate::Key::hash`].
+/// A table indexed by [`crate::Key::hash`].
 pub type KeyMap<V> = HashMap<u128, V, BuildPassThrough>;
 
 /// Builds [`PassThrough`] hashers.
@@ -24,7 +24,7 @@ impl Hasher for PassThrough {
 
     #[inline]
     fn write_u128(&mut self, hash: u128) {
-        // Of a hint's name either half alone says little.
+        // For the id of a hint, neither half alone is distinctive enough.
         self.0 = hash as u64 ^ (hash >> 64) as u64;
     }
 

@@ -1,7 +1,8 @@
-//! The lattice that the storage engine and the cluster protocol both speak: dots, contexts, objects.
+//! Dotted version vectors (Preguiça et al. 2010): the dots, contexts and objects that the storage engine and the
+//! cluster protocol share. They take the place of Dynamo's vector clocks (DeCandia et al. 2007, section 4.4).
 //!
-//! What it is: the state of one key as a value. An [`Object`] says, of every [`Dot`] ever issued for
-//! the key, whether it has not been seen, is live (a sibling), or is dead (seen and replaced):
+//! An [`Object`] is the state of one key, an element of a lattice. It records, for every [`Dot`] ever issued for the
+//! key, whether it is unseen, live (a sibling), or dead (seen and replaced):
 //!
 //! ```text
 //! unseen  <  live(payload)  <  dead            per dot
@@ -12,8 +13,8 @@
 //! times: recovery, compaction, transfer and repair are the same operation. The [`Context`] is the
 //! set of dots that have been seen; it is kept as a floor and one clock per actor.
 //!
-//! What it is not: it does no I/O, reads no clock, knows neither files nor peers, and never limits
-//! how many siblings a merge may yield (limits bind new client writes, which are checked elsewhere).
+//! This crate does no I/O, reads no clock, knows neither files nor peers, and never limits how many siblings a merge
+//! may yield (limits apply to new client writes, and are checked elsewhere).
 //!
 //! Invariants: every sibling's dot is covered by its object's context; contexts are in normal form,
 //! so that equal sets are equal values; decoding accepts exactly what encoding produces.
@@ -36,11 +37,11 @@ pub use object::{Comparison, Object, Sibling};
 pub use request::{Key, Write, core_among};
 pub use view::{ContextView, ObjectView, SiblingRef, Version, encode_object, shown};
 
-/// Why bytes are not the encoding of a context or an object. Nothing was changed; the caller drops
-/// the bytes and reports whence they came.
+/// Why bytes are not a valid encoding of a context or an object. Nothing was changed; the caller drops the bytes and
+/// reports their source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// The bytes end before what they announce.
+    /// The input is shorter than its length fields require.
     Truncated,
     /// Bytes follow the end of the encoding.
     Trailing,
@@ -50,7 +51,7 @@ pub enum DecodeError {
     TooManyEntries,
     /// A clock beyond [`Clock::MAX`].
     ClockRange,
-    /// Entries or siblings out of order, twice, or entries that the floor already covers.
+    /// Entries or siblings are unsorted or duplicated, or the floor already covers an entry.
     Order,
     /// A sibling that its own context does not cover.
     Uncovered,
@@ -75,7 +76,7 @@ impl std::fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// A checked walk over bytes that nobody has vouched for.
+/// A bounds-checked cursor over untrusted bytes.
 struct Reader<'a> {
     rest: &'a [u8],
 }

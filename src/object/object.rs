@@ -1,14 +1,14 @@
-//! The whole state of one key: its live versions (siblings) and the context that was seen.
+//! The state of one key under dotted version vectors: its live versions (siblings) and its causal context.
 //!
-//! A sibling is dominated, and gone, once some context that was merged covers its dot without
-//! holding it as a sibling. Two versions that did not see each other stay side by side until a
-//! write that has seen both replaces them. A tombstone is a sibling without a value.
+//! A sibling is dominated, and dropped, once a merged object's context covers its dot and that object lacks the
+//! sibling. Concurrent versions stay side by side until a write that has seen both replaces them. A tombstone is a
+//! sibling without a value.
 //!
-//! Which sibling is the newest is a question of readers that can take one value only, and no part of
-//! the lattice: a sibling that only gave an old value another expiry is as new as that value.
+//! Recency matters only to readers that can take a single value, and is not part of the lattice. A sibling that only
+//! changed the expiry of an old value counts as being as old as that value.
 //!
-//! It is not the policy: it neither chooses a winner for last-writer-wins, nor drops what has expired, nor
-//! limits the number of siblings, nor drops tombstones.
+//! Policy lives elsewhere: this module does not choose a last-writer-wins winner, drop expired values, limit the number
+//! of siblings, or purge tombstones.
 //!
 //! Invariant: siblings are sorted by dot, no dot twice, each covered by the context, none dominated.
 
@@ -25,24 +25,24 @@ pub struct Sibling {
     pub expires_at_ms: u64,
     /// The value; `None` is a tombstone.
     pub value: Option<Vec<u8>>,
-    /// Of a write that only gave a value another expiry, or changed it as INCR does: the write that made the value, which is an earlier one. `None` where
-    /// that is the write itself, and of tombstones. It tells readers which sibling is the newest, so that touching an old value
-    /// does not hide a newer one that was written meanwhile. Causality never asks for it.
+    /// For a write that only changed a value's expiry, or modified it as INCR does: the earlier write that created the
+    /// value. `None` for a write that created its own value, and for tombstones. Readers order siblings by it, so that
+    /// touching an old value does not hide a newer concurrent one. Causality never depends on it.
     pub value_dot: Option<Dot>,
-    /// The instant in Unix milliseconds by which this version has expired, and so has everything that it ever replaced; 0 = never.
-    /// From then on nobody needs it: what it hides would not be shown either.
+    /// The purge time in Unix milliseconds, by which this version and every version that it ever replaced have expired;
+    /// 0 = never. From then on it can be dropped: the versions that it hides would not be returned either.
     pub ends_at_ms: u64,
 }
 
 impl Sibling {
-    /// The same without a copy of the value.
+    /// A view of the sibling that borrows the value.
     #[must_use]
     pub fn borrowed(&self) -> SiblingRef<'_> {
         let Sibling { dot, expires_at_ms, ref value, value_dot, ends_at_ms } = *self;
         SiblingRef { dot, expires_at_ms, value: value.as_deref(), value_dot, ends_at_ms }
     }
 
-    /// Whether it has expired, and everything that it replaced, if the time is `now_unix_ms`.
+    /// Whether the purge time has been reached at `now_unix_ms`.
     #[must_use]
     pub fn has_ended(&self, now_unix_ms: u64) -> bool {
         self.borrowed().has_ended(now_unix_ms)
@@ -67,7 +67,7 @@ pub enum Comparison {
     Concurrent,
 }
 
-/// The state of one key: see the module. The default has seen nothing.
+/// The state of one key: its siblings and its causal context. The default has seen nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Object {
     siblings: Vec<Sibling>,
@@ -128,8 +128,9 @@ impl Object {
         self.assert_invariant();
     }
 
-    /// A write that gives the value which a reader of `context` is shown (at `now_unix_ms`) another expiry, and replaces all
-    /// that `context` covers. False, and nothing is written, where there is no such value; otherwise as [`Object::write`].
+    /// Writes a new expiry for the value that a reader of `context` sees at `now_unix_ms`, replacing all siblings that
+    /// `context` covers. Returns false and writes nothing if there is no such value; otherwise behaves as
+    /// [`Object::write`].
     pub fn touch(&mut self, dot: Dot, context: &Context, expires_at_ms: u64, now_unix_ms: u64) -> bool {
         let seen = self.siblings.iter().filter(|sibling| context.covers(sibling.dot)).map(Sibling::borrowed);
         let Some(shown) = shown(seen, now_unix_ms) else { return false };
@@ -140,14 +141,14 @@ impl Object {
         true
     }
 
-    /// Lets go of the siblings that `has_ended` names. What was seen of them stays in the context. True when there were any.
+    /// Purges the siblings that `has_ended` selects; their dots stay in the context. Returns whether there were any.
     pub fn drop_ended(&mut self, has_ended: impl Fn(&Sibling) -> bool) -> bool {
         let before = self.siblings.len();
         self.siblings.retain(|sibling| !has_ended(sibling));
         self.siblings.len() < before
     }
 
-    /// Lets go of all that was seen and is gone: see [`Context::keep_only`].
+    /// Prunes the context entries of replaced versions: see [`Context::keep_only`].
     pub fn forget_replaced(&mut self) {
         self.context.keep_only(self.siblings.iter().map(|sibling| sibling.dot));
         self.assert_invariant();
@@ -163,7 +164,7 @@ impl Object {
                 self.keep_unless_seen(their);
             }
             if let Some(their) = theirs.next_if(|their| their.dot == our.dot) {
-                // One dot has one payload. Should a fault break that, all replicas still agree.
+                // A dot has one payload. If a fault breaks that, picking the larger one still makes replicas converge.
                 let larger = our.compare_payload(&their).is_ge();
                 self.siblings.push(if larger { our } else { their });
             } else if !other.context.covers(our.dot) {

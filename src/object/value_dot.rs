@@ -14,7 +14,7 @@ use crate::dot::NODE_MAX;
 use crate::{Actor, Clock, Context, Dot, SiblingRef};
 
 const CHANGED_NOW: Actor = Actor::new(0, 0);
-/// Stands for the actor of a change outside Paxos, for which a value dot has no room.
+/// Placeholder for the actor of a change outside Paxos, for which a value dot has no room.
 const UNKNOWN: Actor = Actor::new(1, 0);
 /// 47 bits hold 99 days. A change moves an older birth up to this age: no FLUSHALL or concurrent SET is pending for so long.
 const AGE_MAX_MS: u64 = 90 * 24 * 3600 * 1000;
@@ -46,7 +46,8 @@ impl SiblingRef<'_> {
         self.last_change().or(self.value_dot).filter(|original| *original != self.dot)
     }
 
-    /// Whether this version is a copy of a value that a context has seen. Of a change outside Paxos the clocks decide.
+    /// Whether this version is a copy of a value that `context` has seen. For a change outside Paxos, the clocks
+    /// decide.
     #[must_use]
     pub fn is_copy_seen_by(&self, context: &Context) -> bool {
         self.copy_of().is_some_and(|original| match original.actor {

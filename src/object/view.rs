@@ -1,14 +1,14 @@
-//! Encoded objects and contexts, looked at where they lie: nothing is copied and nothing allocated.
+//! Zero-copy views of encoded objects and contexts, which allocate nothing.
 //!
-//! A view exists only of bytes that were checked, so what it yields needs no further check.
+//! A view is built only from validated bytes, so its accessors need no further checks.
 //!
 //! ```text
 //! object   format u8 │ context │ count u32 │ siblings
 //! sibling  clock u64 │ actor u64 │ expiry u64 │ flags u8 │ bytes of the value u32 │ value dot 16, if flagged │ end u64, if flagged │ value
 //! ```
 //!
-//! An object in which some sibling has an end is of format 3; any other in which some sibling has a value dot is of format 2, and
-//! the rest are of format 1. Versions that do not know of what a format may have refuse it by name.
+//! An object has format 3 if some sibling has a purge time (`end` above), else format 2 if some sibling has a value
+//! dot, else format 1. An older build rejects a format that it does not know, and reports its number.
 //!
 //! Invariant: [`ObjectView::check`] accepts exactly what [`crate::Object::encode`] and [`encode_object`] write.
 
@@ -28,7 +28,7 @@ const ENTRY_BYTES: usize = 8 + 8;
 pub(crate) const SIBLING_BYTES_MIN: usize = 8 + 8 + 8 + 1 + 4;
 /// Clock and actor.
 pub(crate) const VALUE_DOT_BYTES: usize = 8 + 8;
-/// An instant.
+/// The purge time.
 pub(crate) const ENDS_BYTES: usize = 8;
 
 /// One live version of a key, its value borrowed.
@@ -53,7 +53,7 @@ impl<'a> SiblingRef<'a> {
         SiblingRef { dot, expires_at_ms: 0, value: None, value_dot: None, ends_at_ms: 0 }
     }
 
-    /// Whether it has expired, and everything that it replaced, if the time is `now_unix_ms`.
+    /// Whether the purge time has been reached at `now_unix_ms`.
     #[must_use]
     pub fn has_ended(&self, now_unix_ms: u64) -> bool {
         (1..=now_unix_ms).contains(&self.ends_at_ms)
@@ -75,7 +75,7 @@ impl<'a> SiblingRef<'a> {
                 Dot::new(birth.clock, Actor::from_raw(u64::MAX)),
                 Dot::new(change.clock, Actor::from_raw(self.dot.clock.raw())),
             ),
-            // Older builds do not mark a change, but they make it in a Paxos round.
+            // Older builds do not flag a change, but they make it in a Paxos round.
             None if self.dot.actor == Actor::CLAIMS => (birth, Dot::new(Clock::MAX, Actor::CLAIMS)),
             None => (birth, self.dot),
         }
@@ -88,12 +88,12 @@ impl<'a> SiblingRef<'a> {
     }
 }
 
-/// What is known of a live version without its value.
+/// The metadata of a live version, without its value.
 #[derive(Clone, Copy, Debug)]
 pub struct Version {
     /// The write that made it.
     pub dot: Dot,
-    /// Whether it deletes.
+    /// Whether it is a tombstone.
     pub deletes: bool,
     /// See [`crate::Sibling::ends_at_ms`].
     pub ends_at_ms: u64,
@@ -101,7 +101,7 @@ pub struct Version {
     pub expires_at_ms: u64,
 }
 
-/// Not every store knows when a value expires: that is no difference.
+/// Ignores `expires_at_ms`, which not every store knows.
 impl PartialEq for Version {
     fn eq(&self, other: &Self) -> bool {
         (self.dot, self.deletes, self.ends_at_ms) == (other.dot, other.deletes, other.ends_at_ms)
@@ -117,13 +117,13 @@ impl Hash for Version {
 }
 
 impl Version {
-    /// One that never ends.
+    /// A version without expiry or purge time.
     #[must_use]
     pub const fn new(dot: Dot, deletes: bool) -> Version {
         Version { dot, deletes, ends_at_ms: 0, expires_at_ms: 0 }
     }
 
-    /// What is known of a sibling.
+    /// The metadata of a sibling.
     #[must_use]
     pub const fn of(sibling: &SiblingRef<'_>) -> Version {
         let deletes = sibling.value.is_none();
@@ -131,26 +131,26 @@ impl Version {
         Version { dot: sibling.dot, deletes, ends_at_ms: sibling.ends_at_ms, expires_at_ms }
     }
 
-    /// The version as one that deletes, whatever it was.
+    /// A tombstone with this version's dot and purge time.
     #[must_use]
     pub const fn tombstone(&self) -> SiblingRef<'static> {
         SiblingRef { ends_at_ms: self.ends_at_ms, ..SiblingRef::tombstone(self.dot) }
     }
 
-    /// Whether it has expired, and everything that it replaced, if the time is `now_unix_ms`.
+    /// Whether the purge time has been reached at `now_unix_ms`.
     #[must_use]
     pub fn has_ended(&self, now_unix_ms: u64) -> bool {
         (1..=now_unix_ms).contains(&self.ends_at_ms)
     }
 
-    /// Whether it shows nothing, as far as is known here, if the time is `now_unix_ms`: it deletes, or its value has expired.
+    /// Whether it is a tombstone, or its value is known to have expired at `now_unix_ms`.
     #[must_use]
     pub fn is_over(&self, now_unix_ms: u64) -> bool {
         self.deletes || (1..=now_unix_ms).contains(&self.expires_at_ms)
     }
 
-    /// The same version as two stores know it (asserted). One of them may have dropped its value when that had expired. Should a
-    /// fault have given one dot two payloads, a value counts for more than none, and the later end.
+    /// Joins two stores' metadata of the same dot (asserted). One store may have dropped the value after it expired. If
+    /// a fault has given the dot two payloads, a value wins over a tombstone, and the later purge time wins.
     #[must_use]
     pub fn joined(&self, other: &Version) -> Version {
         assert!(self.dot == other.dot, "a version is joined with itself");
@@ -161,9 +161,8 @@ impl Version {
     }
 }
 
-/// The sibling that a reader of one value is shown: of those that have a value which has not expired the newest, by the dots of
-/// the writes that made the values. A tombstone hides nothing that its writer had not seen, so it is passed over, and so is
-/// what has expired.
+/// The sibling that a single-value read returns: the newest unexpired value, ordered by the writes that created the
+/// values. Tombstones and expired values are skipped: a delete hides only the versions that its writer had seen.
 #[must_use]
 pub fn shown<'a>(siblings: impl IntoIterator<Item = SiblingRef<'a>>, now_unix_ms: u64) -> Option<SiblingRef<'a>> {
     siblings.into_iter().filter(|sibling| sibling.is_live(now_unix_ms)).max_by_key(SiblingRef::newness)
@@ -184,7 +183,7 @@ impl<'a> ContextView<'a> {
         if reader.rest.is_empty() { Ok(context) } else { Err(DecodeError::Trailing) }
     }
 
-    /// Checks the context at the beginning of `bytes`; also gives what follows it.
+    /// Checks the context at the beginning of `bytes`; also returns the remaining bytes.
     pub fn check_prefix(bytes: &'a [u8]) -> Result<(ContextView<'a>, &'a [u8]), DecodeError> {
         let mut reader = Reader { rest: bytes };
         let context = ContextView::read(&mut reader)?;
@@ -217,13 +216,13 @@ impl<'a> ContextView<'a> {
         self.bytes
     }
 
-    /// The clock up to which everything is covered, whoever stamped it.
+    /// The clock up to which the dots of all actors are covered.
     #[must_use]
     pub fn floor(self) -> Clock {
         self.floor
     }
 
-    /// What is covered above the floor: sorted by actor, one clock per actor.
+    /// The version vector above the floor: sorted by actor, one clock per actor.
     pub fn entries(self) -> impl ExactSizeIterator<Item = (Actor, Clock)> + 'a {
         let (entries, _) = self.bytes[CONTEXT_HEADER_BYTES..].as_chunks::<ENTRY_BYTES>();
         entries.iter().map(entry)
@@ -252,7 +251,7 @@ impl<'a> ContextView<'a> {
         self.entries().map(|(_, clock)| clock).fold(self.floor, Clock::max)
     }
 
-    /// The same set as a value.
+    /// Copies the view into an owned context.
     #[must_use]
     pub fn to_context(self) -> Context {
         Context::from_normal(self.floor, self.entries())
@@ -307,7 +306,7 @@ impl<'a> ObjectView<'a> {
         Ok(ObjectView { bytes, context, count })
     }
 
-    /// A view of an object that fills `bytes`, which were checked when they came. Panics where they are none at all.
+    /// A view of an object that fills `bytes`, which were validated on arrival. Panics if the header is malformed.
     #[must_use]
     pub fn checked_before(bytes: &'a [u8]) -> ObjectView<'a> {
         debug_assert!(ObjectView::check(bytes).is_ok());
@@ -339,7 +338,7 @@ impl<'a> ObjectView<'a> {
         }
     }
 
-    /// Whether a sibling ends.
+    /// Whether some sibling has a purge time.
     #[must_use]
     pub fn has_ends(self) -> bool {
         self.bytes[0] == FORMAT_ENDS
@@ -394,7 +393,7 @@ fn read_sibling<'a>(reader: &mut Reader<'a>) -> Result<SiblingRef<'a>, DecodeErr
     Ok(sibling)
 }
 
-/// The first format that may have such a sibling.
+/// The oldest format that can encode this sibling.
 fn format_of(sibling: &SiblingRef<'_>) -> u8 {
     match (sibling.ends_at_ms, sibling.value_dot) {
         (0, None) => FORMAT_PLAIN,
@@ -403,15 +402,15 @@ fn format_of(sibling: &SiblingRef<'_>) -> u8 {
     }
 }
 
-/// Whether the end is one that the sibling may have: a value ends when it has expired, at the earliest.
+/// Whether the sibling's purge time is valid: a value cannot be purged before it expires.
 fn may_end(sibling: &SiblingRef<'_>) -> bool {
     let expires = 1..=sibling.ends_at_ms;
     sibling.ends_at_ms == 0 || sibling.value.is_none() || expires.contains(&sibling.expires_at_ms)
 }
 
-/// Appends an object: format, context, count and siblings, all little endian. Siblings ascend, each covered by the context
-/// (asserted). Values are below 4 GiB and the context fits (asserted); value dots and ends are as [`crate::Sibling`] says
-/// (asserted).
+/// Appends an object: format, context, count and siblings, all little endian. Asserts that the siblings ascend and are
+/// covered by the context, that values are below 4 GiB, that the context fits, and that value dots and purge times obey
+/// the rules in [`crate::Sibling`].
 pub fn encode_object<'a>(context: &Context, siblings: impl IntoIterator<Item = SiblingRef<'a>>, out: &mut Vec<u8>) {
     let format_at = out.len();
     out.push(FORMAT_PLAIN);

@@ -1,26 +1,28 @@
-//! Active anti-entropy: two owners of a partition compare what they have, and each gets what it lacks.
+//! Anti-entropy with Merkle trees (Dynamo, DeCandia et al. 2007, section 4.7): two replicas of a partition compare
+//! their trees, and each receives the objects that it lacks.
 //!
 //! ```text
-//! asker                                         other owner
-//! root at a cut                    ──────────►  equal: the end
-//! sums of differing nodes          ◄─────────►  64 below each, level by level
+//! initiator                                     peer replica
+//! root hash at a cutoff epoch      ──────────►  equal: done
+//! hashes (sums) of differing nodes ◄─────────►  64 children each, level by level
 //! keys of differing leaves         ◄─────────►  with their versions, message by message
-//! objects that the other lacks     ──────────►  merged there, as repairs
-//! hashes of what it lacks itself   ──────────►  objects come back, as repairs
+//! objects that the peer lacks      ──────────►  merged there, as repairs
+//! hashes of keys that it lacks     ──────────►  objects come back, as repairs
 //! ```
 //!
-//! Trees are compared at a *cut*: without what was stamped in the last epochs, which may still be on its way. So two healthy
-//! owners under load compare equal. Versions are compared as they are: what comes of it are merges, so that nothing is ever
-//! removed that was not seen, and findings that are out of date do no harm.
+//! Unlike Dynamo's, the trees are compared at a cutoff epoch (`cut`). That excludes the writes of the latest epochs,
+//! which may still be in flight, so healthy replicas compare equal under load. Versions are compared in their current
+//! state. The outcome is a merge, so no unseen version is ever removed and stale findings are harmless.
 //!
-//! What a node needs before it counts as having all of a partition, or none, is more than that: see `catch_up`.
+//! Bootstrap and handoff need a stronger guarantee before a replica counts as complete or may drop its data: see
+//! `catch_up`.
 //!
-//! `schedule` says which two owners are compared next, `comparison` follows one tree, `answers` is the other side, `supply` sends
-//! objects, `batches` sends the records of a disk, `damage` asks for the objects of damaged records. All of it is bounded,
-//! by a [`Budget`] or by how much is under way.
+//! `schedule` picks the next pair of replicas, `comparison` walks one tree, `answers` is the peer's side, `supply`
+//! sends objects, `batches` sends raw disk records, and `damage` requests the objects of damaged records. All work is
+//! bounded by a [`Budget`] or by a limit on operations in flight.
 //!
-//! Invariant: an exchange that has ended has left each side what the other lacked of the keys that differed, or said that it
-//! failed; a hint is never forgotten because of one (rule S5).
+//! Invariant: an exchange either reports failure or gives each side the versions that it lacked of the differing keys.
+//! An exchange never causes a hint to be dropped (rule S5).
 
 use annulus_object::Clock;
 
@@ -56,33 +58,35 @@ pub(crate) use schedule::DirtyPairs;
 use schedule::Schedule;
 use supply::Supply;
 
-/// A cut is so many epochs before that of now: what was stamped up to it has had a whole epoch to arrive.
+/// The cutoff lags the current epoch by this many epochs, so every write up to it has had a full epoch to arrive.
 const CUT_LAG: u64 = 2;
 
-/// The epoch of now.
+/// The current epoch.
 pub(crate) fn epoch_of(now: Now, limits: &Limits) -> u64 {
     now.unix_ms >> limits.exchange_epoch_bits
 }
 
-/// The last clock that counts at a cut.
+/// The largest clock that a cutoff epoch includes.
 pub(crate) fn end_of(cut: u64, limits: &Limits) -> Clock {
     let next_ms = (cut + 1).saturating_mul(1 << limits.exchange_epoch_bits);
     Clock::from_raw(Clock::from_unix_ms(next_ms, 0).raw().saturating_sub(1)).expect("it is below a clock")
 }
 
-/// The cut itself, unless a deliberate bug compares at no cut.
+/// Returns `cut`, unless a deliberate bug disables the cutoff.
 fn cut_in_use(cut: u64) -> u64 {
     if mutated(Mutation::ExchangeIgnoresCut) { u64::MAX } else { cut }
 }
 
-/// Whether this node had deletes in its tree that are at or below its floor: some may have come late.
+/// Removes tombstones at or below the GC horizon, which may have arrived late, from the tree. Returns whether there
+/// were any.
 pub(crate) fn leaves_out(turn: &mut EventContext<'_>, partition: PartitionId) -> bool {
     let floor = turn.store.floor(partition);
     floor > Clock::ZERO && turn.store.leave_out(partition, floor)
 }
 
-/// Whether this replica has acknowledged a version up to a clock that its tree lacks. Its root then proves nothing: the hint that
-/// brought the version may be dropped already, so that no hint watermark protects it either (rule F9).
+/// Whether this replica has acknowledged a version up to `up_to` that its tree still lacks. Its root then proves
+/// nothing: the hint that delivered the version may already be dropped, so no hint watermark protects it either (rule
+/// F9).
 pub(crate) fn has_unwritten(turn: &EventContext<'_>, partition: PartitionId, up_to: Clock) -> bool {
     turn.store.has_unwritten(partition, up_to) && !mutated(Mutation::FloorOverUnwritten)
 }
@@ -100,7 +104,7 @@ pub(crate) struct Exchanges {
     damage: DamageRepair,
     sums: Budget,
     keys: Budget,
-    /// Scratch.
+    /// Scratch buffers.
     own_sums: Vec<u64>,
     own_keys: Vec<(u128, Versions)>,
     other: Versions,
@@ -132,17 +136,17 @@ impl Exchanges {
         }
     }
 
-    /// Exchanges that were begun and have not ended.
+    /// The number of exchanges and catch-up tasks in flight.
     pub(crate) fn len(&self) -> usize {
         self.comparisons.len() + self.catch_ups.len()
     }
 
-    /// Whether nothing is compared and no object waits to be sent.
+    /// Whether no exchange is in flight and no object or batch waits to be sent.
     pub(crate) fn is_idle(&self) -> bool {
         self.len() == 0 && self.supply.is_idle() && self.batches.is_idle()
     }
 
-    /// Time has passed: what was not answered has failed, what waited goes on, and the next pairs begin.
+    /// Fails exchanges that timed out, resumes throttled ones, and starts those that are due.
     pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         let limits = &turn.common.limits;
         let (epoch, bits) = (epoch_of(turn.now, limits), limits.exchange_epoch_bits);
@@ -168,7 +172,7 @@ impl Exchanges {
         }
     }
 
-    /// Begins the next exchange; false where none is due.
+    /// Starts the next exchange; returns false if none is due.
     fn begin(&mut self, turn: &mut EventContext<'_>) -> bool {
         let mut dirty = std::mem::take(&mut turn.common.dirty);
         let is_owner = |partition, node: NodeId| turn.routes.owners(partition).contains(&node);
@@ -196,7 +200,7 @@ impl Exchanges {
         self.ask_root(turn, handle);
     }
 
-    /// Whether an exchange of a pair is under way.
+    /// Whether an exchange for this pair is in flight.
     fn are_compared(&self, (partition, node): (PartitionId, NodeId)) -> bool {
         self.comparisons.iter().any(|comparison| (comparison.partition, comparison.peer) == (partition, Some(node)))
     }
@@ -211,7 +215,7 @@ impl Exchanges {
     }
 
     fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, question: &ExchangeMessage<'_>) {
-        // What was asked before and is answered twice is no answer to this.
+        // A new request id keeps a duplicate reply to an earlier request from matching this one.
         let handle = self.comparisons.renew(handle);
         let comparison = self.comparisons.get(handle).expect("it is under way");
         comparison.waits = false;
@@ -221,7 +225,7 @@ impl Exchanges {
         self.timers.set(handle.slot(), turn.now.steady_us + turn.common.limits.exchange_timeout_us);
     }
 
-    /// The next step of an exchange, if there is something left to spend on it.
+    /// Takes the next step of an exchange, if the budgets allow it.
     fn go_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let limits = &turn.common.limits;
         let has_room = self.supply.has_room(limits, 2 * limits.exchange_keys_per_message);
@@ -247,7 +251,7 @@ impl Exchanges {
         self.wanted = nodes;
     }
 
-    /// Another owner asks, and this core is the other side.
+    /// Handles a request from a replica that initiated an exchange, catch-up or handoff.
     pub(crate) fn on_question(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -296,7 +300,7 @@ impl Exchanges {
         self.keys.spend(keys);
     }
 
-    /// The other side of an exchange has answered.
+    /// Handles the peer's reply in an exchange that this core initiated.
     pub(crate) fn on_answer(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -332,7 +336,7 @@ impl Exchanges {
                 self.on_keys(turn, handle, next, keys);
             }
             ExchangeMessage::Refused { why: ExchangeRefusal::Behind, epoch } if !comparison.is_retried => {
-                // Its clock decides: where nothing is open any more, the trees are those of the moment.
+                // Retry at the peer's cutoff: a tree with no open epochs shows its current state at any cutoff.
                 comparison.is_retried = true;
                 comparison.cut = comparison.cut.min(cut_of(epoch));
                 self.ask_root(turn, handle);
@@ -367,7 +371,7 @@ impl Exchanges {
             own.push((hash, versions.clone()));
         });
         debug_assert!(own.is_sorted_by(|one, next| one.0 < next.0), "keys are compared in the order of their hashes");
-        // What the other side told of beyond the last own key is asked for again.
+        // Keys that the peer listed beyond the last local key are requested again.
         let end = own_next.map_or(*told.end(), |next| next - 1);
         assert!(told.contains(&end), "an exchange goes on, and compares only what both have told");
         comparison.pass(end);
@@ -377,7 +381,7 @@ impl Exchanges {
         let peer = comparison.peer.expect("every exchange has another side");
         let (floor, is_level) = (turn.store.floor(partition), comparison.is_level);
         self.join(turn, (partition, end), (floor, is_level), keys);
-        // Older members do not know of floors.
+        // Older members do not support GC horizons.
         if !self.gone.is_empty() && turn.routes.knows_ends() {
             let gone = ExchangeMessage::Gone { floor, keys: KeyList::written(&self.gone) };
             let message = turn.write_message(partition, handle.request(), &Message::Exchange(gone));
@@ -392,9 +396,10 @@ impl Exchanges {
         self.go_on(turn, handle);
     }
 
-    /// Compares own keys and another's up to `end`: what this node wants, and what the other lacks.
+    /// Merge-joins the local keys with the peer's up to `end`, to find the keys that each side lacks.
     ///
-    /// Up to this node's floor what is not here is over, and so is what the other has not whose floor is the same.
+    /// A version at or below the local GC horizon is dead if it is missing here, or missing on a peer with the same
+    /// horizon.
     fn join(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -438,7 +443,7 @@ impl Exchanges {
         turn.common.counters.exchange_keys += count as u64;
     }
 
-    /// An object that another owner lacks was read.
+    /// Handles the completed read of an object that another replica lacks.
     pub(crate) fn on_loaded(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -449,7 +454,7 @@ impl Exchanges {
         self.supply.on_loaded(turn, handle, key, object);
     }
 
-    /// Records that another node has asked for were read.
+    /// Handles the completed read of a batch of records that another node requested.
     pub(crate) fn on_records_read(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -459,7 +464,7 @@ impl Exchanges {
         self.batches.on_read(turn, token, records, next);
     }
 
-    /// A node will not answer.
+    /// Abandons all work that involves an unreachable node.
     pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         self.supply.on_unreachable(node);
         self.batches.on_unreachable(node);
@@ -472,7 +477,7 @@ impl Exchanges {
         }
     }
 
-    /// Not compared to the end; a pair that is known to differ comes up again.
+    /// Ends an incomplete exchange. A pair that is known to differ is scheduled again.
     fn fail(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         turn.common.counters.exchanges_failed += 1;
         let comparison = self.comparisons.get(handle).expect("it is under way");

@@ -1,38 +1,38 @@
-//! What a core remembers of comparing its partitions with other owners: for whoever wants to know whether copies are equal. The
-//! protocol decides nothing by it.
+//! Anti-entropy statistics per partition and peer, which show operators whether replicas are in sync. The protocol does
+//! not depend on them.
 //!
-//! Both owners of a pair remember: the one that has begun an exchange, and the one that was asked.
+//! Both replicas of a pair keep them: the initiator and the responder.
 //!
-//! Invariant: what is remembered are pairs of one ring, so there are as many as that has other owners for this core's partitions
-//! at most.
+//! Invariant: only pairs of one ring are kept, so there is at most one entry per peer replica of each of this core's
+//! partitions.
 
 use std::collections::BTreeMap;
 
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::placement::route::Routes;
 
-/// One partition and one other owner, since this core's start.
+/// The statistics of one partition and one peer replica, since this core started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PairFact {
     /// The partition.
     pub partition: PartitionId,
-    /// The other owner.
+    /// The peer replica.
     pub node: NodeId,
-    /// What was written up to then is on both, Unix milliseconds; 0 = they were not seen to be equal.
+    /// Both replicas have all writes up to this time, in Unix milliseconds; 0 = never found equal.
     pub in_sync_ms: u64,
-    /// Exchanges that this core has begun and carried to the end, or answered to be equal.
+    /// Exchanges that this core initiated and completed, or answered as equal.
     pub exchanges: u64,
-    /// Exchanges of these that found differences, as far as this core has begun them.
+    /// Completed exchanges that this core initiated and that found differences.
     pub differing: u64,
-    /// Exchanges that failed, as far as this core has begun them.
+    /// Exchanges that this core initiated and that failed.
     pub failed: u64,
-    /// Objects that the other owner lacked, sent to it.
+    /// Objects sent to the peer because it lacked them.
     pub objects_sent: u64,
-    /// Bytes of these.
+    /// Bytes of the objects sent.
     pub bytes_sent: u64,
-    /// Objects that this node lacked, sent by the other owner.
+    /// Objects received from the peer because this node lacked them.
     pub objects_received: u64,
-    /// Bytes of these.
+    /// Bytes of the objects received.
     pub bytes_received: u64,
 }
 
@@ -52,7 +52,7 @@ impl PairFact {
         }
     }
 
-    /// The trees at a cut were equal: both have everything that was stamped up to its end. Not later than now, whatever the cut.
+    /// Records equal trees at a cutoff: both replicas have every write up to its end, capped at the current time.
     pub(crate) fn note_equal(&mut self, cut: u64, epoch_bits: u32, now_ms: u64) {
         let end_ms = cut.saturating_add(1).saturating_mul(1 << epoch_bits);
         self.exchanges += 1;
@@ -60,7 +60,7 @@ impl PairFact {
     }
 }
 
-/// See the module.
+/// The statistics of all pairs of a core.
 #[derive(Debug, Default)]
 pub(crate) struct PairFacts {
     ring: Fingerprint,
@@ -68,7 +68,8 @@ pub(crate) struct PairFacts {
 }
 
 impl PairFacts {
-    /// Notes something of a pair, if it is one in this ring. With another ring than before, pairs that are none in it are forgotten.
+    /// Updates a pair's statistics if the pair exists in the current ring. After a ring change, first drops obsolete
+    /// pairs.
     pub(crate) fn note(
         &mut self,
         (partition, node): (PartitionId, NodeId),
@@ -84,12 +85,12 @@ impl PairFacts {
         }
     }
 
-    /// Forgets pairs that are none any more.
+    /// Drops the pairs whose peer is no longer a replica.
     pub(crate) fn follow(&mut self, routes: &dyn Routes) {
         self.pairs.retain(|(partition, node), _| routes.owners(*partition).contains(node));
     }
 
-    /// All of them, by partition and node.
+    /// All pairs, ordered by partition and node.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &PairFact> {
         self.pairs.values()
     }

@@ -1,10 +1,10 @@
-//! What time it is for most members: by that it is judged what has expired everywhere (rule E2).
+//! The cluster time: the median of the members' wall clocks, which decides what has expired everywhere (rule E2).
 //!
-//! A core asks every member for its wall clock, soon after the core's start and then once in a while. Between answers the steady clock
-//! goes on, so a member that is silent stops nothing. Of an even number of clocks the lower middle one counts. So one wrong clock can
-//! neither end anything early nor keep it.
+//! A core polls every member's wall clock soon after it starts, and periodically from then on. Between replies it
+//! extrapolates with the monotonic clock, so a silent member blocks nothing. With an even number of clocks the lower
+//! median counts. So one wrong clock can neither purge a version early nor retain it.
 //!
-//! Invariant: there is no common time before most members have told theirs.
+//! Invariant: there is no cluster time until a majority of members have reported their clocks.
 
 use std::collections::BTreeMap;
 
@@ -14,37 +14,38 @@ use crate::data_plane::event::Now;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::Message;
 
-/// Between two questions, while some member has not told its time, and then.
+/// The polling interval while some member has not reported its clock, and afterwards.
 const ASK_EVERY_US: (u64, u64) = (1_000_000, 60_000_000);
-/// An answer that took longer says too little of now: it may be off by half of that.
+/// Slower replies are ignored: the error can be half the round-trip time.
 const ANSWER_US_MAX: u64 = 200_000;
-/// For so long after a start claims wait for the members' clocks. Not for ever: most guards of a key may answer where most members do not.
+/// How long after startup CASPaxos rounds wait for the members' clocks. The wait is bounded because a majority of a
+/// key's acceptors may be reachable when a majority of members is not.
 const AWAITED_US: u64 = 500_000;
-/// How often it is looked whose clock is in the middle.
+/// The interval at which the median is recomputed.
 const LOOK_EVERY_US: u64 = 100_000;
-/// Clocks that are no farther apart agree, in milliseconds: more than a network adds to what is measured, and far more than clocks differ
-/// by that are kept in time.
+/// Clocks within this many milliseconds agree. It exceeds the network's measurement error, and far exceeds the skew of
+/// synchronised clocks.
 const APART_MS: u64 = 500;
 
-/// See the module.
+/// A core's estimates of the members' wall clocks.
 #[derive(Debug, Default)]
 pub(crate) struct MemberClocks {
-    /// How far each member's wall clock is ahead of this node's steady clock, in milliseconds.
+    /// The offset of each member's wall clock from the local monotonic clock, in milliseconds.
     ahead_ms: BTreeMap<NodeId, i64>,
-    /// The same of the clock in the middle, once most have told theirs.
+    /// The median offset, once a majority has reported.
     middle_ms: Option<i64>,
-    /// Most clocks agree with that one.
+    /// A majority of the clocks agree with the median.
     is_agreed: bool,
-    /// How far this node's own wall clock was ahead when it was last looked.
+    /// The offset of the local wall clock at the last check.
     own_ms: Option<i64>,
     asked_us: Option<u64>,
     looked_us: Option<u64>,
-    /// When the core first had others to ask.
+    /// The time at which the core first saw another member up.
     began_us: Option<u64>,
 }
 
 impl MemberClocks {
-    /// Time has passed: tells the store what time it is for most members, and asks them when that is due.
+    /// Passes the cluster time to the store, and polls the members when that is due.
     pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         if !turn.routes.knows_ends() {
             *self = Self::default();
@@ -73,7 +74,8 @@ impl MemberClocks {
         self.ahead_ms.retain(|node, _| members.contains(node));
         let own_ms = ahead_ms(now, now.unix_ms);
         if self.own_ms.replace(own_ms).is_some_and(|before_ms| before_ms.abs_diff(own_ms) > APART_MS) {
-            // The wall clock was set, or the machine slept while its steady clock stood still: then what was told is old.
+            // The wall clock was stepped, or the machine was suspended while its monotonic clock stood still: the
+            // offsets are stale.
             self.ahead_ms.clear();
             self.asked_us = None;
         }
@@ -87,7 +89,7 @@ impl MemberClocks {
         self.is_agreed = has_heard && told.iter().filter(agrees).count() * 2 > others + 1;
     }
 
-    /// What time it is for whoever has to judge an expiry: what the wall clock says, unless most members agree on another time.
+    /// The time by which expiry is judged: the local wall clock, unless a majority of members agree on another time.
     pub(crate) fn judge(&self, now: Now) -> u64 {
         let agreed_ms = self.middle_ms.filter(|_| self.is_agreed);
         let common_ms = agreed_ms.map(|middle_ms| (now.steady_us / 1000).saturating_add_signed(middle_ms));
@@ -102,7 +104,7 @@ impl MemberClocks {
         if self.asked_us.is_some_and(|asked_us| turn.now.steady_us < asked_us + every_us) {
             return;
         }
-        // Any partition of this core's names the core that is asked.
+        // Any partition of this core serves to address a core on the peer.
         let Some(partition) = turn.store.partition_from(0) else { return };
         self.asked_us = Some(turn.now.steady_us);
         let question = turn.write_message(partition, RequestId(turn.now.steady_us), &Message::ClockRead);
@@ -111,18 +113,18 @@ impl MemberClocks {
         }
     }
 
-    /// A member has told its wall clock; `asked` is the question's name, which is the moment when it was asked.
+    /// Records a member's wall clock. The request id `asked` is the time at which the request was sent.
     pub(crate) fn on_told(&mut self, now: Now, node: NodeId, asked: RequestId, unix_ms: u64) {
         let took_us = now.steady_us.checked_sub(asked.0);
         if let Some(took_us) = took_us.filter(|took_us| *took_us <= ANSWER_US_MAX) {
-            // It was told halfway.
+            // Assume that the peer read its clock halfway through the round trip.
             self.ahead_ms.insert(node, ahead_ms(now, unix_ms.saturating_add(took_us / 2000)));
             self.looked_us = None;
         }
     }
 }
 
-/// How far a wall clock is ahead of this node's steady clock.
+/// The offset of a wall clock from the local monotonic clock.
 fn ahead_ms(now: Now, unix_ms: u64) -> i64 {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     signed(unix_ms) - signed(now.steady_us / 1000)

@@ -1,24 +1,29 @@
-//! Raising floors: what all owners have seen deleted is forgotten (rule S6).
+//! Tombstone GC: advances a partition's GC horizon (`floor`), so that deletes that all replicas have seen can be purged
+//! (rule S6). Unlike Cassandra's fixed grace period, the horizon advances only after the replicas are verified to be
+//! equal.
 //!
-//! The first owner of a partition looks after its floor, now and then, while there is something to forget:
+//! The first replica of a partition runs a round periodically, while there is something to purge:
 //!
 //! ```text
-//!  ── up to which clock have you no hints? ──▶ every node that may keep any      ◀── its low; none is silent
-//!  ── is your tree the same at this cut? ────▶ every other owner, after that     ◀── equal
-//!     floor := the least of all lows and of the cut's end
-//!  ── is it the same with this floor? ───────▶ every other owner                 ◀── equal: now it has the floor, too
+//!  ── read hint watermark (`low`) ─────────▶ every node that may hold hints     ◀── its watermark; all must reply
+//!  ── compare root at the cutoff ──────────▶ every other replica, afterwards    ◀── equal
+//!     horizon := minimum of all watermarks and the end of the cutoff epoch
+//!  ── compare root, with the new horizon ──▶ every other replica                ◀── equal: it adopts the horizon
 //! ```
 //!
-//! Why nothing is lost: when the last low has come, no hint holds a version up to the floor, and none ever will. Later stamps are above
-//! it. So what still counts up to the floor is in owners' own stores, and these have the same. A version up to the floor that they do not
-//! have was replaced, or deleted. Whoever hears of a floor later takes it over only if its tree is then the same.
+//! Safety: once the last watermark has arrived, no hint holds a version at or below the horizon, and none ever will,
+//! because later dots are above it. So all live versions up to the horizon are in the replicas' own stores, which are
+//! equal. A version up to the horizon that they lack was replaced or deleted. A replica that learns of a horizon later
+//! adopts it only if its tree is then equal.
 //!
-//! With interval durability an owner acknowledges a version before its tree shows it. While an owner has such a version up to the cut,
-//! its tree counts as different (rule F9).
+//! With interval durability a replica acknowledges a version before its tree shows it. While a replica has such a
+//! version up to the cutoff, its tree counts as different (rule F9).
 //!
-//! No round outlives its answers, and two at once do no harm. A member that does not answer stops all floors: it may keep hints.
+//! A round keeps no state after it ends, and concurrent rounds are harmless. A silent member blocks all horizons,
+//! because it may hold hints.
 //!
-//! Invariant: a floor is raised only while nobody but its owners has anything of a partition, and all of them have all of it.
+//! Invariant: a horizon advances only while all replicas of the partition are complete and no other node holds any of
+//! its data.
 
 use std::hash::Hasher;
 
@@ -35,40 +40,40 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, Message};
 use crate::placement::route::Routes;
 
-/// Rounds of a core at a time.
+/// The most concurrent rounds per core.
 const ROUNDS_MAX: usize = 4;
-/// Partitions that are looked at in one event.
+/// The most partitions examined per event.
 const LOOKS_MAX: usize = 16;
-/// "annulus: " and "keepers"; only for telling lists apart.
+/// The SipHash key of the fingerprint: "annulus: " and "keepers". It is not a secret.
 const MARK_KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x6b65_6570_6572_7300);
 
-/// What is waited for.
+/// The replies that a round is waiting for.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum HorizonStep {
     #[default]
     Lows,
     Trees,
-    /// The floor is raised here, and the others hear of it.
+    /// The horizon has advanced locally, and is being sent to the other replicas.
     DigestReply,
 }
 
 #[derive(Debug, Default)]
 struct Round {
     partition: PartitionId,
-    /// By which the same owners count.
+    /// The fingerprint of the partition's replica states at the start of the round.
     mark: Fingerprint,
     step: HorizonStep,
     waiting: Nodes,
     cut: u64,
-    /// The least that was told so far; then the floor.
+    /// The lowest hint watermark so far; later the new horizon.
     floor: Clock,
 }
 
-/// See the module.
+/// The GC horizon rounds of a core.
 pub(crate) struct Horizons {
     rounds: Slab<Round>,
     timers: Timers,
-    /// Where the looks at all partitions are, and their pace.
+    /// The cursor and pacing of the pass over all partitions.
     partition: u32,
     looked: u64,
     spacing_us: u64,
@@ -89,7 +94,7 @@ impl Horizons {
         }
     }
 
-    /// Time has passed: rounds that were not answered are over, and the next partitions are looked at.
+    /// Ends rounds that timed out, and examines the next partitions.
     pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         while let Some(slot) = self.timers.pop_due(turn.now.steady_us) {
             if let Some(handle) = self.rounds.at(slot) {
@@ -122,7 +127,7 @@ impl Horizons {
         (self.partition, self.looked) = (0, 0);
     }
 
-    /// Begins a round if this node looks after the partition and there is something to forget.
+    /// Starts a round if this node is the partition's first replica and there is something to purge.
     fn look(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
         let is_first = turn.routes.owners(partition).first() == Some(&turn.common.node);
         if !is_first || !is_quiet(turn, partition) || !turn.store.has_forgettable(partition, Clock::MAX) {
@@ -157,7 +162,7 @@ impl Horizons {
         self.go_on(turn, handle);
     }
 
-    /// Asks everybody who is waited for.
+    /// Sends a request to all nodes in `waiting`.
     fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, question: &Message<'_>) {
         let round = self.rounds.get(handle).expect("it is under way");
         let (partition, waiting) = (round.partition, round.waiting.clone());
@@ -166,7 +171,7 @@ impl Horizons {
         self.timers.set(handle.slot(), turn.now.steady_us + turn.common.limits.exchange_timeout_us);
     }
 
-    /// Up to which clock a node has no hints. `keepers`: whom it would have asked.
+    /// Handles a node's hint watermark. `keepers` is its fingerprint of the nodes that may hold hints.
     pub(crate) fn on_hint_watermark(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -177,7 +182,7 @@ impl Horizons {
         let is_same = keepers == mark_of(turn.routes);
         let Some(round) = self.rounds.get(handle).filter(|round| round.step == HorizonStep::Lows) else { return };
         if !is_same {
-            // One of the two knows of a member of which the other does not.
+            // The two nodes disagree on the membership.
             return self.end(handle);
         }
         round.waiting.retain(|waiting| *waiting != from);
@@ -185,7 +190,7 @@ impl Horizons {
         self.go_on(turn, handle);
     }
 
-    /// Another owner has compared its tree; `is_same`: by what both know the same owners count.
+    /// Handles a replica's reply to a root comparison. `is_same`: both sides agree on which replicas count.
     pub(crate) fn on_answer(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -206,7 +211,7 @@ impl Horizons {
         self.go_on(turn, handle);
     }
 
-    /// The next step, if nobody is waited for.
+    /// Takes the next step once all replies have arrived.
     fn go_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let round = self.rounds.get(handle).expect("it is under way");
         if !round.waiting.is_empty() {
@@ -235,7 +240,7 @@ impl Horizons {
             }
             HorizonStep::Trees if has_unwritten(turn, partition, round.floor) => return self.end(handle),
             HorizonStep::Trees => {
-                // Another owner may have told of a higher one meanwhile.
+                // Another replica may have reported a higher horizon meanwhile.
                 turn.store.raise_floor(partition, round.floor);
                 turn.common.counters.floors_raised += 1;
                 round.step = HorizonStep::DigestReply;
@@ -257,7 +262,7 @@ impl Horizons {
         self.ask(turn, handle, &Message::Exchange(ExchangeMessage::RootRead { cut, root, floor }));
     }
 
-    /// A node will not answer.
+    /// Ends the rounds that wait for an unreachable node.
     pub(crate) fn on_unreachable(&mut self, node: NodeId) {
         for slot in 0..self.rounds.slots() {
             let Some(handle) = self.rounds.at(slot) else { continue };
@@ -273,7 +278,7 @@ impl Horizons {
     }
 }
 
-/// Whether nobody but its owners has anything of a partition, and each of them has all of it.
+/// Whether all replicas of a partition are complete and no other node holds any of its data.
 fn is_quiet(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     let (routes, standing) = (turn.routes, turn.routes.standing(partition));
     let are_complete = (0..routes.owners(partition).len()).all(|seat| standing.whole >> seat & 1 == 1);
@@ -281,7 +286,7 @@ fn is_quiet(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     are_complete && are_alone && !standing.is_elsewhere && !standing.is_moving && !standing.is_part
 }
 
-/// What the nodes are recognised by that may keep hints, as somebody knows them.
+/// The fingerprint of the nodes that may hold hints, according to `routes`.
 pub(crate) fn mark_of(routes: &dyn Routes) -> u64 {
     let mut hasher = SipHasher13::new_with_keys(MARK_KEY.0, MARK_KEY.1);
     let mut keepers: Nodes = routes.keepers().iter().copied().collect();

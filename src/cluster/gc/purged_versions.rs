@@ -1,9 +1,8 @@
-//! Versions that come too late: what is at or below the floor and is not here was replaced or deleted (rule S6).
+//! Filters late versions: one that is at or below the GC horizon and not stored here was replaced or deleted (rule S6).
 //!
-//! A message may be on its way for long, and a hint may be found again after a start. Whatever it brings, nothing that was forgotten is
-//! back by it.
+//! A message may be delayed for long, and a restart may recover a dropped hint. Neither may resurrect a purged version.
 //!
-//! Invariant: nothing above the floor is a stray, and nothing that is here.
+//! Invariant: versions above the horizon, and versions stored here, are never filtered.
 
 use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
 
@@ -12,16 +11,16 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::event::Key;
 use crate::data_plane::store::{Store, Versions};
 
-/// What is left of an object that this node is to keep as an owner.
+/// The remainder of an incoming object that this replica should store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Left<'a> {
-    /// This; its newest version among it.
+    /// The remainder includes the object's latest version.
     Object(&'a [u8]),
-    /// Its newest version is a stray, so the write that it was sent for has had its time. What is left of the others may be nothing.
+    /// The latest version was filtered, so the write that sent it is obsolete. The remainder may be empty.
     Others(&'a [u8]),
 }
 
-/// Takes strays out of an object that was checked. `rest` is scratch.
+/// Removes already purged versions from a validated object. `rest` is a scratch buffer.
 pub(crate) fn without_purged<'a>(
     store: &dyn Store,
     key: &Key<'_>,

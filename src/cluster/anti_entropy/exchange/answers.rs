@@ -1,9 +1,12 @@
-//! What this node tells another one that compares a partition with it. Everything but records is answered from memory, at once.
+//! The responding side of an anti-entropy exchange. All requests except those for records are served at once from
+//! memory.
 //!
-//! Whoever has some of a partition answers everybody who has some of it, or shall, as far as this node knows: what comes of it are
-//! merges. The answer names the sender's view of who counts, so that who asks can judge what it proves.
+//! A node that holds any data of a partition replies to every node that, in its view, holds some or is a target
+//! replica. That is safe because the outcome is only merges. The reply carries the sender's view of which replicas
+//! count, so the requester can judge what it proves.
 //!
-//! Invariant: a node that has none of a partition says so, and is not taken for one that has lost all of it.
+//! Invariant: a node that does not hold a partition refuses, and is never mistaken for a replica that has lost all its
+//! data.
 
 use std::ops::Range;
 
@@ -17,10 +20,10 @@ use crate::data_plane::message::{
     ExchangeMessage, ExchangeRefusal, Header, KeyList, Message, NodeList, SumList, write_key,
 };
 
-/// Bytes of keys and versions in one message; one key more may be in it.
+/// The bytes of keys and versions per message, which one more key may exceed.
 const KEYS_BYTES_MAX: usize = 256 << 10;
 
-/// Answers, and the memory that they are written in.
+/// Builds replies in reusable buffers.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     sums: Vec<u64>,
@@ -28,7 +31,7 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    /// Answers a root, sums or keys, which are not refused; how many sums and keys that took.
+    /// Replies to an admitted request for a root, sums or keys. Returns the numbers of sums and keys sent.
     pub(super) fn answer(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -98,7 +101,7 @@ impl Answers {
         let max = turn.common.limits.exchange_keys_per_message;
         let next = turn.store.visit_versions(asked.partition, first..=to, max, &mut |hash, versions| {
             let high = (hash >> 64) as u64;
-            // Keys that share these bits stay together.
+            // Keys with the same upper 64 hash bits stay in one message.
             if cut_off.is_none() && bytes.len() >= KEYS_BYTES_MAX && last != Some(high) {
                 cut_off = Some(high);
             }
@@ -117,8 +120,8 @@ impl Answers {
     }
 }
 
-/// Whether this node's tree has the same root. What another owner has forgotten this one need not remember; and if the rest is the same,
-/// it takes over the other one's floor (rule S6).
+/// Whether the local tree has the same root. Tombstones below the peer's GC horizon are left out of the comparison; if
+/// the rest is equal, this replica adopts that horizon (rule S6).
 fn is_equal(
     turn: &mut EventContext<'_>,
     (partition, from): (PartitionId, NodeId),
@@ -140,20 +143,20 @@ fn is_equal(
     is_equal
 }
 
-/// The nodes of the level with 2^`bits` below a node of that with 2^`parent_bits`.
+/// The descendants of `node`, of the level with 2^`parent_bits` nodes, on the level with 2^`bits` nodes.
 pub(super) fn nodes_below(node: u32, parent_bits: u32, bits: u32) -> Range<u32> {
     assert!(parent_bits <= bits && node >> parent_bits == 0, "a question is checked before its nodes are looked up");
     let step = bits - parent_bits;
     node << step..(node + 1) << step
 }
 
-/// Says why there is no answer.
+/// Replies with a refusal and its reason.
 pub(super) fn refuse(turn: &mut EventContext<'_>, (from, asked): (NodeId, &Header), why: ExchangeRefusal) {
     let epoch = epoch_of(turn.now, &turn.common.limits);
     turn.reply(from, asked, &Message::Exchange(ExchangeMessage::Refused { why, epoch }));
 }
 
-/// Why another is not answered, if so.
+/// The reason to refuse a request, if any.
 pub(super) fn refusal(
     turn: &EventContext<'_>,
     (from, asked): (NodeId, &Header),
@@ -176,7 +179,8 @@ pub(super) fn refusal(
             let has_level = u32::from(bits) <= turn.store.leaf_bits_at(partition, cut_in_use(cut));
             (!has_level).then_some(ExchangeRefusal::Leaves)
         }
-        // Who has seven of eight keys gets the others sooner one by one. While batches come, the number rises: it counts at first.
+        // A requester with 7/8 of the keys gets the rest faster one by one. Batches raise its count, so only the first
+        // request is checked.
         ExchangeMessage::RecordsRead { from: 0, has } => {
             let has_most = has.saturating_mul(8) >= turn.store.key_count(partition).saturating_mul(7);
             has_most.then_some(ExchangeRefusal::Records)
@@ -185,7 +189,7 @@ pub(super) fn refusal(
     }
 }
 
-/// The cut that a node with this epoch can be compared at.
+/// The cutoff epoch for a node whose current epoch is `epoch`.
 pub(crate) fn cut_of(epoch: u64) -> u64 {
     epoch.saturating_sub(CUT_LAG)
 }

@@ -1,16 +1,16 @@
-//! Records in batches: a node that lacks most of a partition gets it as it lies on the disk of another one.
+//! Bulk transfer for bootstrap: a node that lacks most of a partition streams the raw records from another node's disk.
 //!
 //! ```text
-//! who lacks it (`catch_up`)                     who has it
-//! records from 0 on?             ───────────►   read from the disk, one behind the other: about 1 MiB
-//! taken to the own disk          ◄───────────   a batch, and where the next one begins
-//! records from there on?         ───────────►   …
+//! receiver (`catch_up`)                         source
+//! request records from 0         ───────────►   reads about 1 MiB sequentially
+//! writes them to its disk        ◄───────────   a batch, and the position of the next
+//! request records from there     ───────────►   …
 //! ```
 //!
-//! An object that is sent by itself is read at a place of its own, which costs the disk as much as some hundred objects of a batch do.
-//! What a batch contains is for the two stores to know. It proves nothing: see `catch_up`.
+//! Sending a single object takes a random read, which costs the disk as much as a few hundred objects in a batch. Only
+//! the two stores interpret a batch. Batches do not prove that a replica is complete: see `catch_up`.
 //!
-//! Invariant: no more batches are read at a time than the limit says, and none for a node that has gone.
+//! Invariant: concurrent batch reads stay within their limit, and none is started for an unreachable node.
 
 use std::collections::VecDeque;
 
@@ -22,25 +22,25 @@ use crate::data_plane::effect::Effect;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, ExchangeRefusal, Header, Message};
 
-/// Nodes that wait for a read to begin; more are refused.
+/// The most requests that may queue for a read; more are refused.
 const WAITING_MAX: usize = 256;
-/// Batches of one partition that are on their way to the disk: one is taken while the next one comes.
+/// The most batches per partition in flight to the disk: one is written while the next arrives.
 const TAKEN_MAX: usize = 2;
 
-/// Who waits for a batch.
+/// A node's pending request for a batch.
 #[derive(Debug, Clone, Copy)]
 struct Asker {
     node: NodeId,
     asked: Header,
     from: u64,
-    /// Then the answer has no reader any more.
+    /// The time at which the requester stops waiting.
     until_us: u64,
 }
 
-/// Batches that others have asked for.
+/// The source's side: batches that other nodes have requested.
 pub(super) struct Batches {
     waiting: VecDeque<Asker>,
-    /// What is read; `None` where the node that asked has gone.
+    /// Reads in flight; `None` if the requester has become unreachable.
     reads: Slab<Option<Asker>>,
 }
 
@@ -49,12 +49,12 @@ impl Batches {
         Self { waiting: VecDeque::new(), reads: Slab::new(Kind::Batch, limits.batches_read_max) }
     }
 
-    /// Whether nobody waits.
+    /// Whether no request is queued or being read.
     pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.reads.len() == 0
     }
 
-    /// A node asks for the records from a place on.
+    /// Queues a request for the records from position `from`.
     pub(super) fn add(&mut self, turn: &mut EventContext<'_>, (node, asked): (NodeId, &Header), from: u64) {
         let until_us = turn.now.steady_us + turn.common.limits.batch_timeout_us();
         let asker = Asker { node, asked: *asked, from, until_us };
@@ -68,8 +68,8 @@ impl Batches {
         self.go_on(turn);
     }
 
-    /// Whether a node asks again for what it waits for: then it keeps its place. It waits for one answer of a partition, so whatever else it
-    /// asked before it has given up.
+    /// Whether the request repeats a pending one, which then keeps its place. A node awaits one reply per partition, so
+    /// its other queued requests for that partition are dropped.
     fn asks_again(&mut self, asker: Asker) -> bool {
         let is_same = |other: &Asker| (other.node, other.asked.partition) == (asker.node, asker.asked.partition);
         self.waiting.retain(|other| !is_same(other) || other.from == asker.from);
@@ -90,7 +90,7 @@ impl Batches {
         false
     }
 
-    /// Reads what may be read now.
+    /// Starts as many reads as the limit allows.
     fn go_on(&mut self, turn: &mut EventContext<'_>) {
         self.waiting.retain(|asker| turn.now.steady_us < asker.until_us);
         while !self.waiting.is_empty() {
@@ -102,7 +102,7 @@ impl Batches {
         }
     }
 
-    /// The disk has given a batch, or has not.
+    /// Replies with the batch that was read, or refuses if the read failed.
     pub(super) fn on_read(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -126,7 +126,7 @@ impl Batches {
         self.go_on(turn);
     }
 
-    /// A node will not answer, nor wait for one.
+    /// Drops the requests of an unreachable node.
     pub(super) fn on_unreachable(&mut self, node: NodeId) {
         self.waiting.retain(|asker| asker.node != node);
         for slot in 0..self.reads.slots() {
@@ -136,29 +136,29 @@ impl Batches {
     }
 }
 
-/// Batches of others that are on their way to this core's disk.
+/// The receiver's side: batches in flight to this core's disk.
 #[derive(Debug)]
 pub(crate) struct Taking {
     batches: Slab<(PartitionId, usize)>,
-    /// Of all of them.
+    /// Their total size.
     bytes: usize,
-    /// How long the last batches were: the next one is taken to be as long.
+    /// The expected size of the next batch, estimated from recent ones.
     expected: usize,
 }
 
-/// Bytes of batches that are to come from one node.
+/// The most bytes of batches that may be outstanding from one node.
 const LINK_BYTES_MAX: usize = 16 << 20;
-/// How long the first batch is taken to be.
+/// The expected size of the first batch.
 const EXPECTED_BYTES: usize = 1 << 20;
 
 impl Taking {
     pub(crate) fn new(limits: &Limits) -> Self {
-        // An errand may fail, and the next one begin, before its last batches are on the disk.
+        // A catch-up task may fail, and the next one start, before its last batches are on disk.
         let batches = Slab::new(Kind::Taking, 2 * TAKEN_MAX * limits.errands_max);
         Self { batches, bytes: 0, expected: EXPECTED_BYTES }
     }
 
-    /// Whether any records of a partition are on their way.
+    /// Whether any batch of the partition is still being written.
     pub(crate) fn has_any(&self, partition: PartitionId) -> bool {
         self.count(partition) > 0
     }
@@ -167,33 +167,34 @@ impl Taking {
         self.batches.iter().filter(|(of, _)| *of == partition).count()
     }
 
-    /// Whether another batch of a partition may come.
+    /// Whether another batch of the partition may be requested.
     pub(super) fn may_ask(&self, partition: PartitionId) -> bool {
         self.count(partition) < TAKEN_MAX
     }
 
-    /// Whether one more may be asked of a node that `asked` are to come from: its link has other long messages to carry too.
+    /// Whether a node with `asked` outstanding batches may be asked for another. Its link carries other large messages
+    /// too.
     pub(super) fn may_ask_node(&self, asked: usize) -> bool {
         asked == 0 || (asked + 1).saturating_mul(self.expected) <= LINK_BYTES_MAX
     }
 
-    /// Whether there is room for one more batch beside `asked` that are still to come. What finds no room on the disk's side would
-    /// have travelled in vain.
+    /// Whether there is room for another batch besides the `asked` outstanding ones. A batch that the store has no room
+    /// for would be a wasted transfer.
     pub(super) fn has_room(&self, limits: &Limits, asked: usize) -> bool {
         let coming = asked.saturating_add(1).saturating_mul(self.expected);
         (self.bytes == 0 && asked == 0) || self.bytes.saturating_add(coming) <= limits.batch_bytes_max
     }
 
-    /// The name for a batch of so many bytes; `None` where too many are on their way.
+    /// Registers a batch of `bytes` and returns its token; `None` if too many are in flight.
     pub(super) fn begin(&mut self, partition: PartitionId, bytes: usize) -> Option<StoreToken> {
         let handle = self.batches.claim()?;
         *self.batches.get(handle).expect("claimed just now") = (partition, bytes);
-        // The last batch of a partition is short, and says little of others.
+        // The last batch of a partition is short, so the estimate decays slowly.
         (self.bytes, self.expected) = (self.bytes + bytes, bytes.max(self.expected - self.expected / 8));
         Some(handle.token(0))
     }
 
-    /// The batch with this name is on its way no more: of which partition it is, and how long.
+    /// Releases a finished batch. Returns its partition and size.
     pub(super) fn end(&mut self, token: StoreToken) -> (PartitionId, usize) {
         let (handle, _) = Handle::of_token(token).expect("a batch ends under its name");
         let batch = *self.batches.get(handle).expect("a batch ends once");

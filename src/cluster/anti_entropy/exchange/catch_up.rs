@@ -1,20 +1,22 @@
-//! Catching up: this node gets everything that another one has of a partition, and knows when it has it.
+//! Catch-up, for bootstrap and handoff: this node fetches all of a peer's data of a partition, and verifies that it has
+//! it.
 //!
-//! Who lacks most of it gets that first, in batches of records (`batches`). They leave out what the other side has not drained from its
-//! log, what was written meanwhile, and keys of which this node has something else. So the walk through the trees always follows.
+//! A node that lacks most of the data first fetches batches of records (`batches`). They omit writes that the peer has
+//! not flushed from its log, writes made meanwhile, and keys for which this node has other versions. So a Merkle tree
+//! walk always follows.
 //!
-//! The trees are followed as they are now, not at a cut, and only to the differences that this node lacks. What the other side tells of
-//! such a key is kept in mind until the own disk has it, by whatever way it came. So a partition that takes writes all the while is
-//! caught up with after one walk: what is written from then on is no part of what was asked for.
+//! The walk compares the current trees, without a cutoff, and fetches only the versions that this node lacks. The
+//! versions that the peer lists are tracked until they are on the local disk, by whichever path they arrive. So one
+//! walk suffices even under continuous writes: later writes are not part of the task.
 //!
 //! ```text
-//! errand ──▶ batches ──▶ on the own disk ──▶ root ─┬─ equal ──────────────────────────────────────────────▶ caught up
-//!                                                  └─ sums ──▶ keys ──▶ what is lacking ──▶ on the own disk ──▶ caught up
+//! task ──▶ batches ──▶ on local disk ──▶ root ─┬─ equal ─────────────────────────────────────────────────▶ caught up
+//!                                              └─ sums ──▶ keys ──▶ missing objects ──▶ on local disk ──▶ caught up
 //! ```
 //!
-//! A node of protocol version 1 gives no batches, and compares at cuts only. Of such a one all keys are asked for.
+//! A peer on protocol version 1 serves no batches and compares only at a cutoff, so it is asked for all its keys.
 //!
-//! Invariant: at the end this node has, on stable storage, all that the other one had when the errand began.
+//! Invariant: on success this node has on stable storage everything that the peer had when the task started.
 
 use annulus_object::{Clock, Dot};
 use smallvec::SmallVec;
@@ -31,99 +33,102 @@ use crate::data_plane::message::{ExchangeMessage, ExchangeRefusal, HashList, Key
 use crate::data_plane::store::{Store, Versions};
 use crate::rebalance::handoff::CatchUpTask;
 
-/// Trees as they are now.
+/// No cutoff: compares the current trees.
 pub(super) const NO_CUT: u64 = u64::MAX;
-/// So often the same objects are asked for before an errand is given up.
+/// How often missing objects are requested again before the task fails.
 const TRIES_MAX: u8 = 5;
-/// For so many of its timeouts a batch may wait for the own disk. Batches wait behind drains and for the pace, which are slow beside
-/// clients. The walk would fetch the same keys one by one, at the clients' expense.
+/// How many batch timeouts a batch may wait for the local disk. Batches queue behind log flushes and the rate limit,
+/// which are slow under client load. The walk would fetch the same keys one by one, at the clients' expense.
 const TAKING_TIMEOUTS: u8 = 30;
-/// The same for the other side's disk. Fewer, because a node whose disk stalls takes up errands that other owners could serve.
+/// The same for the peer's disk. It is lower because a peer with a stalled disk ties up tasks that other replicas could
+/// serve.
 const GIVING_TIMEOUTS: u8 = 12;
-/// Either, where the other side has offered the partition and waits for the errand's end.
+/// Replaces both limits in a handoff, where the peer is waiting for the task to finish.
 const OFFERED_TIMEOUTS: u8 = 2;
 
-/// How far an errand is.
+/// The phase of a catch-up task.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum CatchUpStep {
-    /// It asks for the batch from this place on.
+    /// Requesting the batch at this position.
     Batches(u64),
-    /// No more batches come. The last ones are on their way to the disk.
+    /// All batches have arrived; the last ones are being written to disk.
     #[default]
     Taking,
-    /// It follows the trees.
+    /// Walking the Merkle trees.
     Walking,
-    /// It has been told of everything that this node lacked.
+    /// The walk is done: every missing version is known.
     Walked,
 }
 
-/// One errand.
+/// The state of one catch-up task.
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
     task: Option<CatchUpTask>,
     step: CatchUpStep,
     walk: Comparison,
-    /// By all answers the same owners count for both sides.
+    /// In every reply so far, both sides agreed on which replicas count.
     is_same: bool,
-    /// An answer is to come.
+    /// A reply is outstanding.
     awaits: bool,
-    /// What the other side told of keys of which this node lacked something.
+    /// The peer's versions of the keys for which this node lacks something.
     missing: Vec<(u128, Versions)>,
-    /// When it was asked for last, and how often in vain.
+    /// The time of the last request, and the number of fruitless retries.
     asked_us: u64,
     tries: u8,
 }
 
 impl CatchUp {
-    /// Whether it could ask for its next batch, but for room.
+    /// Whether the task needs only room to request its next batch.
     fn waits_for_room(&self) -> bool {
         !self.awaits && matches!(self.step, CatchUpStep::Batches(_))
     }
 
-    /// After so many timeouts of a batch the walk begins without it; `filling` where nobody waits for the errand.
+    /// The batch timeouts after which the walk starts anyway: `filling` for a bootstrap, which no peer waits for.
     fn batch_timeouts(&self, filling: u8) -> u8 {
         if self.task.is_some_and(|task| task.offer.is_some()) { OFFERED_TIMEOUTS } else { filling }
     }
 
-    /// Forgets what has come meanwhile.
+    /// Removes the keys that have arrived from `missing`.
     fn note_arrived(&mut self, store: &dyn Store, partition: PartitionId) {
         self.missing.retain(|(hash, told)| !has(store, partition, *hash, told));
     }
 }
 
-/// Whether this node has on its disk all that was told of a key.
+/// Whether the local disk has all versions that the peer listed for a key.
 fn has(store: &dyn Store, partition: PartitionId, hash: u128, told: &Versions) -> bool {
     let (high, floor) = ((hash >> 64) as u64, store.floor(partition));
     let mut has = None;
     store.visit_versions(partition, high..=high, 1, &mut |own_hash, own| {
         if own_hash == hash {
-            // Where each side has let go of what the other still has, no object would change anything here.
+            // If each side has dropped the versions that the other still holds, fetching the object would change
+            // nothing.
             let is_gone = |dot: Dot| !own.has_sibling(dot) && (dot.clock <= floor || own.context.covers(dot));
             let are_gone = !told.siblings.is_empty() && told.siblings.iter().all(|version| is_gone(version.dot));
             has = Some(are_gone || has_seen(own, told, floor));
         }
     });
-    // Where nothing of it is here it may have been deleted for good.
+    // A key that is absent here may have been purged.
     has.unwrap_or_else(|| has_seen(&Versions::default(), told, floor))
 }
 
-/// Whether a partition takes batches. Their records are stored as they come, so they could bring back what was forgotten below a floor
-/// (rule S6). A partition with a floor has been whole, and the walk brings the little that it may lack.
+/// Whether a partition accepts batches. Their records are stored unfiltered, so they could resurrect versions purged
+/// below a GC horizon (rule S6). A replica with a horizon was once complete, and the walk fetches the little that it
+/// may lack.
 fn takes_batches(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     turn.store.floor(partition) == Clock::ZERO
 }
 
-/// Hands a batch that was asked for to the store. What the errand does next.
+/// Passes a received batch to the store. Returns the task's next phase.
 fn take_batch(
     turn: &mut EventContext<'_>,
     partition: PartitionId,
     from: u64,
     answer: &ExchangeMessage<'_>,
 ) -> CatchUpStep {
-    // Refused: the walk brings everything.
+    // The peer refused, so the walk fetches everything.
     let ExchangeMessage::Records { next, records } = *answer else { return CatchUpStep::Taking };
     if !records.is_empty() {
-        // A partition that is being given up takes nothing new.
+        // A partition that is being handed off accepts no new data.
         let may_take = turn.takes(partition) && takes_batches(turn, partition);
         let token = if may_take { turn.common.taking.begin(partition, records.len()) } else { None };
         let Some(token) = token else { return CatchUpStep::Taking };
@@ -142,12 +147,12 @@ fn missing_max(limits: &Limits) -> usize {
 }
 
 impl Exchanges {
-    /// Begins errands, as many as may be under way.
+    /// Starts catch-up tasks, up to the concurrency limit.
     pub(crate) fn begin_catch_ups(&mut self, turn: &mut EventContext<'_>) {
         while self.catch_ups.len() < turn.common.limits.errands_max {
             let is_under_way =
                 |partition| self.catch_ups.iter().any(|one| one.task.is_some_and(|task| task.partition == partition));
-            // One place is left for those that wait for a promise: they take no writes meanwhile.
+            // One slot is reserved for handoffs: their senders accept no writes until they are acknowledged.
             let may_fill = self.catch_ups.len() + 1 < turn.common.limits.errands_max.max(2)
                 && self.catch_ups.iter().all(|one| !one.waits_for_room());
             let task = turn.with_custody(|rebalancer, turn| rebalancer.next_catch_up(turn, may_fill, is_under_way));
@@ -172,7 +177,7 @@ impl Exchanges {
         }
     }
 
-    /// Whether one more batch may be asked of a node.
+    /// Whether another batch may be requested from `peer`.
     fn has_room_for_batch(&self, turn: &EventContext<'_>, peer: NodeId) -> bool {
         let asks = self.catch_ups.iter().filter(|one| one.awaits && matches!(one.step, CatchUpStep::Batches(_)));
         let (mut asked, mut asked_of_peer) = (0, 0);
@@ -199,7 +204,7 @@ impl Exchanges {
         self.task_timers.set(handle.slot(), turn.now.steady_us + within_us);
     }
 
-    /// Time has passed: what was not answered has failed, and what has arrived is not waited for any more.
+    /// Retries or fails requests that timed out, advances all tasks, and starts new ones.
     pub(super) fn on_catch_ups_tick(&mut self, turn: &mut EventContext<'_>) {
         while let Some(slot) = self.task_timers.pop_due(turn.now.steady_us) {
             let Some(handle) = self.catch_ups.at(slot) else { continue };
@@ -211,7 +216,7 @@ impl Exchanges {
         self.begin_catch_ups(turn);
     }
 
-    /// Goes on with some errands: first with those that have asked for nothing for the longest time.
+    /// Advances the tasks that `which` selects, the one with the oldest last request first.
     fn advance_catch_ups(&mut self, turn: &mut EventContext<'_>, which: impl Fn(&CatchUp) -> bool) {
         let mut handles: SmallVec<[(u64, Handle); 64]> = SmallVec::new();
         for slot in 0..self.catch_ups.slots() {
@@ -243,7 +248,7 @@ impl Exchanges {
             one.waits_for_room() && turn.common.taking.may_ask(partition) && self.has_room_for_batch(turn, peer);
         let one = self.catch_ups.get(handle).expect("it is under way");
         let taking = &turn.common.taking;
-        // The walk does not need the last batches.
+        // The walk does not depend on the last batches.
         let timeouts = u64::from(one.batch_timeouts(TAKING_TIMEOUTS));
         let is_late = turn.now.steady_us >= one.asked_us + timeouts * turn.common.limits.batch_timeout_us();
         match one.step {
@@ -252,7 +257,8 @@ impl Exchanges {
                 let has = turn.store.key_count(partition);
                 return self.ask_catch_up(turn, handle, &ExchangeMessage::RecordsRead { from, has });
             }
-            // Whoever offers what it has takes no writes meanwhile: the walk does not wait for room.
+            // A peer that is handing off accepts no writes meanwhile, so its task starts the walk instead of waiting
+            // for room.
             CatchUpStep::Batches(_) if !is_late && offer.is_none() => return,
             CatchUpStep::Taking
                 if taking.has_any(partition) && !is_late && !mutated(Mutation::BatchCountsBeforeTaken) =>
@@ -297,7 +303,7 @@ impl Exchanges {
         }
     }
 
-    /// The other side has answered; `is_same`: by what both know the same owners count.
+    /// Handles the peer's reply. `is_same`: both sides agree on which replicas count.
     pub(crate) fn on_catch_up_answer(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -315,7 +321,8 @@ impl Exchanges {
         let partition = one.task.expect("it has an errand").partition;
         if let CatchUpStep::Batches(from) = one.step {
             if !is_same && matches!(answer, ExchangeMessage::Refused { why: ExchangeRefusal::Ring, .. }) {
-                // The other side has not heard of the change yet. It gives batches a moment later, and a walk would bring single keys.
+                // The peer has not learned of the ring change yet. It will serve batches soon, whereas a walk would
+                // fetch single keys.
                 return self.fail_catch_up(turn, handle);
             }
             one.step = take_batch(turn, partition, from, answer);
@@ -330,7 +337,7 @@ impl Exchanges {
                 one.walk.descend(own.min(u32::from(leaf_bits)));
             }
             ExchangeMessage::Refused { why: ExchangeRefusal::Behind, .. } if !one.walk.differs => one.walk.descend(0),
-            // It has none of it.
+            // The peer does not hold the partition.
             ExchangeMessage::Refused { why: ExchangeRefusal::Ring, .. } if is_same && !one.walk.differs => {
                 one.step = CatchUpStep::Walked;
             }
@@ -351,14 +358,14 @@ impl Exchanges {
         self.advance_catch_up(turn, handle);
     }
 
-    /// A batch has not come in time: many may wait for the other side's disk, or its clients need that. False where it was no batch that
-    /// was waited for.
+    /// Handles a batch timeout: the peer's disk may be busy with other batches or with clients. Returns false if the
+    /// request that timed out was not for a batch.
     fn ask_for_batch_again(&mut self, turn: &mut EventContext<'_>, handle: Handle) -> bool {
         let one = self.catch_ups.get(handle).expect("it is under way");
         let CatchUpStep::Batches(from) = one.step else { return false };
         one.tries += 1;
         if one.tries > one.batch_timeouts(GIVING_TIMEOUTS) {
-            // There may be time for the walk nevertheless.
+            // The walk may still succeed.
             return self.end_batches(handle);
         }
         let partition = one.task.expect("it has an errand").partition;
@@ -367,7 +374,8 @@ impl Exchanges {
         true
     }
 
-    /// No more batches are asked for; false where that was over before. One that is still to come comes too late.
+    /// Stops requesting batches; an outstanding one counts as a late reply. Returns false if that phase was already
+    /// over.
     fn end_batches(&mut self, handle: Handle) -> bool {
         let one = self.catch_ups.get(handle).expect("it is under way");
         let CatchUpStep::Batches(_) = one.step else { return false };
@@ -376,7 +384,7 @@ impl Exchanges {
         true
     }
 
-    /// A batch is on the disk; or the store did not take all of it, and the walk has to bring the rest.
+    /// Handles the completed write of a batch. If the store did not accept all of it, the walk fetches the rest.
     pub(crate) fn on_records_taken(&mut self, turn: &mut EventContext<'_>, token: StoreToken, is_taken: bool) {
         let (partition, bytes) = turn.common.taking.end(token);
         if is_taken {
@@ -395,7 +403,7 @@ impl Exchanges {
         self.begin_catch_ups(turn);
     }
 
-    /// What the other side has of a range; false where it cannot be that.
+    /// Handles the peer's keys of a range. Returns false if the reply is invalid.
     fn on_catch_up_keys(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -425,7 +433,7 @@ impl Exchanges {
         true
     }
 
-    /// Asks for the objects that are missing, from one of them on.
+    /// Requests the objects in `missing`, starting at index `from`.
     fn ask_for_missing(&mut self, turn: &mut EventContext<'_>, handle: Handle, from: usize) {
         let one = self.catch_ups.get(handle).expect("it is under way");
         one.asked_us = turn.now.steady_us;
@@ -462,7 +470,7 @@ impl Exchanges {
         self.catch_ups.release(handle);
     }
 
-    /// A node will not answer.
+    /// Fails the tasks whose peer is unreachable.
     pub(super) fn on_catch_ups_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         for slot in 0..self.catch_ups.slots() {
             let Some(handle) = self.catch_ups.at(slot) else { continue };
@@ -473,7 +481,7 @@ impl Exchanges {
         }
     }
 
-    /// Something that this node seemed to have is lost: what was compared does not count.
+    /// Fails all tasks: the store has lost data that it appeared to have, so earlier comparisons are void.
     pub(crate) fn on_store_failed(&mut self, turn: &mut EventContext<'_>) {
         for slot in 0..self.catch_ups.slots() {
             if let Some(handle) = self.catch_ups.at(slot) {

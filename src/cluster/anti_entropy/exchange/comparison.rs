@@ -1,9 +1,9 @@
-//! How far one exchange is: what of the tree still has to be looked at.
+//! The Merkle tree walk of one exchange: the subtrees that remain to be compared.
 //!
-//! Differing nodes are followed in the order of the hashes, down to the finest level that both sides have; neighbouring leaves
-//! that differ make one range of keys, which is compared message by message.
+//! The walk descends into differing nodes in hash order, down to the deepest level that both sides have. Adjacent
+//! differing leaves form one key range, which is compared message by message.
 //!
-//! Invariant: what is left are disjoint nodes in ascending order, and at most three levels of [`NODES_MAX`] times 64.
+//! Invariant: the pending nodes are disjoint, in ascending order, and at most three levels of [`NODES_MAX`] times 64.
 
 use std::ops::RangeInclusive;
 
@@ -15,7 +15,7 @@ use crate::base::ids::{NodeId, PartitionId};
 use crate::data_plane::message::{ExchangeMessage, KeyList, NodeList, STEP_BITS, write_nodes};
 use crate::data_plane::store::{LEAF_BITS_MAX, Store, Versions};
 
-/// Nodes whose children's sums are asked for in one message.
+/// The most nodes whose children's sums one message requests.
 const NODES_MAX: usize = 8;
 
 /// A node of the tree.
@@ -25,38 +25,38 @@ struct Node {
     number: u32,
 }
 
-/// What is asked for next.
+/// The next request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Next {
     /// The sums of a level below the nodes in `asked`.
     Sums { parent_bits: u32, bits: u32 },
     /// The keys of a range.
     Keys(RangeInclusive<u64>),
-    /// Nothing: all has been compared.
+    /// None: the comparison is complete.
     End,
 }
 
 /// One exchange.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
-    /// The other owner.
+    /// The peer replica.
     pub(super) peer: Option<NodeId>,
     pub(super) partition: PartitionId,
     pub(super) cut: u64,
-    /// It is known to differ.
+    /// The pair was known to differ.
     pub(super) is_dirty: bool,
-    /// Another cut was tried before: the other side's clock is behind.
+    /// This is a retry at an earlier cutoff, because the peer's clock is behind.
     pub(super) is_retried: bool,
     /// The trees differ.
     pub(super) differs: bool,
-    /// Both sides have the same floor.
+    /// Both sides have the same GC horizon.
     pub(super) is_level: bool,
-    /// It has something to ask, and may not yet.
+    /// The next request is throttled.
     pub(super) waits: bool,
     leaf_bits: u32,
-    /// Differing nodes that are still to be followed, the next one last.
+    /// The stack of differing nodes still to visit.
     left: Vec<Node>,
-    /// Whose children's sums were asked for, and their levels.
+    /// The nodes whose children's sums were requested, and the levels of parents and children.
     pub(super) asked: Vec<u32>,
     pub(super) levels: (u32, u32),
     /// Keys that are still to be compared.
@@ -64,7 +64,7 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// Begins anew; keeps the memory.
+    /// Resets the state for a new exchange and keeps the allocations.
     pub(super) fn start(&mut self, (partition, peer): (PartitionId, NodeId), cut: u64, is_dirty: bool) {
         (self.peer, self.partition, self.cut, self.is_dirty) = (Some(peer), partition, cut, is_dirty);
         (self.is_retried, self.differs, self.waits, self.leaf_bits) = (false, false, false, 0);
@@ -74,7 +74,7 @@ impl Comparison {
         self.range = None;
     }
 
-    /// The trees differ; both have leaves of this level.
+    /// Starts the descent after the roots differed. `leaf_bits` is the deepest level that both sides have.
     pub(super) fn descend(&mut self, leaf_bits: u32) {
         assert!(leaf_bits <= LEAF_BITS_MAX, "both sides have leaves of this level");
         (self.leaf_bits, self.differs) = (leaf_bits, true);
@@ -82,7 +82,7 @@ impl Comparison {
         self.left.push(Node { bits: 0, number: 0 });
     }
 
-    /// What is asked for next, `None` when all has been compared. `nodes` takes a part of the question.
+    /// The next request, or `None` when the comparison is complete. `nodes` is the buffer for its node list.
     pub(super) fn question<'a>(&mut self, nodes: &'a mut Vec<u8>) -> Option<ExchangeMessage<'a>> {
         match self.next() {
             Next::Sums { parent_bits, bits } => {
@@ -96,7 +96,7 @@ impl Comparison {
         }
     }
 
-    /// This node's sums below the nodes that were asked for; none where its tree has become smaller meanwhile.
+    /// Reads the local sums below the requested nodes; none if the local tree has shrunk meanwhile.
     pub(super) fn read_sums(&self, store: &dyn Store, sums: &mut Vec<u64>) {
         sums.clear();
         let ((parent_bits, bits), cut) = (self.levels, cut_in_use(self.cut));
@@ -107,7 +107,7 @@ impl Comparison {
         }
     }
 
-    /// The part of the range of which an answer tells all keys; `None` where it cannot be one.
+    /// The part of the range that a reply lists completely; `None` if the reply is invalid.
     pub(super) fn told(&self, next: Option<u64>, keys: KeyList<'_>) -> Option<RangeInclusive<u64>> {
         let range = self.range.as_ref().expect("keys were asked for");
         let are_within = keys.iter().all(|(hash, _)| range.contains(&((hash >> 64) as u64)));
@@ -115,7 +115,7 @@ impl Comparison {
         (are_within && end >= *range.start()).then_some(*range.start()..=end)
     }
 
-    /// The next step; what it asks for is no longer left, but in `asked` or `range`.
+    /// Picks the next request, and moves its nodes from `left` to `asked` or `range`.
     fn next(&mut self) -> Next {
         if let Some(range) = &self.range {
             return Next::Keys(range.clone());
@@ -135,7 +135,7 @@ impl Comparison {
         Next::Sums { parent_bits: first.bits, bits }
     }
 
-    /// Takes the run of neighbouring leaves that comes next.
+    /// Pops the next run of adjacent leaves.
     fn next_range(&mut self) -> RangeInclusive<u64> {
         let first = self.left.pop().expect("a leaf is left");
         let mut last = first;
@@ -148,7 +148,8 @@ impl Comparison {
         range
     }
 
-    /// The sums of both sides below the nodes that were asked for; what differs is left. False where they are not as many.
+    /// Compares both sides' sums below the requested nodes, and pushes the differing nodes. Returns false if the counts
+    /// differ.
     pub(super) fn compare(&mut self, own: &[u64], others: impl ExactSizeIterator<Item = u64>) -> bool {
         let (parent_bits, bits) = self.levels;
         if others.len() != own.len() || self.asked.is_empty() {
@@ -168,14 +169,14 @@ impl Comparison {
         true
     }
 
-    /// Keys up to `end` have been compared.
+    /// Records that the keys up to `end` have been compared.
     pub(super) fn pass(&mut self, end: u64) {
         let range = self.range.take().expect("keys were asked for");
         assert!(range.contains(&end), "what was compared is part of what was asked for");
         self.range = end.checked_add(1).filter(|next| next <= range.end()).map(|next| next..=*range.end());
     }
 
-    /// The rest of the range is left out.
+    /// Skips the rest of the range.
     pub(super) fn skip_range(&mut self) {
         self.range = None;
     }
@@ -190,17 +191,18 @@ fn hashes_of(node: Node) -> RangeInclusive<u64> {
     from..=from | u64::MAX >> node.bits
 }
 
-/// Which of the two sides lacks something of a key; each is what is known there, or nothing. This node's floor is `floor`.
+/// Whether this node, and whether the peer, lacks a version of a key. An absent key is empty. `floor` is the local GC
+/// horizon.
 pub(super) fn lacks(own: &Versions, other: &Versions, floor: Clock) -> (bool, bool) {
     (!has_seen(own, other, floor), !other.is_unchanged_by(own))
 }
 
-/// Whether one side has a version up to a floor that the other has not.
+/// Whether `one` has a version at or below the GC horizon that `other` lacks.
 pub(super) fn has_more(one: &Versions, other: &Versions, floor: Clock) -> bool {
     one.siblings.iter().any(|version| version.dot.clock <= floor && !other.has_sibling(version.dot))
 }
 
-/// Whether this node has all that another one tells of a key, or had it: what is at or below its floor and is not here.
+/// Whether this node has seen all the peer's versions of a key. Versions at or below the GC horizon count as seen.
 pub(super) fn has_seen(own: &Versions, told: &Versions, floor: Clock) -> bool {
     own.is_unchanged_by(told) || {
         let mut seen = own.clone();

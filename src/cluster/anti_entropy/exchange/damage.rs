@@ -1,10 +1,10 @@
 //! Repair of damaged records from other replicas.
 //!
-//! The store keeps the versions of a record that it cannot read, so no Merkle tree shows the damage. This replica therefore asks another
-//! owner for such keys by their hashes. The objects come back as repairs, and the store writes them anew. Each pass asks the next owner,
-//! because one may be damaged too, or behind.
+//! The store keeps the versions of a record that it cannot read, so no Merkle tree shows the damage. This replica
+//! therefore requests such keys by hash from another replica. The objects come back as repairs, and the store rewrites
+//! them. Each pass asks the next replica, because one may be damaged too, or stale.
 //!
-//! Invariant: damaged files are discarded only by a complete replica of a partition that has other owners.
+//! Invariant: damaged files are discarded only by a complete replica of a partition that has other replicas.
 
 use crate::base::ids::{PartitionId, RequestId};
 use crate::base::mutation::{Mutation, mutated};
@@ -12,17 +12,17 @@ use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, HashList, Message, write_hash};
 
-/// Between two steps of a pass, and between two looks at a store without damage.
+/// The interval between steps of a pass, and between checks of an undamaged store.
 const STEP_US: u64 = 250_000;
-/// Between two passes: at first, and at most while they repair nothing.
+/// The pause between passes: initial, and the maximum backoff while they repair nothing.
 const PAUSE_US: (u64, u64) = (1_000_000, 30_000_000);
-/// Partitions in one step.
+/// The most partitions per step.
 const PARTITIONS_MAX: usize = 64;
 
 /// Passes through the damaged partitions of a core.
 #[derive(Debug, Default)]
 pub(super) struct DamageRepair {
-    /// Where the pass goes on.
+    /// The cursor of the pass.
     partition: u32,
     from: u128,
     passes: usize,
@@ -36,7 +36,7 @@ pub(super) struct DamageRepair {
 }
 
 impl DamageRepair {
-    /// Time has passed: the next keys are asked for, at most as many as one message of an exchange has.
+    /// Requests the next damaged keys, at most as many as one exchange message holds.
     pub(super) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         if turn.now.steady_us < self.next_us {
             return;
@@ -50,7 +50,7 @@ impl DamageRepair {
             };
             let from = if u32::from(partition) == self.partition { self.from } else { 0 };
             self.hashes.clear();
-            // The one more is where the next step begins.
+            // The extra key is the cursor for the next step.
             turn.store.damaged_keys(partition, from, room + 1, &mut self.hashes);
             let next = self.hashes.get(room).copied();
             self.hashes.truncate(room);
@@ -63,14 +63,15 @@ impl DamageRepair {
         }
     }
 
-    /// Asks for the damaged keys of a partition, or lets its damaged files go where it has none.
+    /// Requests the damaged keys of a partition, or discards its damaged files if no such keys remain.
     fn repair(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
         let found = self.hashes.iter().fold(u128::from(partition) + 1, |sum, hash| sum.wrapping_add(*hash));
         self.found = self.found.wrapping_add(found);
         let own = turn.common.node;
         let mut others: Nodes = turn.routes.owners(partition).iter().copied().filter(|owner| *owner != own).collect();
         if self.hashes.is_empty() {
-            // A start may have lost records of these files. Until other replicas have made up for that, an operator may need them.
+            // Recovery may have lost records of these files. An operator may need the files until other replicas have
+            // restored the data.
             let is_complete = turn.is_complete_replica(partition, own) && !turn.routes.standing(partition).is_part;
             if is_complete && !others.is_empty() || mutated(Mutation::DamageDiscardedEarly) {
                 turn.store.discard_damaged_files(partition);

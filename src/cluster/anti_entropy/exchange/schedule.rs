@@ -1,16 +1,18 @@
-//! Which pair of owners is compared next.
+//! Anti-entropy scheduling: picks the next pair of replicas to compare.
 //!
-//! First come owners that are known to lack a write of which nobody keeps a hint ([`DirtyPairs`]). A pair is due once its write
-//! can be seen at the cut, which lags. It is forgotten when an exchange with it has come to an end; one that fails brings it
-//! back. Beyond the limit, and where this node is no owner itself, the regular exchanges find what is missing.
+//! Replicas known to lack a write for which no hint exists come first ([`DirtyPairs`]). Such a pair is due once the
+//! lagging cutoff includes the write. A completed exchange removes the pair, and a failed one requeues it. If the list
+//! is full, or this node is not a replica itself, the periodic exchanges find the difference.
 //!
-//! The regular exchanges ([`Schedule`]) compare every pair of every partition once in an interval, evenly over it.
+//! The periodic exchanges ([`Schedule`]) compare every pair of every partition once per interval, spread evenly over
+//! it.
 //!
-//! Of two owners one begins, by their ids and the partition's number, so that each begins about as many. Both sides are repaired
-//! by it. A round goes through all partitions with their first two owners, then with the first and the third, and so on: whoever
-//! lacks something is compared with one owner well before the next, and seldom sent the same objects by both.
+//! The node ids and the partition number decide which replica of a pair initiates, so each initiates about half. An
+//! exchange repairs both sides. A round visits all partitions with their first two replicas, then with the first and
+//! third, and so on. So a stale replica meets one peer well before the next, and seldom receives the same objects from
+//! both.
 //!
-//! Invariant: in a round every pair that this node begins comes up once; no pair is known to differ twice.
+//! Invariant: each pair that this node initiates comes up once per round; the dirty list has no duplicates.
 
 use super::CUT_LAG;
 use crate::base::ids::{NodeId, PartitionId};
@@ -19,30 +21,30 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::event::Now;
 use crate::data_plane::event_context::EventContext;
 
-/// Pairs that are looked at in one event.
+/// The most pairs examined per event.
 const LOOKS_MAX: usize = 256;
 
-/// Where the round is.
+/// The cursor of the current round.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    /// Partitions below this have been looked at with these two owners of theirs.
+    /// Partitions below this have been visited for the replica positions in `owners`.
     partition: u32,
     owners: (usize, usize),
-    /// Some partition has one more owner.
+    /// Some partition has a replica beyond those positions.
     has_more_owners: bool,
-    /// Of this round so far.
+    /// The pairs counted in this round so far.
     pairs: u64,
-    /// `None` before the first.
+    /// The start of the round; `None` before the first.
     round_us: Option<u64>,
     next_us: u64,
     spacing_us: u64,
 }
 
 impl Schedule {
-    /// A pair whose turn has come, with a node that answers.
+    /// The next pair that is due and whose peer is reachable.
     pub(super) fn next(&mut self, turn: &EventContext<'_>) -> Option<(PartitionId, NodeId)> {
         if self.round_us.is_none() {
-            // Cuts lag: before this nothing can be said about what was written since the start.
+            // The cutoff lags: an earlier round would cover no write made since startup.
             let limits = &turn.common.limits;
             let lag_us = 1000 << (limits.exchange_epoch_bits + 2);
             let first_us = turn.now.steady_us + limits.exchange_interval_us.min(lag_us);
@@ -68,7 +70,8 @@ impl Schedule {
         None
     }
 
-    /// The next partition, and the other one of two owners of which this node is one; `None` at the end.
+    /// The next partition in which this node is one of the current two replicas, and the other one; `None` at the end
+    /// of the round.
     fn step(&mut self, turn: &EventContext<'_>) -> Option<(PartitionId, NodeId)> {
         loop {
             let from = PartitionId::try_from(self.partition).ok();
@@ -88,7 +91,7 @@ impl Schedule {
         }
     }
 
-    /// All partitions again with another two of their owners; `None` where there are no others.
+    /// Restarts the partitions with the next two replica positions; `None` if there are no more.
     fn next_owners(&mut self) -> Option<()> {
         let (first, second) = self.owners;
         self.partition = 0;
@@ -110,7 +113,7 @@ impl Schedule {
     }
 }
 
-/// Whether it is this node that begins the exchanges with another owner of a partition.
+/// Whether this node initiates the partition's exchanges with `node`.
 fn begins(turn: &EventContext<'_>, partition: PartitionId, node: NodeId) -> bool {
     let own = turn.common.node;
     assert!(own != node, "of two owners one begins");
@@ -121,33 +124,33 @@ fn begins(turn: &EventContext<'_>, partition: PartitionId, node: NodeId) -> bool
 struct Pair {
     partition: PartitionId,
     node: NodeId,
-    /// From then on the write can be seen at the cut; on the steady clock, since the wall clock may be set back.
+    /// The time from which the cutoff includes the write; on the monotonic clock, since the wall clock may step back.
     not_before_us: u64,
 }
 
-/// The pairs, the longest known first.
+/// The pairs that are known to differ, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct DirtyPairs {
     pairs: Vec<Pair>,
 }
 
 impl DirtyPairs {
-    /// A write that is stamped by now is not on that owner; false where there are too many already.
+    /// Records that the replica lacks a write whose dot is already assigned. Returns false if the list is full.
     pub(crate) fn note(&mut self, limits: &Limits, now: Now, (partition, node): (PartitionId, NodeId)) -> bool {
         if mutated(Mutation::DirtyForgotten) {
             return true;
         }
-        // A stamp may be a little ahead of the clock.
+        // A dot's clock may be slightly ahead of the wall clock.
         let not_before_us = now.steady_us + ((CUT_LAG + 1) << limits.exchange_epoch_bits) * 1000;
         self.add(limits, Pair { partition, node, not_before_us })
     }
 
-    /// It is to be compared now, whatever it lacks; false where there are too many already.
+    /// Schedules the pair without waiting for the cutoff. Returns false if the list is full.
     pub(crate) fn note_at_once(&mut self, limits: &Limits, now: Now, (partition, node): (PartitionId, NodeId)) -> bool {
         self.add(limits, Pair { partition, node, not_before_us: now.steady_us })
     }
 
-    /// An exchange with it has failed.
+    /// Requeues the pair after a failed exchange.
     pub(super) fn bring_back(&mut self, limits: &Limits, now: Now, (partition, node): (PartitionId, NodeId)) -> bool {
         let not_before_us = now.steady_us + limits.exchange_timeout_us;
         self.add(limits, Pair { partition, node, not_before_us })
@@ -166,7 +169,7 @@ impl DirtyPairs {
         has_room
     }
 
-    /// Takes the first pair that is due and that `may_begin`; forgets those that are not `worth` it.
+    /// Removes and returns the first due pair that passes `may_begin`. Drops the pairs that fail `worth`.
     pub(super) fn take(
         &mut self,
         now: Now,
@@ -180,7 +183,6 @@ impl DirtyPairs {
         Some((pair.partition, pair.node))
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.pairs.len()
     }

@@ -1,9 +1,9 @@
-//! Objects on their way to owners that lack some of them: read, and sent as repairs.
+//! Reads the objects that other replicas lack, and sends them as repairs.
 //!
-//! Nodes that do not have all of a partition yet are sent more a second than owners that have missed a write or two: until such a node has
-//! everything, one copy less can be relied on. Both share a budget, of which a repair takes the larger part.
+//! A bootstrapping replica is served at a higher rate than one that missed a few writes, because the partition has one
+//! complete replica fewer until it finishes. Both share one budget, in which an ordinary repair costs more.
 //!
-//! Invariant: a repair carries a whole object that this node has (rule S3); no more wait than the limit says.
+//! Invariant: a repair carries an entire local object (rule S3); the queue stays within its limit.
 
 use std::collections::VecDeque;
 
@@ -18,13 +18,13 @@ use crate::data_plane::event::Key;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::Message;
 
-/// Reads of objects under way at a time.
+/// The most object reads in flight.
 const LOADS_MAX: usize = 16;
 
-/// Bytes of an object that count as one in a second's budget.
+/// An object is charged once more for each this many bytes.
 const OBJECT_BYTES: usize = 16 << 10;
 
-/// An object that a node lacks some of; known by the part of its key's hash that stores tell.
+/// An object of which a node lacks versions, identified by the hash prefix that stores report.
 #[derive(Debug, Clone, Copy)]
 struct Lacking {
     node: NodeId,
@@ -32,7 +32,7 @@ struct Lacking {
     hash: u128,
 }
 
-/// Everything that waits to be sent.
+/// The queue of objects to send.
 pub(super) struct Supply {
     waiting: VecDeque<Lacking>,
     loads: Slab<Option<Lacking>>,
@@ -45,17 +45,17 @@ impl Supply {
         Self { waiting: VecDeque::new(), loads: Slab::new(Kind::Supply, LOADS_MAX), budget }
     }
 
-    /// Whether so many more may wait.
+    /// Whether the queue has room for `count` more.
     pub(super) fn has_room(&self, limits: &Limits, count: usize) -> bool {
         self.waiting.len() + count <= limits.exchange_objects_waiting_max
     }
 
-    /// Whether nothing waits and nothing is read.
+    /// Whether nothing is queued or being read.
     pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.loads.len() == 0
     }
 
-    /// A node lacks some of these objects.
+    /// Queues objects of which a node lacks versions.
     pub(super) fn add(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -73,7 +73,7 @@ impl Supply {
         self.go_on(turn);
     }
 
-    /// Reads what may be read now.
+    /// Starts as many reads as the budget and the limit allow.
     pub(super) fn go_on(&mut self, turn: &mut EventContext<'_>) {
         while !self.waiting.is_empty() && self.budget.has_any(turn.now) {
             let Some(handle) = self.loads.claim() else { return };
@@ -85,7 +85,7 @@ impl Supply {
         }
     }
 
-    /// An object was read, and is sent.
+    /// Sends an object whose read has completed.
     pub(super) fn on_loaded(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -96,7 +96,7 @@ impl Supply {
         let Some(Some(lacking)) = self.loads.get(handle).copied() else { return };
         self.loads.release(handle);
         match object {
-            // Reaped meanwhile.
+            // Purged meanwhile.
             Some([]) => {}
             Some(object) if is_left_out(object) => {}
             Some(object) => {
@@ -119,13 +119,13 @@ impl Supply {
         self.go_on(turn);
     }
 
-    /// A node will not answer.
+    /// Drops the objects queued for an unreachable node.
     pub(super) fn on_unreachable(&mut self, node: NodeId) {
         self.waiting.retain(|lacking| lacking.node != node);
     }
 }
 
-/// What a small object takes of the budget.
+/// The budget cost of a small object.
 fn cost(turn: &EventContext<'_>, lacking: &Lacking) -> usize {
     let limits = &turn.common.limits;
     match turn.is_complete_replica(lacking.partition, lacking.node) {
@@ -140,7 +140,7 @@ fn is_left_out(object: &[u8]) -> bool {
         && ObjectView::check(object).is_ok_and(|view| view.siblings().all(|sibling| sibling.value.is_none()))
 }
 
-/// A deliberate bug: the latest version, without what stands beside it and what was seen.
+/// A deliberate bug: only the latest version, without its siblings and context.
 fn latest_alone(object: &[u8]) -> Vec<u8> {
     let view = ObjectView::check(object).expect("the store gives objects");
     let latest = view.latest();
