@@ -1,7 +1,8 @@
 //! The manual: its pages, compiled in, and the search of `annulus help`.
 //!
-//! The pages are Markdown, so that a code host shows them too; `text` lays them out for a terminal. Tables between
-//! `<!-- NAME:begin -->` and `<!-- NAME:end -->` are made from the code by `tests/node/manual/tables.rs`.
+//! The pages are Markdown, so that a code host shows them too; `text` lays them out for a terminal. The search
+//! indexes the rows of tables between `<!-- NAME:begin -->` and `<!-- NAME:end -->`. `tests/node/manual/tables.rs`
+//! generates these tables from the code, except the glossary's.
 
 mod text;
 
@@ -12,11 +13,11 @@ use crate::config::distance;
 pub struct Page {
     /// The topic, and the name of the file without `.md`.
     pub name: &'static str,
-    /// What the page answers.
+    /// The question that the page answers.
     pub question: &'static str,
     /// Other words and phrases that lead to the page, with commas between them.
     words: &'static str,
-    /// The page as it is written.
+    /// The source text.
     pub markdown: &'static str,
 }
 
@@ -30,8 +31,8 @@ macro_rules! pages {
 
 /// All pages, in the order of the index.
 pub static PAGES: &[Page] = pages! {
-    "index" "Which page do I need? What do the manual's words mean?"
-        "manual, topics, glossary, words";
+    "index" "Which page do I need?"
+        "manual, topics";
     "install" "How do I install one node, or a cluster of three machines?"
         "installation, package, debian, deb, systemd, container, docker, build, requirements, io_uring, \
          setup";
@@ -39,22 +40,35 @@ pub static PAGES: &[Page] = pages! {
         "k8s, statefulset, pod, headless service, manifest";
     "local-cluster" "How do I try failures on my own machine?"
         "local cluster, demo, tutorial";
+    "how-it-works" "How do the ring, quorums, hints, version vectors and Paxos work? What differs from Dynamo?"
+        "architecture, design, dynamo, ring, consistent hashing, rendezvous hashing, partition, replica, \
+         replication factor, preference list, coordinator, fallback, majority, sloppy quorum, hint, hinted handoff, \
+         digest read, batched digest read, read repair, always writeable, dot, version vector, dotted version vector, \
+         vector clock, causal context, hybrid logical clock, incarnation, paxos, caspaxos, consensus, ballot, \
+         caspaxos round, proposer, acceptor, prepare, accept";
+    "background-work" "How do anti-entropy, gossip, rebalancing, tombstone GC and compaction work?"
+        "anti-entropy, merkle tree, cutoff epoch, membership, gossip, failure detector, failure detection, swim, \
+         heartbeat, fingerprint, rebalance, rebalancing, bootstrap, catch-up task, handoff, partition handoff, \
+         replica state, target replica, serving replica, complete replica, partial replica, non-serving holder, \
+         former holder, tombstone, tombstone gc, garbage collection, gc horizon, hint watermark, purge, purge time, \
+         flush marker, write-ahead log, wal, commit log, group commit, log flush, compaction, storage engine, \
+         event loop, event-loop iteration, prefetch, watchdog";
     "clients" "How do I use it from Django, or with another framework or client library?"
         "django, python, javascript, nodejs, java, go, php, ruby, rust, rails, laravel, spring, library, \
          framework, sentinel";
-    "consistency" "What does `OK` promise? Two clients wrote at once: what do I read?"
+    "consistency" "What does `OK` guarantee? Two clients wrote at once: what do I read?"
         "sibling, conflict, concurrent, two clients, at once, quorum, context, stale, clock, durability, \
-         durable";
+         durable, strict quorum, linearizable, linearizability, network partition, split brain";
     "commands" "Which commands read and write keys, and what differs from Redis?"
-        "redis, string, lock, counter, expiry";
-    "promises" "What does each command promise under concurrent writes, a split and a retry?"
+        "redis, string, lock, counter, expiry, read-modify-write, compare-and-set";
+    "promises" "What does each command guarantee under concurrent writes, a network partition and a retry?"
         "guarantee, retry, split, idempotent";
     "ordering" "In which order do the commands of a pipeline take effect?"
         "order, pipeline, pipelining, strict, overtake";
-    "transactions" "What do MULTI, WATCH and Lua scripts promise?"
+    "transactions" "What do MULTI, WATCH and Lua scripts guarantee?"
         "lua, script, atomic";
-    "messages" "Who gets a published message?"
-        "pubsub, channel, burst, backpressure, flow control";
+    "messages" "Which subscribers get a published message?"
+        "pubsub, subscriber, channel, burst, backpressure, flow control";
     "databases" "What do SELECT, FLUSHDB, KEYS and SCAN cover?"
         "db";
     "server-commands" "Which commands on connections, the server and the cluster are served?"
@@ -73,29 +87,31 @@ pub static PAGES: &[Page] = pages! {
         "memory, ram, size, capacity, million, hardware";
     "machines" "Is my data safe now? May I take a node down? A machine burnt down: what now?"
         "safe, safety, down, burnt, burned, fire, dead, died, replace, add, remove, join, leave, \
-         restart, reboot, maintenance, scale";
+         restart, reboot, maintenance, scale, decommission";
     "operations" "What does a node do at start and stop, when it is full, and when data is damaged?"
-        "start, stop, crash, disk, full, damage, corrupt, corruption, scrub, compaction, forget-missing";
+        "start, stop, shutdown, crash, disk, disk watermark, full, damage, corrupt, corruption, scrub, forget-missing";
     "upgrade" "How do I upgrade, and what do clients notice?"
         "update, downgrade, rollback";
     "backup" "How do I back up, and restore a node, a cluster or one key range?"
         "back up, restore, snapshot, key range, disaster recovery, drill, clone, image";
-    "monitoring" "Which figures do I watch, and at which value do I act?"
+    "monitoring" "Which metrics do I watch, and at which value do I act?"
         "alert, health, prometheus, slow";
     "metrics" "What do the metrics of clients and storage count?"
         "openmetrics";
     "cluster-metrics" "What do the metrics of replication count?"
         "replication";
     "administration" "What can `annulus admin` show and change?"
-        "status, dyn.admin";
+        "status, dyn.admin, admin request";
     "limits" "How large may keys and values be? What is missing?"
         "maximum, missing, faq, eviction";
+    "glossary" "What does a term mean, and what do Dynamo, Cassandra and Riak call it?"
+        "words, terms, cassandra, riak, owner, whole, filling, claim, errand, floor, stray, drain, hot log, turn";
 };
 
 /// How many topics are suggested for an unknown one.
 const SUGGESTIONS: usize = 3;
 
-/// A row of a generated table: a command, a setting, a metric or an error.
+/// A row of an indexed table: a command, setting, metric, error or term.
 struct Entry {
     heading: &'static str,
     row: &'static str,
@@ -134,19 +150,19 @@ impl Page {
 
     /// How well the page fits; an earlier part of the result outweighs all later parts.
     fn fit(&self, query: &str) -> (bool, bool, usize, bool) {
-        let padded = format!(" {query} ");
+        let words = padded(query);
         let is_asked = |topic: &str| {
             let singular = topic.strip_suffix('s').unwrap_or(topic);
-            padded.contains(&format!(" {singular} ")) || padded.contains(&format!(" {singular}s "))
+            words.contains(&padded(singular)) || words.contains(&padded(&format!("{singular}s")))
         };
-        // The promises repeat the names of commands that other pages describe.
+        // The page of guarantees repeats the names of commands that other pages describe.
         let entries = if self.name == "promises" { Vec::new() } else { self.entries() };
         let names: Vec<String> = entries.iter().flat_map(Entry::names).collect();
         (
-            self.topics().any(|topic| topic == query),
-            names.iter().any(|name| name == query),
+            self.topics().any(|topic| padded(topic) == words),
+            names.iter().any(|name| padded(name) == words),
             self.topics().filter(|topic| is_asked(topic)).map(str::len).sum(),
-            names.iter().any(|name| padded.starts_with(&format!(" {name} "))),
+            names.iter().any(|name| words.starts_with(&padded(name))),
         )
     }
 }
@@ -157,23 +173,29 @@ fn normal(text: &str) -> String {
     words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ").to_lowercase()
 }
 
-/// The page for a topic, a question, or the name of a command, setting, metric or error.
+/// A phrase in the form in which phrases are compared: between blanks, and with blanks for hyphens.
+fn padded(phrase: &str) -> String {
+    format!(" {} ", phrase.replace('-', " "))
+}
+
+/// The page for a topic, a term, a question, or the name of a command, setting, metric or error.
 pub fn find(query: &str) -> Option<&'static Page> {
     let query = normal(query);
-    // Of pages that fit equally well, the first one wins.
+    // The first page wins a tie.
     let (page, fit) = PAGES.iter().rev().map(|page| (page, page.fit(&query))).max_by_key(|(_, fit)| *fit)?;
     (fit != (false, false, 0, false)).then_some(page)
 }
 
-/// What `annulus help` shows: the rows of all tables that have this very name, then the page.
+/// The output of `annulus help`: all table rows with exactly this name, then the page.
 pub fn answer(query: &str) -> Option<String> {
-    let (page, query) = (find(query)?, normal(query));
-    let entries = PAGES.iter().flat_map(Page::entries).filter(|entry| entry.names().contains(&query));
+    let (page, query) = (find(query)?, padded(&normal(query)));
+    let entries =
+        PAGES.iter().flat_map(Page::entries).filter(|entry| entry.names().iter().any(|name| padded(name) == query));
     let rows: String = entries.map(|entry| text::record(entry.heading, entry.row) + "\n").collect();
     Some(rows + &text::page(page.markdown))
 }
 
-/// For a query that finds nothing: the topics that are spelt most like it. A page that mentions it counts as two edits away.
+/// The topics at the least edit distance from a query. A page that mentions the query counts as two edits away.
 pub fn nearest(query: &str) -> Vec<(String, &'static Page)> {
     let query = normal(query);
     let mut near = Vec::new();

@@ -10,11 +10,11 @@ use clap::CommandFactory;
 use super::{Cli, EXIT_CODES, EXIT_USAGE, Invocation, Refusal};
 use crate::manual;
 
-/// What `annulus --help` says below the commands.
+/// The text of `annulus --help` below the commands.
 pub(super) fn overview() -> String {
     format!(
         "Manual: annulus help TOPIC\n{}\
-         A question works too, or the name of a Redis command, setting, metric or error.\n\n{EXIT_CODES}",
+         A question works too, or a term, or the name of a Redis command, setting, metric or error.\n\n{EXIT_CODES}",
         manual::topics()
     )
 }
@@ -22,7 +22,9 @@ pub(super) fn overview() -> String {
 /// The answer to `annulus help TOPIC`. `None` for all other arguments: clap answers `help` and `help serve`.
 pub(super) fn of_topic(arguments: &[OsString]) -> Option<Result<Invocation, Refusal>> {
     let [_, command, first, ..] = arguments else { return None };
-    if command != "help" || first == "help" || Cli::command().find_subcommand(first).is_some() {
+    // `help version` and `help dev cut` name commands, but `help version vector` names a topic.
+    let is_meant = |subcommand: &clap::Command| arguments.len() == 3 || subcommand.has_subcommands();
+    if command != "help" || first == "help" || Cli::command().find_subcommand(first).is_some_and(is_meant) {
         return None;
     }
     if first == "--help" || first == "-h" {

@@ -85,6 +85,48 @@ fn ten_questions_find_their_answers() {
     }
 }
 
+/// Standard terms of the field, by the page that explains them.
+const TERMS: &[(&str, &str)] = &[
+    (
+        "how-it-works",
+        "Paxos, CASPaxos, CASPaxos round, ballot, proposer, acceptor, prepare, accept, majority, dot, version vector, \
+         dotted version vector, vector clock, hybrid logical clock, consistent hashing, preference list, \
+         replication factor, sloppy quorum, hint, hinted handoff, read repair, batched digest read",
+    ),
+    (
+        "background-work",
+        "anti-entropy, anti-entropy exchange, Merkle tree, cutoff epoch, gossip, failure detector, SWIM, heartbeat, \
+         fingerprint, rebalance, bootstrap, catch-up task, handoff, partition handoff, replica state, target replica, \
+         serving replica, non-serving holder, former holder, complete replica, partial replica, tombstone, \
+         tombstone GC, GC horizon, hint watermark, purge, purge time, flush marker, write-ahead log, log flush, \
+         compaction, event-loop iteration, prefetch, watchdog",
+    ),
+    ("consistency", "linearizable, network partition, quorum, context, sibling"),
+    ("promises", "guarantee"),
+    ("machines", "decommission"),
+    ("operations", "disk watermark, shutdown"),
+    ("messages", "subscribers"),
+    ("commands", "FLUSHDB"),
+    ("administration", "admin request"),
+    ("glossary", "Cassandra, Riak, standalone, unknown holder, pending acknowledgement, key queue, retry budget"),
+];
+
+#[test]
+fn standard_terms_find_their_pages() {
+    for (name, terms) in TERMS {
+        let page = PAGES.iter().find(|page| page.name == *name).unwrap();
+        let title = page.markdown.lines().next().unwrap();
+        let text = page.markdown.replace('*', "").split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
+        for term in terms.split(", ") {
+            assert!(text.contains(&term.to_lowercase()), "{name} does not mention {term}");
+            assert!(shown(term).lines().any(|line| line == title), "`annulus help {term}` does not show {name}");
+            for query in [term.to_lowercase(), term.to_uppercase(), term.replace('-', " "), term.replace(' ', "-")] {
+                assert_eq!(manual::find(&query).map(|page| page.name), Some(*name), "{query}");
+            }
+        }
+    }
+}
+
 #[test]
 fn names_find_their_rows() {
     for page in PAGES {
@@ -100,6 +142,7 @@ fn names_find_their_rows() {
         ("HSET", "only strings"),
         ("noquorum", "too few nodes"),
         ("--write-quorum", "most of the copies"),
+        ("GC horizon", "gc_grace_seconds"),
         ("annulus_hints_kept", "did not answer"),
     ] {
         let text = shown(query);
