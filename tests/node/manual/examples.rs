@@ -133,7 +133,10 @@ impl Reader {
         eprintln!("run: {line}");
         let address = format!("127.0.0.1:{}", self.port);
         match &words[..] {
-            ["annulus", "serve"] => self.serve(),
+            ["annulus", "serve"] => {
+                self.cluster = None;
+                self.serve();
+            }
             ["annulus", "dev", "--nodes", nodes] => {
                 self.stop();
                 let (path, nodes) = (self.directory.path().join("annulus-dev"), nodes.parse().expect("a number"));
