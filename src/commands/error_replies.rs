@@ -87,7 +87,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
         why: "the disk write failed, or fewer than W nodes have confirmed the write in time, or only some \
             keys of the command were written: then the text ends with why the others were refused",
         remedy: "read the key before you write again: see \
-            [consistency](consistency.md#indoubt-nobody-knows-whether-the-write-was-carried-out)",
+            [consistency](consistency.md#indoubt-the-outcome-of-a-write-is-unknown)",
     },
     ErrorReply {
         begins: "INDOUBT FLUSHALL is under way",
