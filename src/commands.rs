@@ -42,7 +42,7 @@ pub mod unit;
 /// A command's arguments, its name first.
 pub type Args<'a> = &'a [&'a [u8]];
 
-/// The argument of an option that is on or off. The error is the reply.
+/// Parses a yes/no option. The error is the reply.
 fn yes_or_no(option: &str, argument: &[u8]) -> Result<bool, String> {
     match argument.to_ascii_lowercase().as_slice() {
         b"yes" => Ok(true),

@@ -1,22 +1,24 @@
-//! Annulus: an always-writeable key-value store, one thread per core on io_uring, spoken to in the Redis protocol.
+//! Annulus: an always-writeable key-value store after Dynamo (DeCandia et al. 2007). It runs one thread per core on
+//! io_uring and speaks the Redis protocol.
 //!
-//! The rooms of this crate, from the door inwards. A module uses those below its own, never those above.
+//! The modules, from the outermost layer inwards. A module uses only those listed below it.
 //!
-//! | room | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | [`command_line`] | what a person types: `serve`, `dev`, `check`, `admin`, `restore`, `help`, completions |
-//! | [`manual`] | the pages for users, and the search in them |
-//! | [`boot`] | the one place that starts and ends a node |
-//! | [`control`] | the control plane's thread: runs the protocol of a node, carries out its effects |
-//! | [`mod@env`] | what runs a core: the executor, the ring, the disk, the clock. Nothing else names them |
-//! | [`shard`] | what exists once per core: clients, routing, execution |
-//! | [`commands`] | what each command does; one row per command, one file per family |
-//! | [`node`] | what exists once per node: who it is, the view of the cluster, metrics, HTTP, logging, snapshots |
-//! | [`peers`] | frames and links to cores of other nodes: carries messages, does not read them |
-//! | [`config`], [`limits`] | one typed configuration, and every fixed bound |
+//! | [`command_line`] | the subcommands: `serve`, `dev`, `check`, `admin`, `restore`, `help`, completions |
+//! | [`manual`] | the user manual and its search |
+//! | [`boot`] | node startup and shutdown |
+//! | [`control`] | the control plane's thread: runs the node's protocol and carries out its effects |
+//! | [`mod@env`] | a core's runtime: executor, io_uring, disk and clock. No other module names them |
+//! | [`shard`] | per-core state: clients, routing, execution |
+//! | [`commands`] | command handlers; one row per command, one file per family |
+//! | [`node`] | per-node state: identity, cluster view, metrics, HTTP, logging, snapshots |
+//! | [`peers`] | frames and links to the cores of other nodes; messages are opaque to it |
+//! | [`config`], [`limits`] | the typed configuration, and all fixed limits |
 //!
-//! The store (`annulus_engine`), the replication protocol (`annulus_cluster`), what both share (`annulus_object`), the engine
-//! as the protocol sees it (`annulus_replica_store`), who a node is and which core has a key (`annulus_node_meta`) and the ring with the codecs (`annulus_net`) are crates of their own.
+//! Separate crates hold the storage engine (`annulus_engine`), the replication protocol (`annulus_cluster`), the
+//! versioned objects that both use (`annulus_object`), the adapter between the two (`annulus_replica_store`), node
+//! identity and the mapping of keys to cores (`annulus_node_meta`), and io_uring with the codecs (`annulus_net`).
 
 pub mod boot;
 pub mod command_line;

@@ -1,5 +1,5 @@
-//! What every core of a node knows: who the node is, where it listens, which core owns what, and where the newest view of the
-//! cluster is.
+//! State shared by all cores of a node: its identity and addresses, the mapping of partitions to cores, and the current
+//! cluster view.
 
 pub mod files;
 pub mod shared;
@@ -38,10 +38,10 @@ use crate::peers::core_inbox::{self, CoreSenders};
 use crate::peers::dialer::Dialer;
 use crate::peers::refusal_log::RefusalLog;
 
-/// How far the port for other nodes is from the base port.
+/// Offset of the peer port from the base port.
 pub const PEERS_PORT_OFFSET: u16 = 10_000;
 
-/// Facts of this process, shared read-only by its cores; the few atomics are counters and the node's phase.
+/// Per-process state, shared read-only by the cores. The few atomics are counters and the node's phase.
 #[derive(Debug)]
 pub struct Node {
     /// The configuration in force at start.
@@ -50,79 +50,80 @@ pub struct Node {
     pub cluster_id: [u8; 16],
     /// This node's id: 48 bits, random at founding.
     pub node_id: u64,
-    /// The newest incarnation that was taken.
+    /// The newest incarnation.
     incarnation: AtomicU16,
-    /// The actor that the cores stamp by from the start, when what recovery found calls for another than the stored one.
+    /// The actor under which the cores assign dots, if recovery found that the stored one must not be reused.
     replacement: OnceLock<Actor>,
-    /// 40 hexadecimal digits, another for each start.
+    /// 40 hexadecimal digits, different for each start.
     pub run_id: String,
     /// Which core owns which partition.
     pub map: CoreMap,
     /// The base port's address.
     pub listen: SocketAddr,
-    /// The same as clients are told of it.
+    /// The cluster topology as reported to cluster clients.
     pub topologies: TopologyCache,
     /// How far other nodes' clocks are from this one's.
     pub skews: ClockSkews,
-    /// What a command asks for where it says nothing else.
+    /// The configured default quorums.
     pub wanted: Quorums,
-    /// When the process began, Unix milliseconds.
+    /// Start time of the process, in Unix milliseconds.
     pub started_ms: u64,
-    /// What the cores have counted.
+    /// The cores' published metrics.
     pub metrics: Arc<NodeMetrics>,
-    /// Each core's times of its commands.
+    /// Command latencies, per core.
     pub latency: Box<[Latency]>,
-    /// How far its cores have come in reading what the disk holds.
+    /// The cores' progress in recovery.
     pub progress: Arc<Progress>,
-    /// The cluster as this node sees it now; of a node without one, itself alone.
+    /// The current cluster view. A standalone node is its only member.
     pub view: SharedView,
-    /// Where the control plane is told things; `None` of a node without a cluster.
+    /// Sends to the control plane; `None` on a standalone node.
     pub control: Option<ControlSender>,
-    /// Makes connections to other nodes; there once every core can be told of one.
+    /// Opens connections to other nodes. Set once every core can receive one.
     pub dialer: OnceLock<Dialer>,
-    /// Where cores are told things; each core leaves its own there before it has recovered.
+    /// The cores' inboxes. Each core registers its own before it has recovered.
     pub inboxes: CoreSenders,
-    /// What it may lack of what it owns.
+    /// The partitions that this node is still bootstrapping or catching up on.
     pub refilling: BootstrapProgress,
-    /// How far the cores have come with FLUSHALLs of the cluster.
+    /// The cores' progress in cluster-wide FLUSHALLs.
     pub flushes: Flushes,
-    /// Who listens to messages.
+    /// The node's pub/sub subscribers.
     pub audience: NodeSubscriptions,
-    /// The scripts that clients have sent.
+    /// The script cache.
     pub scripts: Arc<KnownScripts>,
     /// How many keys each database has.
     pub databases: Databases,
-    /// Which clients that do not speak the Redis protocol the log has named.
+    /// Remembers which clients the log has reported for not speaking the Redis protocol.
     pub foreigners: RefusalLog,
-    /// What works at the cores.
+    /// The cores' health reports.
     pub(crate) health: SharedHealth,
-    /// Founders that were seen, and how many are wanted; both 0 when it founds no cluster.
+    /// Founding nodes seen and expected; both 0 if this node is not founding a cluster.
     founding: [AtomicU8; 2],
     phase: AtomicU8,
     next_client_id: AtomicU64,
     /// Clients of each core, for spreading those of the base port and for `maxclients`.
     clients: Box<[AtomicU64]>,
-    /// Cores that have no client left; a core goes only when all have come so far, because their clients may need it.
+    /// Cores that have no client left. A core exits only when all are drained, because other cores' clients may need
+    /// it.
     drained: Box<[AtomicBool]>,
     looked: Box<[AtomicBool]>,
-    /// Cores whose part of a snapshot was not answered yet.
+    /// Cores that have not finished their part of the snapshot.
     snapshot_parts: AtomicU16,
 }
 
-/// Where a node stands between its start and its end.
+/// A node's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Phase {
-    /// Reading what the disk holds.
+    /// Recovering from disk.
     Loading = 0,
     /// Serving.
     Ready = 1,
-    /// Asked to stop: clients are finished and let go.
+    /// Shutting down: commands in flight finish, then clients are disconnected.
     Draining = 2,
 }
 
 impl Phase {
-    /// As users read it.
+    /// The name shown to users.
     pub fn name(self) -> &'static str {
         match self {
             Self::Loading => "loading",
@@ -191,40 +192,40 @@ impl Node {
         }
     }
 
-    /// The newest incarnation that was taken.
+    /// The newest incarnation.
     pub fn incarnation(&self) -> u16 {
         self.incarnation.load(Ordering::Relaxed)
     }
 
-    /// Notes that an incarnation was stored. Cores take theirs side by side, and tell of them in any order. What is noted must be the
-    /// greatest, because it says up to which incarnation a partition was given up (rule S4).
+    /// Records that an incarnation was stored. Cores take incarnations concurrently and report them in any order. The
+    /// greatest must win, because it states up to which incarnation a partition was given up (rule S4).
     pub fn note_incarnation(&self, actor: Actor) {
         if actor.node() == self.node_id {
             self.incarnation.fetch_max(actor.incarnation(), Ordering::Relaxed);
         } else {
-            // All were used, and they begin anew under another number.
+            // Incarnations were exhausted, and restart under another node id in the actor.
             self.incarnation.store(actor.incarnation(), Ordering::Relaxed);
         }
     }
 
-    /// Lets every core stamp by another actor from its first write on.
+    /// Makes every core assign dots under another actor, from its first write on.
     pub fn replace_actor(&self, actor: Actor) {
         self.note_incarnation(actor);
         self.replacement.set(actor).expect("the actor is replaced once, before the node is ready");
     }
 
-    /// The actor to stamp by instead of the one that the core was opened with.
+    /// The actor that replaces the one with which the cores were opened.
     pub fn replacement_actor(&self) -> Option<Actor> {
         self.replacement.get().copied()
     }
 
-    /// Founders that were seen, itself included, and how many are wanted; `None` of a node that founds no cluster.
+    /// Founding nodes seen (including this one) and expected; `None` if this node is not founding a cluster.
     pub fn founding(&self) -> Option<(u8, u8)> {
         let [seen, wanted] = [0, 1].map(|at| self.founding[at].load(Ordering::Relaxed));
         (wanted > 0).then_some((seen, wanted))
     }
 
-    /// Why nobody can be asked for a key while there is no owner, for clients: the rest of an error's line.
+    /// The CLUSTERDOWN error text for clients while partitions have no replicas.
     pub fn why_unowned(&self) -> String {
         match self.founding() {
             Some((seen, wanted)) => {
@@ -235,22 +236,22 @@ impl Node {
         }
     }
 
-    /// Notes how far founding has come.
+    /// Records the progress of cluster founding.
     pub fn note_founding(&self, founding: Option<(u8, u8)>) {
         let (seen, wanted) = founding.unwrap_or((0, 0));
         self.founding[0].store(seen, Ordering::Relaxed);
         self.founding[1].store(wanted, Ordering::Relaxed);
     }
 
-    /// Hands a core's operation to the control plane. A node that drains takes none: its control plane may end first, and
-    /// the client would hold up the shutdown for ever.
+    /// Passes a core's admin request to the control plane. A draining node refuses it: the control plane may exit
+    /// first, and the waiting client would block the shutdown for ever.
     pub fn operate(&self, core: u16, operation: Operation) -> Result<(), NotDone> {
         let control = self.control.as_ref().ok_or(NotDone::NoCluster)?;
         let is_sent = self.phase() != Phase::Draining && control.send(ToControl::Operate { core, operation }).is_ok();
         if is_sent { Ok(()) } else { Err(NotDone::Busy) }
     }
 
-    /// Where the node stands.
+    /// The current lifecycle phase.
     pub fn phase(&self) -> Phase {
         match self.phase.load(Ordering::Acquire) {
             0 => Phase::Loading,
@@ -259,7 +260,7 @@ impl Node {
         }
     }
 
-    /// Goes on to a phase, unless the node is further already: one that is asked to stop while it loads never gets ready.
+    /// Advances to `phase`, never backwards: a node that is asked to stop while loading never becomes ready.
     pub fn enter(&self, phase: Phase) {
         self.phase.fetch_max(phase as u8, Ordering::AcqRel);
     }
@@ -269,7 +270,7 @@ impl Node {
         self.next_client_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Counts a client of a core in; `false`, and not counted, when the node has `max` already.
+    /// Counts a new client of a core. Returns `false`, without counting it, if the node already has `max`.
     pub fn add_client(&self, core: u16, max: u64) -> bool {
         self.clients[usize::from(core)].fetch_add(1, Ordering::Relaxed);
         if self.clients() > max {
@@ -279,7 +280,7 @@ impl Node {
         true
     }
 
-    /// Counts a client of a core out.
+    /// Stops counting a client of a core.
     pub fn remove_client(&self, core: u16) {
         let before = self.clients[usize::from(core)].fetch_sub(1, Ordering::Relaxed);
         assert!(before > 0, "a client was counted in");
@@ -297,35 +298,35 @@ impl Node {
         u16::try_from(core).expect("cores are counted in u16")
     }
 
-    /// Notes that a core has looked at what it has by the cluster's view, and has published its figures since.
+    /// Records that a core has checked its partitions against the cluster view, and has published its metrics since.
     pub fn core_has_looked(&self, core: u16) {
         self.looked[usize::from(core)].store(true, Ordering::Release);
     }
 
-    /// Whether every core has.
+    /// Whether every core has called `core_has_looked`.
     pub fn have_cores_looked(&self) -> bool {
         self.looked.iter().all(|looked| looked.load(Ordering::Acquire))
     }
 
-    /// Notes that a core has no client left; true when that holds for every core.
+    /// Records that a core has no client left. Returns true once that holds for every core.
     pub fn core_has_drained(&self, core: u16) -> bool {
         self.drained[usize::from(core)].store(true, Ordering::Release);
         self.drained.iter().all(|drained| drained.load(Ordering::Acquire))
     }
 
-    /// Notes that a snapshot is under way, with a part of every core; `false` when there was one already.
+    /// Starts a snapshot, with one part per core. Returns `false` if one is already in progress.
     pub fn begin_snapshot(&self) -> bool {
         let parts = self.map.cores();
         self.snapshot_parts.compare_exchange(0, parts, Ordering::AcqRel, Ordering::Relaxed).is_ok()
     }
 
-    /// Notes that a core's part has ended: with the last one the snapshot has.
+    /// Records that a core's part has ended. The snapshot ends with the last part.
     pub fn end_snapshot_part(&self) {
         let before = self.snapshot_parts.fetch_sub(1, Ordering::AcqRel);
         assert!(before > 0, "a part ends once");
     }
 
-    /// True when cluster clients are told of every core.
+    /// Whether each core is announced to cluster clients as a node of its own.
     pub fn announces_cores(&self) -> bool {
         self.config.announce == Announce::Core
     }

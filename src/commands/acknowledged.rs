@@ -1,9 +1,9 @@
-//! What a connection asks of the acknowledgement of its commands: DYN.CONSISTENCY sets how many nodes have to answer, WAIT and
-//! WAITAOF tell how many have what it wrote.
+//! Per-connection acknowledgement: DYN.CONSISTENCY sets the quorums, and WAIT and WAITAOF report how many nodes have
+//! the connection's writes.
 //!
-//! Invariant: a number of WAIT's is never more than every acknowledged write of the connection was promised: a reply to a write
-//! means that W nodes have it, so there is nothing to wait for but the replies themselves. What more nodes have by now is not
-//! asked for. A write in doubt was promised nothing: see [`crate::shard::clients::promises`].
+//! Invariant: WAIT never reports more than was guaranteed for every acknowledged write of the connection. A write's
+//! reply already means that W nodes have it, so WAIT waits only for those replies, and does not query further replicas.
+//! A write in doubt has no guarantee: see [`crate::shard::clients::promises`].
 
 use annulus_cluster::data_plane::event::Quorum;
 use annulus_net::resp::{Protocol, writer};
@@ -15,7 +15,7 @@ use crate::commands::consistency::{Bounds, Consistency, Count};
 use crate::config::Durability;
 use crate::config::runtime::CommandOrder;
 
-/// DYN.CONSISTENCY: without arguments, what is in force.
+/// DYN.CONSISTENCY. Without arguments it reports the effective settings.
 pub fn consistency(context: &mut SessionCommand<'_>, args: Args<'_>) {
     let before = in_force(context);
     let client = &mut *context.client;
@@ -42,7 +42,7 @@ fn in_force(context: &SessionCommand<'_>) -> Quorum {
     context.client.consistency.quorum(&context.node.config.quorums, copies)
 }
 
-/// What a connection says from now on, and the order if it names one. The error is the reply.
+/// Parses the connection's new consistency settings, and the command order if given. The error is the reply.
 fn parse_consistency(
     arguments: Args<'_>,
     mut consistency: Consistency,
@@ -84,7 +84,7 @@ fn write_consistency(out: &mut Vec<u8>, protocol: Protocol, quorum: &Quorum, att
     writer::bulk(out, order.name().as_bytes());
 }
 
-/// WAIT: the replicas, besides the one that the reply came from, that have all that this connection was told is written.
+/// WAIT: the number of replicas, minus one, that are guaranteed to have all acknowledged writes of this connection.
 pub fn wait(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     if let Err(text) = check_wait(&args[1..]) {
         writer::error(context.out, text);
@@ -96,7 +96,7 @@ pub fn wait(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     Answer::Promise(b":0\r\n")
 }
 
-/// WAITAOF: as WAIT, of stable storage: whether one node has it all, and how many others have.
+/// WAITAOF: like WAIT, for stable storage. Reports whether one node has all writes, and how many others do.
 pub fn wait_aof(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     if let Err(text) = check_wait_aof(&args[1..], context.node.config.durability) {
         writer::error(context.out, text);
@@ -104,7 +104,7 @@ pub fn wait_aof(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     }
     let quorum = in_force(context);
     let (_, dw) = context.client.promised.at_most(quorum.w, quorum.dw);
-    // A node alone answers as its durability says, whatever else was asked for.
+    // On a standalone node only the durability setting matters.
     let dw = match context.node.view.get().is_alone() {
         true => u8::from(context.node.config.durability == Durability::Sync),
         false => dw,
@@ -115,7 +115,7 @@ pub fn wait_aof(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     Answer::Promise(b"*2\r\n:0\r\n:0\r\n")
 }
 
-/// `numreplicas timeout`, refused in Redis' words.
+/// Validates `numreplicas timeout`, with Redis' error texts.
 fn check_wait(arguments: Args<'_>) -> Result<(), &'static str> {
     let &[replicas, timeout] = arguments else { unreachable!("the arity was checked") };
     parse_integer(replicas).ok_or("ERR value is not an integer or out of range")?;
@@ -126,7 +126,7 @@ fn check_wait(arguments: Args<'_>) -> Result<(), &'static str> {
     }
 }
 
-/// `numlocal numreplicas timeout`, refused in Redis' words.
+/// Validates `numlocal numreplicas timeout`, with Redis' error texts.
 fn check_wait_aof(arguments: Args<'_>, durability: Durability) -> Result<(), &'static str> {
     let &[local, ref rest @ ..] = arguments else { unreachable!("the arity was checked") };
     match parse_integer(local).ok_or("ERR value is not an integer or out of range")? {

@@ -1,7 +1,6 @@
-//! DYN.ADMIN: how the node, its cores and its partitions stand, as figures for whoever runs it; `annulus admin` prints them.
+//! DYN.ADMIN: the status of the node, its cores and its partitions, for operators. `annulus admin` prints it.
 //!
-//! Every core is asked, whatever port the client came on: this is about the node, not about the keys behind a port. What is
-//! told of the cluster stands in `cluster`.
+//! Every core is queried, whichever port the client used. The module `cluster` reports on the cluster.
 //!
 //! To add a subcommand to which every core contributes one reply:
 //! 1. a variant in `table/command.rs` and a row in `table/admin.rs`, with [`Route::Session`](super::table::Route);
@@ -35,7 +34,7 @@ use crate::node::files::snapshot::parse_directory;
 
 pub use changes::write_plan;
 
-/// What a subcommand does on the client's core.
+/// Runs a subcommand on the client's core.
 pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     match command {
         Command::DynAdminStatus => {
@@ -110,7 +109,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
     }
 }
 
-/// Whether a snapshot can be begun; from then on there is one under way.
+/// Checks that a snapshot can start, and marks it as in progress.
 fn may_snapshot(context: &SessionCommand<'_>, directory: &[u8]) -> Result<(), &'static str> {
     parse_directory(directory)?;
     if context.node.config.durability == Durability::Memory {
@@ -130,7 +129,7 @@ pub fn snapshot_part(core: u16, protocol: Protocol, report: &SnapshotReport, out
         .write(out);
 }
 
-/// What a subcommand does on each core.
+/// Runs one core's part of a subcommand.
 pub fn part<D: Disk>(command: Command, part: &mut CorePart<'_, D>, args: Args<'_>) {
     match command {
         Command::DynAdminStatus => core_status(part).write(part.out),
@@ -157,7 +156,7 @@ pub fn part<D: Disk>(command: Command, part: &mut CorePart<'_, D>, args: Args<'_
     }
 }
 
-/// What the scrub can be asked or told.
+/// The argument of DYN.ADMIN SCRUB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ScrubOrder {
     Figures,
@@ -174,7 +173,7 @@ fn scrub_order(args: Args<'_>) -> Option<ScrubOrder> {
     }
 }
 
-/// Whether compaction shall go on; `None` for what says neither.
+/// Parses PAUSE (false) or RESUME (true).
 fn compaction_switch(args: Args<'_>) -> Option<bool> {
     match args[2].to_ascii_lowercase().as_slice() {
         b"pause" => Some(false),
@@ -236,7 +235,7 @@ fn disk_level(level: DiskLevel) -> &'static str {
     }
 }
 
-/// The wanted partitions of this core, as a list of maps.
+/// Writes the status of this core's partitions in `wanted`, as a list of maps.
 fn partitions<D: Disk>(part: &mut CorePart<'_, D>, wanted: &RangeInclusive<u32>) {
     let owned = part.node.map.owned(part.core);
     let partitions = owned.start.max(*wanted.start())..owned.end.min(wanted.end() + 1);
@@ -304,7 +303,7 @@ fn place_fields(protocol: Protocol, core: u16, place: &DamagedPlace) -> Fields {
         .number("found_unix_ms", place.found_unix_ms)
 }
 
-/// The Merkle roots of the wanted partitions of this core: of what is durable.
+/// Writes the Merkle roots of this core's partitions in `wanted`. They cover durable data only.
 fn merkle<D: Disk>(part: &mut CorePart<'_, D>, wanted: &RangeInclusive<u32>) {
     let owned = part.node.map.owned(part.core);
     let partitions = owned.start.max(*wanted.start())..owned.end.min(wanted.end() + 1);
@@ -339,7 +338,7 @@ fn partition_range(args: Args<'_>, partitions: u32) -> Result<RangeInclusive<u32
     }
 }
 
-/// A map that is written field by field; its header goes before them when their number is known.
+/// Builds a map reply field by field. The header is written once the number of fields is known.
 struct Fields {
     protocol: Protocol,
     count: usize,

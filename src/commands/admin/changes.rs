@@ -1,9 +1,9 @@
-//! What operators want of the members: JOIN, LEAVE, REMOVE, FORGET, WEIGHT; and several changes at once, as PLAN and APPLY.
+//! Membership changes: JOIN, LEAVE, REMOVE, FORGET and WEIGHT, and batches of them with PLAN and APPLY.
 //!
-//! Whether a change may be made is decided by the control plane. Here words become nodes and changes, and a LEAVE that takes the
-//! cluster below its replication factor is refused unless it says FORCE.
+//! The control plane decides whether a change is allowed. This module parses the arguments, and refuses a LEAVE that
+//! takes the cluster below its replication factor unless it has FORCE.
 //!
-//! Invariant: a word that is not understood is refused by name, and nothing is changed.
+//! Invariant: an invalid argument is named in the error, and nothing is changed.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Announced, Endpoint, Role, WEIGHT_MAX, Weight};
@@ -19,13 +19,13 @@ use crate::commands::table::Command;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest, Plan};
 use crate::node::view::cluster_view::{ClusterView, MemberView, SharedView};
 
-/// The most changes of one command: every member once, and some again.
+/// Maximum changes in one command: more than the number of members.
 const CHANGES_MAX: usize = 2048;
 
-/// Passes what is wanted on to the control plane.
+/// Parses the admin request and passes it to the control plane.
 pub(super) fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     let view = context.node.view.get();
-    // A node that left in order is forgotten without this command, which scripts may give all the same.
+    // A node that left cleanly is forgotten automatically, but scripts may still send this command.
     if command == Command::DynAdminForget && is_forgotten(&context.node.view, args[2]) {
         writer::simple(context.out, "OK");
         return Answer::Done;
@@ -45,7 +45,7 @@ fn parse_request(view: &ClusterView, command: Command, words: &[&[u8]]) -> Resul
         [name] => Ok(AdminRequest { changes: vec![(find(view, name)?, change)], manner }),
         _ => Err("ERR name one node, by its id or its address".to_owned()),
     };
-    // Who is to go for good is named.
+    // These commands have no default node: an irreversible change must name its target.
     let other = |words: &[&[u8]], change, manner| match words {
         [] => Err("ERR name a node, by its id or its address".to_owned()),
         words => one(words, change, manner),
@@ -118,7 +118,7 @@ fn too_few_remain(view: &ClusterView, changes: &[(NodeId, MapChange)]) -> Option
     (is_any_leaving && remain > 0 && remain < view.wanted.min(view.active().count())).then_some(remain)
 }
 
-/// `JOIN a b LEAVE c WEIGHT d 200`: a verb is for all nodes behind it.
+/// Parses `JOIN a b LEAVE c WEIGHT d 200`. A verb applies to all nodes up to the next verb.
 fn several(view: &ClusterView, words: &[&[u8]]) -> Result<Vec<(NodeId, MapChange)>, String> {
     const VERBS: &str =
         "ERR begin with JOIN, LEAVE, REMOVE or WEIGHT, and then name nodes: JOIN 10.0.0.4:7379 LEAVE 10.0.0.1:7379";
@@ -160,7 +160,7 @@ fn parse_weight(text: &[u8]) -> Result<Weight, String> {
     })
 }
 
-/// The member that an operator means: by its id in hexadecimal digits, or by an address at which clients or peers reach it.
+/// Finds a member by its hexadecimal id, or by its client or peer address.
 fn find(view: &ClusterView, name: &[u8]) -> Result<NodeId, String> {
     let name = &*String::from_utf8_lossy(name);
     if let Some(id) = parse_id(name)
@@ -198,19 +198,19 @@ fn is_at(member: &MemberView, name: &str) -> bool {
     is_resolved || is_announced
 }
 
-/// Where clients reach a node: who announces no host for them is reached where peers reach it.
+/// A node's client address. The peer host is used if it announces no client host.
 fn clients_of(Announced { peers, clients, .. }: &Announced) -> Endpoint {
     let host = if clients.host.is_empty() { &peers.host } else { &clients.host };
     Endpoint { host: host.clone(), port: clients.port }
 }
 
-/// A member as operators name it: where its clients reach it.
+/// A member's name for operators: its client address.
 pub(super) fn name_of(view: &ClusterView, node: NodeId) -> String {
     let announced = view.member(node).and_then(|member| member.announced.as_ref());
     announced.map_or_else(|| node.to_string(), |announced| host_and_port(&clients_of(announced)))
 }
 
-/// The reply to PLAN. Sizes are estimates: by what the node that was asked has.
+/// The reply to PLAN. Sizes are estimated from this node's data.
 pub fn write_plan(view: &ClusterView, protocol: Protocol, plan: &Plan, out: &mut Vec<u8>) {
     writer::map_header(out, protocol, 2);
     writer::bulk(out, b"plan");
@@ -235,7 +235,7 @@ pub fn write_plan(view: &ClusterView, protocol: Protocol, plan: &Plan, out: &mut
     }
 }
 
-/// The command that makes the changes of a plan, for as long as no member is changed.
+/// The command that applies a plan. It is valid until the membership changes.
 fn to_apply(view: &ClusterView, plan: &Plan) -> String {
     let words = plan.changes.iter().map(|(node, change)| {
         let name = name_of(view, *node);

@@ -1,4 +1,4 @@
-//! A small file that is replaced as a whole: written beside, synced, renamed, and the directory synced.
+//! Atomic replacement of a small file: write a temporary file, fsync, rename, fsync the directory.
 //!
 //! ```text
 //! offset  bytes  (little endian)
@@ -9,7 +9,7 @@
 //!     24         the content
 //! ```
 //!
-//! Invariant: after a crash at any moment the file is what was written last or before, never a part of one.
+//! Invariant: after a crash the file has either its old or its new content, never a partial write.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -18,10 +18,9 @@ use std::path::{Path, PathBuf};
 
 use bytemuck::{Pod, Zeroable};
 
-/// The CRC covers what comes after it.
+/// End of the CRC field. The CRC covers everything after it.
 pub(crate) const CRC_END: usize = 12;
 
-/// In front of the content.
 #[derive(Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 pub(crate) struct Header {
@@ -33,13 +32,13 @@ pub(crate) struct Header {
 
 const HEADER_BYTES: usize = size_of::<Header>();
 
-/// Which file it is.
+/// A file's name and format.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Kind {
     /// Its name in the data directory.
     pub(crate) name: &'static str,
     pub(crate) magic: [u8; 8],
-    /// The one format that this program writes and knows.
+    /// The only format version that this program writes and reads.
     pub(crate) version: u32,
     pub(crate) bytes_max: u64,
 }
@@ -52,10 +51,10 @@ pub enum WholeFileError {
     Io {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
-    /// It is cut, its checksum is wrong, or it is somebody else's.
+    /// The file is truncated, or has a wrong checksum or magic number.
     #[error("{path} is damaged", path = .0.display())]
     Damaged(PathBuf),
     /// A later version of this program wrote it.
@@ -65,12 +64,12 @@ pub enum WholeFileError {
         path: PathBuf,
         /// Its format.
         found: u32,
-        /// The newest that is known.
+        /// The newest supported format.
         known: u32,
     },
 }
 
-/// The content of a file in `directory`; `None` where there is none.
+/// Reads the content of a file in `directory`; `None` if the file does not exist.
 pub(crate) fn read(directory: &Path, kind: &Kind) -> Result<Option<Vec<u8>>, WholeFileError> {
     let path = directory.join(kind.name);
     let io = |error| WholeFileError::Io { path: path.clone(), error };
@@ -95,7 +94,7 @@ pub(crate) fn read(directory: &Path, kind: &Kind) -> Result<Option<Vec<u8>>, Who
     Ok(Some(bytes.split_off(HEADER_BYTES)))
 }
 
-/// Replaces the file in `directory`; it is on stable storage when this returns. After an error the file is the one before.
+/// Replaces the file in `directory`. It is durable when this returns. An error leaves no partial file.
 pub(crate) fn write(directory: &Path, kind: &Kind, content: &[u8]) -> io::Result<()> {
     let content_bytes = content.len() as u64;
     let mut header = Header { magic: kind.magic, crc: 0, version: kind.version, content_bytes };

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 
 use crate::limits;
 
-/// Calls of this process that were given up and have not returned.
+/// Calls of this process that timed out and have not returned.
 static HANGING: AtomicUsize = AtomicUsize::new(0);
 
-/// A call that is under way.
+/// A call in flight.
 pub(crate) struct MountCall<T> {
     result: Receiver<io::Result<T>>,
     deadline: Instant,
-    /// The thread and this value each hold a clone, so the last one to let go ends the count of a call that timed out.
+    /// The thread and this value each hold a clone, so a timed-out call is counted until both have dropped it.
     hanging: Arc<OnceLock<Hanging>>,
 }
 
@@ -49,7 +49,7 @@ impl<T: Send + 'static> MountCall<T> {
         let call = Self { result, deadline: Instant::now() + timeout, hanging: Arc::default() };
         let hanging = Arc::clone(&call.hanging);
         std::thread::Builder::new().name("snapshot".into()).spawn(move || {
-            // Nobody listens after the deadline.
+            // The receiver is gone after a timeout.
             let _ = sender.send(work());
             drop(hanging);
         })?;

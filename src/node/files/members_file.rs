@@ -1,4 +1,4 @@
-//! `members`: the membership map as this node knew it last, beside `node.meta`.
+//! The file `members`: this node's last known membership map, next to `node.meta`.
 //!
 //! ```text
 //! offset  bytes  (little endian)
@@ -9,10 +9,10 @@
 //!     24         the map, see `annulus_cluster::control_plane::membership`
 //! ```
 //!
-//! It is replaced as a whole: written beside, synced, renamed, and the directory synced. It holds nothing that other nodes do not
-//! have too: without it, or where it is damaged, a node asks its seeds.
+//! The file is replaced atomically. Other nodes have the same information, so if it is missing or damaged the node asks
+//! its seeds.
 //!
-//! Invariant: after a crash at any moment the file is what was written last or before, never a part of one.
+//! Invariant: after a crash the file has either its old or its new content, never a partial write.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -32,7 +32,7 @@ const KIND: Kind = Kind {
 /// Name of the file in the data directory.
 pub const FILE_NAME: &str = KIND.name;
 
-/// Why the file is no map. Programs that use release 0.1.0 match on these, so that `WholeFileError` is told in their words.
+/// Why the map cannot be read. It repeats `WholeFileError` because users of release 0.1.0 match on these variants.
 #[derive(Debug, thiserror::Error)]
 pub enum MembersError {
     /// The file system failed.
@@ -40,10 +40,10 @@ pub enum MembersError {
     Io {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
-    /// It is cut, its checksum is wrong, or it is somebody else's.
+    /// The file is truncated, or has a wrong checksum or magic number.
     #[error("{path} is damaged", path = .0.display())]
     Damaged(PathBuf),
     /// A later version of this program wrote it.
@@ -54,12 +54,12 @@ pub enum MembersError {
         /// Its format.
         found: u32,
     },
-    /// Whole, and no map.
+    /// The file is intact, but its content is not a valid map.
     #[error("{path} holds no map: {error}", path = path.display())]
     NoMap {
         /// The file.
         path: PathBuf,
-        /// What is wrong first.
+        /// The first error found.
         error: MapError,
     },
 }
@@ -71,7 +71,7 @@ pub fn read(directory: &Path) -> Result<Option<Membership>, MembersError> {
     UnverifiedMembership::new(&map).check().map(Some).map_err(|error| MembersError::NoMap { path, error })
 }
 
-/// Replaces the map in `directory`; it is on stable storage when this returns. After an error the file is the one before.
+/// Replaces the map in `directory`. It is durable when this returns. An error leaves no partial file.
 pub fn write(directory: &Path, map: &Membership) -> io::Result<()> {
     let mut bytes = Vec::new();
     map.encode(&mut bytes);
@@ -88,7 +88,7 @@ impl From<WholeFileError> for MembersError {
     }
 }
 
-/// Takes a file that cannot be used out of the way, and keeps it for whoever wants to look at it.
+/// Renames an unusable file, keeping it for inspection.
 pub fn set_aside(directory: &Path) -> io::Result<()> {
     fs::rename(directory.join(FILE_NAME), directory.join("members.damaged"))
 }

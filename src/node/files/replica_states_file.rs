@@ -1,4 +1,4 @@
-//! `holdings`: who holds what, as this node knew it last, beside `members`.
+//! The file `holdings`: the replica states of all nodes as this node last knew them, next to `members`.
 //!
 //! ```text
 //! offset  bytes  (little endian)
@@ -9,10 +9,10 @@
 //!     24         see `annulus_cluster::rebalance::replica_states`
 //! ```
 //!
-//! Only this node knows what it holds itself. Without the file, or where it is damaged, it counts for nothing until it was compared with
-//! others; nothing is lost by that.
+//! Only this node knows its own replica states. If the file is missing or damaged, its replicas do not count until they
+//! have caught up with the others. No data is lost by that.
 //!
-//! Invariant: after a crash at any moment the file is what was written last or before, never a part of one.
+//! Invariant: after a crash the file has either its old or its new content, never a partial write.
 
 use std::path::Path;
 use std::{fs, io};
@@ -36,7 +36,7 @@ pub enum HoldingsError {
     /// It cannot be read, or is damaged, or newer than this program.
     #[error(transparent)]
     File(#[from] WholeFileError),
-    /// Whole, and impossible.
+    /// The file is intact, but its content is invalid.
     #[error("holdings: {0}")]
     Bad(#[from] BadHoldings),
 }
@@ -44,7 +44,7 @@ pub enum HoldingsError {
 /// Name of the file in the data directory.
 pub const FILE_NAME: &str = KIND.name;
 
-/// What is stored in `directory`; `None` where nothing is.
+/// Reads the replica states in `directory`; `None` if none were stored.
 pub fn read(
     directory: &Path,
     own: NodeId,
@@ -55,7 +55,7 @@ pub fn read(
     Ok(Some(ReplicaStates::decode(own, partitions, wanted, &bytes)?))
 }
 
-/// The same without decoding.
+/// Like `read`, without decoding.
 pub(crate) fn read_encoded(directory: &Path) -> Result<Option<Vec<u8>>, WholeFileError> {
     atomic_file::read(directory, &KIND)
 }
@@ -65,7 +65,7 @@ pub fn write(directory: &Path, encoded: &[u8]) -> io::Result<()> {
     atomic_file::write(directory, &KIND, encoded)
 }
 
-/// Takes a file that cannot be used out of the way, and keeps it for whoever wants to look at it.
+/// Renames an unusable file, keeping it for inspection.
 pub fn set_aside(directory: &Path) {
     let _ = fs::rename(directory.join(FILE_NAME), directory.join("holdings.damaged"));
 }

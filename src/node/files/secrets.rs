@@ -1,10 +1,10 @@
-//! What the nodes of a cluster know and nobody else: one secret, or two while the first replaces the second.
+//! The cluster's shared secret: one, or two during a rotation.
 //!
-//! The secret itself is used for nothing: every purpose has a key of its own, derived by BLAKE3, so that no use of one tells
-//! anything about another. Who knows two signs and proves with both, and accepts both.
+//! The secret is never used directly. BLAKE3 derives a separate key for each purpose, so that no use reveals anything
+//! about another. A node with two secrets signs and proves with both, and accepts both.
 //!
-//! Replacing it: write the new secret above the old one on every node and restart them one after the other, then remove the
-//! old one everywhere the same way. All nodes hear each other all the time: those with both secrets know one of everybody's.
+//! Rotation: write the new secret above the old one on every node and do a rolling restart, then remove the old one the
+//! same way. The cluster stays connected throughout, because any two nodes always share a secret.
 //!
 //! Invariant: no debug form and no error shows a secret, or anything derived from one.
 
@@ -18,11 +18,11 @@ use annulus_cluster::control_plane::datagram;
 
 use crate::config::text_file::{self, NoText};
 
-/// Least bytes of a secret.
+/// Minimum length of a secret.
 const SECRET_BYTES_MIN: usize = 16;
-/// Most bytes of a file with secrets.
+/// Maximum size of the secret file.
 const FILE_BYTES_MAX: u64 = 64 << 10;
-/// Permissions of anybody but the owner.
+/// Permission bits of group and others.
 const OTHERS: u32 = 0o077;
 
 const GOSSIP: &str = "annulus 2026 cluster secret: tag of datagrams";
@@ -31,7 +31,7 @@ const CLUSTER_ID: &str = "annulus 2026 founding: cluster id";
 const HASH_KEY: &str = "annulus 2026 founding: hash key";
 const NAME: &str = "annulus 2026 cluster name";
 
-/// Why a file holds no secret.
+/// Why the secret file is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// It cannot be read.
@@ -42,21 +42,21 @@ pub enum SecretError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: std::io::Error,
     },
-    /// It is no text.
+    /// The file is not text.
     #[error("secret-file: {path}: {error}", path = path.display())]
     NoText {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: NoText,
     },
-    /// Nobody's secret is that long.
+    /// The file is too large.
     #[error("secret-file: {path} has more than {FILE_BYTES_MAX} bytes; it holds one secret, or two", path = .0.display())]
     Large(PathBuf),
-    /// One line or two are wanted.
+    /// The file must have one or two lines.
     #[error(
         "secret-file: {path} has {lines} lines; it holds one secret, or two while the first replaces the second",
         path = path.display()
@@ -67,7 +67,7 @@ pub enum SecretError {
         /// Lines that are not empty.
         lines: usize,
     },
-    /// Somebody could guess it.
+    /// A secret is short enough to be guessed.
     #[error(
         "secret-file: line {line} of {path} has {bytes} bytes, a secret has at least {SECRET_BYTES_MIN}: `openssl rand -hex 32` \
          makes one",
@@ -76,14 +76,14 @@ pub enum SecretError {
     Short {
         /// The file.
         path: PathBuf,
-        /// From 1.
+        /// The line number, from 1.
         line: usize,
-        /// Its bytes.
+        /// The secret's length.
         bytes: usize,
     },
 }
 
-/// See the module. At least one secret, at most two.
+/// The keys derived from the cluster's one or two secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecrets {
     gossip: Vec<[u8; 16]>,
@@ -92,7 +92,7 @@ pub struct ClusterSecrets {
     is_readable_by_others: bool,
 }
 
-/// What a cluster begins with when several nodes found it: the same for all that know its name and first secret.
+/// Initial values of a cluster that several nodes found together, derived from its name and first secret.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Founding {
     /// The cluster's id.
@@ -118,8 +118,8 @@ impl ClusterSecrets {
         Ok(Self { is_readable_by_others: mode & OTHERS != 0, ..secrets })
     }
 
-    /// `is_marked`: a byte-order mark stood before the text. Older builds take it for a part of the secret, so a node that has one
-    /// knows both ways to read it.
+    /// `is_marked`: the file began with a byte-order mark. Older builds treat it as part of the secret, so this node
+    /// accepts the secret both with and without it.
     fn parse(path: &Path, text: &str, is_marked: bool, cluster: &str) -> Result<Self, SecretError> {
         let lines = text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty());
         let lines: Vec<(usize, &str)> = lines.collect();
@@ -137,10 +137,10 @@ impl ClusterSecrets {
         Ok(Self::new(&secrets, cluster))
     }
 
-    /// One secret or two, asserted, of the cluster with that name.
+    /// Derives the keys of the named cluster. Panics unless there are one or two secrets.
     pub fn new(secrets: &[&[u8]], cluster: &str) -> Self {
         assert!((1..=2).contains(&secrets.len()), "a cluster has one secret, or two");
-        // Its length keeps name and secret apart.
+        // The length prefix separates name and secret.
         let named = |secret: &[u8]| {
             let length = u8::try_from(cluster.len()).expect("a cluster's name is short");
             [&[length][..], cluster.as_bytes(), secret].concat()
@@ -162,12 +162,12 @@ impl ClusterSecrets {
         self.is_readable_by_others
     }
 
-    /// For datagrams: those of a cluster with another name are foreign.
+    /// Keys that authenticate gossip datagrams. They depend on the cluster's name.
     pub fn gossip(&self) -> datagram::Secrets {
         datagram::Secrets::new(&self.gossip)
     }
 
-    /// For handshakes: each proves, each is accepted.
+    /// Keys for peer handshakes. Each is used to prove, and each is accepted.
     pub fn handshake(&self) -> &[[u8; 32]] {
         &self.handshake
     }
@@ -190,7 +190,7 @@ impl fmt::Debug for Founding {
     }
 }
 
-/// What nodes of other clusters are told apart by, and a data directory from another cluster's. Never all zero.
+/// A hash of the cluster's name, to recognise nodes and data directories of other clusters. Never all zero.
 pub fn name_hash(cluster: &str) -> [u8; 8] {
     let hash = blake3::derive_key(NAME, cluster.as_bytes());
     let mut short = [0; 8];

@@ -1,14 +1,15 @@
-//! A node's snapshot: one at a time, made of one part a core, and complete when every part is and `node.meta` is with them.
+//! Coordinates a node's snapshot: one at a time, with one part per core. It is complete when all parts and `node.meta`
+//! are written.
 //!
 //! ```text
 //! client's core: taken? ──▶ every core: prepare ──▶ its engine's part ──▶ finish ──▶ reply
 //!                                       (the first makes DIR)      (the last writes members, holdings and node.meta)
 //! ```
 //!
-//! What it is not: it copies nothing of a core's data (`annulus_engine::snapshot` does), and restores nothing (`restore`).
+//! `annulus_engine::snapshot` copies each core's data, and `restore` restores it.
 //!
-//! Invariant: `node.meta` is in the directory only when every core's part is complete there; it says that the node did not end
-//! cleanly, so that whoever starts from it stamps as another actor.
+//! Invariant: `node.meta` is in the directory only once every core's part is complete. It records an unclean shutdown,
+//! so that a node started from it assigns dots under another actor.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -28,27 +29,27 @@ use crate::node_meta::{self, MetaFile, NodeMeta};
 /// How a core's part ended.
 pub type PartResult = Result<SnapshotReport, String>;
 
-/// What a core wants done off its turns.
+/// Blocking work that a core runs outside its event loop.
 #[derive(Debug, Clone)]
 pub enum Task {
-    /// The directory is looked at and made.
+    /// Check or create the directory.
     Prepare(PathBuf),
     /// The core's part has ended.
     Finish(PathBuf, PartResult),
 }
 
-/// What came of it.
+/// The result of a task.
 #[derive(Debug, Clone)]
 pub enum Done {
     /// Whether the core may begin its part.
     Prepared(Result<(), String>),
-    /// What to answer for this core.
+    /// This core's part of the reply.
     Finished(PartResult),
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// What the first core that prepared has found.
+    /// The result of the first core's `Prepare`.
     prepared: Option<Result<(), String>>,
     /// The replica states when the snapshot began.
     holdings: Option<Vec<u8>>,
@@ -56,7 +57,7 @@ struct State {
     failed: bool,
 }
 
-/// Where the cores of a node meet for a snapshot.
+/// Synchronises the cores of a node during a snapshot.
 pub struct Desk {
     node: Arc<Node>,
     meta: Arc<Mutex<(MetaFile, NodeMeta)>>,
@@ -64,12 +65,12 @@ pub struct Desk {
 }
 
 impl Desk {
-    /// For a node that serves.
+    /// Creates the snapshot state of a running node.
     pub fn new(node: Arc<Node>, meta: Arc<Mutex<(MetaFile, NodeMeta)>>) -> Self {
         Self { node, meta, state: Mutex::default() }
     }
 
-    /// Does what a core wants; may wait for the disk.
+    /// Runs a core's task. May block on the disk.
     pub fn run(&self, task: Task) -> Done {
         let mut state = self.state.lock().expect("a panic ends the process");
         match task {
@@ -121,7 +122,7 @@ impl Desk {
     }
 }
 
-/// Makes the directory, or takes an empty one.
+/// Creates the directory, or accepts an empty one.
 fn prepare(directory: &Path) -> Result<(), String> {
     match fs::read_dir(directory) {
         Ok(mut entries) => match entries.next() {
@@ -138,18 +139,18 @@ fn make(directory: &Path) -> io::Result<()> {
     directory.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
-/// Whether a directory holds a snapshot, or a part of one: its files may be another directory's, too.
+/// Whether a directory holds a snapshot, complete or not. Its files may be hard links into another directory.
 pub fn is_snapshot(directory: &Path) -> bool {
     directory.join(manifest_name(0)).exists()
 }
 
-/// What to answer when a core's part failed.
+/// The error reply for a core's failed part.
 pub fn failure(core: u16, directory: &Path, error: &str) -> String {
     let directory = directory.display();
     format!("ERR core {core} made no snapshot: {error}; what is in {directory} is none")
 }
 
-/// The path of a snapshot as it is asked for. Errors: what is wrong with it.
+/// Parses the snapshot directory argument. The error is the reply.
 pub fn parse_directory(argument: &[u8]) -> Result<&Path, &'static str> {
     let text = std::str::from_utf8(argument).map_err(|_| "ERR the directory's name is no UTF-8")?;
     let has_blank = text.chars().any(char::is_control);

@@ -1,4 +1,5 @@
-//! `watermarks`: how far this node and each member have come. `control::rollback` has the content and its use.
+//! The file `watermarks`: how far this node and each member have advanced. `control::rollback` defines its content and
+//! use.
 //!
 //! The file is replaced once a second. A thread of its own writes it, so that a slow disk does not hold the failure detector up.
 
@@ -17,7 +18,7 @@ pub(crate) fn read(directory: &Path) -> Result<Option<Vec<u8>>, WholeFileError> 
     atomic_file::read(directory, &KIND)
 }
 
-/// Replaces the file, one write at a time. Dropping it waits for the write under way.
+/// Replaces the file, one write at a time. Dropping it waits for the write in flight.
 pub(crate) struct Writer {
     contents: Option<SyncSender<Vec<u8>>>,
     results: Receiver<io::Result<()>>,
@@ -25,7 +26,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Starts the thread, which rings the control plane after each write.
+    /// Starts the thread, which wakes the control plane after each write.
     pub(crate) fn start(directory: PathBuf, control: ControlSender) -> io::Result<Self> {
         let ((contents, to_write), (written, results)) = (sync_channel::<Vec<u8>>(1), sync_channel(1));
         let thread = std::thread::Builder::new().name("watermarks".to_owned()).spawn(move || {
@@ -38,7 +39,7 @@ impl Writer {
         Ok(Self { contents: Some(contents), results, thread: Some(thread) })
     }
 
-    /// Begins a write. The result of the last one was taken.
+    /// Begins a write. The caller must have taken the previous result.
     pub(crate) fn write(&self, content: Vec<u8>) {
         let contents = self.contents.as_ref().expect("it goes only with the writer");
         contents.try_send(content).expect("one write is under way at a time");

@@ -1,4 +1,5 @@
-//! What an operator wants of the cluster's members, on its way from the core of the operator's connection to the control plane, and back.
+//! Admin requests: an operator's membership changes, passed from the connection's core to the control plane, and their
+//! results.
 //!
 //! ```text
 //!  DYN.ADMIN JOIN ──▶ core: a token ──▶ Outbox ──▶ control plane ──▶ CoreEvent::Operated ──▶ core: the reply
@@ -9,70 +10,70 @@
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::node::{MapChange, Refusal};
 
-/// What is wanted.
+/// An operator's request to the control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminRequest {
-    /// Which nodes are to be changed, and how: all of them, or none.
+    /// The nodes and their changes. Either all are applied or none.
     pub changes: Vec<(NodeId, MapChange)>,
-    /// What goes with it.
+    /// The request's mode.
     pub manner: AdminMode,
 }
 
-/// How a wish is carried out, and answered.
+/// How an admin request is executed, and when it is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AdminMode {
-    /// Answered when other members have heard of it.
+    /// Reply once other members know of the change.
     Plain,
-    /// Of one node: answered when the node that leaves holds nothing any more, or the one that is removed is.
+    /// For one node: reply once a leaving node has handed off all its data, or a removal is complete.
     Waits,
-    /// What only this node has is given up with it.
+    /// Accept the loss of data that only the named node has.
     GivesUp,
-    /// Only while the members are those of the plan that had this mark.
+    /// Apply only if the membership still has this fingerprint, taken from a plan.
     AsPlanned(u64),
-    /// Nothing is changed: the answer is a [`Plan`].
+    /// Dry run: change nothing, and reply with a [`Plan`].
     Plan,
     /// No member is changed, but all keys are deleted: FLUSHALL.
     Flush,
-    /// The same, but nothing is deleted if there are keys of other databases than 0.
+    /// Like `Flush`, but delete nothing if a database other than 0 has keys.
     FlushAlone,
 }
 
-/// One wish on its way.
+/// An admin request in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// Comes back with the answer, to the same core.
+    /// Returned with the result, to the same core.
     pub token: u64,
-    /// What is wanted.
+    /// The admin request.
     pub wish: AdminRequest,
 }
 
-/// What became of a wish.
+/// The result of a successful admin request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fulfilled {
-    /// It is so now.
+    /// The change was applied.
     Made,
-    /// Nothing was deleted: there are keys of other databases than 0.
+    /// Nothing was deleted, because a database other than 0 has keys.
     Shared,
-    /// This is what it would mean.
+    /// The result of a dry run.
     Planned(Box<Plan>),
 }
 
-/// What some changes of members would mean.
+/// The rebalancing that some membership changes would cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     /// The changes.
     pub changes: Vec<(NodeId, MapChange)>,
-    /// Equal as long as no member is changed.
+    /// Fingerprint of the membership. It changes when any member does.
     pub mark: u64,
-    /// Copies of partitions that go to another node.
+    /// Partition replicas that move to another node.
     pub moves: u64,
-    /// What one of them takes on average, by what the node that was asked has; 0 where it has none.
+    /// Average size of a partition on the queried node; 0 if it has none.
     pub partition_bytes: u64,
-    /// Copies of each partition, now and then.
+    /// Replicas per partition, before and after.
     pub copies: (usize, usize),
-    /// Copies that are wanted.
+    /// The configured replication factor.
     pub wanted: usize,
-    /// Partitions that each node owns, now and then.
+    /// Each node's number of partitions, before and after.
     pub nodes: Vec<(NodeId, u64, u64)>,
 }
 
@@ -82,13 +83,13 @@ pub enum NotDone {
     /// There is no control plane.
     #[error("ERR this node belongs to no cluster: start it with a cluster's name and secret")]
     NoCluster,
-    /// Too many operations are under way, here or in the control plane.
+    /// Too many admin requests are in flight, here or in the control plane.
     #[error("BUSY too many changes of the cluster are under way: try again")]
     Busy,
-    /// The map does not allow it.
+    /// The membership map does not allow the change.
     #[error("ERR {0}")]
     Refused(Refusal),
-    /// It is done as soon as it can be, and nobody can say when.
+    /// The request will take effect as soon as possible, at an unknown time.
     #[error("INDOUBT {0}")]
     InDoubt(Refusal),
 }

@@ -1,6 +1,6 @@
-//! What cores tell the control plane, and how it is woken.
+//! The queue from the cores to the control plane, and its wakeup.
 //!
-//! Invariant: the inbox is bounded, and nobody waits for it: who finds it full gets back what was to be told.
+//! Invariant: the inbox is bounded and never blocks. If it is full, the sender gets its message back.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -16,15 +16,15 @@ use rustix::event::{EventfdFlags, eventfd};
 use super::admin_request::Operation;
 use crate::node::telemetry::control_counts::{ControlCounts, ControlStatus};
 
-/// What waits for the control plane at most.
+/// Capacity of the inbox.
 const INBOX_MAX: usize = 4096;
 
-/// One thing that the control plane is told.
+/// A message to the control plane.
 #[derive(Debug)]
 pub enum ToControl {
     /// A message has come from a node's control plane.
     Message {
-        /// Of whom the connection is.
+        /// The peer on whose connection it arrived.
         from: NodeId,
         /// One message.
         bytes: Vec<u8>,
@@ -34,36 +34,37 @@ pub enum ToControl {
         /// The peer.
         peer: NodeId,
     },
-    /// What became of something that was asked of a peer.
+    /// The outcome of a request to a peer.
     Observed {
         /// The peer.
         peer: NodeId,
-        /// What became of it.
+        /// How the request ended.
         outcome: Outcome,
     },
-    /// An operator wants something; [`crate::peers::core_inbox::CoreEvent::Operated`] answers.
+    /// An admin request. [`crate::peers::core_inbox::CoreEvent::Operated`] carries the result.
     Operate {
-        /// The core that is told what became of it.
+        /// The core that gets the result.
         core: u16,
-        /// What is wanted.
+        /// The request and its token.
         operation: Operation,
     },
-    /// This node stamps under a new incarnation, which is stored.
+    /// This node has stored a new incarnation, and assigns dots under it.
     Incarnation(u16),
-    /// A core has found out what this node may say to hold; repeated until a view has the node's decision.
+    /// A core reports a finding about this node's replica state. It repeats the report until a view has the node's
+    /// decision.
     Report {
-        /// Which core.
+        /// The reporting core.
         core: u16,
-        /// Its report's number.
+        /// The report's sequence number.
         number: u64,
         /// The partition.
         partition: PartitionId,
-        /// By which routes.
+        /// Fingerprint of the routes on which the finding is based.
         mark: Fingerprint,
-        /// What.
+        /// The core's finding about the partition.
         finding: Finding,
     },
-    /// The node ends: the others are to be told.
+    /// The node is shutting down, and must notify its peers.
     Leave,
 }
 
@@ -92,7 +93,7 @@ pub struct ControlInbox {
     status: Arc<ControlStatus>,
 }
 
-/// Both ends. Errors: the process has no descriptor left.
+/// Creates both ends. Fails if the process is out of file descriptors.
 pub fn channel() -> io::Result<(ControlSender, ControlInbox)> {
     Ok(channel_with(Bell::Descriptor(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)))
 }
@@ -112,7 +113,8 @@ fn channel_with(bell: Bell) -> (ControlSender, ControlInbox) {
 }
 
 impl ControlSender {
-    /// Tells the control plane something and wakes it; gives it back when the inbox is full, or the control plane has ended.
+    /// Sends a message and wakes the control plane. Returns the message if the inbox is full or the control plane has
+    /// exited.
     pub fn send(&self, what: ToControl) -> Result<(), ToControl> {
         match self.sender.try_send(what) {
             Ok(()) => {
@@ -123,15 +125,15 @@ impl ControlSender {
         }
     }
 
-    /// What the control plane has counted.
+    /// The control plane's counters.
     pub fn counts(&self) -> ControlCounts {
         self.status.counts()
     }
 
-    /// Wakes it, which finds something elsewhere.
+    /// Wakes the control plane, also for work that is queued elsewhere.
     pub(crate) fn ring(&self) {
         match &*self.bell {
-            // It fails only when it was rung 2^64 times and never heard: the thread has gone.
+            // Fails only after 2^64 unread wakeups, which means that the thread is gone.
             Bell::Descriptor(descriptor) => _ = rustix::io::write(descriptor, &1_u64.to_ne_bytes()),
             Bell::Flag(flag) => flag.store(true, Ordering::Release),
         }
@@ -139,17 +141,17 @@ impl ControlSender {
 }
 
 impl ControlInbox {
-    /// Where counts are shown.
+    /// Where the control plane publishes its counters.
     pub(crate) fn status(&self) -> &ControlStatus {
         &self.status
     }
 
-    /// What comes next.
+    /// The next message, without blocking.
     pub(crate) fn next(&self) -> Option<ToControl> {
         self.receiver.try_recv().ok()
     }
 
-    /// Readable when it was rung.
+    /// The eventfd, which is readable after a wakeup.
     pub(crate) fn bell(&self) -> BorrowedFd<'_> {
         match &*self.bell {
             Bell::Descriptor(descriptor) => descriptor.as_fd(),
@@ -157,12 +159,12 @@ impl ControlInbox {
         }
     }
 
-    /// Whether a [`polled_channel`] was rung.
+    /// Whether a [`polled_channel`] has a pending wakeup.
     pub(crate) fn is_rung(&self) -> bool {
         matches!(&*self.bell, Bell::Flag(flag) if flag.load(Ordering::Acquire))
     }
 
-    /// Lets it be rung anew. What was told before is found by [`ControlInbox::next`] after this.
+    /// Clears the wakeup. [`ControlInbox::next`] then finds every message that was sent before.
     pub(crate) fn still(&self) {
         match &*self.bell {
             Bell::Descriptor(descriptor) => _ = rustix::io::read(descriptor, &mut [0; 8]),

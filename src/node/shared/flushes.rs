@@ -1,41 +1,41 @@
-//! How far the cores of this node have come with the FLUSHALLs of their cluster, for its control plane.
+//! The cores' progress in cluster-wide FLUSHALLs, for the control plane.
 //!
-//! Invariant: a core says only what its store has done.
+//! Invariant: a core reports only work that its store has completed.
 
 use std::sync::Mutex;
 
 use annulus_cluster::control_plane::membership::Stamp;
 use annulus_object::Clock;
 
-/// One core, or all of them together.
+/// The FLUSHALL progress of one core, or of all cores together.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CoreFlush {
-    /// The newest question that it has heard: it stamps above it.
+    /// The newest FLUSHALL request that the core has seen. It assigns only later dots from then on.
     pub heard: Option<Stamp>,
-    /// Its newest stamp before that.
+    /// The clock of its newest dot before that request.
     pub stamped: Clock,
-    /// It may have had keys of other databases than 0 then.
+    /// Whether a database other than 0 may have had keys at that time.
     pub has_databases: bool,
-    /// What is dead up to here has gone.
+    /// The core has removed all flushed data up to this clock.
     pub gone: Clock,
 }
 
-/// See the module.
+/// The FLUSHALL progress of each core.
 #[derive(Debug)]
 pub struct Flushes(Mutex<Box<[CoreFlush]>>);
 
 impl Flushes {
-    /// Of so many cores, which have heard nothing.
+    /// The initial state of `cores` cores.
     pub fn new(cores: u16) -> Self {
         Self(Mutex::new(vec![CoreFlush::default(); usize::from(cores)].into()))
     }
 
-    /// A core has gone on.
+    /// Records a core's progress.
     pub fn note(&self, core: u16, flush: CoreFlush) {
         self.0.lock().expect("a panic ends the process")[usize::from(core)] = flush;
     }
 
-    /// What all cores have heard, and let go of.
+    /// The progress that all cores have reached.
     pub fn of_node(&self) -> CoreFlush {
         let cores = self.0.lock().expect("a panic ends the process");
         CoreFlush {

@@ -1,8 +1,8 @@
-//! The scripts that clients have given this node, by their digests. They are not stored: EVALSHA answers NOSCRIPT after a start, and
-//! clients then send the script again.
+//! The node's script cache, keyed by SHA-1 digest. As in Redis it is not persisted: after a restart EVALSHA replies
+//! NOSCRIPT, and clients send the script again.
 //!
-//! Invariant: the scripts are bounded in number and bytes. The oldest one of EVAL goes first, so that a program which makes a new script
-//! for each call does not push out those of SCRIPT LOAD.
+//! Invariant: the cache is bounded in number and bytes. The oldest EVAL script is evicted first, so that a client that
+//! generates a script per call does not evict those of SCRIPT LOAD.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -11,7 +11,7 @@ use annulus_script::{Script, Sha};
 
 use crate::limits;
 
-/// How a script came.
+/// How a script entered the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Came {
     /// With EVAL.
@@ -20,7 +20,7 @@ pub enum Came {
     Loaded = 1,
 }
 
-/// See the module.
+/// The script cache, shared by all cores.
 #[derive(Debug)]
 pub struct KnownScripts(RwLock<Kept>);
 
@@ -56,7 +56,7 @@ impl KnownScripts {
         self.0.read().unwrap_or_else(PoisonError::into_inner).scripts.get(sha).cloned()
     }
 
-    /// Keeps a script.
+    /// Caches a script, evicting others if necessary.
     pub fn insert(&self, script: Arc<Script>, came: Came) {
         let kept = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
         let (sha, bytes) = (*script.sha(), script.source().len());
@@ -74,7 +74,7 @@ impl KnownScripts {
         kept.scripts.insert(sha, script);
     }
 
-    /// Forgets all.
+    /// Empties the cache.
     pub fn clear(&self) {
         let kept = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
         *kept = Kept { bytes_max: kept.bytes_max, ..Kept::default() };

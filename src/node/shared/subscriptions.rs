@@ -1,22 +1,23 @@
-//! Who on this node listens to messages: which names have subscribers, and which cores these are on.
+//! The node's pub/sub registry: which channels and patterns have subscribers, and which cores have any.
 //!
-//! Each core keeps its own subscribers. This is what the other cores need to know of them: PUBLISH goes only to cores that have
-//! any, and PUBSUB and INFO tell of all cores as of one server.
+//! Each core keeps its own subscribers. This summary lets PUBLISH skip cores that have none, and lets PUBSUB and INFO
+//! report all cores as one server.
 //!
-//! Invariant: a subscription stands here before its client is told of it. So a message that is published after that misses nobody.
+//! Invariant: a subscription is registered here before it is confirmed, so the client gets every message published
+//! after the confirmation.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// What a client subscribes to.
+/// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// SUBSCRIBE: a channel.
     Channel,
     /// PSUBSCRIBE: all channels that match a pattern.
     Pattern,
-    /// SSUBSCRIBE: a sharded channel, which has names of its own.
+    /// SSUBSCRIBE: a sharded channel, in a separate namespace.
     Shard,
 }
 
@@ -25,10 +26,10 @@ impl Kind {
     pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
 }
 
-/// A channel or a pattern; all who subscribe to it share its bytes.
+/// A channel or a pattern. Its subscribers share the bytes.
 pub type Name = Arc<[u8]>;
 
-/// See the module.
+/// Subscriber counts per core and per name.
 #[derive(Debug)]
 pub struct NodeSubscriptions {
     /// Clients of each core that subscribe to anything.
@@ -38,7 +39,7 @@ pub struct NodeSubscriptions {
 }
 
 impl NodeSubscriptions {
-    /// Nobody listens yet.
+    /// Creates an empty registry.
     pub fn new(cores: u16) -> Self {
         Self { clients: (0..cores).map(|_| AtomicUsize::new(0)).collect(), names: Mutex::default() }
     }
@@ -70,7 +71,7 @@ impl NodeSubscriptions {
         *self.lock()[kind as usize].entry(Arc::clone(name)).or_default() += 1;
     }
 
-    /// One client less does.
+    /// A client unsubscribes from a name.
     pub fn leave(&self, kind: Kind, name: &[u8]) {
         let names = &mut self.lock()[kind as usize];
         let clients = names.get_mut(name).expect("who leaves has joined");
@@ -90,7 +91,7 @@ impl NodeSubscriptions {
         self.lock()[kind as usize].get(name).copied().unwrap_or(0)
     }
 
-    /// Those names with subscribers that are wanted, ascending.
+    /// The names with subscribers that pass `is_wanted`, ascending.
     pub fn names(&self, kind: Kind, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<Name> {
         self.lock()[kind as usize].keys().filter(|name| is_wanted(name)).cloned().collect()
     }

@@ -1,4 +1,4 @@
-//! What the control plane has counted, for whoever shows it.
+//! The control plane's counters, published for other threads.
 //!
 //! Invariant: only the control thread writes; a reader may see one count older than another.
 
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use annulus_cluster::control_plane::node::NodeCounts;
 
-/// See the module.
+/// The published counters.
 #[derive(Debug, Default)]
 pub struct ControlStatus {
     datagrams_in: AtomicU64,
@@ -23,20 +23,20 @@ pub struct ControlStatus {
 /// The counts at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ControlCounts {
-    /// Datagrams that came.
+    /// Datagrams received.
     pub datagrams_in: u64,
-    /// Datagrams that went.
+    /// Datagrams sent.
     pub datagrams_out: u64,
-    /// Datagrams that the system did not take.
+    /// Datagrams that the kernel refused to send.
     pub datagrams_unsent: u64,
     /// Times that the map could not be stored.
     pub failed_stores: u64,
-    /// What the protocol has counted.
+    /// The membership protocol's counters.
     pub node: NodeCounts,
 }
 
 impl ControlStatus {
-    /// The counts of now.
+    /// Reads the current values.
     pub fn counts(&self) -> ControlCounts {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         ControlCounts {

@@ -1,9 +1,8 @@
-//! What a core can tell of its part in the cluster, for whoever runs it: connections to other nodes, hints that it keeps, pairs
-//! of owners that it compares.
+//! A core's cluster state for operators: peer connections, stored hints and anti-entropy pairs.
 //!
-//! A core of a node that is alone has nothing to tell: the default.
+//! On a standalone node it is the empty default.
 //!
-//! Invariant: facts are what is, not what was asked for; telling them changes nothing.
+//! Invariant: the values describe actual state, not desired state, and reading them changes nothing.
 
 use annulus_cluster::anti_entropy::pair_status::PairFact;
 use annulus_cluster::base::ids::NodeId;
@@ -15,10 +14,10 @@ use annulus_replica_store::ReplicaStore;
 use crate::node::telemetry::metrics::Metric;
 use crate::peers::core_inbox::PeerCore;
 
-/// Hints of a target that are looked at to find the oldest: they lie in the order of hashes, not of time.
+/// Hints per target that are examined to find the oldest. They are ordered by hash, not by time.
 pub const OLDEST_LOOKS_MAX: usize = 4096;
 
-/// Who has begun a connection.
+/// Which side opened a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     /// This core.
@@ -32,41 +31,41 @@ pub enum Direction {
 pub struct LinkFact {
     /// The other end.
     pub peer: PeerCore,
-    /// Who has begun it.
+    /// Which side opened it.
     pub direction: Direction,
-    /// Since when it stands, Unix milliseconds.
+    /// When it was established, in Unix milliseconds.
     pub created_unix_ms: u64,
     /// The newest version that both ends speak.
     pub version: u16,
-    /// What both ends can do, one bit each.
+    /// The capabilities of both ends, one bit each.
     pub capabilities: u64,
     /// Bytes that wait to be sent.
     pub queued_bytes: u64,
-    /// Bytes of memory for those.
+    /// Bytes allocated for the send queue.
     pub buffer_bytes: u64,
 }
 
-/// What a core keeps for one node that did not answer.
+/// A core's hints for one unreachable node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HintFact {
-    /// For whom.
+    /// The node that the hints are for.
     pub target: NodeId,
     /// Keys.
     pub count: u64,
-    /// Bytes of those of them that have left the log for a partition file.
+    /// Bytes of hints that were flushed from the write-ahead log to a partition file.
     pub file_bytes: u64,
-    /// When the oldest of them was written, Unix milliseconds: of the first [`OLDEST_LOOKS_MAX`], by hash.
+    /// Write time of the oldest among the first [`OLDEST_LOOKS_MAX`] hints in hash order, in Unix milliseconds.
     pub oldest_unix_ms: Option<u64>,
-    /// Handed over and forgotten, since there are hints for this node.
+    /// Hints delivered and dropped, since this node began to have hints pending.
     pub handed_over: u64,
-    /// Attempts that failed, since there are hints for this node.
+    /// Failed deliveries in the same period.
     pub failures: u64,
 }
 
 /// All connections of a core, counted since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LinkTotals {
-    /// Connections that stand now.
+    /// Open connections.
     pub open: u64,
     /// Bytes that wait to be sent now.
     pub queued_bytes: u64,
@@ -78,13 +77,13 @@ pub struct LinkTotals {
     pub sent_bytes: u64,
     /// Bytes received.
     pub received_bytes: u64,
-    /// Connections that were begun.
+    /// Connection attempts.
     pub dials: u64,
-    /// Of these, such as did not come about.
+    /// Failed connection attempts.
     pub dial_failures: u64,
     /// Connections that broke.
     pub broken: u64,
-    /// Messages given up because too much waited for their node.
+    /// Messages dropped because their node's send queue was full.
     pub dropped: u64,
 }
 
@@ -106,19 +105,19 @@ impl LinkTotals {
     }
 }
 
-/// All of it, for commands that show it.
+/// A core's cluster state, for the commands that report it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CoreFacts {
     /// Its connections.
     pub links: Vec<LinkFact>,
     /// Its hints, by target.
     pub hints: Vec<HintFact>,
-    /// The pairs that it compares, by partition and node.
+    /// Its anti-entropy pairs, by partition and node.
     pub pairs: Vec<PairFact>,
 }
 
 impl CoreFacts {
-    /// Of a core's protocol, its store, and its connections.
+    /// Collects the state of a core's protocol, store and connections.
     pub fn of<D: Disk>(shard: &Shard, store: &ReplicaStore<D>, links: Vec<LinkFact>) -> Self {
         Self { links, hints: hints(shard, store), pairs: shard.pair_facts().copied().collect() }
     }

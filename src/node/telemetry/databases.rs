@@ -1,4 +1,4 @@
-//! How many keys each database has on this node, as its cores last said: for INFO.
+//! Key counts per database for INFO, as the cores last reported them.
 
 use std::sync::Mutex;
 
@@ -8,22 +8,22 @@ use annulus_object::Database;
 /// Keys by the number of their database.
 pub type ByDatabase = [DatabaseKeys; Database::COUNT];
 
-/// What each core said.
+/// The last report of each core.
 #[derive(Debug)]
 pub struct Databases(Mutex<Box<[ByDatabase]>>);
 
 impl Databases {
-    /// Of so many cores, which have said nothing.
+    /// Zero counts for `cores` cores.
     pub fn new(cores: u16) -> Self {
         Self(Mutex::new(vec![ByDatabase::default(); usize::from(cores)].into()))
     }
 
-    /// A core says what it has.
+    /// Records a core's key counts.
     pub fn note(&self, core: u16, keys: ByDatabase) {
         self.0.lock().expect("a panic ends the process")[usize::from(core)] = keys;
     }
 
-    /// What all cores have.
+    /// The sums over all cores.
     pub fn of_node(&self) -> ByDatabase {
         let mut sums = ByDatabase::default();
         for core in self.0.lock().expect("a panic ends the process").iter() {

@@ -1,8 +1,8 @@
 //! Health and metrics over HTTP/1.1, on a thread of its own: `/health/live`, `/health/ready`, `/metrics`. Nothing else, and
 //! no keep-alive: every answer closes its connection.
 //!
-//! Written here rather than taken from a library so that everything is bounded: connections at once, bytes of a request, and
-//! the time that a client may take for both directions together. It shares nothing with the cores but what they publish.
+//! No HTTP library is used, so that everything is bounded: concurrent connections, request size, and the total time per
+//! request. The server reads only state that the cores publish.
 //!
 //! Invariant: whatever clients do, at most [`CONNECTIONS_MAX`] threads exist, each for at most [`EXCHANGE_MAX`].
 
@@ -27,14 +27,14 @@ use crate::node::telemetry::metrics::{self, Metric, NodeMetrics};
 pub const CONNECTIONS_MAX: usize = 16;
 /// Time that a client may take for request and answer together.
 pub const EXCHANGE_MAX: Duration = Duration::from_secs(2);
-/// A core that has not turned for so long makes the node not live.
+/// A core whose event loop has stalled for this long fails the liveness check.
 pub const SILENCE_MAX_MS: u64 = 5000;
 
-/// What the answers depend on.
+/// The node state that the endpoints report.
 pub trait Status: Send + Sync + 'static {
-    /// Where the node stands.
+    /// The node's lifecycle phase.
     fn phase(&self) -> Phase;
-    /// What the cores publish.
+    /// The cores' published metrics.
     fn metrics(&self) -> &Arc<NodeMetrics>;
     /// Why a loading node is not ready.
     fn loading(&self) -> String;
@@ -52,7 +52,7 @@ pub struct HttpServer {
     thread: Option<JoinHandle<()>>,
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, PartialEq, Eq)]
 struct Answer {
     status: &'static str,
@@ -60,7 +60,7 @@ struct Answer {
     body: String,
 }
 
-/// Serves health and metrics at that address, if there is one. Errors: the address, and the kernel's reason.
+/// Serves health and metrics at `address`, if given. An error names the address and the system's reason.
 pub fn start(address: Option<SocketAddr>, status: Arc<impl Status>) -> io::Result<Option<HttpServer>> {
     let Some(address) = address else {
         return Ok(None);
@@ -69,7 +69,8 @@ pub fn start(address: Option<SocketAddr>, status: Arc<impl Status>) -> io::Resul
     HttpServer::start(address, status).map(Some).map_err(named)
 }
 
-/// `Err` with the reason when a serving core has not turned for 5 s. Cores that load or close need not turn.
+/// The liveness check. Fails if a serving core's event loop has stalled for 5 s. Loading and draining nodes always
+/// pass.
 fn live(status: &dyn Status) -> Result<(), String> {
     if status.phase() != Phase::Ready {
         return Ok(());
@@ -91,7 +92,7 @@ fn ready(status: &dyn Status) -> Result<(), String> {
 }
 
 impl HttpServer {
-    /// Binds and starts. Errors: the kernel's.
+    /// Binds and starts the thread. Errors come from the kernel.
     pub fn start(address: SocketAddr, status: Arc<impl Status>) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
@@ -109,7 +110,7 @@ impl HttpServer {
         self.address
     }
 
-    /// Stops listening and waits for the answers under way, at most [`EXCHANGE_MAX`].
+    /// Stops listening and waits for responses in flight, at most [`EXCHANGE_MAX`].
     pub fn stop(mut self) {
         self.shut_down();
     }
@@ -175,11 +176,11 @@ fn wait(listener: &TcpListener, stop: &OwnedFd) -> bool {
 
 fn refuse(stream: TcpStream) {
     let busy = Answer::text("503 Service Unavailable", "too many connections");
-    // Without waiting: a new socket has room for it, and who gets no answer learns the same from the closing.
+    // Do not block: a new socket has room for the response, and closing it signals the refusal anyway.
     let _ = stream.set_nonblocking(true).and_then(|()| (&stream).write_all(&busy.encode(false)));
 }
 
-/// One request, one answer. A client that breaks off gets nothing, and nobody needs to know.
+/// Serves one request. A client that disconnects is ignored.
 fn exchange(stream: TcpStream, status: &dyn Status) {
     let deadline = Instant::now() + EXCHANGE_MAX;
     if stream.set_nonblocking(false).is_err() {

@@ -1,9 +1,9 @@
 //! How often each command ran and how long it took, per core.
 //!
-//! A core counts with plain loads and stores into numbers that all cores may read. Times are counted in buckets, four to
-//! each power of two, so percentiles are at most a quarter too high. Commands are known by their number here.
+//! A core counts with plain loads and stores into atomics that all cores may read. The histogram has four buckets per
+//! power of two, so percentiles are at most 25% too high. Commands are identified by number.
 //!
-//! Invariant: only the core that owns a [`Latency`] counts in it; readers see each number some moments old.
+//! Invariant: only the core that owns a [`Latency`] writes to it. Readers may see slightly stale values.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +41,7 @@ const ERROR_PREFIXES: [&str; 22] = [
     "other",
 ];
 
-/// What one command did on one core.
+/// One command's statistics on one core.
 #[derive(Debug)]
 struct Counts {
     nanos: AtomicU64,
@@ -56,7 +56,7 @@ struct Shared {
     errors: [AtomicU64; ERROR_PREFIXES.len()],
 }
 
-/// The commands of one core. Clones count into, and read, the same numbers.
+/// The command statistics of one core. Clones share the counters.
 #[derive(Debug, Clone)]
 pub struct Latency {
     shared: Arc<Shared>,
@@ -81,7 +81,7 @@ fn bucket_of(nanos: u64) -> usize {
     1 + 4 * (octave - FIRST_OCTAVE) as usize + quarter
 }
 
-/// The first time that is too long for a bucket, in nanoseconds.
+/// A bucket's exclusive upper bound, in nanoseconds.
 fn bucket_end(bucket: usize) -> u64 {
     let Some(above_first) = bucket.checked_sub(1) else {
         return 1 << FIRST_OCTAVE;
@@ -97,7 +97,7 @@ impl Default for Latency {
 }
 
 impl Latency {
-    /// Nothing counted.
+    /// Creates zeroed counters.
     pub fn new() -> Self {
         let zero = || AtomicU64::new(0);
         let counts =
@@ -143,7 +143,7 @@ impl Latency {
         add(&self.shared.errors[known.unwrap_or(ERROR_PREFIXES.len() - 1)], 1);
     }
 
-    /// Forgets everything; only the core that counts may.
+    /// Resets all counters. Only the owning core may call this.
     pub fn reset(&mut self) {
         let clear = |number: &AtomicU64| number.store(0, Ordering::Relaxed);
         for counts in &self.shared.commands {
@@ -159,7 +159,7 @@ impl Latency {
 pub struct Total {
     /// How often it ran.
     pub calls: u64,
-    /// For how long, all runs together.
+    /// Total run time.
     pub nanos: u64,
     /// Runs that were answered with an error.
     pub failed: u64,
@@ -169,7 +169,7 @@ pub struct Total {
 }
 
 impl Total {
-    /// What all cores have counted.
+    /// Sums a command's statistics over all cores.
     pub fn of(cores: &[Latency], command: usize) -> Self {
         let mut total = Self { calls: 0, nanos: 0, failed: 0, rejected: 0, buckets: [0; BUCKETS] };
         for core in cores {
@@ -186,7 +186,7 @@ impl Total {
         total
     }
 
-    /// The end of the bucket in which so many of a thousand calls, or more, have ended; microseconds.
+    /// The upper bound of the bucket that contains this quantile, in microseconds.
     pub fn percentile_us(&self, per_mille: u64) -> f64 {
         let wanted = (self.calls * per_mille).div_ceil(1000).max(1);
         let mut seen = 0;
@@ -197,7 +197,7 @@ impl Total {
         bucket_end(reached.unwrap_or(0)) as f64 / 1000.0
     }
 
-    /// Pairs of microseconds and calls that took at most so long, by powers of two; only where the number grows.
+    /// The cumulative histogram as pairs of microseconds and calls, by powers of two. Empty steps are omitted.
     pub fn cumulative(&self) -> Vec<(i64, i64)> {
         let mut pairs = Vec::new();
         let (mut seen, mut before) = (0, 0);

@@ -1,4 +1,4 @@
-//! Logs: through `tracing` to standard error, one line a thing; the level can change while the node runs.
+//! Logging through `tracing` to standard error, one line per event. The level can change at run time.
 //!
 //! [`panics`] makes every panic end the process after one line that names core and command.
 
@@ -14,7 +14,7 @@ use tracing_subscriber::{Registry, fmt, reload};
 
 use crate::config::LogLevel;
 
-/// Other people's code whose every step is of no interest.
+/// Dependencies that log only warnings and errors.
 const QUIET_TARGETS: &[&str] = &["glommio"];
 
 /// Changes the level of the installed logs; cheap to clone.
@@ -23,7 +23,7 @@ pub struct LogHandle {
     filter: reload::Handle<Targets, Registry>,
 }
 
-/// Installs the process's logs. Errors: they are installed already.
+/// Installs the process's logger. Fails if one is already installed.
 pub fn install(level: LogLevel) -> Result<LogHandle, String> {
     let (filter, handle) = reload::Layer::new(targets(level));
     let lines = fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
@@ -33,7 +33,7 @@ pub fn install(level: LogLevel) -> Result<LogHandle, String> {
 }
 
 impl LogHandle {
-    /// From now on `level` counts, on every thread.
+    /// Sets the log level for all threads.
     pub fn set(&self, level: LogLevel) {
         // It fails only when the subscriber is gone, and then nothing is logged anyway.
         if let Err(error) = self.filter.reload(targets(level)) {

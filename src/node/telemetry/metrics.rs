@@ -1,8 +1,8 @@
-//! Counters per core: written by their core alone, with plain stores, and summed only when somebody asks.
+//! Per-core metrics. Each core writes its own with plain stores, and readers sum them on demand.
 //!
-//! A core counts in its own [`CoreCounts`], which nothing else sees, and publishes them about every tick into its
-//! [`CoreMetrics`], which lie in cache lines of their own. So counting costs an addition, and reading disturbs nobody. The
-//! numbers of different cores, and of one publication, may be from slightly different moments.
+//! A core counts in its private [`CoreCounts`], and publishes them about every tick into its [`CoreMetrics`], which
+//! have their own cache lines. So counting costs one addition, and readers cause no contention. The values of different
+//! cores, and of one publication, may be from slightly different moments.
 //!
 //! Invariant: only core k stores into entry k, and counters never go down while the process runs.
 
@@ -29,12 +29,12 @@ pub const METRIC_COUNT: usize = METRICS.len();
 /// Number of command families.
 pub const FAMILY_COUNT: usize = Family::ALL.len();
 
-/// What the node's cores have published; shared by all threads as an `Arc`.
+/// The published metrics of all cores, shared by all threads as an `Arc`.
 #[derive(Debug)]
 pub struct NodeMetrics {
     started: Instant,
     cores: Box<[CoreMetrics]>,
-    /// What needs an earlier look.
+    /// Rates and peaks, derived by sampling.
     pub rates: Rates,
 }
 
@@ -43,10 +43,10 @@ pub struct NodeMetrics {
 #[repr(align(128))]
 pub struct CoreMetrics {
     values: [AtomicU64; METRIC_COUNT],
-    /// Milliseconds since the node started, plus one; 0 = never turned.
+    /// The last watchdog beat, in milliseconds since the node started, plus one; 0 for none.
     last_turn: AtomicU64,
     latencies: [Histogram; FAMILY_COUNT],
-    /// What was published when INFO's figures were last set back; what is exported never goes back.
+    /// The values at the last CONFIG RESETSTAT. INFO subtracts them; exported counters are never reset.
     forgotten: [AtomicU64; METRIC_COUNT],
 }
 
@@ -58,7 +58,7 @@ pub struct CoreCounts {
 }
 
 impl NodeMetrics {
-    /// Nothing counted yet, for that many cores.
+    /// Creates zeroed metrics for `cores` cores.
     pub fn new(cores: u16) -> Arc<Self> {
         assert!(cores > 0);
         let cores = (0..cores).map(|_| CoreMetrics::new()).collect();
@@ -78,12 +78,12 @@ impl NodeMetrics {
         &self.cores
     }
 
-    /// Says that `core` turns. About every tick, also when idle.
+    /// Feeds the watchdog: the event loop of `core` is running. Called about every tick, also when idle.
     pub fn beat(&self, core: u16) {
         self.cores[usize::from(core)].last_turn.store(self.now_ms() + 1, Ordering::Relaxed);
     }
 
-    /// Milliseconds since the last beat of each core, or since the node started for a core that has not turned yet.
+    /// Milliseconds since each core's last beat, or since the node started if it has had none.
     pub fn silence_ms(&self) -> impl Iterator<Item = u64> + '_ {
         let now = self.now_ms();
         self.cores.iter().map(move |core| now.saturating_sub(core.last_turn.load(Ordering::Relaxed).saturating_sub(1)))
@@ -94,7 +94,7 @@ impl NodeMetrics {
         self.cores.iter().map(|core| core.get(metric)).fold(0, u64::saturating_add)
     }
 
-    /// The same, of a counter since CONFIG RESETSTAT.
+    /// The sum of a counter over all cores, since CONFIG RESETSTAT.
     pub fn sum_anew(&self, metric: Metric) -> u64 {
         let of = |core: &CoreMetrics| {
             core.get(metric).saturating_sub(core.forgotten[metric as usize].load(Ordering::Relaxed))
@@ -102,13 +102,13 @@ impl NodeMetrics {
         self.cores.iter().map(of).fold(0, u64::saturating_add)
     }
 
-    /// Memory that is used: the cache counts with what is in it.
+    /// Memory in use. The cache counts with its contents, not its capacity.
     pub fn used_bytes(&self) -> u64 {
         let unused = self.sum(Metric::CacheCapacityBytes).saturating_sub(self.sum(Metric::CacheBytes));
         self.sum(Metric::MemoryBytes).saturating_sub(unused)
     }
 
-    /// Lets the rates have a look; about once a second.
+    /// Samples the rates. Called about once a second.
     pub fn look(&self) {
         let commands = Family::ALL.iter().map(|family| self.sum(family.metric())).sum();
         let counted =
@@ -146,14 +146,14 @@ impl CoreMetrics {
         self.values[metric as usize].load(Ordering::Relaxed)
     }
 
-    /// From now on [`NodeMetrics::sum_anew`] counts from what is published. Only for the core whose entry this is.
+    /// Sets the baseline of [`NodeMetrics::sum_anew`] to the published values. Only the owning core may call this.
     pub fn forget(&self) {
         for (forgotten, value) in self.forgotten.iter().zip(&self.values) {
             forgotten.store(value.load(Ordering::Relaxed), Ordering::Relaxed);
         }
     }
 
-    /// Replaces what is published. Only for the core whose entry this is.
+    /// Publishes a core's counts. Only the owning core may call this.
     pub fn publish(&self, counts: &CoreCounts) {
         for (published, value) in self.values.iter().zip(counts.values) {
             published.store(value, Ordering::Relaxed);
@@ -165,7 +165,7 @@ impl CoreMetrics {
 }
 
 impl CoreCounts {
-    /// Nothing counted yet.
+    /// Creates zeroed counts.
     pub fn new() -> Self {
         Self { values: [0; METRIC_COUNT], latencies: [const { HistogramSnapshot::EMPTY }; FAMILY_COUNT] }
     }
@@ -177,13 +177,13 @@ impl CoreCounts {
         *value = value.wrapping_add(more);
     }
 
-    /// Sets a gauge, or a counter that somebody else keeps.
+    /// Sets a gauge, or a counter that another component maintains.
     #[inline]
     pub fn set(&mut self, metric: Metric, value: u64) {
         self.values[metric as usize] = value;
     }
 
-    /// What was counted.
+    /// A metric's current value.
     pub fn get(&self, metric: Metric) -> u64 {
         self.values[metric as usize]
     }

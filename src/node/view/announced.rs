@@ -1,13 +1,14 @@
-//! What a node says of itself: where it is reached, with how many cores, under which incarnation.
+//! The entry that a node announces about itself: addresses, number of cores and incarnation.
 //!
-//! Invariant: of a node of a cluster no address is a wildcard.
+//! Invariant: a cluster member never announces a wildcard address.
 
 use annulus_cluster::control_plane::membership::{Announced, Endpoint, ReplicaSummary};
 
 use crate::config::Config;
 use crate::peers::Offered;
 
-/// Of this node as it is configured, when it holds nothing yet. The host of clients is empty where each knows it better.
+/// This node's announcement from its configuration, with no replicas yet. The client host is empty if the node listens
+/// on a wildcard address and has none configured.
 pub fn announced(config: &Config, incarnation: u16, cores: u16) -> Announced {
     let announced = config.cluster.as_ref().and_then(|cluster| cluster.peer_announce.clone());
     let listen = config.ports().peers();

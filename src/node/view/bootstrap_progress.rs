@@ -1,50 +1,50 @@
-//! What this node may lack of what it owns, as its threads share it (rule S11): it has lost something, or owns a partition since a
-//! short while only. Until the node is refilled, that it does not know a key says nothing.
+//! Tracks across threads which of this node's replicas may be partial (rule S11), because the node lost data or was
+//! assigned the partition recently. Until bootstrap or catch-up ends, a key's absence here proves nothing.
 //!
 //! ```text
-//!  boot: the last run has lost something ──▶ under way: every partition, from the cores' start on
-//!  control plane: a partition is new here ──▶ begin ──▶ the view that says so ──▶ cores
-//!  cores: nothing is lacking ──▶ control plane ──▶ stored ──▶ over
+//!  boot: the last run lost data ──▶ in progress for every partition, before the cores start
+//!  control plane: a partition is newly assigned ──▶ begin ──▶ view with that assignment ──▶ cores
+//!  cores: all replicas complete ──▶ control plane ──▶ stored ──▶ finished
 //! ```
 //!
-//! Invariant: a core that sees a view can see what is lacking by it.
+//! Invariant: a core that sees a view also sees which replicas are partial in that view.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use annulus_cluster::base::ids::PartitionId;
 
-/// See the module.
+/// The bootstrap state that the cores and the control plane share.
 #[derive(Debug)]
 pub struct BootstrapProgress {
     is_under_way: AtomicBool,
-    /// By partition: the view from which on this node may lack some of it; 0 where nothing was lost in this life.
+    /// Per partition: the view number since which the replica may be partial; 0 if it lost nothing in this run.
     since: Box<[AtomicU64]>,
 }
 
 impl BootstrapProgress {
-    /// Nothing is lacking.
+    /// The state in which all replicas are complete.
     pub fn new(partitions: u32) -> Self {
         Self { is_under_way: AtomicBool::new(false), since: (0..partitions).map(|_| AtomicU64::new(0)).collect() }
     }
 
-    /// Whether some core may lack something.
+    /// Whether any core may have a partial replica.
     pub fn is_under_way(&self) -> bool {
         self.is_under_way.load(Ordering::Acquire)
     }
 
-    /// Notes whether some core may lack something; whoever ends it has that stored first.
+    /// Records whether any core may have a partial replica. The caller must persist the end before it records it here.
     pub fn note(&self, is_under_way: bool) {
         self.is_under_way.store(is_under_way, Ordering::Release);
     }
 
-    /// This node may lack some of a partition by the view with this number, which is published after this.
+    /// Marks a replica as partial from this view number on. Call it before publishing that view.
     pub fn begin(&self, partition: PartitionId, view: u64) {
         self.since[usize::from(partition)].store(view, Ordering::Release);
         self.note(true);
     }
 
-    /// The partitions of a range that are lacking something by a view after the one with this number.
+    /// The partitions in `range` whose replicas became partial after this view number.
     pub fn begun_after(&self, view: u64, range: Range<u32>) -> impl Iterator<Item = PartitionId> {
         let partitions = range.map(|partition| PartitionId::try_from(partition).expect("at most 16384 partitions"));
         partitions.filter(move |partition| self.since[usize::from(*partition)].load(Ordering::Acquire) > view)

@@ -1,7 +1,7 @@
-//! How far the clocks of other nodes are from this node's, as they were when a connection to them began: for whoever runs the
-//! cluster, and for a FLUSHALL, which is not to follow a clock that is wrong.
+//! Clock skew between this node and its peers, measured at connection time. Operators see it, and FLUSHALL uses it to
+//! avoid following a wrong clock.
 //!
-//! Invariant: at most `NODES_MAX` nodes are kept in mind.
+//! Invariant: at most `NODES_MAX` nodes are tracked.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -9,21 +9,21 @@ use std::sync::Mutex;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::limits::MEMBERS_MAX;
 
-/// As many as a map can name.
+/// The capacity of the membership map.
 const NODES_MAX: usize = MEMBERS_MAX;
-/// From here on clocks count as apart, and the log says so: more than a network adds to what is measured, and far more than
-/// clocks differ by that are kept in time. Milliseconds.
+/// Skew in milliseconds from which it is logged. It exceeds the error that network latency adds, and far exceeds the
+/// skew of synchronised clocks.
 pub const APART_MS: u64 = 500;
 
-/// See the module.
+/// The last measured skew of each peer.
 #[derive(Debug, Default)]
 pub struct ClockSkews {
     skews_ms: Mutex<BTreeMap<NodeId, i64>>,
 }
 
 impl ClockSkews {
-    /// A node's clock has been seen to be so many milliseconds ahead of this one's; behind it, if negative. True when that is
-    /// [`APART_MS`] or more, and was not when it was noted before: worth a line in the log.
+    /// Records that a node's clock is `skew_ms` ahead of this one (behind, if negative). Returns true if the skew has
+    /// newly reached [`APART_MS`], and should be logged.
     pub fn note(&self, node: NodeId, skew_ms: i64) -> bool {
         let mut skews = self.skews_ms.lock().expect("a panic ends the process");
         if skews.len() >= NODES_MAX && !skews.contains_key(&node) {
@@ -34,12 +34,13 @@ impl ClockSkews {
         is_apart(skew_ms) && !before.is_some_and(is_apart)
     }
 
-    /// What was noted last; `None` for a node that was never connected.
+    /// The last measured skew; `None` for a node that was never connected.
     pub fn of(&self, node: NodeId) -> Option<i64> {
         self.skews_ms.lock().expect("a panic ends the process").get(&node).copied()
     }
 
-    /// By how much most clocks are ahead of this one, in milliseconds; behind it, if negative. Of those that `counts` names, and this one.
+    /// The median skew in milliseconds, over this node and those that `counts` selects. Positive if this clock is
+    /// behind.
     pub fn of_most_ms(&self, counts: impl Fn(NodeId) -> bool) -> i64 {
         let skews = self.skews_ms.lock().expect("a panic ends the process");
         let mut all: Vec<i64> = skews.iter().filter(|(node, _)| counts(**node)).map(|(_, skew_ms)| *skew_ms).collect();
@@ -48,8 +49,7 @@ impl ClockSkews {
         all[(all.len() - 1) / 2]
     }
 
-    /// By how much the clock that is farthest from this one is off, ahead or behind, in milliseconds; of those that `counts`
-    /// names.
+    /// The largest absolute skew in milliseconds, among the nodes that `counts` selects.
     pub fn farthest_ms(&self, counts: impl Fn(NodeId) -> bool) -> u64 {
         let skews = self.skews_ms.lock().expect("a panic ends the process");
         let of_those = skews.iter().filter(|(node, _)| counts(**node));

@@ -1,8 +1,8 @@
-//! The cluster as this node sees it now: who is there, who owns what, who answers. The control plane makes a new one whenever
-//! any of that changes; whoever serves clients looks at the newest.
+//! This node's view of the cluster: members, partition placement and liveness. The control plane publishes a new view
+//! whenever any of them changes, and threads that serve clients read the newest.
 //!
 //! ```text
-//!  control plane ──▶ publish ──▶ SharedView ──▶ every core, between two turns; HTTP; INFO
+//!  control plane ──▶ publish ──▶ SharedView ──▶ every core, between event-loop iterations; HTTP; INFO
 //! ```
 //!
 //! Invariant: a view is never changed after it was published, and a later view never has a smaller number.
@@ -29,95 +29,96 @@ use crate::config::Config;
 use crate::node::view::announced::announced;
 use crate::node::view::health::Health;
 
-/// One node of the map.
+/// One node of the membership map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberView {
-    /// Which.
+    /// The node id.
     pub node: NodeId,
-    /// What operators have made of it.
+    /// The role that operators have assigned.
     pub role: Role,
-    /// How much it takes, compared with others.
+    /// Its share of the partitions, relative to other nodes.
     pub weight: Weight,
-    /// What it fails together with.
+    /// Its failure domain.
     pub zone: Zone,
-    /// What it says of itself; `None` while only operators have spoken of it.
+    /// The node's own announcement; `None` while the map has only operators' entries for it.
     pub announced: Option<Announced>,
-    /// Where its peers' port is: where it is heard, else where it says, once its name is resolved.
+    /// Its peer address: the one that its traffic comes from, else the announced one once that is resolved.
     pub address: Option<SocketAddr>,
-    /// It answers. This node always does.
+    /// Whether it is reachable. Always true for this node.
     pub is_up: bool,
-    /// Since when nobody hears it, Unix milliseconds, as far as this process has seen; `None` while it is heard.
+    /// Since when no member has heard from it, as observed by this process, in Unix milliseconds; `None` while it is
+    /// heard.
     pub silent_since_ms: Option<u64>,
 }
 
 impl MemberView {
-    /// Whether a node that shall own nothing answers and has something that others still get from it.
+    /// Whether a leaving or removed node is still alive and has partitions to hand off.
     pub(crate) fn still_hands_over(&self) -> bool {
         let holds = self.announced.as_ref().map(|announced| announced.holdings).unwrap_or_default();
         matches!(self.role, Role::Leaving | Role::Removed) && self.silent_since_ms.is_none() && holds.is_any()
     }
 }
 
-/// How far partitions that move have come.
+/// Progress of a rebalance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// When they began to, Unix milliseconds.
+    /// When it began, in Unix milliseconds.
     pub since_ms: u64,
-    /// How many there were at most.
+    /// The peak number of moving partitions.
     pub most: usize,
 }
 
 impl Progress {
-    /// By what moves now; `None` where nothing does.
+    /// Updates the progress for `moving` partitions; `None` if there are none.
     pub fn next(before: Option<Self>, moving: usize, now_ms: u64) -> Option<Self> {
         let goes_on = before.filter(|before| before.most >= moving);
         (moving > 0).then(|| goes_on.unwrap_or(Self { since_ms: now_ms, most: moving }))
     }
 }
 
-/// See the module.
+/// An immutable snapshot of membership, placement and liveness.
 #[derive(Debug, Clone)]
 pub struct ClusterView {
     /// Grows with every view of this process; the first has 1.
     pub number: u64,
     /// This node.
     pub own: NodeId,
-    /// Who owns what, and who stands in.
+    /// The preference lists: each partition's replicas and fallback nodes.
     pub routes: Arc<RouteTable>,
-    /// Ascending by node, this one among them; forgotten ones are not.
+    /// The members by ascending id, including this node and excluding forgotten ones.
     pub members: Vec<MemberView>,
-    /// The largest clock of the map, raw: what the map's epoch is.
+    /// The map's epoch: its largest clock, as a raw value.
     pub epoch: u64,
-    /// Copies of a key: as many as the ring has members for.
+    /// The effective replication factor, limited by the number of members in the ring.
     pub copies: usize,
-    /// Copies that are wanted (N).
+    /// The configured replication factor (N).
     pub wanted: usize,
     /// Whether the data is safe, by the members that are heard and have no fault.
     pub safety: Safety,
-    /// Owners have changed a moment ago, and nodes have not said yet what they lack.
+    /// Placement has just changed, and nodes have not yet reported their replica states.
     pub is_settling: bool,
-    /// Of partitions that move.
+    /// Progress of the current rebalance.
     pub progress: Option<Progress>,
-    /// The member that would be replaced now, and why it is not.
+    /// The member that is due for automatic replacement, and the reason why that is held back.
     pub held_back: Option<(NodeId, Brake)>,
-    /// By core: up to which of its reports this node has decided.
+    /// Per core: the number of the last report on which this node has decided.
     pub decided: Box<[u64]>,
-    /// The newest question of a FLUSHALL: every core is to stamp above it.
+    /// The newest FLUSHALL request. Every core must assign dots above it.
     pub question: Option<Stamp>,
-    /// FLUSHALL has deleted everything that was stamped up to here.
+    /// FLUSHALL has deleted all versions up to this clock.
     pub dead: Clock,
-    /// What does not work at members that are heard.
+    /// Faults of members that gossip still hears.
     pub(crate) health: Health,
 }
 
 impl ClusterView {
-    /// The member of that number.
+    /// The member with this node id.
     pub fn member(&self, node: NodeId) -> Option<&MemberView> {
         let at = self.members.binary_search_by_key(&node, |member| member.node).ok()?;
         self.members.get(at)
     }
 
-    /// How long partitions will go on moving, by how long the others took; unknown before one of twenty has moved.
+    /// Estimated seconds until the rebalance ends, from its rate so far; `None` until 5% of the partitions have moved.
     pub fn seconds_left(&self, now_ms: u64) -> Option<u64> {
         let Progress { since_ms, most } = self.progress?;
         let (left, done) = (self.safety.moving as u64, most.checked_sub(self.safety.moving)? as u64);
@@ -125,17 +126,17 @@ impl ClusterView {
         (done > 0 && done * 20 >= most as u64).then(|| (passed_ms * left / done).div_ceil(1000))
     }
 
-    /// True when this node owns everything alone: nobody else has a copy, and nobody else can be asked.
+    /// Whether this node is standalone: the view has no other members, except removed ones.
     pub fn is_alone(&self) -> bool {
         self.members.iter().all(|member| member.node == self.own || member.role == Role::Removed)
     }
 
-    /// True when there is an owner of every partition.
+    /// Whether partitions are assigned to replicas.
     pub fn has_owners(&self) -> bool {
         !self.routes.owners(0).is_empty()
     }
 
-    /// A member that does not understand this version of the protocol, if there is one.
+    /// A member whose protocol version is below `version`, if any.
     pub fn older_than(&self, version: u32) -> Option<NodeId> {
         let is_old = |announced: &Announced| announced.version < version;
         let mut members = self.members.iter().filter(|member| member.role != Role::Removed);
@@ -151,7 +152,7 @@ impl ClusterView {
         }
     }
 
-    /// A member whose replicas count although it may have died a moment ago, or has not told yet what works.
+    /// A member whose replicas count although it may have just died, or has not sent its first health report.
     pub(crate) fn doubted_member(&self) -> Option<NodeId> {
         let is_doubted = |member: &&MemberView| {
             let counts = member.role == Role::Active && member.silent_since_ms.is_none() || member.still_hands_over();
@@ -166,18 +167,19 @@ impl ClusterView {
         is_certain && self.safety.is_safe() && !self.safety.needed.contains(&node)
     }
 
-    /// Members that own something and that gossip does not hear.
+    /// The number of active members that gossip does not hear.
     pub(crate) fn members_down(&self) -> usize {
         self.active().filter(|member| member.silent_since_ms.is_some()).count()
     }
 
-    /// Members that own something, or are to.
+    /// The active members, to which the ring assigns partitions.
     pub fn active(&self) -> impl Iterator<Item = &MemberView> {
         self.members.iter().filter(|member| member.role == Role::Active)
     }
 }
 
-/// The view of a node without a cluster, or before its control plane has made one: it is Active and owns everything.
+/// The view of a standalone node, or of any node before its control plane has published one: it is Active and has all
+/// partitions.
 pub fn alone(config: &Config, node: u64, incarnation: u16, cores: u16) -> ClusterView {
     let own = NodeId::new(node);
     let mut map = Membership::default();
@@ -192,8 +194,9 @@ pub fn alone(config: &Config, node: u64, incarnation: u16, cores: u16) -> Cluste
 }
 
 impl ClusterView {
-    /// The view of a map; `address` gives where a node is heard, or else what its name was resolved to. What the map says may be
-    /// where the node was before: it can only say something else once others have reached it.
+    /// Builds the view of a map. `address` returns the address that a node's traffic comes from, or else its resolved
+    /// name. It takes precedence because the map may be stale: a node can announce a new address only once others have
+    /// reached it.
     pub fn of(
         number: u64,
         own: NodeId,
@@ -238,11 +241,11 @@ impl ClusterView {
 /// Forgotten members whose addresses a process remembers.
 const FORGOTTEN_KEPT: usize = 64;
 
-/// Where the newest view is.
+/// Holds the newest view.
 #[derive(Debug)]
 pub struct SharedView {
     newest: Mutex<Arc<ClusterView>>,
-    /// Of the newest view, so that looking whether there is a newer one costs a load.
+    /// The newest view's number, so that checking for a newer view costs one load.
     number: AtomicU64,
     /// The last [`FORGOTTEN_KEPT`] members that earlier views had and the newest one lacks.
     forgotten: Mutex<Vec<MemberView>>,
@@ -270,7 +273,7 @@ impl SharedView {
         self.forgotten.lock().expect("a panic ends the process").clone()
     }
 
-    /// Replaces the view by a newer one, asserted.
+    /// Replaces the view. Panics unless the new one has a higher number.
     pub fn publish(&self, view: ClusterView) {
         let number = view.number;
         let mut newest = self.newest.lock().expect("a panic ends the process");

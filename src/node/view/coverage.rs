@@ -1,15 +1,15 @@
-//! Which core of the cluster answers for a partition where one has to: for SCAN, KEYS, DBSIZE and RANDOMKEY, and as the primary
-//! that cluster clients are told of.
+//! Picks one core of the cluster to cover each partition: for SCAN, KEYS, DBSIZE and RANDOMKEY, and as the primary that
+//! is announced to cluster clients.
 //!
-//! It is the first owner that answers; where none does, the first node that stands in. An endpoint that cluster clients are told of
-//! covers what it is announced as the primary of, so that clients which ask every endpoint can add up; any other port covers the
-//! cluster: see [`Extent`].
+//! The covering node is the first reachable replica, or else the first reachable fallback node. An announced endpoint
+//! covers only the partitions of which it is primary, so that clients can query every endpoint and add up the results.
+//! Any other port covers the whole cluster: see [`Extent`].
 //!
-//! SCAN goes through the partitions in the order of their numbers, whoever answers for them at the time: so a change of owners
-//! on the way leaves no partition out. That makes neighbouring partitions jump from node to node; [`BaseScan`] follows them
-//! for a while within one command.
+//! SCAN visits partitions in numerical order, whichever core covers them at the time, so a rebalance cannot make it
+//! skip one. Consecutive partitions are usually on different nodes; [`BaseScan`] follows a limited number of such hops
+//! per command.
 //!
-//! Invariant: one core answers for each partition, and every node with the same view names the same one.
+//! Invariant: exactly one core covers each partition, and all nodes with the same view pick the same one.
 
 #[cfg(test)]
 mod tests;
@@ -29,19 +29,19 @@ use crate::peers::core_inbox::PeerCore;
 /// Bits of a cursor that name the partition.
 const PARTITION_BITS: u32 = 14;
 
-/// How much a client sees as one database, by the port that it came to.
+/// The part of the keyspace that a client sees, depending on the port that it connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extent {
-    /// What this core answers for.
+    /// The partitions that this core covers.
     Core,
-    /// What this node's cores answer for.
+    /// The partitions that this node's cores cover.
     Node,
     /// Everything.
     Cluster,
 }
 
 impl Extent {
-    /// Of a core's own port or the base port, where endpoints are announced like that.
+    /// The extent of a core's port or the base port, for this `announce` setting.
     pub fn of(announce: Announce, on_core_port: bool) -> Self {
         match (announce, on_core_port) {
             (Announce::Core, true) => Self::Core,
@@ -51,14 +51,15 @@ impl Extent {
     }
 }
 
-/// What a node announces, if clients can be sent there: it has a port for every core, and no more cores than there are partitions.
+/// A member's announcement, if clients can be sent there: it has a port for every core, and no more cores than
+/// partitions.
 pub fn reachable(member: &MemberView, partitions: u32) -> Option<&Announced> {
     let announced = member.announced.as_ref()?;
     let has_ports = announced.clients.port.checked_add(announced.cores).is_some();
     (has_ports && u32::from(announced.cores) <= partitions).then_some(announced)
 }
 
-/// The node that answers for a partition: see the module. This one always can, whatever the view says of it.
+/// The node that covers a partition. This node always counts as reachable, whatever the view says.
 pub fn first_up(view: &ClusterView, partitions: u32, partition: PartitionId) -> NodeId {
     let mut candidates = view.routes.owners(partition).iter().chain(view.routes.fallbacks(partition)).copied();
     candidates.find(|node| answers(view, partitions, *node)).unwrap_or(view.own)
@@ -69,7 +70,7 @@ fn answers(view: &ClusterView, partitions: u32, node: NodeId) -> bool {
     node == view.own || (view.routes.is_up(node) && is_reachable())
 }
 
-/// The core of that node; `map` is this node's.
+/// The core that covers a partition. `map` is this node's.
 pub fn first_up_core(view: &ClusterView, map: &CoreMap, partition: PartitionId) -> PeerCore {
     core_at(view, map, first_up(view, map.partitions(), partition), partition)
 }
@@ -87,22 +88,22 @@ fn numbers(map: &CoreMap) -> impl Iterator<Item = PartitionId> {
     (0..map.partitions()).map(|partition| u16::try_from(partition).expect("at most 16384 partitions"))
 }
 
-/// Who answers for every partition in one view.
+/// The covering core of every partition, in one view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Coverage {
     of_partition: Box<[PeerCore]>,
-    /// Each of them once, ascending.
+    /// The distinct covering cores, ascending.
     cores: Box<[PeerCore]>,
 }
 
 impl Coverage {
-    /// In that view, of a node whose own cores have the partitions as `map` says.
+    /// Computes the coverage of a view. `map` is this node's.
     pub fn of(view: &ClusterView, map: &CoreMap) -> Self {
         Self::new(numbers(map).map(|partition| first_up_core(view, map, partition)).collect())
     }
 
-    /// The owner in one seat of each partition, or else the node that answers for the partition. `None` if more than
-    /// `missing_max` owners of a partition are down.
+    /// Picks the serving replica at index `replica` of each partition, or the covering node if that one is down. `None`
+    /// if more than `missing_max` replicas of any partition are down.
     pub(crate) fn of_replica(view: &ClusterView, map: &CoreMap, replica: usize, missing_max: usize) -> Option<Self> {
         let is_up = |node: &NodeId| answers(view, map.partitions(), *node);
         let of_partition = |partition| {
@@ -125,42 +126,42 @@ impl Coverage {
         Self { of_partition, cores: cores.into() }
     }
 
-    /// Who answers for a partition.
+    /// The core that covers a partition.
     pub fn core_of(&self, partition: PartitionId) -> PeerCore {
         self.of_partition[usize::from(partition)]
     }
 
-    /// Whether it is that core: what of its keys a command has to leave out elsewhere.
+    /// Whether `core` covers a partition. Commands on other cores must skip its keys.
     pub fn covers(&self, core: PeerCore, partition: PartitionId) -> bool {
         self.core_of(partition) == core
     }
 
-    /// The partitions that a core answers for, ascending.
+    /// The partitions that a core covers, ascending.
     pub fn partitions_of(&self, core: PeerCore) -> impl Iterator<Item = PartitionId> {
         (0..).zip(&self.of_partition).filter(move |(_, other)| **other == core).map(|(partition, _)| partition)
     }
 
-    /// Every core that answers for something, ascending: who is asked by KEYS, DBSIZE and RANDOMKEY on the base port.
+    /// All covering cores, ascending. KEYS, DBSIZE and RANDOMKEY on the base port query these.
     pub fn cores(&self) -> &[PeerCore] {
         &self.cores
     }
 
-    /// The first partition at or behind `from` that a core answers for: where a SCAN on that core's port goes on.
+    /// The first partition at or after `from` that a core covers. A SCAN on that core's port continues there.
     pub fn next_of(&self, core: PeerCore, from: u32) -> Option<PartitionId> {
         let start = usize::try_from(from).expect("partitions are few").min(self.of_partition.len());
         let found = self.of_partition[start..].iter().position(|other| *other == core)?;
         Some(u16::try_from(start + found).expect("at most 16384 partitions"))
     }
 
-    /// The first partition behind this one for which another core answers, or the number of partitions: how far one core can
-    /// walk for a SCAN on the base port.
+    /// The first later partition that another core covers, or the number of partitions. One step of a SCAN on the base
+    /// port ends there.
     pub fn run_end(&self, partition: PartitionId) -> u32 {
         let start = usize::from(partition);
         let run = self.of_partition[start..].iter().take_while(|core| **core == self.of_partition[start]).count();
         u32::try_from(start + run).expect("at most 16384 partitions")
     }
 
-    /// The first partition at or behind `from` that a node answers for.
+    /// The first partition at or after `from` that a node covers.
     fn next_of_node(&self, node: NodeId, from: u32) -> Option<u32> {
         (from..self.partitions()).find(|partition| self.of_partition[*partition as usize].node == node)
     }
@@ -171,7 +172,7 @@ impl Coverage {
     }
 }
 
-/// What one core makes of who answers: its own part, and whom it asks for the rest.
+/// The coverage from one core's perspective: its own partitions, and the cores that cover the rest.
 #[derive(Debug, Clone)]
 pub struct OwnCoverage {
     own: PeerCore,
@@ -179,22 +180,22 @@ pub struct OwnCoverage {
 }
 
 impl OwnCoverage {
-    /// Of the core with that number of the node whose view it is.
+    /// The coverage of a view, for a core of the view's own node.
     pub fn of(view: &ClusterView, map: &CoreMap, core: u16) -> Self {
         Self { own: PeerCore { node: view.own, core }, all: Arc::new(Coverage::of(view, map)) }
     }
 
-    /// The core whose part it is.
+    /// This core.
     pub fn own(&self) -> PeerCore {
         self.own
     }
 
-    /// Who answers for everything.
+    /// The coverage of the whole cluster.
     pub fn all(&self) -> &Arc<Coverage> {
         &self.all
     }
 
-    /// Whether this core answers for a partition.
+    /// Whether this core covers a partition.
     pub fn covers(&self, partition: PartitionId) -> bool {
         self.all.covers(self.own, partition)
     }
@@ -205,16 +206,17 @@ impl OwnCoverage {
     }
 }
 
-/// How many bits a cursor has: 14 name the partition, the others are the upper ones of a hash.
+/// The width of a cursor. Its top 14 bits are the partition, and the rest are the upper bits of a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CursorForm {
-    /// 50 behind three that are 1: JavaScript's numbers keep 53, and some clients make one of a cursor.
+    /// 50 bits, after three marker bits. Some clients parse cursors as JavaScript numbers, which keep 53.
     Client,
-    /// 64: between nodes, of which one may be older than the other.
+    /// 64 bits, used between nodes, which may run different versions.
     Peer,
 }
 
-/// Tells a client's cursor from one that an older version gave it: those are taken as well, but for a few of partition 7.
+/// Distinguishes a client cursor from one issued by an older version. Old cursors are accepted too, except a few in
+/// partition 7.
 const MARK: u64 = 0b111 << CursorForm::Client.bits();
 
 impl CursorForm {
@@ -231,7 +233,7 @@ impl CursorForm {
     }
 }
 
-/// Where a walk over all keys stands: what SCAN's cursor says. It names a partition of the cluster, not of a node.
+/// The position of a scan, as encoded in SCAN's cursor. It is valid on every node of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// Below the number of partitions, or that number at the end.
@@ -241,7 +243,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// What a cursor says; `None` where it names no partition.
+    /// Decodes a cursor; `None` if its partition is out of range.
     pub fn from_cursor(cursor: u64, partitions: u32, form: CursorForm) -> Option<Self> {
         let is_marked = cursor >> CursorForm::Client.bits() == MARK >> CursorForm::Client.bits();
         let (form, cursor) = match form {
@@ -252,31 +254,32 @@ impl Position {
         (partition < partitions).then_some(Self { partition, hash: cursor << form.dropped() })
     }
 
-    /// The cursor, which may say less: a walk then shows some keys again. Asserted to be of a partition that can be.
+    /// Encodes the cursor. It drops low hash bits, so a scan may return some keys again. Panics if the partition does
+    /// not fit.
     pub fn cursor(self, form: CursorForm) -> u64 {
         assert!(self.partition < 1 << PARTITION_BITS, "the end is told as 0, not as a position");
         let mark = if form == CursorForm::Client { MARK } else { 0 };
         mark | u64::from(self.partition) << (form.bits() - PARTITION_BITS) | self.hash >> form.dropped()
     }
 
-    /// What a cursor says of it.
+    /// The position rounded down to a cursor's precision.
     pub fn floor(self, form: CursorForm) -> Self {
         Self { hash: self.hash >> form.dropped() << form.dropped(), ..self }
     }
 
-    /// The partition's first.
+    /// The start of a partition.
     pub fn at(partition: u32) -> Self {
         Self { partition, hash: 0 }
     }
 }
 
-/// One SCAN on the base port: which core is asked next, and when the client is answered.
+/// One SCAN on the base port. Decides which core to query next, and when to reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BaseScan {
-    /// What the client's cursor said.
+    /// The position in the client's cursor.
     began: Position,
     position: Position,
-    /// Leaves out what other nodes answer for.
+    /// Restricts the scan to the partitions that this node covers.
     only: Option<NodeId>,
     /// Keys that are still wanted.
     left: usize,
@@ -284,21 +287,21 @@ pub struct BaseScan {
     steps_left: u32,
 }
 
-/// What a SCAN on the base port does next.
+/// The next step of a SCAN on the base port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScanStep {
-    /// This core is to walk from there on, at most to the end of what it answers for in a row, and looks at so many keys.
+    /// Query a core for a run of consecutive partitions that it covers.
     Ask {
-        /// Whom to ask.
+        /// The core to query.
         core: PeerCore,
-        /// From where.
+        /// The start position.
         from: Position,
-        /// The first partition that is not its to walk any more.
+        /// The first partition after the run.
         end: u32,
         /// Keys to look at.
         count: usize,
     },
-    /// The client is answered with what was found, and this cursor.
+    /// Reply with the keys found and this cursor.
     Done {
         /// 0 at the end.
         cursor: u64,
@@ -306,13 +309,13 @@ pub enum ScanStep {
 }
 
 impl BaseScan {
-    /// A command that goes on at a position, and is to look at so many keys: of all nodes, or of `only` one.
+    /// Starts a SCAN for `count` keys at `position`, over all nodes or `only` one.
     pub fn new(position: Position, only: Option<NodeId>, count: usize) -> Self {
         assert!(count > 0, "a SCAN looks at a key");
         Self { began: position, position, only, left: count, steps_left: limits::SCAN_STEPS_MAX }
     }
 
-    /// What comes next. A client is answered early rather than late: when it has what it wanted, or when many cores were asked.
+    /// The next step. The scan replies as soon as it has enough keys or has queried too many cores.
     pub fn next(&self, coverage: &Coverage) -> ScanStep {
         let mut from = self.position;
         if let Some(node) = self.only {
@@ -322,7 +325,7 @@ impl BaseScan {
         if from.partition >= coverage.partitions() {
             return ScanStep::Done { cursor: 0 };
         }
-        // A client that is given its own cursor again would ask for ever.
+        // The cursor must advance, or the client would loop for ever.
         let has_moved = from.floor(CursorForm::Client) > self.began;
         if has_moved && (self.left == 0 || self.steps_left == 0) {
             return ScanStep::Done { cursor: from.cursor(CursorForm::Client) };
@@ -332,12 +335,12 @@ impl BaseScan {
         ScanStep::Ask { core, from, end, count: self.left.clamp(1, limits::SCAN_STEP_KEYS_MAX) }
     }
 
-    /// The client is answered next: what was found is enough.
+    /// Ends the scan early: enough has been found.
     pub fn stop(&mut self) {
         self.left = 0;
     }
 
-    /// The core that was asked has come to a position, asserted not to be behind where it began, and has found so many keys.
+    /// Records that the queried core reached a position and found `found` keys. Panics unless the position advanced.
     pub fn on_answer(&mut self, reached: Position, found: usize) {
         assert!(reached > self.position, "every step moves on, or a chain of cursors has no end");
         self.position = reached;

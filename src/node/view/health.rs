@@ -1,4 +1,4 @@
-//! What works: the faults of members that gossip still hears, and what this node's cores report of themselves.
+//! Health: the faults of members that gossip still hears, and the condition of this node's cores.
 //!
 //! `control::health` exchanges the reports. The status line, the health checks, Sentinel and the metrics read the result
 //! in the view.
@@ -15,7 +15,7 @@ const SENTINEL_HOSTS_MAX: usize = 1 << 16;
 /// Why a member's replicas do not count although gossip hears it. The worst comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
-    /// Nothing comes from it over TCP.
+    /// It sends nothing over TCP.
     Unresponsive,
     CoreHangs,
     RefusesWrites,
@@ -36,7 +36,7 @@ impl Fault {
         }
     }
 
-    /// What follows the member's name in a sentence.
+    /// The text that follows the member's name in a sentence.
     pub(crate) fn predicate(self) -> &'static str {
         match self {
             Self::Unresponsive => "answers no requests: check that it runs, and that TCP passes between the nodes",
@@ -72,7 +72,7 @@ impl Health {
     }
 }
 
-/// What a core reports of itself.
+/// A core's own health report.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CoreCondition {
     pub(crate) refuses_writes: bool,
@@ -81,7 +81,7 @@ pub(crate) struct CoreCondition {
     pub(crate) hints_for: Vec<NodeId>,
 }
 
-/// What the cores and the control plane share.
+/// The health state that the cores and the control plane share.
 #[derive(Debug)]
 pub(crate) struct SharedHealth {
     cores: Box<[Mutex<CoreCondition>]>,

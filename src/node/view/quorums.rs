@@ -1,20 +1,20 @@
-//! N, R, W and DW: as they are wanted, and as they are in force among the members that there are.
+//! The quorum sizes N, R, W (Dynamo, section 4.5) and DW: as configured, and as limited by the cluster's size.
 //!
-//! Invariant: what is in force is at least 1 and at most the number of copies; who answers does not matter to it.
+//! Invariant: the effective R and W are between 1 and the number of replicas, and do not depend on which are reachable.
 
 use crate::config::QuorumConfig;
 use crate::node::view::cluster_view::ClusterView;
 
-/// Numbers of copies.
+/// The replication factor and quorum sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quorums {
-    /// N: copies of a key.
+    /// N: replicas of a key.
     pub copies: u8,
-    /// R: copies that answer a read.
+    /// R: replicas that must answer a read.
     pub read: u8,
-    /// W: copies that acknowledge a write.
+    /// W: replicas that must acknowledge a write.
     pub write: u8,
-    /// DW: of these, copies on stable storage.
+    /// DW: how many of those must have it on stable storage.
     pub durable: u8,
 }
 
@@ -25,13 +25,13 @@ impl Default for Quorums {
 }
 
 impl Quorums {
-    /// As a node is configured.
+    /// The configured quorums.
     #[must_use]
     pub fn of(config: &QuorumConfig) -> Self {
         Self { copies: config.copies, read: config.read, write: config.write, durable: config.durable }
     }
 
-    /// What of these is in force: no more than there are copies.
+    /// The effective quorums, capped at the view's number of replicas.
     #[must_use]
     pub fn in_force(self, view: &ClusterView) -> Self {
         let copies = u8::try_from(view.copies).unwrap_or(u8::MAX).max(1);

@@ -1,17 +1,18 @@
-//! What cluster clients are told: every core of every node as a cluster node of its own, with its own id and port, and which of
-//! them have which slots. So such clients send each key straight to a core that owns it.
+//! The Redis Cluster topology that clients see. Every core of every node appears as a cluster node with its own id,
+//! port and slots, so cluster clients send each key straight to a core that has a replica of it.
 //!
 //! ```text
 //!  ClusterView ──▶ Topology ──▶ replies: CLUSTER SLOTS, SHARDS, NODES, INFO      once for each view, kept in the cache
 //!              └─▶ advice: one slot's primary, for MOVED
 //! ```
 //!
-//! The primary of a slot is the first of its owners that answers, so that clients leave a node that does not; its replicas are
-//! the other owners. A [`Topology`] follows from the view alone, so nodes with the same view tell the same, but for `myself`
-//! and for the host of a node that announces none: it tells the host by which the client has reached it, others its address.
+//! A slot's primary is its first reachable replica, so that clients move away from a failed node. The others are
+//! announced as its replicas. A [`Topology`] depends only on the view, so nodes with the same view report the same one.
+//! The exceptions are `myself`, and the host of a node that announces none: that node reports the host by which the
+//! client reached it, and other nodes report its address.
 //!
-//! Invariant: every slot is covered exactly once, neighbouring slots with the same owners are one range, and no wildcard address
-//! is ever given.
+//! Invariant: every slot is covered exactly once, adjacent slots with the same replicas form one range, and no wildcard
+//! address is ever reported.
 
 mod advice;
 mod cache;
@@ -55,27 +56,27 @@ pub fn core_id(cluster_id: &[u8; 16], node_id: u64, core: u16) -> String {
     text
 }
 
-/// The same for the shard of which a core is the primary.
+/// Like `core_id`, for the shard of which a core is the primary.
 pub fn shard_id(cluster_id: &[u8; 16], node_id: u64, core: u16) -> String {
     let mut shard = *cluster_id;
     shard.iter_mut().for_each(|byte| *byte ^= 0xff);
     core_id(&shard, node_id, core)
 }
 
-/// What of a node's configuration decides how the cluster is told of.
+/// The settings that determine how the topology is announced.
 #[derive(Debug, Clone, Copy)]
 pub struct Style<'a> {
-    /// Names cores, together with a node's id.
+    /// Core ids are derived from this and the node id.
     pub cluster_id: &'a [u8; 16],
     /// The partitions of this node's cores.
     pub map: &'a CoreMap,
     /// This node's base port.
     pub own_port: u16,
-    /// Cores, or nodes as one each.
+    /// Whether each core or each node is an endpoint.
     pub announce: Announce,
-    /// The host to tell of this node; `None` for that by which a client reached it.
+    /// This node's announced host; `None` to use the one by which the client reached it.
     pub own_host: Option<&'a str>,
-    /// What commands ask for: with fewer nodes the cluster has failed.
+    /// The configured quorums. With fewer reachable nodes the cluster state is `fail`.
     pub wanted: Quorums,
 }
 
@@ -91,29 +92,29 @@ struct Endpoint {
     is_joining: bool,
 }
 
-/// Neighbouring slots with the same owners.
+/// Adjacent slots with the same replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct SlotRange {
     first: u16,
     last: u16,
-    /// Places in the list of endpoints: the primary, then the other owners in the ring's order.
+    /// Indexes into the endpoints: the primary, then the other replicas in ring order.
     owners: SmallVec<[u32; 4]>,
 }
 
-/// How many slots have owners that answer.
+/// Slot counts by the reachability of their replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Health {
-    /// Slots all of whose owners answer.
+    /// Slots with all replicas reachable.
     whole: u16,
-    /// Slots of whose owners some answer.
+    /// Slots with some replicas reachable.
     partly: u16,
-    /// Slots none of whose owners answers.
+    /// Slots with no replica reachable.
     none: u16,
-    /// Every partition has an owner, and as many nodes answer as commands ask for.
+    /// Every partition has a replica, and enough nodes are reachable for the quorums.
     is_ok: bool,
 }
 
-/// One view as clients are told of it: see the module.
+/// A cluster view in the form in which it is announced to clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
     /// By node, then by core.
@@ -138,7 +139,7 @@ impl Topology {
             fingerprint: view.routes.fingerprint(),
         };
         let mut places = BTreeMap::new();
-        // This node is told of whatever the view says of it, and at its place among the others.
+        // This node is always listed, whatever its role in the view, and sorts among the others.
         let others = view.members.iter().filter(|member| member.node != view.own && member.role != Role::Removed);
         let mut nodes: Vec<(NodeId, Option<&MemberView>)> = others.map(|member| (member.node, Some(member))).collect();
         nodes.push((view.own, None));
@@ -172,7 +173,7 @@ impl Topology {
         });
     }
 
-    /// Nothing of a node that clients cannot be sent to.
+    /// Skips a node that clients cannot be sent to.
     fn add_other(&mut self, member: &MemberView, style: &Style<'_>) {
         let Some(announced) = reachable(member, style.map.partitions()) else { return };
         let host = advice::host_of(member, announced);
@@ -191,7 +192,7 @@ impl Topology {
         self.endpoints.extend((0..told).map(endpoint));
     }
 
-    /// `places` says where the endpoints of each node begin and how many there are: one core each, or one for all.
+    /// `places` maps each node to the index of its first endpoint and their number: one per core, or one in all.
     fn add_ranges(&mut self, view: &ClusterView, partitions: u32, places: &BTreeMap<NodeId, (usize, usize)>) {
         let width = u32::from(SLOTS) / partitions;
         let place = |node: NodeId, partition: u16| {
@@ -252,18 +253,18 @@ impl Topology {
         &self.endpoints[self.own_place(core)].id
     }
 
-    /// The epoch of the slots of an endpoint; another for each, as in Redis.
+    /// An endpoint's config epoch. Each has a different one, as in Redis.
     fn epoch_of(place: usize) -> usize {
         place + 1
     }
 
-    /// Whether what is told depends on how the client has reached this node.
+    /// Whether the replies depend on the host by which the client reached this node.
     fn needs_host(&self) -> bool {
         self.endpoints.iter().any(|endpoint| endpoint.host.is_none())
     }
 }
 
-/// A host that can be given to clients: no wildcard, and not nothing.
+/// The host, unless it is empty or a wildcard.
 fn usable(host: &str) -> Option<&str> {
     let is_wildcard = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
     (!host.is_empty() && !is_wildcard).then_some(host)
@@ -275,7 +276,7 @@ impl<'a> Style<'a> {
         if self.announce == Announce::Core { base + 1 + core } else { base }
     }
 
-    /// As a node is configured.
+    /// The style from a node's configuration.
     pub fn of(node: &'a Node) -> Self {
         Self {
             cluster_id: &node.cluster_id,

@@ -1,4 +1,4 @@
-//! Bytes of one exchange under one deadline: the head of a request in, an answer out.
+//! Reads a request head and writes a response, under one deadline.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 /// Largest head of a request.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 
-/// What is needed of a request.
+/// The parts of a request that the server uses.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) method: String,
@@ -15,16 +15,16 @@ pub(super) struct Head {
     pub(super) path: String,
 }
 
-/// Why there is no request.
+/// Why a request could not be read.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ReadError {
     /// The client closed, or the connection broke.
     Gone,
     /// Not HTTP.
     Malformed,
-    /// No end within the limit.
+    /// The head exceeds the size limit.
     TooLarge,
-    /// No end before the deadline.
+    /// The head was incomplete at the deadline.
     Late,
 }
 
@@ -61,7 +61,7 @@ pub(super) fn write(mut stream: &TcpStream, mut bytes: &[u8], deadline: Instant)
             Err(error) => return Err(error),
         }
     }
-    // The client learns the end from this rather than from a reset when it had sent more than was read.
+    // Send a FIN, so that a client with unread request bytes sees the end of the response rather than a reset.
     stream.shutdown(std::net::Shutdown::Write)
 }
 

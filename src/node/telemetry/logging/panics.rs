@@ -1,28 +1,28 @@
 //! A panic anywhere ends the process: one line on standard error names the core, the command and the place, then abort.
 //!
-//! Going on with the other cores would mean answering for partitions that nobody holds. The line is written without the
-//! log's machinery, which may be what panicked.
+//! If the other cores went on, the node would stay responsible for partitions that no core serves. The line bypasses
+//! the logger, which may be the source of the panic.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::cell::Cell;
 use std::io::Write;
 use std::panic::PanicHookInfo;
 
-/// What a thread that is no core has in [`CURRENT`].
+/// The core number in [`CURRENT`] of a thread that is not a core.
 const NO_CORE: u16 = u16::MAX;
 
 thread_local! {
-    /// Core and command that this thread is at.
+    /// This thread's core and current command.
     static CURRENT: Cell<(u16, &'static str)> = const { Cell::new((NO_CORE, "")) };
 }
 
-/// Says that this thread is a core, between commands. Once, when the core starts.
+/// Marks this thread as a core. Called once, when the core starts.
 pub fn enter_core(core: u16) {
     assert!(core < NO_CORE);
     CURRENT.set((core, ""));
 }
 
-/// Says which command this core runs; empty for none. Cheap: two stores.
+/// Records the command that this core runs; empty for none. Costs two stores.
 pub fn enter_command(command: &'static str) {
     CURRENT.set((CURRENT.get().0, command));
 }
@@ -57,7 +57,7 @@ fn report(panic: &PanicHookInfo<'_>) {
     if backtrace.status() == BacktraceStatus::Captured {
         line.push_str(&backtrace.to_string());
     }
-    // Nothing is left to tell when standard error is closed.
+    // A closed standard error cannot be reported anywhere.
     let _ = std::io::stderr().lock().write_all(line.as_bytes());
 }
 

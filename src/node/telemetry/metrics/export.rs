@@ -1,5 +1,5 @@
-//! The published numbers as OpenMetrics text, which Prometheus reads. Each metric comes once a core, with the label `core`;
-//! sums are the reader's business.
+//! Exports the published metrics as OpenMetrics text for Prometheus. Each metric appears once per core, with the label
+//! `core`. Summing is left to the query.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,12 +1,12 @@
-//! Figures that need an earlier look: how much there was in the last second, and the most memory that was ever used.
+//! Sampled metrics: rates over the last second, and peak memory use.
 //!
-//! Invariant: one thread looks, about once a second; others read.
+//! Invariant: one thread samples, about once a second; others only read.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-/// What was counted since the start, at one moment.
+/// One sample of the counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counted {
     /// Commands of clients.
@@ -17,7 +17,7 @@ pub struct Counted {
     pub sent: u64,
 }
 
-/// See the module.
+/// The latest rates and the memory peak.
 #[derive(Debug, Default)]
 pub struct Rates {
     last: Mutex<Option<(Instant, Counted)>>,
@@ -28,7 +28,7 @@ pub struct Rates {
 }
 
 impl Rates {
-    /// Looks: rates are those since the last look.
+    /// Takes a sample, and computes the rates since the previous one.
     pub fn look(&self, now: Instant, counted: Counted, memory_bytes: u64) {
         self.memory_peak.fetch_max(memory_bytes, Ordering::Relaxed);
         let before = self.last.lock().unwrap_or_else(PoisonError::into_inner).replace((now, counted));
@@ -40,13 +40,13 @@ impl Rates {
         self.sent.store(per_second(counted.sent, before.sent), Ordering::Relaxed);
     }
 
-    /// How much there was in the last second.
+    /// The rates over the last sampling interval.
     pub fn per_second(&self) -> Counted {
         let read = |number: &AtomicU64| number.load(Ordering::Relaxed);
         Counted { commands: read(&self.commands), received: read(&self.received), sent: read(&self.sent) }
     }
 
-    /// The most memory that any look has found, and `memory_bytes`, which are used now.
+    /// Peak memory use over all samples and the current `memory_bytes`.
     pub fn memory_peak(&self, memory_bytes: u64) -> u64 {
         self.memory_peak.fetch_max(memory_bytes, Ordering::Relaxed).max(memory_bytes)
     }

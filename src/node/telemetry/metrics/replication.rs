@@ -1,4 +1,4 @@
-//! What the protocol of a core counts, as metrics.
+//! Maps the replication protocol's counters to metrics.
 //!
 //! Invariant: there is a metric for every counter of the protocol, or this does not compile.
 
@@ -6,12 +6,12 @@ use annulus_cluster::base::counters::Counters;
 
 use super::Metric;
 
-/// Counters of the protocol.
+/// Number of protocol counters.
 pub const REPLICATION_METRICS: usize = size_of::<Counters>() / size_of::<u64>();
 
 type Figure = (Metric, fn(&Counters) -> u64);
 
-/// As many as there are counters, which is checked here, each another one, which is tested.
+/// One entry per counter. The type checks their number, and a test checks that they are distinct.
 const FIGURES: [Figure; REPLICATION_METRICS] = [
     (Metric::ReplicatedPuts, |counters| counters.puts),
     (Metric::ReplicatedGets, |counters| counters.gets),

@@ -37,7 +37,7 @@ pub(crate) fn member(number: u8, cores: u16, role: Role, is_up: bool) -> MemberV
     }
 }
 
-/// What the node `own` sees of these members.
+/// The view that node `own` has of these members.
 pub(crate) fn view(own: u8, number: u64, partitions: u16, copies: u8, members: &[MemberView]) -> ClusterView {
     let own = NodeId::new(own.into());
     let active = members.iter().filter(|member| member.role == Role::Active);

@@ -1,6 +1,7 @@
-//! One slot's place: what MOVED says, and whether there is anything to say.
+//! Decides whether to redirect a client with MOVED, and where to.
 //!
-//! Invariant: nobody is sent where it came from, or to a node that does not answer while an owner does.
+//! Invariant: a client is never redirected to the endpoint that it asked, or to an unreachable node while a replica is
+//! reachable.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -16,7 +17,7 @@ use crate::node::slot;
 use crate::node::view::cluster_view::{ClusterView, MemberView};
 use crate::node::view::coverage::{first_up_core, reachable};
 
-/// The host that a client which reached this node at `local` is told of it.
+/// This node's host, as reported to a client that connected to `local`.
 pub fn host_reached(node: &Node, local: SocketAddr) -> String {
     if let Some(host) = &node.config.announce_host {
         return host.clone();
@@ -28,21 +29,22 @@ pub fn host_reached(node: &Node, local: SocketAddr) -> String {
     known.unwrap_or(fallback).to_string()
 }
 
-/// The host that clients are told of another node: what it announces for them, else where its peers find it. `None` where
-/// neither can be used: then that by which this node was reached is as good as any.
+/// Another node's host for clients: its announced client host, else its peer host or address. `None` if none is usable;
+/// the caller then uses the host by which this node was reached.
 pub(super) fn host_of(member: &MemberView, announced: &Announced) -> Option<String> {
     let address = member.address.map(|address| address.ip().to_canonical()).filter(|ip| !ip.is_unspecified());
     let told = usable(&announced.clients.host).or_else(|| usable(&announced.peers.host)).map(str::to_owned);
     told.or_else(|| address.map(|ip| ip.to_string()))
 }
 
-/// Whether a core of this node, whose map it is, owns a partition: then it serves its keys without having anybody moved.
+/// Whether a core of this node has a replica of a partition, and so serves its keys without MOVED. `map` is this
+/// node's.
 pub fn is_owner(view: &ClusterView, map: &CoreMap, partition: PartitionId, core: u16) -> bool {
     map.core_of(partition) == core && view.routes.owners(partition).contains(&view.own)
 }
 
-/// Where a client that asked this core for a key of a slot would better go, as `HOST:PORT`; `None` where it is right as it is,
-/// and where cores are not announced. `local` is where the client reached this node.
+/// The MOVED target for a slot, as `HOST:PORT`. `None` if this core is the right one, or cores are not announced.
+/// `local` is the address that the client connected to.
 pub fn advice(view: &ClusterView, node: &Node, local: SocketAddr, slot: u16, core: u16) -> Option<String> {
     let partitions = node.map.partitions();
     let partition = slot::partition(slot, partitions);
@@ -59,7 +61,7 @@ pub fn advice(view: &ClusterView, node: &Node, local: SocketAddr, slot: u16, cor
     Some(format!("{host}:{}", announced.clients.port + 1 + target.core))
 }
 
-/// Where any client reaches a node, whose base port that is; `None` while the node has not said.
+/// A member's host and base port; `None` until it has announced them.
 pub fn base_port(view: &ClusterView, node: &Node, member: &MemberView, local: SocketAddr) -> Option<(String, u16)> {
     if member.node == view.own {
         return Some((host_reached(node, local), node.config.announced_port()));

@@ -1,10 +1,11 @@
-//! The topology of the newest view and what was written of it, so that ten thousand clients which ask at once cost one making
-//! and ten thousand copies.
+//! Caches the newest view's topology and its encoded replies, so that ten thousand clients that ask at once cost one
+//! encoding and ten thousand copies.
 //!
-//! It is shared by a node's cores: what is under the lock is finding and keeping, never making. Two cores that ask first at the
-//! same time may both make the same; one of them is kept.
+//! All cores share the cache. The lock covers lookup and insertion, never building. Two cores that miss at the same
+//! time may both build the same entry.
 //!
-//! Invariant: what is kept is of one view; at most [`REPLIES_MAX`] replies are, whatever addresses clients reach.
+//! Invariant: all entries belong to one view, and at most [`REPLIES_MAX`] replies are cached, whatever addresses
+//! clients use.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -17,7 +18,7 @@ use crate::node::view::cluster_view::ClusterView;
 /// Replies that are kept: five kinds, for three hosts by which clients reach the node.
 const REPLIES_MAX: usize = 15;
 
-/// Which reply.
+/// The kind of a cached reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reply {
     /// CLUSTER SLOTS.
@@ -34,7 +35,7 @@ enum Written {
     Nodes(Arc<NodesText>),
 }
 
-/// See the module.
+/// The topology and encoded replies of the newest view.
 #[derive(Debug, Default)]
 pub struct TopologyCache {
     kept: Mutex<Kept>,
@@ -42,9 +43,9 @@ pub struct TopologyCache {
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// And of which view it is.
+    /// The topology, with its view's number.
     topology: Option<(u64, Arc<Topology>)>,
-    /// The one that was asked for last comes last.
+    /// In LRU order, the most recently used last.
     replies: Vec<(Reply, String, Written)>,
     /// Topologies and replies that were made.
     made: u64,

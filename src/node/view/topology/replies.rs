@@ -1,7 +1,7 @@
-//! A topology as CLUSTER SLOTS, SHARDS, NODES and INFO tell it.
+//! Encodes a topology for CLUSTER SLOTS, SHARDS, NODES and INFO.
 //!
-//! SLOTS and SHARDS name endpoints by their places only while they are written; NODES has one line each, in which the asked
-//! core's own is marked last of all, so that one text serves every core of a node.
+//! SLOTS and SHARDS resolve endpoint indexes while they are written. NODES has one line per endpoint, and `myself` is
+//! inserted last, so that one text serves every core of a node.
 //!
 //! Invariant: the same topology and the same host give the same bytes.
 
@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use super::{Endpoint, Health, SlotRange, Topology};
 use crate::node::slot::SLOTS;
 
-/// What is put before the flags of the line of whoever is asked.
+/// The prefix of the flags on the queried endpoint's line.
 const MYSELF: &str = "myself,";
 
 /// The lines of CLUSTER NODES, and where [`MYSELF`] goes for each core of this node.
@@ -26,7 +26,7 @@ pub(super) struct NodesText {
 }
 
 impl NodesText {
-    /// As the core at that place among this node's endpoints tells it.
+    /// The text with `myself` on this node's endpoint number `place`.
     pub(super) fn for_own(&self, place: usize) -> String {
         let mark = self.marks[place];
         let mut text = String::with_capacity(self.text.len() + MYSELF.len());
@@ -42,7 +42,7 @@ impl Topology {
         &self.endpoints[place as usize]
     }
 
-    /// The ranges without the owners that do not answer; ranges that differed only in those are one.
+    /// The ranges without unreachable replicas. Adjacent ranges that become equal are merged.
     pub(super) fn told_ranges(&self) -> Vec<SlotRange> {
         let mut told: Vec<SlotRange> = Vec::with_capacity(self.ranges.len());
         for SlotRange { first, last, owners } in &self.ranges {
@@ -57,7 +57,7 @@ impl Topology {
         told
     }
 
-    /// CLUSTER SLOTS: of the owners, the primary and those others that answer; every primary is introduced as one.
+    /// CLUSTER SLOTS: the primary and the other reachable replicas. Every primary first appears in that role.
     pub(super) fn write_slots(&self, out: &mut Vec<u8>, protocol: Protocol, reached: &str) {
         let ranges = introduce(self.told_ranges());
         writer::array_header(out, ranges.len());
@@ -76,7 +76,7 @@ impl Topology {
         }
     }
 
-    /// CLUSTER SHARDS: slots with the same owners are one shard. Owners that do not answer are told of, as failed.
+    /// CLUSTER SHARDS: slots with the same replicas form one shard. Unreachable replicas are listed as failed.
     pub(super) fn write_shards(&self, out: &mut Vec<u8>, protocol: Protocol, reached: &str) {
         let mut shards: Vec<(&[u32], Vec<&SlotRange>)> = Vec::new();
         let mut places: BTreeMap<&[u32], usize> = BTreeMap::new();
@@ -126,12 +126,12 @@ impl Topology {
         NodesText { text, marks }
     }
 
-    /// CLUSTER NODES as a core of this node tells it.
+    /// CLUSTER NODES as a core of this node reports it.
     pub(super) fn nodes_for(&self, nodes: &NodesText, core: u16) -> String {
         nodes.for_own(self.own_place(core) - self.own.start)
     }
 
-    /// The text of CLUSTER INFO, as a core of this node tells it.
+    /// CLUSTER INFO as a core of this node reports it.
     pub fn info(&self, core: u16) -> String {
         let Health { whole, partly, none, is_ok } = self.health;
         let known = self.endpoints.len();
@@ -163,11 +163,11 @@ impl Topology {
     }
 }
 
-/// The same slots, first one of each primary without its replicas.
+/// Reorders the ranges so that one slot of each primary comes first, without replicas.
 ///
-/// Here every core is the primary of some slots and a replica of others. Some clients take the role in which they first hear of
-/// an endpoint for its only one, and send SCAN, DBSIZE or KEYS to primaries alone: so none is named as a replica before it was
-/// named as a primary.
+/// Every core is the primary of some slots and a replica of others. Some clients assume that the first role in which
+/// they see an endpoint is its only one, and send SCAN, DBSIZE or KEYS only to primaries. So no endpoint may appear as
+/// a replica before it has appeared as a primary.
 pub(super) fn introduce(ranges: Vec<SlotRange>) -> Vec<SlotRange> {
     if ranges.iter().all(|range| range.owners.len() == 1) {
         return ranges;
@@ -213,7 +213,7 @@ impl Endpoint {
         text(out, "health", if self.is_up { "online" } else { "fail" });
     }
 
-    /// One line of CLUSTER NODES; where its flags begin.
+    /// Writes one line of CLUSTER NODES, and returns the offset of its flags.
     fn write_line(&self, text: &mut String, epoch: usize, slots: &[(u16, u16)], reached: &str) -> usize {
         let Self { id, port, bus_port, is_up, is_joining, .. } = self;
         let host = self.host(reached);
