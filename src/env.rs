@@ -1,4 +1,4 @@
-//! What production runs a core on: the executor, the ring and the disk. Together with `boot` the only place that names them.
+//! A core's production environment: the executor, the io_uring and the disk. Only this module and `boot` refer to them.
 
 pub mod background;
 pub mod disk;

@@ -1,6 +1,7 @@
-//! What a core's executor does beside the turns: preparing segments, storing a new incarnation.
+//! Tasks that a core's executor runs between event-loop iterations, such as preparing segments and storing a new
+//! incarnation.
 //!
-//! Invariant: the executor's gate is open while the driver gives way: only then can the executor fall asleep.
+//! Invariant: the executor's watchdog gate is open while the driver yields, because only then can the executor sleep.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -17,30 +18,30 @@ use super::watchdog::Gate;
 use crate::limits;
 use crate::node::files::snapshot::{self, Desk};
 
-/// Shares of the executor's time that background work has beside the turns' [`TURN_SHARES`].
+/// Scheduler shares of background work, relative to the event loop's [`TURN_SHARES`].
 const BACKGROUND_SHARES: usize = 100;
-/// What the executor gives a queue that says nothing, as the turns' does.
+/// The executor's default shares, which the event loop's queue has.
 const TURN_SHARES: usize = 1000;
 const _: () = assert!(BACKGROUND_SHARES < TURN_SHARES);
-/// How long the synthetic task computes before it lets others run.
+/// How long the synthetic task computes before it yields.
 const SYNTHETIC_SLICE: Duration = Duration::from_micros(50);
 
-/// Stores a new incarnation durably and gives its actor.
+/// Stores a new incarnation durably and returns its actor.
 pub type TakeIncarnation = Arc<dyn Fn() -> Result<Actor, String> + Send + Sync>;
 
-/// How a piece of work ended.
+/// The result of a background task.
 pub enum BackgroundDone {
-    /// The engine's.
+    /// The result of engine work.
     Work(WorkDone<RingDisk>),
-    /// With nothing to tell.
+    /// The task has nothing to report.
     Nothing,
-    /// A new incarnation is stored, or could not be.
+    /// The result of storing a new incarnation.
     Incarnation(Result<Actor, String>),
-    /// What a snapshot wanted is done.
+    /// The result of a snapshot task.
     Snapshot(snapshot::Done),
 }
 
-/// The work of one core's executor.
+/// The background tasks of one core.
 pub struct Background {
     running: Rc<Cell<usize>>,
     done: Rc<RefCell<Vec<BackgroundDone>>>,
@@ -48,12 +49,12 @@ pub struct Background {
     take_incarnation: TakeIncarnation,
     snapshots: Arc<Desk>,
     queue: TaskQueueHandle,
-    /// The core has ended: the synthetic task and the wait for a snapshot end too.
+    /// The core has shut down, which also ends the synthetic task and any wait for a snapshot.
     has_ended: Rc<Cell<bool>>,
 }
 
 impl Background {
-    /// None yet; `gate` is of the executor that runs now.
+    /// Creates the task queue. `gate` must belong to the current executor.
     pub fn new(gate: Gate, take_incarnation: TakeIncarnation, snapshots: Arc<Desk>) -> Self {
         gate.close();
         let queue = glommio::executor().create_task_queue(
@@ -65,7 +66,7 @@ impl Background {
         Self { running, done, gate, take_incarnation, snapshots, queue, has_ended: Rc::default() }
     }
 
-    /// Begins a task that always has something to compute, until [`Background::end`].
+    /// Starts a CPU-bound task that runs until [`Background::end`].
     pub fn start_synthetic(&self) {
         let has_ended = Rc::clone(&self.has_ended);
         self.spawn(async move {
@@ -80,7 +81,7 @@ impl Background {
         });
     }
 
-    /// Lets what would go on for ever end.
+    /// Stops the tasks that might otherwise never finish.
     pub fn end(&self) {
         self.has_ended.set(true);
     }
@@ -90,15 +91,15 @@ impl Background {
         self.spawn(async move { BackgroundDone::Work(work.run().await) });
     }
 
-    /// Begins to store a new incarnation. Clients' writes wait for that, so it has a thread of its own: the helper may be busy with a
-    /// compaction for seconds.
+    /// Starts storing a new incarnation. Client writes wait for it, so it gets its own thread: the helper may be busy
+    /// with a compaction for seconds.
     pub fn take_incarnation(&self) {
         let take = Arc::clone(&self.take_incarnation);
         let stored = on_own_thread("incarnation", move || take(), || false);
         self.spawn(async move { stored.await.map_or(BackgroundDone::Nothing, BackgroundDone::Incarnation) });
     }
 
-    /// Begins what a snapshot wants done. It has a thread of its own, because it may wait for a file system that hangs.
+    /// Starts a snapshot task. It gets its own thread, because its file system may hang.
     pub fn snapshot(&self, task: snapshot::Task) {
         let (desk, has_ended) = (Arc::clone(&self.snapshots), Rc::clone(&self.has_ended));
         let done = on_own_thread("snapshot", move || desk.run(task), move || has_ended.get());
@@ -116,12 +117,13 @@ impl Background {
         glommio::spawn_local_into(task, self.queue).expect("the queue lives as long as the executor").detach();
     }
 
-    /// True while work is under way.
+    /// Whether any task is in flight.
     pub fn is_running(&self) -> bool {
         self.running.get() > 0
     }
 
-    /// True while work is under way of whose end no bell tells. A task waits for one piece of the helper's work at a time.
+    /// Whether the driver must poll the executor, because some task's completion will not ring the bell. Each task
+    /// awaits at most one helper job at a time.
     pub fn needs_looks(&self, helper: &Helper) -> bool {
         self.running.get() > helper.awaited()
     }
@@ -131,12 +133,12 @@ impl Background {
         !self.done.borrow().is_empty()
     }
 
-    /// What has ended since the last call.
+    /// Returns the results since the last call.
     pub fn take(&self) -> Vec<BackgroundDone> {
         std::mem::take(&mut *self.done.borrow_mut())
     }
 
-    /// Lets the executor go on with what is under way; at once back when nothing is.
+    /// Yields to the background tasks; returns at once if there are none.
     pub async fn give_way(&self) {
         if self.is_running() {
             self.gate.open();
@@ -146,7 +148,7 @@ impl Background {
     }
 }
 
-/// Starts `work` now on a new thread, or later on the helper if the system gives no thread. The result is `None` if
+/// Starts `work` now on a new thread, or later on the helper if no thread can be spawned. The result is `None` if
 /// `is_given_up` ends the wait.
 fn on_own_thread<T: Send + 'static>(
     name: &'static str,

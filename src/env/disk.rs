@@ -1,5 +1,5 @@
-//! The production disk: hot-log writes and record reads on the core's ring, everything else through the executor's
-//! direct-I/O files and its helper threads. A path that begins at the root is a snapshot's, and goes to `snapshot_disk`.
+//! The production disk. Write-ahead log writes and record reads use the core's io_uring; everything else uses the
+//! executor's direct-I/O files and helper threads. An absolute path belongs to a snapshot, and goes to `snapshot_disk`.
 //!
 //! Invariant: a file stays open until the last operation on it has ended, because every operation carries the file.
 
@@ -25,13 +25,13 @@ use crate::node_meta::inventory::Inventory;
 
 /// Bytes of one transfer off the hot path: below every device's maximum, which some drivers do not enforce well.
 const TRANSFER_BYTES: usize = 512 << 10;
-/// The same while the helper is gentle.
+/// Bytes of one transfer while the helper is throttled.
 const GENTLE_BYTES: usize = 128 << 10;
 
 /// A file operation's buffer while the kernel has it.
 pub struct InFlight {
     buffer: AlignedBuffer,
-    /// The operation begins here in the buffer.
+    /// The operation's start offset in the buffer.
     skip: usize,
     writes: bool,
     /// Keeps the descriptor open.
@@ -56,10 +56,10 @@ struct HotOperation {
     in_flight: InFlight,
 }
 
-/// Operations that wait for the end of the turn.
+/// Operations to submit at the end of the event-loop iteration.
 type HotQueue = Rc<RefCell<VecDeque<HotOperation>>>;
 
-/// The list of all files that the cores of a node make and remove. Only helper threads lock it: whoever has it waits for the disk.
+/// The node's file inventory, shared by all cores. Only helper threads lock it, because the holder waits for the disk.
 pub type SharedInventory = Arc<Mutex<Inventory>>;
 
 /// The disk of one core, below the data directory.
@@ -70,12 +70,12 @@ pub struct RingDisk {
     helper: Helper,
     snapshots: SnapshotDisk,
     inventory: Option<SharedInventory>,
-    /// Files that may be new, and whose names are not durable yet.
+    /// Possibly new files whose directory entries are not durable yet.
     made: Rc<RefCell<BTreeSet<String>>>,
 }
 
 impl RingDisk {
-    /// A disk below `root`, which exists. Its files are listed in `inventory`, where there is one.
+    /// A disk under the existing directory `root`. Its files are listed in `inventory`, if given.
     pub fn new(root: &Path, inventory: Option<SharedInventory>) -> Self {
         let snapshots = SnapshotDisk::new(limits::SNAPSHOT_CALL_TIMEOUT);
         Self {
@@ -88,18 +88,18 @@ impl RingDisk {
         }
     }
 
-    /// The same disk, whose blocking work is this helper's.
+    /// Makes the disk run its blocking work on `helper`.
     #[must_use]
     pub fn with_helper(self, helper: Helper) -> Self {
         Self { helper, ..self }
     }
 
-    /// Who does its blocking work.
+    /// The helper that runs the disk's blocking work.
     pub fn helper(&self) -> &Helper {
         &self.helper
     }
 
-    /// Whether operations were started that the ring does not have yet.
+    /// Whether any started operations are not yet submitted to the ring.
     pub fn has_started(&self) -> bool {
         !self.hot.borrow().is_empty()
     }
@@ -124,7 +124,7 @@ impl RingDisk {
         RingFile { path: self.path(path).into(), backing, hot: Rc::clone(&self.hot), helper: self.helper.clone() }
     }
 
-    /// Gives up the calls of a snapshot that are under way.
+    /// Abandons the snapshot calls in flight.
     pub(super) fn stop_snapshots(&self) {
         self.snapshots.stop();
     }
@@ -143,14 +143,14 @@ impl RingDisk {
         }
     }
 
-    /// Removes files, which leave the list first.
+    /// Removes files, after removing them from the inventory.
     async fn remove_files(
         &self,
         paths: Vec<String>,
         failed: impl Fn(io::Error) -> io::Result<()> + Send + 'static,
     ) -> Result<(), DiskError> {
-        // Whoever closes a removed file last waits until its blocks are freed, and that must not be the core. The executor closes files
-        // that were dropped when it next looks at its timers.
+        // The last close of a removed file blocks until its blocks are freed, so it must not happen on the core. Sleep
+        // first: the executor closes dropped files when it next processes its timers.
         glommio::timer::sleep(limits::BACKGROUND_SLEEP).await;
         self.made.borrow_mut().retain(|made| !paths.contains(made));
         let (root, inventory) = (self.root.to_path_buf(), self.inventory.clone());
@@ -173,7 +173,7 @@ fn is_of_snapshot(path: &str) -> bool {
     path.starts_with('/')
 }
 
-/// Changes the list of files, which ends up right or not at all.
+/// Updates the inventory, if there is one. A failed update removes the inventory file.
 fn note(inventory: Option<&SharedInventory>, change: impl FnOnce(&mut Inventory)) {
     if let Some(inventory) = inventory {
         change(&mut inventory.lock().expect("a panic ends the process"));
@@ -199,7 +199,7 @@ fn write_in_parts(helper: &Helper, file: &std::fs::File, mut offset: u64, bytes:
 fn fill_zeros(helper: &Helper, path: &Path, bytes: u64) -> io::Result<()> {
     let file = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)?;
     match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
-        // Where space cannot be reserved, writing the zeros takes it all the same.
+        // If `fallocate` is unsupported, writing the zeros still allocates the space.
         Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {}
         Err(error) => return Err(error.into()),
     }
@@ -212,7 +212,8 @@ fn fill_zeros(helper: &Helper, path: &Path, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Syncs files, in a hurry from a few threads: the kernel makes one flush of what comes while the device is busy with another.
+/// Syncs files; from several threads unless throttled, because the kernel merges the flushes that arrive while the
+/// device is busy with another.
 fn sync_files(helper: &Helper, mut paths: &[PathBuf]) -> io::Result<()> {
     const THREADS: usize = 4;
     let sync = |paths: &[PathBuf]| paths.iter().try_for_each(|path| std::fs::File::open(path)?.sync_data());
@@ -231,7 +232,7 @@ fn sync_files(helper: &Helper, mut paths: &[PathBuf]) -> io::Result<()> {
     })
 }
 
-/// What a completed operation of the ring means to the engine.
+/// Converts a ring completion into the engine's `Completion`.
 pub fn completion(operation: u64, in_flight: InFlight, result: io::Result<usize>) -> Completion {
     let InFlight { buffer, skip, writes, .. } = in_flight;
     let expected = buffer.len() - skip;
@@ -269,7 +270,7 @@ impl Disk for RingDisk {
         let root = self.root.to_path_buf();
         self.blocking_at(path, "create directory", move |path| {
             std::fs::create_dir_all(&path)?;
-            // Each directory on the way may be new, and its name is in the one above it.
+            // Every directory on the path may be new, so sync each parent.
             let above = path.ancestors().skip(1).take_while(|above| above.starts_with(&root));
             above.into_iter().try_for_each(|above| std::fs::File::open(above)?.sync_all())
         })
@@ -285,7 +286,7 @@ impl Disk for RingDisk {
             };
             let mut names = Vec::new();
             for entry in entries {
-                // A name that is no UTF-8 is not ours.
+                // A name that is not UTF-8 is not ours.
                 names.extend(entry?.file_name().into_string().ok());
             }
             names.sort();
@@ -348,7 +349,7 @@ impl Disk for RingDisk {
     }
 
     async fn write_many(&self, writes: Vec<(RingFile, u64, AlignedBuffer)>) -> Result<(), DiskError> {
-        // In one go on a helper thread, as filling is.
+        // One helper job for all writes, as in `fill_zeros`.
         let writes: Vec<_> =
             writes.into_iter().map(|(file, offset, buffer)| (file.path.to_path_buf(), offset, buffer)).collect();
         blocking(&self.helper, "write", move |helper| {
@@ -417,7 +418,7 @@ impl File for RingFile {
 
     async fn fill_zeros(&self, bytes: u64) -> Result<(), DiskError> {
         let path = self.path.to_path_buf();
-        // In one go on a helper thread: step by step it would wait for the executor's turn a hundred times.
+        // One helper job: separate steps would each wait for the executor to be scheduled, a hundred times over.
         blocking(&self.helper, "fill", move |helper| fill_zeros(helper, &path, bytes)).await
     }
 

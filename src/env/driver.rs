@@ -1,11 +1,12 @@
-//! Drives one core: completions in, one turn of the shard loop, effects out, one system call.
+//! One core's event loop. Each iteration reaps completions, runs the shard and submits its effects, with one system
+//! call.
 //!
-//! The driver is a task of the core's executor, but sleeps in the ring, not in the executor: a request then costs neither a
-//! park nor a wake-up of the executor. While background work waits for the executor's own completions, the driver sleeps
-//! briefly and yields after every turn, so that these are seen.
+//! The driver is a task of the core's executor, but sleeps in the io_uring instead, so a request neither parks nor
+//! wakes the executor. While background work awaits the executor's own completions, the driver sleeps only briefly and
+//! yields after every iteration, so that they are seen.
 //!
-//! Invariant: between `about_to_sleep` and the system call the queues from other cores are looked at once more, so a wake-up
-//! is never missed.
+//! Invariant: the queues from other cores are checked again between `about_to_sleep` and the system call, so no wake-up
+//! is lost.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -34,21 +35,22 @@ pub const BASE_LISTENER: u16 = 0;
 /// Number of a core's own listener.
 pub const CORE_LISTENER: u16 = 1;
 
-/// How every core can be woken, once its ring exists.
+/// The doorbell that wakes each core; set once the core's ring exists.
 pub type Doorbells = Arc<[OnceLock<Doorbell>]>;
 
-/// How a core ended.
+/// A core's state at shutdown.
 #[derive(Debug, Clone, Copy)]
 pub struct Ended {
-    /// Above everything that it stamped.
+    /// A clock above every dot that the core assigned.
     pub clock: Clock,
-    /// Everything that it acknowledged is on stable storage.
+    /// All acknowledged writes are on stable storage.
     pub kept_everything: bool,
-    /// False where it has handed over hints that it stamped itself: then its incarnation must not outlive the process (rule S4).
+    /// False if the core has handed off hints whose dots it assigned itself; its incarnation must then not outlive the
+    /// process (rule S4).
     pub may_keep_actor: bool,
 }
 
-/// One core and what it runs on.
+/// The event loop of one core, with its ring, disk and shard.
 pub struct Driver {
     node: Arc<Node>,
     core: u16,
@@ -63,19 +65,19 @@ pub struct Driver {
     turn_began: Instant,
     accepts_tried: Instant,
     handovers: Vec<(u16, OwnedFd)>,
-    /// Turns that ended with more requests waiting.
+    /// Consecutive iterations that ended with more requests waiting.
     gathered_turns: u32,
-    /// How well looking for completions before sleeping has paid lately.
+    /// A score of how often spinning before a sleep has recently found work.
     spin_credit: u32,
     spins_skipped: u32,
-    /// The last turn has sent something to other cores.
+    /// The last iteration woke other cores with messages.
     has_told_cores: bool,
-    /// When the turn began after which the executor ran last.
+    /// Start time of the last iteration after which the driver yielded to the executor.
     gave_way: Instant,
 }
 
 impl Driver {
-    /// A driver for a core whose ring is already its doorbell.
+    /// Creates a driver. The core's doorbell must already point to `ring`.
     pub fn new(
         node: Arc<Node>,
         ring: Ring<InFlight>,
@@ -113,7 +115,7 @@ impl Driver {
         self.ring.listen(number, socket);
     }
 
-    /// Runs until the node has drained. Errors: the ring is unusable.
+    /// Runs until the node has shut down. Errors: the ring is unusable.
     pub async fn run(mut self) -> io::Result<Ended> {
         loop {
             let wait = self.wait();
@@ -124,7 +126,7 @@ impl Driver {
                 self.ring.submit()?;
                 self.spin();
             }
-            // Not before: while this core looks by itself, others need no system call to reach it.
+            // Announce the sleep only now: while this core spins, other cores reach it without a system call.
             let wait = if wait != Wait::No && self.may_sleep() { wait } else { Wait::No };
             self.ring.turn(wait)?;
             self.doorbell().awake();
@@ -166,7 +168,8 @@ impl Driver {
         self.doorbells[usize::from(self.core)].get().expect("a core's doorbell exists before its driver")
     }
 
-    /// Whether the executor runs behind this turn. Steps of gentle work are kept apart, so that clients are served in between.
+    /// Whether to yield to the executor after this iteration. Steps of throttled work are spaced out, so that clients
+    /// are served in between.
     fn must_give_way(&self) -> bool {
         let helper = self.disk.helper();
         self.background.needs_looks(helper)
@@ -185,7 +188,8 @@ impl Driver {
         Wait::AtMost(most)
     }
 
-    /// Lets the engine do what it has put off, behind the sends and the log write of the last turn, unless requests have come meanwhile.
+    /// Submits the last iteration's sends and log write, then lets the engine do its deferred index updates, unless new
+    /// requests have arrived.
     fn use_idle_time(&mut self) -> io::Result<()> {
         self.ring.submit()?;
         if !self.ring.has_work() && !self.has_arrivals() {
@@ -194,7 +198,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Tells other cores that they have to wake this one. False where something of theirs has come already.
+    /// Announces to other cores that they must wake this one. Returns false if a message from them has already arrived.
     fn may_sleep(&mut self) -> bool {
         if self.doorbells.len() > 1 && !self.has_arrivals() {
             self.doorbell().about_to_sleep();
@@ -202,12 +206,12 @@ impl Driver {
         !self.has_arrivals()
     }
 
-    /// Whether other cores have sent something that this one takes now.
+    /// Whether other cores have sent messages that this core can process now.
     fn has_arrivals(&mut self) -> bool {
         if self.shard.takes_requests() { !self.shard.mesh().is_quiet() } else { self.shard.mesh().has_replies() }
     }
 
-    /// True when requests wait in the ring, but for so many turns in a row only.
+    /// Whether more requests are waiting in the ring; true for at most `GATHER_TURNS_MAX` consecutive iterations.
     fn more_comes(&mut self) -> bool {
         self.gathered_turns = if self.ring.has_work() { self.gathered_turns + 1 } else { 0 };
         if self.gathered_turns > limits::GATHER_TURNS_MAX {
@@ -216,8 +220,8 @@ impl Driver {
         self.gathered_turns > 0
     }
 
-    /// Whether another core may answer at once, and looking for that has paid lately. A client takes longer than a sleep costs. Where
-    /// messages are further apart a core soon gives looking up, and tries again only now and then.
+    /// Whether to spin: another core may reply at once, and spinning has recently paid off. Clients take too long to be
+    /// worth it. If messages are far apart, the core soon stops spinning and retries only occasionally.
     fn may_spin(&mut self) -> bool {
         if !self.has_told_cores {
             return false;
@@ -232,8 +236,8 @@ impl Driver {
         true
     }
 
-    /// Looks for completions for a few microseconds before it sleeps: a message that comes meanwhile costs neither this core
-    /// a sleep nor its sender a wake-up.
+    /// Busy-polls for a few microseconds before sleeping. A message that arrives meanwhile saves this core a sleep and
+    /// its sender a wake-up.
     fn spin(&mut self) {
         let began = Instant::now();
         while began.elapsed() < limits::SPIN {
@@ -248,7 +252,8 @@ impl Driver {
 
     fn take_events(&mut self) {
         if self.ring.arrivals().nth(1).is_some() {
-            // Several clients are at work: what gathers during a sleep is served cheaper than what is waited for one by one.
+            // Several clients are active: serving the batch that accumulates during a sleep is cheaper than spinning
+            // for each request.
             (self.spin_credit, self.spins_skipped) = (0, 0);
         }
         let Self { ring, shard, node, handovers, core, .. } = self;
@@ -295,7 +300,7 @@ impl Driver {
         adopted.into_iter().for_each(|socket| self.adopt(socket));
     }
 
-    /// Accepts again some time after a failure: without descriptors the next attempt would fail at once.
+    /// Retries failed accepts after a delay: without free descriptors, an immediate retry would fail too.
     fn maybe_retry_accepts(&mut self) {
         if self.ring.has_failed_accepts() && self.turn_began.duration_since(self.accepts_tried) > limits::ACCEPT_RETRY {
             self.accepts_tried = self.turn_began;
@@ -303,7 +308,7 @@ impl Driver {
         }
     }
 
-    /// Takes a client in that was counted in.
+    /// Adopts a client that is already included in the node's client count.
     fn adopt(&mut self, socket: OwnedFd) {
         let keepalive = self.shard.keepalive();
         let prepared = listener::configure(&socket, keepalive).and_then(|()| listener::addresses(&socket));
@@ -341,15 +346,15 @@ impl Driver {
         }
     }
 
-    /// The cluster remembers the greatest incarnation of a node for the case that the node forgets it.
+    /// Announces the incarnation, so that the cluster remembers the node's highest one in case the node loses it.
     fn announce_incarnation(&self, actor: Actor) {
         if let Some(control) = &self.node.control {
-            // Full: then a later one tells more.
+            // If the queue is full, drop it: a later announcement supersedes this one.
             let _ = control.send(ToControl::Incarnation(actor.incarnation()));
         }
     }
 
-    /// What threads that are no cores have told this core.
+    /// Processes events from non-core threads.
     fn take_inbox(&mut self) {
         while let Some(event) = self.inbox.next() {
             match event {
@@ -376,14 +381,14 @@ impl Driver {
     }
 
     fn ring_at(&mut self, core: u16) {
-        // A core that has not come so far finds the message when it begins.
+        // A core that has no doorbell yet finds the message when it starts.
         if let Some(address) = self.doorbells[usize::from(core)].get().and_then(Doorbell::must_ring) {
             self.ring.wake(address);
         }
     }
 
-    /// Gives the device its work before many replies are sent, so that both take their time side by side. In one system call with the
-    /// sends, the kernel would hold it back until the last of them has left.
+    /// Submits disk operations ahead of a large batch of replies, so that the two overlap. If they shared a system
+    /// call, the kernel would delay the disk until the last send is done.
     fn start_disk(&mut self) -> io::Result<()> {
         if self.shard.outbox().sends.len() >= limits::SENDS_BEHIND_DISK && self.disk.has_started() {
             self.disk.submit(&mut self.ring);
@@ -418,7 +423,7 @@ impl Driver {
         if let Some(task) = outbox.snapshot.take() {
             self.background.snapshot(task);
         }
-        // The vectors keep their memory for the next turn.
+        // Put the vectors back to reuse their capacity.
         *self.shard.outbox() = outbox;
         while let Some(work) = self.shard.next_work() {
             self.background.run(work);
@@ -463,10 +468,10 @@ impl Driver {
     }
 }
 
-/// What a client is told when there are too many.
+/// The reply to a client that exceeds the connection limit.
 const NO_ROOM: &[u8] = b"-ERR max number of clients reached\r\n";
 
-/// Tells a client why it is not taken, as far as its socket takes it; there is nothing to wait for.
+/// Sends a rejected client the reason; best effort, without blocking.
 fn refuse(socket: &OwnedFd, phase: Phase) {
     let reply: &[u8] = match phase {
         Phase::Ready => NO_ROOM,
@@ -477,7 +482,7 @@ fn refuse(socket: &OwnedFd, phase: Phase) {
     let _ = rustix::net::send(socket, reply, flags);
 }
 
-/// The time now.
+/// Reads the wall clock and the monotonic clock.
 pub fn now() -> Now {
     let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Now { unix_ms: u64::try_from(unix.as_millis()).unwrap_or(u64::MAX), steady_ns: steady_ns() }

@@ -1,12 +1,12 @@
-//! Work that blocks, on the helper thread of a core's executor.
+//! Runs blocking work on the helper thread of a core's executor.
 //!
-//! The core sleeps in its ring, where it does not see what ends in its executor. So the helper rings the ring's bell, and a core whose
-//! background tasks all wait for the helper need not look for them.
+//! The core sleeps in its io_uring, where it does not see the executor's completions. So the helper rings the ring's
+//! bell after each job, and the core need not poll while all its background tasks await the helper.
 //!
-//! Clients' writes wait behind whatever the device was given before. While the engine is in no hurry, the helper therefore gives the
-//! device one small operation at a time, and pauses after each.
+//! Client writes queue behind earlier device I/O. Unless the engine's work is urgent, the helper is therefore throttled
+//! ("gentle"): it issues one small operation at a time, and pauses after each.
 //!
-//! Invariant: work counts as awaited no more when the bell rings for it.
+//! Invariant: a job leaves the `awaited` count before the bell rings for it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 
 use annulus_net::ring::Bell;
 
-/// A pause is so many times as long as the operation before it, so that clients have the device to themselves most of the time.
+/// Ratio of a pause to the operation before it, so that clients have the device to themselves most of the time.
 const PAUSE_TIMES: u32 = 3;
-/// The longest pause: a hurry is noticed after it.
+/// The longest pause, and so the longest delay before the end of throttling takes effect.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// See the module. Clones are the same helper.
+/// A handle to a core's helper thread. Clones share the same helper.
 #[derive(Clone, Default)]
 pub struct Helper(Arc<Shared>);
 
@@ -31,12 +31,12 @@ struct Shared {
 }
 
 impl Helper {
-    /// One that rings a bell whenever a piece of work has ended.
+    /// Creates a helper that rings `bell` after each job.
     pub fn ringing(bell: Bell) -> Self {
         Self(Arc::new(Shared { bell: Some(bell), ..Shared::default() }))
     }
 
-    /// Does work behind all that was given before.
+    /// Runs `work` after all earlier jobs.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
         let helper = self.clone();
         self.0.awaited.fetch_add(1, Ordering::AcqRel);
@@ -49,22 +49,22 @@ impl Helper {
         glommio::executor().spawn_blocking(ringing).await
     }
 
-    /// Pieces of work that have not ended.
+    /// Number of unfinished jobs.
     pub fn awaited(&self) -> usize {
         self.0.awaited.load(Ordering::Acquire)
     }
 
-    /// Whether the helper pauses for the clients' sake from now on, also within the work under way.
+    /// Turns throttling on or off, also for the job in flight.
     pub fn set_gentle(&self, is_gentle: bool) {
         self.0.is_gentle.store(is_gentle, Ordering::Relaxed);
     }
 
-    /// Whether it does.
+    /// Whether the helper is throttled.
     pub fn is_gentle(&self) -> bool {
         self.0.is_gentle.load(Ordering::Relaxed)
     }
 
-    /// One operation of the device, and the pause behind it. For the helper's thread only.
+    /// Runs one device operation, then pauses if throttled. Call it only on the helper thread.
     pub fn paced<T>(&self, operation: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         let result = operation();

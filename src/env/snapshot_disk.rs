@@ -18,7 +18,7 @@ use rustix::fs::{OFlags, fcntl_setfl};
 use crate::limits;
 use crate::node::files::backup_mount::MountCall;
 
-/// Runs a core's calls in the directory of a snapshot. Clones are the same.
+/// Runs a core's system calls in a snapshot directory. Clones share their state.
 #[derive(Clone)]
 pub(super) struct SnapshotDisk {
     timeout: Duration,
@@ -30,7 +30,7 @@ impl SnapshotDisk {
         Self { timeout, is_stopped: Rc::default() }
     }
 
-    /// Lets all calls fail at once, so that the core can end.
+    /// Makes all calls fail at once, so that the core can shut down.
     pub(super) fn stop(&self) {
         self.is_stopped.set(true);
     }
@@ -49,7 +49,7 @@ impl SnapshotDisk {
         Err(io::Error::from_raw_os_error(libc::ECANCELED))
     }
 
-    /// Opens a file for writing, and makes it if it is not there.
+    /// Opens a file for writing, creating it if necessary.
     pub(super) async fn create(&self, path: PathBuf) -> io::Result<SnapshotFile> {
         let open = move || {
             let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
@@ -70,7 +70,7 @@ impl Drop for Descriptor {
     /// A network file system waits for its server in `close`.
     fn drop(&mut self) {
         let file = self.file.take();
-        // Without a thread the file is closed here.
+        // If no thread can be spawned, the file is closed here.
         let _ = std::thread::Builder::new().name("snapshot".into()).spawn(move || drop(file));
     }
 }

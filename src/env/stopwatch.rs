@@ -1,10 +1,10 @@
-//! The clock that times each command: the processor's own counter, where that runs at a constant rate.
+//! The clock that times each command: the CPU's time-stamp counter, if it runs at a constant rate.
 //!
-//! The system's clock waits for all earlier instructions before it reads the same counter. Read behind every command of a pipeline, it
-//! keeps their waits for memory from overlapping.
+//! The system clock reads the same counter, but first waits for all earlier instructions. Reading it after every
+//! pipelined command would keep their cache misses from overlapping.
 //!
-//! Only figures, and bounds on short stretches of work, depend on this clock. It may drift from the steady clock, and even step back where a
-//! virtual machine is moved.
+//! Only statistics and short time budgets depend on this clock. It may drift from the monotonic clock, and even step
+//! back when a virtual machine migrates.
 
 use std::sync::LazyLock;
 
@@ -12,8 +12,8 @@ use quanta::Clock;
 
 static CLOCK: LazyLock<Clock> = LazyLock::new(Clock::new);
 
-/// Nanoseconds from an arbitrary start. The first call of a process measures the counter's rate: mostly within a millisecond, and
-/// within 200 at most.
+/// Nanoseconds from an arbitrary start. A process's first call calibrates the counter, which usually takes under 1 ms
+/// and at most 200 ms.
 pub fn stopwatch_ns() -> u64 {
     CLOCK.delta_as_nanos(0, CLOCK.raw())
 }

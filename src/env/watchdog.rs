@@ -1,14 +1,14 @@
-//! Wakes executors that may be asleep beside work.
+//! Wakes executors that may be sleeping although they have runnable tasks.
 //!
-//! The executor takes "pre-empted before anything ran" for "nothing to do", and then sleeps until something completes: perhaps
-//! never. A timer of its own is no cure, because the timer's task may be what waits to run, nor is a waker, because what would
-//! register it may be. So a thread outside of every executor interrupts those that may sleep, every few milliseconds, with a
-//! signal that does nothing; what is left of the fault is that delay.
+//! The executor mistakes "pre-empted before anything ran" for "nothing to do", and then sleeps until something
+//! completes, perhaps forever. A timer or a waker cannot fix this, because the task that would arm it may be the one
+//! that is waiting to run. So a separate thread interrupts each executor that may sleep, every few milliseconds, with a
+//! no-op signal. The bug then costs only that delay.
 //!
-//! Invariant: while an executor's gate is open and attached, none of its sleeps lasts longer than `PERIOD` and the thread's own
-//! delay. That bounds one sleep, not the time until a task runs: the executor may be pre-empted again, and with a pre-emption timer
-//! shorter than its own scheduling loop it is every time. The least `preempt-timer` is far above that. While no gate is open the
-//! thread sleeps, so that an idle node costs nothing.
+//! Invariant: while an executor's gate is open and attached, no sleep lasts longer than `PERIOD` plus the watchdog
+//! thread's own delay. This bounds one sleep, not the time until a task runs: the executor may be pre-empted again, and
+//! always is if its pre-emption timer is shorter than its scheduling loop. The minimum `preempt-timer` is far above
+//! that. While no gate is open, the thread is parked, so an idle node costs nothing.
 
 #![allow(unsafe_code)] // SAFETY: the one call below says why it is sound.
 
@@ -20,14 +20,14 @@ use std::time::Duration;
 
 /// Time between two wake-ups of one executor.
 const PERIOD: Duration = Duration::from_millis(2);
-/// Ignored unless somebody asks for it, and used by nobody else.
+/// This signal is ignored by default and otherwise unused.
 const SIGNAL: i32 = libc::SIGURG;
 
-/// What the thread knows of one executor.
+/// The watchdog's state for one executor.
 #[derive(Default)]
 struct Sleeper {
     may_sleep: AtomicBool,
-    /// The system's number of its thread; 0 before it runs and after.
+    /// The executor's kernel thread id; 0 while it is not running.
     thread: AtomicI32,
 }
 
@@ -35,14 +35,14 @@ impl Sleeper {
     fn interrupt(&self) {
         let thread = self.thread.load(Ordering::Acquire);
         if thread != 0 {
-            // SAFETY: the call takes numbers only. A thread that has gone meanwhile is an error that is of no interest; another
-            // one of this process that got its number is interrupted once for nothing.
+            // SAFETY: the call takes only integers. If the thread has exited, the error is harmless; if another thread
+            // of this process has reused its id, that thread gets one spurious interrupt.
             unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread, SIGNAL) };
         }
     }
 }
 
-/// The thread that wakes, and its executors.
+/// The watchdog thread and the executors that it watches.
 pub struct Watchdog {
     sleepers: Arc<[Sleeper]>,
     ends: Arc<AtomicBool>,
@@ -50,9 +50,9 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts the thread for `cores` executors. Errors: no thread can be started, or no signal caught.
+    /// Starts the thread for `cores` executors. Errors: the thread or the signal handler cannot be set up.
     pub fn start(cores: u16) -> io::Result<Self> {
-        // Only a signal that is caught ends a sleep; what it sets is of no use.
+        // Only a signal with a handler interrupts a sleep; the flag itself is unused.
         signal_hook::flag::register(SIGNAL, Arc::default())?;
         let sleepers: Arc<[Sleeper]> = (0..cores).map(|_| Sleeper::default()).collect();
         let ends = Arc::new(AtomicBool::new(false));
@@ -61,7 +61,7 @@ impl Watchdog {
         Ok(Self { sleepers, ends, thread: Some(thread) })
     }
 
-    /// The gate of one executor, open.
+    /// Returns the gate of one executor, initially open.
     pub fn gate(&self, core: u16) -> Gate {
         let thread = self.thread.as_ref().expect("the thread ends with the pulse").thread().clone();
         let gate = Gate { sleepers: Arc::clone(&self.sleepers), core: usize::from(core), thread };
@@ -83,7 +83,8 @@ impl Drop for Watchdog {
 
 fn beat(sleepers: &[Sleeper], ends: &AtomicBool) {
     while !ends.load(Ordering::Acquire) {
-        // A gate is mostly open for microseconds. Opening it meanwhile wakes nobody, and one that has closed again needs no signal.
+        // A gate is usually open for microseconds. Opening one during this sleep costs no wake-up, and one that has
+        // closed again needs no signal.
         std::thread::sleep(PERIOD);
         let mut any = false;
         for sleeper in sleepers.iter().filter(|sleeper| sleeper.may_sleep.load(Ordering::Acquire)) {
@@ -96,7 +97,7 @@ fn beat(sleepers: &[Sleeper], ends: &AtomicBool) {
     }
 }
 
-/// Says for one executor whether it may sleep.
+/// Tells the watchdog whether one executor may sleep.
 pub struct Gate {
     sleepers: Arc<[Sleeper]>,
     core: usize,
@@ -104,7 +105,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// The executor will run on the calling thread.
+    /// Registers the calling thread as the executor's thread.
     pub fn attach(&self) {
         self.sleepers[self.core].thread.store(rustix::thread::gettid().as_raw_nonzero().get(), Ordering::Release);
     }

@@ -1,7 +1,9 @@
-//! The buffers that the kernel receives into: a registered ring of equal buffers, picked by the kernel as bytes arrive.
+//! io_uring provided buffers: a registered ring of equal-sized receive buffers, from which the kernel picks as bytes
+//! arrive.
 //!
-//! There are two such groups. Each arrival takes a buffer however short it is, so most are small. A connection that sends large values
-//! gets large ones, because each buffer costs the kernel a receive of its own.
+//! There are two buffer groups. Every receive takes a whole buffer, however few bytes it brings, so most buffers are
+//! small. A connection that sends large values gets large ones, because each buffer costs the kernel a separate
+//! receive.
 //!
 //! Invariant: a buffer is either the kernel's or lent to us by a completion; each is given back exactly once per completion.
 
@@ -22,7 +24,7 @@ pub(super) enum Group {
     Large = 1,
 }
 
-/// Both groups. Large buffers are numbered behind the small ones.
+/// Both buffer groups. The ids of large buffers follow those of the small ones.
 pub(super) struct ProvidedBuffers {
     small: Buffers,
     large: Buffers,
@@ -31,12 +33,12 @@ pub(super) struct ProvidedBuffers {
 impl ProvidedBuffers {
     pub(super) fn register(io: &IoUring, limits: &RingLimits) -> io::Result<Self> {
         let small = Buffers::register(io, Group::Small, 0, (limits.provided_buffers, limits.provided_buffer_bytes))?;
-        // No receive is armed yet, so the kernel uses nothing of the small ones if this fails and they are freed.
+        // No receive is armed yet, so if this fails, the small buffers can be freed safely.
         let large = Buffers::register(io, Group::Large, small.count, limits.large_buffers())?;
         Ok(Self { small, large })
     }
 
-    /// The group that would suit an arrival of so many bytes.
+    /// The group that suits a receive of `bytes` bytes.
     pub(super) fn group_for(&self, bytes: usize) -> Group {
         if bytes < self.small.buffer_bytes { Group::Small } else { Group::Large }
     }
@@ -47,14 +49,14 @@ impl ProvidedBuffers {
         group.bytes(buffer - group.first, bytes)
     }
 
-    /// Gives a buffer to the kernel.
+    /// Returns a buffer to the kernel.
     pub(super) fn give_back(&mut self, buffer: u16) {
         let group = if buffer < self.large.first { &mut self.small } else { &mut self.large };
         group.give_back(buffer - group.first);
     }
 }
 
-/// Zeroed memory that begins and ends at page boundaries, as the kernel asks. Pages have 4, 16 or 64 KiB on ARM.
+/// Zeroed, page-aligned memory, as the kernel requires. Pages are 4, 16 or 64 KiB on ARM.
 struct Pages {
     memory: Vec<u8>,
     start: usize,
@@ -72,9 +74,9 @@ impl Pages {
     }
 }
 
-/// One group. Memory is taken as it is first written.
+/// One buffer group. Its pages become resident when first written.
 struct Buffers {
-    /// The number of its first buffer.
+    /// The id of the group's first buffer.
     first: u16,
     entries: Pages,
     memory: Vec<u8>,

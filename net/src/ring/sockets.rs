@@ -11,9 +11,10 @@ use rustix::net::{RecvFlags, Shutdown, recv};
 
 use super::provided::Group;
 
-/// After so many arrivals in a row that the other buffers would have suited, a connection gets those.
+/// A connection switches buffer group after this many consecutive receives that suited the other group.
 const MISFITS_MAX: u8 = 4;
-/// Bytes that gather in a socket before its core is woken. Fewer are not worth a system call, and more would leave the caches.
+/// Bounds on the bytes that may accumulate in a socket before its core is woken (`SO_RCVLOWAT`). Fewer are not worth a
+/// system call, and more would fall out of the CPU caches.
 const GATHERED_BYTES: (usize, usize) = (32 << 10, 1 << 20);
 
 /// A connection of one ring, valid until its `Closed` event.
@@ -40,27 +41,28 @@ impl ConnectionId {
     }
 }
 
-/// What one armed receive brings.
+/// The kind of an armed receive.
 pub(super) enum Receive {
-    /// Every arrival, until it is cancelled.
+    /// Multishot: completes for every arrival until it is cancelled.
     Many,
-    /// The next arrival.
+    /// Single-shot: completes for the next arrival.
     One,
-    /// The first bytes of many, once all have gathered in the socket.
+    /// Single-shot: returns the first bytes once the socket has reached its low-water mark.
     Gathered,
 }
 
 struct Socket {
     fd: OwnedFd,
-    /// The buffers of its next receive, and how many arrivals in a row did not suit them.
+    /// The buffer group of the next receive; `misfits` counts consecutive receives that did not suit it.
     group: Group,
     misfits: u8,
-    /// So many more arrivals have a receive each, into a small buffer.
+    /// Number of upcoming receives that are single-shot, into a small buffer.
     singles: u8,
-    /// Bytes that the next receive waits for, and what the kernel was told last. More than 1 only for a single arrival.
+    /// Bytes that the next receive waits for; `low_water` is the value last set in the kernel. Above 1 only for a
+    /// single-shot receive.
     awaited: usize,
     low_water: usize,
-    /// The number of its last arrival among those of all sockets.
+    /// Sequence number of its last receive, counted across all sockets.
     last_arrival: u64,
     receiving: bool,
     paused: bool,
@@ -73,11 +75,12 @@ struct Sending {
     buffer: Vec<u8>,
     sent: usize,
     error: Option<i32>,
-    /// The attempt without waiting did not take everything.
+    /// The non-blocking attempt did not send everything.
     fell_short: bool,
 }
 
-/// Lets a socket count as readable only with so many bytes, or at its end; whether it does now.
+/// Sets `SO_RCVLOWAT`, so that the socket is readable only with `bytes` bytes or at end of stream. Returns whether that
+/// succeeded.
 #[allow(unsafe_code)] // SAFETY: the proof is at the block.
 fn set_low_water(socket: &OwnedFd, bytes: usize) -> bool {
     let bytes = libc::c_int::try_from(bytes).expect("no more than GATHERED_BYTES");
@@ -135,7 +138,7 @@ impl Sockets {
         self.slots[connection.index()].as_mut().expect("an id is used only until its Closed event")
     }
 
-    /// Takes what is there of the `missing` bytes, or more. With `gathers` the next receive waits for the rest.
+    /// Reads the available part of the `missing` bytes, or more. With `gathers`, the next receive waits for the rest.
     pub(super) fn receive_now(
         &mut self,
         connection: ConnectionId,
@@ -146,8 +149,8 @@ impl Sockets {
         let socket = self.get_mut(connection);
         assert!(!socket.receiving && socket.singles > 0, "no earlier bytes are on their way");
         let (least, most) = GATHERED_BYTES;
-        // Memory that is taken when all can come at once is that of the request before, and still in the cache. A wait may end
-        // early where the kernel is short of memory, so there is only one.
+        // Allocating only when all bytes can be read at once reuses the previous request's memory, which is still
+        // cached. Wait only once, because the kernel may end the wait early under memory pressure.
         let may_wait = gathers && (least..=most).contains(&missing) && socket.low_water == 1;
         if may_wait && ioctl_fionread(&socket.fd).is_ok_and(|there| there < missing as u64) {
             socket.awaited = missing;
@@ -159,14 +162,14 @@ impl Sockets {
         socket.awaited = if gathers && rest >= least { rest.min(most) } else { 1 };
     }
 
-    /// The next arrivals have a receive each. True when the armed receive must be cancelled for that.
+    /// Makes the next receives single-shot. Returns whether the armed receive must be cancelled for that.
     pub(super) fn receive_singly(&mut self, connection: ConnectionId) -> bool {
         let socket = self.get_mut(connection);
         (socket.group, socket.misfits) = (Group::Small, 0);
         std::mem::replace(&mut socket.singles, MISFITS_MAX) == 0 && socket.receiving
     }
 
-    /// The descriptor, the buffers, and the kind of the receive that is armed now.
+    /// Marks a receive as armed, and returns its descriptor, buffer group and kind.
     pub(super) fn start_receive(&mut self, connection: ConnectionId) -> (RawFd, Group, Receive) {
         let socket = self.get_mut(connection);
         assert!(!socket.receiving, "one receive is armed at a time");
@@ -183,7 +186,8 @@ impl Sockets {
         (socket.fd.as_raw_fd(), socket.group, receive)
     }
 
-    /// Bytes have arrived that this group would suit. True when the armed receive must be cancelled, so that the next one uses it.
+    /// Records a receive whose size fits the group `suits`. Returns whether the armed receive must be cancelled to
+    /// switch groups.
     pub(super) fn note_arrival(&mut self, connection: ConnectionId, suits: Group) -> bool {
         self.arrivals += 1;
         self.get_mut(connection).last_arrival = self.arrivals;
@@ -197,7 +201,7 @@ impl Sockets {
         socket.receiving
     }
 
-    /// `None` of a connection that has closed.
+    /// `None` if the connection has closed.
     pub(super) fn last_arrival(&self, connection: ConnectionId) -> Option<u64> {
         self.slots[connection.index()].as_ref().map(|socket| socket.last_arrival)
     }
@@ -254,7 +258,7 @@ impl Sockets {
         }
     }
 
-    /// What is left to send after the attempt: `None` when the send has ended, well or not.
+    /// Returns the bytes left to send after the attempt; `None` if the send has completed or failed.
     pub(super) fn settle_attempt(&mut self, connection: ConnectionId) -> Option<(RawFd, *const u8, u32)> {
         let fd = self.get(connection).fd.as_raw_fd();
         let sending = self.sending(connection);
@@ -287,7 +291,7 @@ impl Sockets {
         (sending.buffer, result)
     }
 
-    /// Begins to close: the peer is cut off, which ends what is in flight.
+    /// Starts closing: shuts the socket down, which ends the operations in flight.
     pub(super) fn close(&mut self, connection: ConnectionId) {
         let socket = self.get_mut(connection);
         assert!(!socket.closing, "a connection is closed once");
@@ -301,7 +305,7 @@ impl Sockets {
         !socket.receiving && socket.sending.is_none()
     }
 
-    /// A stand-in completion will report the end.
+    /// Marks the no-op as a receive in flight, so that its completion reports the close.
     pub(super) fn expect_end(&mut self, connection: ConnectionId) {
         self.get_mut(connection).receiving = true;
     }
@@ -310,7 +314,7 @@ impl Sockets {
         self.get(connection).closing
     }
 
-    /// Frees a closing socket when nothing of it is in flight any more.
+    /// Frees a closing socket once none of its operations is in flight.
     pub(super) fn maybe_free(&mut self, connection: ConnectionId) -> bool {
         let socket = self.get(connection);
         assert!(socket.closing);
