@@ -1,4 +1,4 @@
-//! One copy of `node.meta` and the choice among four: encode, decode, choose. Pure.
+//! Encodes and decodes one copy of `node.meta`, and chooses among the four copies. No I/O.
 
 use bytemuck::{Pod, Zeroable};
 
@@ -16,7 +16,7 @@ pub(super) const FILE_BYTES: usize = COPIES * BLOCK_BYTES;
 const MAGIC: [u8; 8] = *b"ANNLMETA";
 /// The CRC covers what comes after it.
 const CRC_END: usize = 12;
-/// Valid, equal copies that a generation needs to count.
+/// Number of valid, equal copies that a generation needs to be accepted.
 const COPIES_NEEDED: usize = 2;
 
 #[cfg(not(target_endian = "little"))]
@@ -52,20 +52,20 @@ struct Header {
 const HEADER_BYTES: usize = size_of::<Header>();
 const _: () = assert!(HEADER_BYTES == 112 && HEADER_BYTES <= BLOCK_BYTES);
 
-/// What the file said.
+/// The result of reading the file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Chosen {
     pub(super) meta: NodeMeta,
     /// Largest generation of any valid copy: the next save must be above it.
     pub(super) generation_seen: u64,
-    /// The copy that counts, as it is in the file.
+    /// The raw bytes of the chosen copy.
     pub(super) block: Vec<u8>,
-    /// Copies that differ from it and must be replaced before anything else is saved: a save overwrites two copies, and
-    /// two that count must be left while it does.
+    /// Copies that differ from the chosen one. They must be repaired before the next save, which overwrites two copies
+    /// at a time and needs the other two intact.
     pub(super) stale: Vec<usize>,
 }
 
-/// One copy.
+/// Encodes one copy.
 pub(super) fn encode(meta: &NodeMeta, generation: u64) -> Vec<u8> {
     meta.assert_valid();
     let header = Header {
@@ -136,7 +136,7 @@ fn header_of(block: &[u8]) -> Option<Header> {
     (header.magic == MAGIC && header.crc == crc32fast::hash(&block[CRC_END..])).then_some(header)
 }
 
-/// The content of a header of our format; `None` when it makes no sense.
+/// Decodes a header of a known format; `None` if its fields are invalid.
 fn decode(header: &Header) -> Option<NodeMeta> {
     let meta = NodeMeta {
         cluster_id: header.cluster_id,

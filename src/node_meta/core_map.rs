@@ -18,7 +18,7 @@ impl CoreMap {
         Self { core_of, cores }
     }
 
-    /// The core of a node with `cores` cores that owns one of `partitions` partitions: the same for every node.
+    /// The core that owns `partition` on any node that has `cores` cores.
     pub fn core_among(partition: u16, partitions: u32, cores: u16) -> u16 {
         annulus_object::core_among(partition, partitions, cores)
     }

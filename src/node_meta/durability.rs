@@ -1,4 +1,4 @@
-//! What a reply to a write promises.
+//! Durability modes.
 
 /// What an acknowledged write is guaranteed to survive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

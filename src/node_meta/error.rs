@@ -1,4 +1,4 @@
-//! What can be wrong with `node.meta`, and what to do about it.
+//! Errors of `node.meta`, and their remedies.
 
 use std::fmt;
 use std::io;
@@ -6,25 +6,25 @@ use std::path::PathBuf;
 
 use super::{FILE_NAME, FORMAT_VERSION};
 
-/// Why `node.meta` cannot be used. None of them is repaired by starting anew in the same directory.
+/// The reason why `node.meta` is unusable. Re-initialising the same directory fixes none of these.
 #[derive(Debug)]
 pub enum MetaError {
     /// The file system failed.
     Io {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file or directory.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The system's error.
         error: io::Error,
     },
     /// The directory holds logs but no `node.meta`: without its hash key they cannot be read.
     Missing(PathBuf),
-    /// The file has not the length it is written with.
+    /// The file has the wrong size.
     WrongSize {
-        /// Its bytes.
+        /// The actual size in bytes.
         found: u64,
-        /// The bytes it should have.
+        /// The expected size in bytes.
         expected: u64,
     },
     /// The file is not ours.
@@ -36,14 +36,14 @@ pub enum MetaError {
     },
     /// No two copies agree.
     Damaged {
-        /// Copies with a right checksum.
+        /// Number of copies with a valid checksum.
         valid: usize,
     },
-    /// An earlier save failed: what is on the disk is uncertain until the next start.
+    /// An earlier save failed, so the file's content is uncertain until the next start.
     Poisoned,
     /// Every incarnation of the node was used.
     IncarnationsUsedUp,
-    /// The system gives no random bytes.
+    /// The system's random number source failed.
     Random(String),
 }
 

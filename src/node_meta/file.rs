@@ -1,4 +1,4 @@
-//! The file itself: found it atomically, read it, save it in place in two halves.
+//! File I/O for `node.meta`: atomic creation, reading, and saving in place in two halves.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -9,24 +9,24 @@ use super::block::{self, BLOCK_BYTES, COPIES, FILE_BYTES};
 use super::error::MetaError;
 use super::{FILE_NAME, NodeMeta};
 
-/// Written first and then renamed when a node is founded; a leftover is overwritten.
+/// The temporary file that is renamed when a node is created; a leftover is overwritten.
 const FOUNDING_NAME: &str = "node.meta.founding";
-/// Directories of the hot log begin so.
+/// Name prefix of the write-ahead log's directories.
 const LOG_PREFIX: &str = "log-";
 
-/// The open file of a node that runs.
+/// The open `node.meta` of a running node.
 #[derive(Debug)]
 pub struct MetaFile {
     /// `None` in the simulator.
     file: Option<File>,
     path: PathBuf,
-    /// Of the last save, or the largest seen.
+    /// The generation of the last save, or the largest seen.
     generation: u64,
-    /// A save failed: what a later one would leave behind is unknown.
+    /// A save failed, so the outcome of another would be unknown.
     is_poisoned: bool,
 }
 
-/// What `directory` says about the node, `None` when no node was founded there. For the preflight: changes nothing.
+/// Reads `node.meta` in `directory`; `None` if no node was created there. Changes nothing, so the preflight can use it.
 pub fn read(directory: &Path) -> Result<Option<NodeMeta>, MetaError> {
     let path = directory.join(FILE_NAME);
     match File::open(&path) {
@@ -37,8 +37,8 @@ pub fn read(directory: &Path) -> Result<Option<NodeMeta>, MetaError> {
 }
 
 impl MetaFile {
-    /// Opens the node in `directory`, or founds one there with what `found` gives. The flag says whether it was founded.
-    /// The caller holds the directory's lock.
+    /// Opens the node in `directory`, or creates one with the result of `found`. The returned flag is true if it was
+    /// created. The caller holds the directory's lock.
     pub fn open_or_found(
         directory: &Path,
         found: impl FnOnce() -> Result<NodeMeta, MetaError>,
@@ -53,8 +53,8 @@ impl MetaFile {
             OpenOptions::new().read(true).write(true).open(&path).map_err(|error| io_error("open", &path, error))?;
         let chosen = read_all(&mut file, &path)?;
         let file = Self { file: Some(file), path, generation: chosen.generation_seen, is_poisoned: false };
-        // Mended first: a save could otherwise overwrite the only two copies that agree. Synced in any case, since what was
-        // read may be in the page cache only.
+        // Repair first: a save could otherwise overwrite the only two copies that agree. Always sync, because the data
+        // just read may be in the page cache only.
         file.write_copies(&chosen.block, &chosen.stale)?;
         sync_directory(directory).map_err(|error| io_error("sync", directory, error))?;
         Ok((file, chosen.meta, founded))
@@ -66,8 +66,8 @@ impl MetaFile {
         Self { file: None, path: PathBuf::new(), generation: 0, is_poisoned: false }
     }
 
-    /// Makes `meta` what the next start finds; it is on stable storage when this returns. After an error the file still
-    /// holds this or the previous content, and no further save is accepted.
+    /// Saves `meta`; it is on stable storage when this returns. After an error the file holds either the new or the
+    /// previous content, and further saves are rejected.
     pub fn save(&mut self, meta: &NodeMeta) -> Result<(), MetaError> {
         if self.is_poisoned {
             return Err(MetaError::Poisoned);
@@ -94,8 +94,8 @@ impl MetaFile {
     }
 }
 
-/// Writes the file of a directory that has none. It is whole or absent: written beside, synced, renamed, and the directory
-/// synced.
+/// Creates the file atomically in a directory that has none: writes a temporary file, syncs it, renames it, and syncs
+/// the directory.
 pub fn write_new(directory: &Path, meta: &NodeMeta) -> Result<(), MetaError> {
     let beside = directory.join(FOUNDING_NAME);
     let bytes = block::encode(meta, 1).repeat(COPIES);
@@ -111,13 +111,13 @@ pub fn write_new(directory: &Path, meta: &NodeMeta) -> Result<(), MetaError> {
 
 fn read_all(file: &mut File, path: &Path) -> Result<block::Chosen, MetaError> {
     let mut bytes = Vec::with_capacity(FILE_BYTES);
-    // One byte more than there should be tells a file that is too long, however long.
+    // Reading one extra byte detects an oversized file of any length.
     let read = file.take(FILE_BYTES as u64 + 1).read_to_end(&mut bytes);
     read.map_err(|error| io_error("read", path, error))?;
     block::choose(&bytes)
 }
 
-/// Logs without a `node.meta` belong to a node that is not known any more.
+/// Fails if the directory has logs: without a `node.meta`, their node's identity is lost.
 fn refuse_orphans(directory: &Path) -> Result<(), MetaError> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,

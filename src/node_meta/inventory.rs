@@ -1,18 +1,19 @@
-//! `inventory`: the files that a node has, so that a start can tell what is missing.
+//! `inventory`: a manifest of the node's data files, with which startup detects missing ones.
 //!
 //! ```text
-//! 5d0a11f2 inventory 1 of start 17           first line: format, and which start of the node wrote it
-//! 0b8e9f31 + - log-0001/core-00/small-00001.log a file that is there
-//! 77c0de12 + 65536 partitions/p00001-00000002.part   the same, and how long: after an end in order
-//! 1f2e3d4c - - log-0001/core-00/small-00001.log a file that is to go
+//! 5d0a11f2 inventory 1 of start 17           first line: format version, and the node generation that wrote it
+//! 0b8e9f31 + - log-0001/core-00/small-00001.log a file that exists
+//! 77c0de12 + 65536 partitions/p00001-00000002.part   the same with its length, after a clean shutdown
+//! 1f2e3d4c - - log-0001/core-00/small-00001.log a file that is about to be removed
 //! ```
 //!
-//! Every line begins with the CRC-32 of what follows the space. A start writes the list anew from what is there; then lines are
-//! appended. A file is listed only when its name is durable, and its removal is listed before it goes: so whatever crash there
-//! was, what is listed is there, unless somebody else has removed it.
+//! Each line starts with the CRC-32 of the text after the space. Startup rewrites the list from the directory; later
+//! changes are appended. A file is listed only once its name is durable, and its removal is recorded before it is
+//! removed. So after any crash every listed file exists, unless it was removed externally.
 //!
-//! A list that cannot be kept (the disk is full, say) is removed: no list says nothing, a wrong one would say that data is lost.
-//! So does the list of another start than the last one: an older version, which keeps none, has run since.
+//! A list that cannot be maintained (for example on a full disk) is removed, because a wrong list would falsely report
+//! data loss. A list from an earlier start than the last is ignored: an older version, which keeps no list, has run
+//! since.
 //!
 //! Invariant: every listed file is in the directory, whenever the process or the machine ends.
 
@@ -28,58 +29,60 @@ use super::{Durability, FILE_NAME as META_NAME, NodeMeta};
 
 /// Name of the list in the data directory.
 pub const FILE_NAME: &str = "inventory";
-/// The list is written beside it, and renamed.
+/// The temporary file for rewriting the list.
 const NEW_NAME: &str = "inventory.new";
 /// Newest format that this program knows, and the one it writes.
 const FORMAT_VERSION: u32 = 1;
 /// Directory of the partition files.
 const PARTITIONS: &str = "partitions";
-/// Directories of the hot log begin so, each with one directory for each core.
+/// Name prefix of the write-ahead log's directories, each of which has one subdirectory per core.
 const LOG_PREFIX: &str = "log-";
-/// The list is written anew when it has this many lines more than twice the files that it names.
+/// The list is rewritten when its lines exceed twice its files by this number.
 const SPARE_LINES: usize = 4096;
-/// So many files are named one by one where some are missing.
+/// Maximum number of missing files that a report names per directory.
 const NAMED_MAX: usize = 3;
 
-/// Files by their path below the data directory, and their length where the list says it.
+/// Files by path relative to the data directory, with their lengths if listed.
 type Files = BTreeMap<String, Option<u64>>;
 
-/// A file that should be there.
+/// A missing or truncated file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
     /// Its path below the data directory.
     pub path: String,
-    /// How long it is and how long it was, when it is there but shorter.
+    /// The actual and the listed length, if the file is truncated.
     pub short: Option<(u64, u64)>,
 }
 
-/// What a data directory lacks.
+/// The files that are missing from a data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lack {
     /// The files, in the order of their paths.
     pub missing: Vec<Missing>,
-    /// Files that are listed, by the directory that they are in.
+    /// Number of listed files per directory.
     listed: BTreeMap<String, usize>,
 }
 
-/// The list of a node that runs.
+/// The inventory of a running node.
 #[derive(Debug)]
 pub struct Inventory {
     directory: PathBuf,
-    /// `None`: it could not be kept.
+    /// `None` if the list could not be maintained.
     list: Option<File>,
     files: BTreeSet<String>,
     lines: usize,
     start: u32,
-    /// Where [`Inventory::look`] goes on.
+    /// The path after which [`Inventory::look`] continues.
     looked_at: String,
 }
 
-/// What `directory` lacks of what its node had when it ran last. Changes nothing. Errors: the list or a directory cannot be read.
+/// Finds the files of the node's last run that are missing from `directory`. Changes nothing. Errors: the list or a
+/// directory cannot be read.
 pub fn lack(directory: &Path, meta: &NodeMeta) -> io::Result<Lack> {
     let mut lack = Lack::default();
     let is_kept = matches!(meta.durability, Some(Durability::Sync | Durability::Interval));
-    // Whoever has written and ended has it, list or not; older versions made it with the first file in it.
+    // A node that has written and shut down has this directory, with or without a list; older versions created it only
+    // with its first file.
     let has_log = || names(directory, "").is_ok_and(|names| names.iter().any(|name| name.starts_with(LOG_PREFIX)));
     if is_kept && meta.clock > 0 && !fs::exists(directory.join(PARTITIONS))? && !has_log() {
         lack.missing.push(Missing { path: PARTITIONS.to_owned(), short: None });
@@ -98,14 +101,14 @@ pub fn lack(directory: &Path, meta: &NodeMeta) -> io::Result<Lack> {
         lack.missing.push(Missing { path: path.clone(), short });
     }
     if !lack.missing.is_empty() {
-        // A node that runs may have removed it since the list was read.
+        // A running node may have removed the file since the list was read.
         let again = listed(directory, meta)?;
         lack.missing.retain(|missing| missing.path == PARTITIONS || again.contains_key(&missing.path));
     }
     Ok(lack)
 }
 
-/// What the list says, of the log that is in force; nothing where it cannot be told.
+/// The listed files, without the logs of other layouts. Empty if the list is absent, damaged or stale.
 fn listed(directory: &Path, meta: &NodeMeta) -> io::Result<Files> {
     let bytes = match fs::read(directory.join(FILE_NAME)) {
         Ok(bytes) => bytes,
@@ -119,19 +122,20 @@ fn listed(directory: &Path, meta: &NodeMeta) -> io::Result<Files> {
     if start != meta.cluster.generation {
         return Ok(Files::new());
     }
-    // The logs of other layouts go as a whole, when all that they held was moved.
+    // The logs of other layouts are removed as a whole once their data has been migrated.
     files.retain(|path, _| layout(path).is_none_or(|layout| layout == meta.layout));
     Ok(files)
 }
 
-/// The layout whose log a file is of; `None` for a partition's.
+/// The layout number of a log file; `None` for a partition file.
 fn layout(path: &str) -> Option<u32> {
     path.strip_prefix(LOG_PREFIX)?.split('/').next()?.parse().ok()
 }
 
-/// The start that wrote the list, and its files; `None` when a line before the last is damaged, or the format is not known.
+/// Returns the generation that wrote the list, and its files; `None` if a complete line is damaged or the format is
+/// unknown.
 fn parse(bytes: &[u8]) -> Option<(u32, Files)> {
-    // An append that was cut off leaves a part of a line, or zeros.
+    // A torn append leaves a partial line, or zeros.
     let end = bytes.iter().rposition(|byte| *byte == b'\n')?;
     let mut lines = std::str::from_utf8(&bytes[..end]).ok()?.split('\n').map(|line| {
         let (crc, text) = line.split_once(' ')?;
@@ -152,12 +156,12 @@ fn parse(bytes: &[u8]) -> Option<(u32, Files)> {
 }
 
 impl Lack {
-    /// Whether everything is there.
+    /// Whether no file is missing.
     pub fn is_nothing(&self) -> bool {
         self.missing.is_empty()
     }
 
-    /// In words, by directory: all of it, or the names of some files.
+    /// Describes the missing files for an operator, grouped by directory.
     pub fn text(&self) -> String {
         let mut by_directory: BTreeMap<&str, Vec<&Missing>> = BTreeMap::new();
         for missing in &self.missing {
@@ -168,7 +172,7 @@ impl Lack {
             Some((found, wanted)) => format!("{} ({found} of {wanted} bytes are there)", missing.path),
         };
         if by_directory.len() > 1 {
-            // Its files say it.
+            // The missing files already imply that their directory is affected.
             by_directory.remove("");
         }
         let texts = by_directory.iter().map(|(directory, missing)| {
@@ -187,8 +191,8 @@ impl Lack {
 }
 
 impl Inventory {
-    /// Lists what is in `directory` from now on, for the start of the node that `meta` tells of. The caller holds the directory's
-    /// lock, and nobody changes files yet. Errors: a directory cannot be read or synced.
+    /// Starts a new inventory of `directory` for the generation in `meta`. The caller holds the directory's lock, and
+    /// no files may be changing yet. Errors: a directory cannot be read or synced.
     pub fn begin(directory: &Path, meta: &NodeMeta) -> io::Result<Self> {
         let files = find_files(directory)?;
         let start = meta.cluster.generation;
@@ -204,20 +208,20 @@ impl Inventory {
         self.append('+', &new);
     }
 
-    /// Notes that files are about to go; durable when this returns.
+    /// Records that files are about to be removed; durable when this returns.
     pub fn remove<'a>(&mut self, paths: impl IntoIterator<Item = &'a str>) {
         let gone: Vec<String> = paths.into_iter().filter_map(|path| self.files.take(path)).collect();
         self.append('-', &gone);
     }
 
-    /// Notes that the logs of all layouts but one are about to go; durable when this returns.
+    /// Records that the logs of all layouts but `kept` are about to be removed; durable when this returns.
     pub fn remove_layouts_but(&mut self, kept: u32) {
         let is_other = |path: &&String| layout(path).is_some_and(|layout| layout != kept);
         let gone: Vec<String> = self.files.iter().filter(is_other).cloned().collect();
         self.remove(gone.iter().map(String::as_str));
     }
 
-    /// The node goes on as if it had been started anew, under another number of that start.
+    /// Rewrites the list under the generation `start`, which the node has taken without restarting.
     pub fn go_on_as(&mut self, start: u32) {
         assert!(start >= self.start, "starts are numbered as they follow each other");
         if std::mem::replace(&mut self.start, start) != start && self.list.is_some() {
@@ -225,19 +229,19 @@ impl Inventory {
         }
     }
 
-    /// Lists all files with their lengths: nobody changes them until the next start.
+    /// Lists all files with their lengths at shutdown; they do not change until the next start.
     pub fn end(&mut self) {
-        // What has gone meanwhile stays listed, for the next start to tell.
+        // If a file has disappeared, keep the old list, so that the next start reports it.
         if self.files.iter().all(|path| self.directory.join(path).exists()) {
             self.write_anew(true);
         }
     }
 
-    /// Looks whether some of the files are still there, others every time; the first that is not.
+    /// Checks that `node.meta` and the next `count` listed files exist, and returns the first missing one.
     pub fn look(&mut self, count: usize) -> Option<String> {
         let from = Bound::Excluded(std::mem::take(&mut self.looked_at));
         let next: Vec<&String> = self.files.range((from, Bound::Unbounded)).take(count).collect();
-        // At the end of the list it begins again.
+        // Wrap around at the end of the list.
         self.looked_at = if next.len() < count {
             String::new()
         } else {
@@ -286,12 +290,12 @@ impl Inventory {
         Ok(file)
     }
 
-    /// No list is better than one that is wrong.
+    /// Removes the list: having none is better than having a wrong one.
     fn give_up(&mut self, error: &io::Error) {
         tracing::warn!(%error, "the list of the node's files cannot be kept: the next start cannot tell whether one is missing");
         self.list = None;
         for name in [NEW_NAME, FILE_NAME] {
-            // Whatever prevents it, the list is of this start, and the next one would believe it: so it is emptied at least.
+            // The next start would trust this list, so if it cannot be removed, at least truncate it.
             let path = self.directory.join(name);
             if fs::remove_file(&path).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
                 let _ = OpenOptions::new().write(true).truncate(true).open(&path);
@@ -301,13 +305,13 @@ impl Inventory {
     }
 }
 
-/// Makes the directory that every node has which keeps anything; its name is durable when this returns.
+/// Creates the partitions directory, which every persistent node has; its name is durable when this returns.
 pub fn prepare(directory: &Path) -> io::Result<()> {
     fs::create_dir_all(directory.join(PARTITIONS))?;
     File::open(directory)?.sync_all()
 }
 
-/// Makes the next start take what it finds for all that there is.
+/// Removes the inventory, so that the next start accepts the files that it finds as complete.
 pub fn forget(directory: &Path) -> io::Result<()> {
     prepare(directory)?;
     match fs::remove_file(directory.join(FILE_NAME)) {
@@ -316,8 +320,8 @@ pub fn forget(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Notes that nobody misses some of the files any more that are gone: what they held was restored otherwise. The caller holds the
-/// directory's lock.
+/// Removes from the inventory the missing files that match `is_given_up`, because their data was restored in another
+/// way. The caller holds the directory's lock.
 pub fn give_up(directory: &Path, meta: &NodeMeta, is_given_up: impl Fn(&str) -> bool) -> io::Result<()> {
     let missing = lack(directory, meta)?.missing.into_iter().map(|missing| missing.path);
     let lines: String = missing.filter(|path| is_given_up(path)).map(|path| line(&format!("- - {path}"))).collect();
@@ -329,7 +333,7 @@ pub fn give_up(directory: &Path, meta: &NodeMeta, is_given_up: impl Fn(&str) -> 
     list.sync_data()
 }
 
-/// The engine's files, whose names are durable when this returns.
+/// Lists the engine's files, and makes their names durable.
 fn find_files(directory: &Path) -> io::Result<BTreeSet<String>> {
     let mut directories = vec![PARTITIONS.to_owned()];
     for log in names(directory, "")?.into_iter().filter(|name| name.starts_with(LOG_PREFIX)) {
@@ -338,7 +342,7 @@ fn find_files(directory: &Path) -> io::Result<BTreeSet<String>> {
     let mut files = BTreeSet::new();
     for inside in directories {
         let mut found = names(directory, &inside)?;
-        // Somebody else's may go at any time.
+        // Ignore foreign files, which may disappear at any time.
         found.retain(|name| annulus_engine::is_file_name(name));
         if !found.is_empty() {
             File::open(directory.join(&inside))?.sync_all()?;
@@ -348,7 +352,7 @@ fn find_files(directory: &Path) -> io::Result<BTreeSet<String>> {
     Ok(files)
 }
 
-/// The names in a directory that are text; none where there is no such directory.
+/// The UTF-8 names in a directory; empty if the directory does not exist.
 fn names(root: &Path, inside: &str) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(root.join(inside)) {
         Err(error) if is_gone(&error) => return Ok(Vec::new()),
@@ -361,7 +365,7 @@ fn names(root: &Path, inside: &str) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Whether there is no such file, or a directory on the way is none.
+/// Whether the file does not exist, or a component of its path is not a directory.
 fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }

@@ -1,4 +1,4 @@
-//! `node.meta`: who this node is, kept in four copies of one 4 KiB block.
+//! `node.meta`: the node's identity, stored as four copies of one 4 KiB block.
 //!
 //! ```text
 //! offset  bytes  block (little endian), zero-filled to 4096
@@ -10,31 +10,32 @@
 //!     40     16  hash key
 //!     56      8  node id (48 bits used)
 //!     64      8  clock when the last run ended, as a raw hybrid logical clock
-//!     72      4  layout of the hot log
+//!     72      4  layout of the write-ahead log
 //!     76      4  partitions
 //!     80      2  incarnation
 //!     82      2  cores
 //!     84      1  1 = the last run ended cleanly
 //!     85      1  durability of the last run: 0 none, 1 sync, 2 interval, 3 memory
 //!     86      2  zero
-//!     88      4  how often it has started
-//!     92      1  copies of a key, 0 = never in a cluster
-//!     93      1  nodes that found the cluster, 0 = it does not found one
-//!     94      1  1 = it lost its disk and was not filled since
-//!     95      1  1 = others were members of its cluster
+//!     88      4  node generation: grows with every start
+//!     92      1  replication factor, 0 = never in a cluster
+//!     93      1  number of founding nodes, 0 = not founding a cluster
+//!     94      1  1 = the node may have lost data and has not caught up yet
+//!     95      1  1 = its cluster has had other members
 //!     96      8  hash of its cluster's name, zero = never in a cluster
+//!    104      8  fingerprint of the last ring in force, 0 = none yet
 //! ```
 //!
-//! Format 1 ends with the durability; what follows is zero, and means that.
+//! Format 1 ends after the durability; the later fields are zero and are read as such.
 //!
-//! A save writes copies 0 and 1 and syncs, then copies 2 and 3 and syncs. What counts is the newest generation of which two
-//! copies are valid and equal; a single newer copy is the trace of an interrupted save and is ignored. Opening the file
-//! first replaces the copies that differ from what counts, so that a save always leaves two that do.
+//! A save writes copies 0 and 1 and syncs, then copies 2 and 3 and syncs. A reader takes the newest generation that has
+//! two valid, equal copies; a single newer copy stems from an interrupted save and is ignored. Opening the file first
+//! repairs the copies that differ, so that two good copies remain throughout every save.
 //!
-//! It is not a log and not for the hot path: it is read at start and saved a few times in a run, through `std::fs`.
+//! The file is off the hot path: it is read at startup and saved a few times per run, through `std::fs`.
 //!
-//! Invariant: after a crash at any moment, or damage to any one copy when none was being written, the file still says
-//! either what was saved last or, while that save had not returned, what was saved before.
+//! Invariant: after a crash at any moment, or damage to any one copy outside a save, the file yields the last saved
+//! content or, if that save had not returned, the previous content.
 
 mod block;
 pub mod core_map;
@@ -59,21 +60,21 @@ pub use loss::Loss;
 pub const FILE_NAME: &str = "node.meta";
 /// Newest format that this program knows, and the one it writes.
 pub const FORMAT_VERSION: u32 = 2;
-/// Node ids use so many bits.
+/// Width of a node id in bits.
 pub const NODE_ID_BITS: u32 = 48;
 
-/// Who this node is, and how its last run ended.
+/// The node's identity, and how its last run ended.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NodeMeta {
-    /// Which cluster it belongs to; drawn when the cluster was founded.
+    /// The cluster id; chosen at random when the cluster was founded.
     pub cluster_id: [u8; 16],
-    /// Key of the keyed hash over keys; drawn when the cluster was founded.
+    /// Key of the hash function that is applied to keys; chosen at random when the cluster was founded.
     pub hash_key: [u8; 16],
-    /// The node, below 2^48, never 0.
+    /// The node id: below 2^48, never 0.
     pub node_id: u64,
     /// Part of the actor; a new one after any start that may have lost acknowledged state. Never 0.
     pub incarnation: u16,
-    /// Layout number of the hot log in use.
+    /// Layout number of the current write-ahead log.
     pub layout: u32,
     /// Cores of that layout.
     pub cores: u16,
@@ -81,37 +82,38 @@ pub struct NodeMeta {
     pub partitions: u32,
     /// The last run ended with everything on stable storage.
     pub clean: bool,
-    /// Raw hybrid logical clock when the last run ended or the last save was made: stamps must be above it.
+    /// Raw hybrid logical clock at the last shutdown or save. New dots must be above it.
     pub clock: u64,
     /// Durability of the last run; `None` before the first.
     pub durability: Option<Durability>,
-    /// What it remembers of its cluster.
+    /// The persistent cluster state.
     pub cluster: ClusterMeta,
 }
 
-/// What a node remembers of its cluster; the default was never in one.
+/// A node's persistent cluster state. The default means that it was never in a cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClusterMeta {
-    /// How often the node has started: see `Identity` of the failure detector. Raised and stored at every start.
+    /// The node's generation, incremented and stored at every start; see `Identity` of the failure detector.
     pub generation: u32,
-    /// Copies of a key; 0 until it was in a cluster.
+    /// The replication factor; 0 until the node has been in a cluster.
     pub copies: u8,
-    /// So many empty nodes are to found the cluster, this one among them; 0: it founds none, or has.
+    /// Number of empty nodes, including this one, that are to found the cluster; 0 if this node is not founding one.
     pub founding: u8,
-    /// It may lack some of what it owns, and was not filled since: that it does not have something says nothing. See [`Loss`].
+    /// The node may have lost data and has not caught up yet: as a partial replica, it cannot vouch that a key is
+    /// absent. See [`Loss`].
     pub is_refilling: bool,
-    /// Other nodes were members, and may have what this one has not: for ever.
+    /// The cluster has had other members, which may hold data that this node lacks. Never reset.
     pub has_others: bool,
-    /// Of the cluster's name, see `name_hash` of the server's secrets; zero until it was in a cluster.
+    /// Hash of the cluster's name (`name_hash` of the server's secrets); zero until the node has been in a cluster.
     pub name_hash: [u8; 8],
     /// Fingerprint of the ring that was last in force; 0 before the first.
     pub ring: u64,
 }
 
-/// `node.meta` of a node that runs, as all of its threads share it: the file, and what it says.
+/// The open `node.meta` and its content, shared by all threads of a running node.
 pub type SharedMeta = Arc<Mutex<(MetaFile, NodeMeta)>>;
 
-/// Changes what the file says, and stores it before this returns.
+/// Applies `change`, and saves the result durably before returning.
 pub fn save(meta: &SharedMeta, change: impl FnOnce(&mut NodeMeta)) -> Result<(), MetaError> {
     let mut guard = meta.lock().expect("a panic ends the process");
     let (file, meta) = &mut *guard;
@@ -120,7 +122,7 @@ pub fn save(meta: &SharedMeta, change: impl FnOnce(&mut NodeMeta)) -> Result<(),
 }
 
 impl NodeMeta {
-    /// A new node of a new cluster. Errors: the system gives no random bytes.
+    /// Creates the identity of a new node in a new cluster. Errors: the random number source failed.
     pub fn found(cores: u16, partitions: u32) -> Result<Self, MetaError> {
         let mut meta = Self {
             cluster_id: [0; 16],
@@ -141,8 +143,8 @@ impl NodeMeta {
         Ok(meta)
     }
 
-    /// Makes this a different actor: the next incarnation, or once those are used up a new node id. It counts only when it
-    /// was saved. Errors: the system gives no random bytes.
+    /// Becomes a new actor: takes the next incarnation, or a new node id once incarnations are exhausted. Takes effect
+    /// only once saved. Errors: the random number source failed.
     pub fn take_incarnation(&mut self) -> Result<(), MetaError> {
         let before = (self.node_id, self.incarnation);
         match self.incarnation.checked_add(1) {
@@ -156,8 +158,8 @@ impl NodeMeta {
         Ok(())
     }
 
-    /// Makes this an actor whose incarnation is above one that was used, as far as somebody remembers. It counts only when it was
-    /// saved. Errors: there is none above, or the system gives no random bytes.
+    /// Becomes a new actor with an incarnation above `above`, one that is known to have been used. Takes effect only
+    /// once saved. Errors: there is no higher incarnation, or the random number source failed.
     pub fn take_incarnation_above(&mut self, above: u16) -> Result<(), MetaError> {
         let least = above.checked_add(1).ok_or(MetaError::IncarnationsUsedUp)?;
         if self.incarnation >= least {
@@ -167,8 +169,8 @@ impl NodeMeta {
         Ok(())
     }
 
-    /// Makes this a node again that has lost its disk, as a new actor of it; what it does not have says nothing until it is filled. It
-    /// counts only when it was saved. Errors: there is no incarnation above.
+    /// Resumes the identity of a node that lost its disk, under a new incarnation. The node is a partial replica until
+    /// it has caught up. Takes effect only once saved. Errors: there is no higher incarnation.
     pub fn return_as(&mut self, node_id: u64, incarnation: u16, generation: u32) -> Result<(), MetaError> {
         let above = self.incarnation.max(incarnation);
         self.incarnation = above.checked_add(1).ok_or(MetaError::IncarnationsUsedUp)?;
@@ -178,7 +180,7 @@ impl NodeMeta {
         Ok(())
     }
 
-    /// Notes that the node starts: its generation is another one than ever before.
+    /// Increments the node's generation for a new start.
     pub fn take_generation(&mut self) {
         self.cluster.generation = self.cluster.generation.checked_add(1).expect("a node does not start 2^32 times");
     }
@@ -199,7 +201,7 @@ impl NodeMeta {
 
 impl std::fmt::Debug for NodeMeta {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The hash key stays out of logs: who knows it can make keys collide.
+        // Keep the hash key out of logs: an attacker who knows it can make keys collide.
         formatter
             .debug_struct("NodeMeta")
             .field("cluster_id", &format_args!("{:032x}", u128::from_be_bytes(self.cluster_id)))
@@ -217,7 +219,7 @@ impl std::fmt::Debug for NodeMeta {
 }
 
 fn random_node_id() -> Result<u64, MetaError> {
-    // A draw is 0 once in 2^48: sixteen in a row mean that there is no randomness.
+    // A draw is 0 with probability 2^-48, so sixteen in a row mean that the source is broken.
     for _ in 0..16 {
         let mut bytes = [0; 8];
         random(&mut bytes)?;

@@ -1,34 +1,34 @@
-//! How a node comes to lack what it has acknowledged: the one list of it (rule S11).
+//! The complete list of ways in which a node can lose acknowledged data (rule S11).
 //!
-//! Invariant: whoever may lack something remembers that, over all of its lives, until it was refilled.
+//! Invariant: a node that may have lost data remembers this across restarts until it has caught up.
 
 use super::NodeMeta;
 use crate::Durability;
 
-/// What may have happened.
+/// A possible cause of data loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// The directory was empty, and others knew the node.
+    /// The directory was empty, but other members knew the node.
     Disk,
-    /// Nothing was kept over the last run's end: it had memory durability, or its log was removed.
+    /// Nothing survived the last run: it had memory durability, or its log was removed.
     Memory,
-    /// The last run did not end in order, and its last interval was not stored yet.
+    /// The last run shut down uncleanly, before its last interval was flushed.
     Interval,
     /// Recovery has found acknowledged data damaged.
     Damage,
-    /// Files that it had are not there any more.
+    /// Data files are missing.
     Missing,
-    /// The directory is a snapshot's, or a partition of it.
+    /// The directory, or one of its partitions, was restored from a snapshot.
     Restored,
-    /// The directory is an earlier state of its own: others remember a later one.
+    /// The directory was rolled back: other members remember a later state of this node.
     PutBack,
-    /// The ring changed just before the last run ended: what is owned since then may never have come.
+    /// The ring changed just before the last run ended, so newly assigned partitions may never have arrived.
     Ring,
 }
 
 impl Loss {
-    /// What the end of the last run has lost. An unclean end with `sync` loses nothing that was acknowledged; and who never had
-    /// others by its side can have nothing back.
+    /// The loss caused by the end of the last run, if any. An unclean shutdown with `sync` loses no acknowledged write,
+    /// and a node that never had peers has none to catch up from.
     pub fn of_last_run(meta: &NodeMeta, has_log: bool) -> Option<Self> {
         if !meta.cluster.has_others || meta.cluster.founding > 0 {
             None
@@ -54,7 +54,7 @@ impl Loss {
 }
 
 impl NodeMeta {
-    /// Notes that the node may lack something that its cluster has. It counts only when it was saved.
+    /// Records that the node may lack data that its cluster has. Takes effect only once saved.
     pub fn note_loss(&mut self, loss: Loss) {
         if self.cluster.name_hash == [0; 8] {
             // It was never in a cluster.

@@ -10,7 +10,7 @@ use crc::{CRC_16_XMODEM, Crc, Table};
 /// Number of slots.
 pub const SLOTS: u16 = 16_384;
 
-// Sixteen tables: sixteen bytes a step, in 8 KiB.
+// Slicing-by-16: sixteen bytes per step, with 8 KiB of tables.
 static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
 
 /// The slot of a key, below [`SLOTS`].
@@ -19,8 +19,8 @@ pub fn of_key(key: &[u8]) -> u16 {
     CRC16.checksum(hash_tag(key)) % SLOTS
 }
 
-/// What decides a key's slot: the bytes between the first `{` and the first `}` after it; when there
-/// are none, the whole key.
+/// The bytes that determine a key's slot: those between the first `{` and the next `}`, or the whole key if there are
+/// none.
 #[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else {
@@ -33,7 +33,7 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// The partition of a slot, when there are so many.
+/// The partition of a slot, given the partition count.
 ///
 /// # Panics
 /// Unless the slot is below [`SLOTS`] and the number of partitions a power of two, at most [`SLOTS`].
@@ -43,7 +43,7 @@ pub const fn partition(slot: u16, partitions: u32) -> u16 {
     slot >> shift(partitions)
 }
 
-/// The slots of a partition, when there are so many.
+/// The slots of a partition, given the partition count.
 ///
 /// # Panics
 /// As [`partition`], and unless the partition is below their number.
@@ -53,7 +53,7 @@ pub const fn slots_of(partition: u16, partitions: u32) -> Range<u16> {
     partition << shift..(partition + 1) << shift
 }
 
-/// A slot as a client writes it; the error is Redis' reply.
+/// Parses a slot argument; the error is Redis' reply.
 pub fn parse(text: &[u8]) -> Result<u16, &'static str> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let canonical = digits == b"0" && digits.len() == text.len() || matches!(digits, [b'1'..=b'9', ..]);
@@ -62,7 +62,7 @@ pub fn parse(text: &[u8]) -> Result<u16, &'static str> {
     u16::try_from(number).ok().filter(|slot| *slot < SLOTS).ok_or("ERR Invalid slot")
 }
 
-/// Slots per partition, as a power of two.
+/// Log2 of the slots per partition.
 const fn shift(partitions: u32) -> u32 {
     assert!(partitions.is_power_of_two() && partitions <= SLOTS as u32);
     SLOTS.trailing_zeros() - partitions.trailing_zeros()
