@@ -1,17 +1,16 @@
-//! One core's links to the cores of other nodes: which stand, what waits for them, which are to be made. It owns no socket: the
-//! core's loop carries out what it asks for.
+//! One core's connection pool: its links to cores of other nodes, their send queues, and pending dials. It owns no
+//! socket; the core's event loop performs the I/O that it requests.
 //!
 //! ```text
-//! send ──▶ Peers ── next_send ──▶ the ring          dials ──▶ dialer ──▶ CoreEvent::{PeerConnected, DialFailed} ──▶ Peers
-//! on_received ──▶ Peers ──▶ deliver                 lost ───▶ the protocol: what went to that node may not be answered
+//! send ──▶ Peers ── next_send ──▶ io_uring          dials ──▶ dialer ──▶ CoreEvent::{PeerConnected, DialFailed} ──▶ Peers
+//! on_received ──▶ Peers ──▶ deliver                 lost ───▶ the protocol: messages to that node may go unanswered
 //! ```
 //!
-//! A link joins one core of this node and one of another, and carries both directions; it does not matter who has dialled. What
-//! is sent while a link is being made waits in it. Nobody is dialled without need: a link that has ended is made anew by the next
-//! message.
+//! A link joins one local and one remote core, and is bidirectional whichever side dialled. Messages are queued while
+//! it connects. Dialling is lazy: a closed link is re-established by the next message.
 //!
-//! Invariants: at most one dial per peer is under way; of every message that may be lost its node is told of by
-//! [`Peers::next_lost`] — one that was not taken because its node is not reached, and those of a link that ended.
+//! Invariants: at most one dial per peer is in flight. Whenever a message may be lost, because its node is unreachable
+//! or its link closed, [`Peers::next_lost`] reports the node.
 
 pub mod acceptor;
 mod channel;
@@ -45,16 +44,16 @@ pub use offered::Offered;
 pub use outgoing::Unsent;
 pub use status::{LinkState, LinkStatus, PeersCounters};
 
-/// A connection that is wanted; for [`dialer::Dialer::dial`].
+/// A request for a new connection, for [`dialer::Dialer::dial`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DialRequest {
     /// The other end.
     pub peer: PeerCore,
-    /// The peers' port of its node.
+    /// The address of that node's peer port.
     pub address: SocketAddr,
 }
 
-/// A connection of the ring that is a link.
+/// A connection of the core's ring that carries a link.
 #[derive(Debug)]
 struct Slot {
     facts: Connected,
@@ -65,31 +64,31 @@ struct Slot {
     is_ready: bool,
 }
 
-/// See the module.
+/// The peer links of one core.
 #[derive(Debug)]
 pub struct Peers {
     limits: PeersLimits,
     random: Random,
-    /// The caller's clock when it last told, and how much of it counts.
+    /// The caller's last clock reading. `attended_us` is the links' clock, which skips process pauses.
     steady_us: u64,
     attended_us: u64,
-    /// By the connection's index, which clients have as well: so most are empty, and small.
+    /// Indexed by connection id. Clients share that id space, so most entries are empty, and boxing keeps them small.
     slots: Vec<Option<Box<Slot>>>,
-    /// Ascending by peer: few, and looked up for every message.
+    /// Sorted by peer: there are few, and every message looks one up.
     peers: Vec<Peer>,
     /// Links that may have output.
     ready: VecDeque<ConnectionId>,
     closes: VecDeque<ConnectionId>,
     dials: VecDeque<DialRequest>,
-    /// Each node once.
+    /// Nodes to which messages may have been lost, without duplicates.
     lost: VecDeque<NodeId>,
     counters: PeersCounters,
-    /// Of links that have ended.
+    /// The summed counters of closed links.
     ended_counts: LinkCounts,
 }
 
 impl Peers {
-    /// No link yet. `seed` is for the chance in back-offs: different ones for different cores and starts.
+    /// Creates an empty pool. `seed` drives the backoff jitter, and should differ between cores and starts.
     pub fn new(limits: PeersLimits, seed: u64, now_us: u64) -> Self {
         Self {
             limits,
@@ -107,7 +106,7 @@ impl Peers {
         }
     }
 
-    /// A connection stands; from now on it is this table's until [`Peers::on_closed`].
+    /// Adds an established connection, which the pool owns until [`Peers::on_closed`].
     pub fn on_connected(&mut self, connection: ConnectionId, facts: Connected, now_us: u64) {
         self.look_at_clock(now_us);
         let at = self.find_or_add(facts.peer);
@@ -137,13 +136,13 @@ impl Peers {
         }
     }
 
-    /// A dial came to nothing. With `is_refused` the other side is there and will not have us: the next try is a long way off.
+    /// Handles a failed dial. With `is_refused`, the peer is up but rejects this node, so the longest backoff applies.
     pub fn on_dial_failed(&mut self, peer: PeerCore, why: String, is_refused: bool, now_us: u64) {
         self.look_at_clock(now_us);
         self.counters.dials_failed += 1;
         self.counters.dials_refused += u64::from(is_refused);
         let at = self.find_or_add(peer);
-        // It is tried again and again: only what is new is worth a line.
+        // Dials are retried repeatedly, so log only a new reason.
         if self.peers[at].last_refusal.as_deref() != Some(&why) {
             tracing::warn!(node = %peer.node, core = peer.core, why, "a peer is not connected");
         }
@@ -159,7 +158,7 @@ impl Peers {
         matches!(self.slots.get(connection.index()), Some(Some(_)))
     }
 
-    /// Bytes came on a link; each message that is whole now is delivered.
+    /// Decodes bytes received on a link, and delivers each complete message.
     pub fn on_received(
         &mut self,
         connection: ConnectionId,
@@ -188,7 +187,7 @@ impl Peers {
         self.end(connection);
     }
 
-    /// A buffer of [`Peers::next_send`] comes back; `is_ok` when all of it was sent.
+    /// Takes back a buffer from [`Peers::next_send`]; `is_ok` if all of it was sent.
     pub fn on_sent(&mut self, connection: ConnectionId, buffer: Vec<u8>, is_ok: bool, now_us: u64) {
         self.look_at_clock(now_us);
         let attended_us = self.attended_us;
@@ -203,18 +202,18 @@ impl Peers {
         }
     }
 
-    /// The other end sends no more, or receiving failed: half a link is of no use.
+    /// Closes the link after end of stream or a receive error; half-open links are not kept.
     pub fn on_ended(&mut self, connection: ConnectionId) {
         self.end(connection);
     }
 
-    /// A connection of [`Peers::next_close`] has closed; its number may be given again.
+    /// Releases a connection from [`Peers::next_close`] that has closed; its id may be reused.
     pub fn on_closed(&mut self, connection: ConnectionId) {
         self.detach(connection);
         self.slots[connection.index()] = None;
     }
 
-    /// Looks after the links; to be called every few dozen milliseconds.
+    /// Runs heartbeats and timeouts. Call it every few dozen milliseconds.
     pub fn tick(&mut self, now_us: u64) {
         self.look_at_clock(now_us);
         let attended_us = self.attended_us;
@@ -241,7 +240,7 @@ impl Peers {
         self.peers.retain(|peer| !peer.is_forgettable(now_us, forget_us));
     }
 
-    /// A node is no member any more: its links end, and it is dialled no more until somebody sends to it.
+    /// Closes the links to a node that is no longer a member. It is dialled again only if a message is sent to it.
     pub fn forget(&mut self, node: NodeId) {
         let is_of = |slot: &Slot| slot.facts.peer.node == node;
         for index in 0..self.slots.len() {
@@ -252,14 +251,14 @@ impl Peers {
         self.peers.retain(|peer| peer.id.node != node);
     }
 
-    /// This node ends: so do all links.
+    /// Closes all links, at shutdown.
     pub fn close_all(&mut self) {
         for index in 0..self.slots.len() {
             self.end(ConnectionId::from_index(index));
         }
     }
 
-    /// The next buffer to send; it comes back by [`Peers::on_sent`].
+    /// The next buffer to send; return it with [`Peers::on_sent`].
     pub fn next_send(&mut self) -> Option<(ConnectionId, Vec<u8>)> {
         let attended_us = self.attended_us;
         while let Some(connection) = self.ready.pop_front() {
@@ -273,12 +272,12 @@ impl Peers {
         None
     }
 
-    /// Bytes that wait in the links which [`Peers::next_send`] would look at.
+    /// Bytes queued in the links that are ready for [`Peers::next_send`].
     pub fn ready_bytes(&self) -> usize {
         self.ready.iter().filter_map(|connection| link_of(&self.slots, *connection)).map(Link::queued_bytes).sum()
     }
 
-    /// Whether something waits behind what a connection was given to send.
+    /// Whether more bytes are queued behind the connection's current send buffer.
     pub fn has_queued(&mut self, connection: ConnectionId) -> bool {
         self.link_mut(connection).is_some_and(|link| link.queued_bytes() > 0)
     }
@@ -335,14 +334,14 @@ impl Peers {
         }
     }
 
-    /// Ends a link and has its connection closed.
+    /// Detaches a link, and queues its connection for closing.
     fn end(&mut self, connection: ConnectionId) {
         if self.detach(connection) {
             self.closes.push_back(connection);
         }
     }
 
-    /// Takes a link out of use, and what it held with it; false when it was out of use.
+    /// Drops a link with its queued messages. Returns false if it was already detached.
     fn detach(&mut self, connection: ConnectionId) -> bool {
         let Some(slot) = self.slots.get_mut(connection.index()).and_then(Option::as_mut) else {
             return false;

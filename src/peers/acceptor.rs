@@ -1,7 +1,7 @@
-//! Accepting: one thread at the peers' port, and a short-lived one for each handshake.
+//! Accepts peer connections: one thread on the peer port, and a short-lived thread per handshake.
 //!
-//! Invariant: at most [`limits::HANDSHAKES_MAX`] strangers are listened to at a time, none for longer than
-//! [`limits::HANDSHAKE_WITHIN`]; what they do disturbs nobody else.
+//! Invariant: at most [`limits::HANDSHAKES_MAX`] unauthenticated connections are served at a time, each for at most
+//! [`limits::HANDSHAKE_WITHIN`], and they cannot disturb other connections.
 
 use std::fmt;
 use std::io;
@@ -19,14 +19,14 @@ use super::handshaking::{HandshakeContext, HandshakeCounters, HandshakeFailed, W
 use super::limits;
 use crate::peers::core_inbox::{Connected, CoreEvent, CoreSender, PeerCore};
 
-/// Says who of the cluster was at a host and port, and is not there any more: for a node that comes back with nothing.
+/// Finds the unreachable member that had a given host and port, for a node that returns with an empty disk.
 pub type Lookup = dyn Fn(&str, u16) -> Option<KnownNode> + Send + Sync;
 
-/// The thread at the peers' port.
+/// The thread that listens on the peer port.
 #[derive(Debug)]
 pub struct Acceptor {
     thread: JoinHandle<()>,
-    /// Rung to end it.
+    /// An eventfd that stops the thread.
     stop: Arc<OwnedFd>,
 }
 
@@ -44,7 +44,7 @@ impl fmt::Debug for Shared {
 }
 
 impl Acceptor {
-    /// Accepts from now on. `senders` are those of the cores, in their order.
+    /// Starts accepting. `senders` are the cores' inboxes, indexed by core.
     ///
     /// Errors: no descriptor or thread is left.
     pub fn start(
@@ -63,9 +63,9 @@ impl Acceptor {
         Ok(Self { thread, stop })
     }
 
-    /// Closes the port. Handshakes that are under way come to their end by themselves.
+    /// Closes the port. Handshakes in flight finish on their own.
     pub fn end(self) {
-        // It fails only when it was rung 2^64 times.
+        // This fails only if the counter overflows after 2^64 writes.
         let _ = rustix::io::write(&self.stop, &1_u64.to_ne_bytes());
         let ended = self.thread.join();
         assert!(ended.is_ok(), "a panic ends the process");
@@ -77,7 +77,7 @@ impl Shared {
         loop {
             let mut watched =
                 [PollFd::from_borrowed_fd(listener.as_fd(), PollFlags::IN), PollFd::new(stop, PollFlags::IN)];
-            // Interrupted, it looks again.
+            // If interrupted, the loop polls again.
             let _ = poll(&mut watched, None);
             if !watched[1].revents().is_empty() {
                 return;
@@ -93,7 +93,7 @@ impl Shared {
         }
     }
 
-    /// Listens to a stranger, on a thread of its own.
+    /// Runs the handshake of a new connection on its own thread.
     fn receive(self: &Arc<Self>, stream: TcpStream, from: SocketAddr) {
         let is_over = self.under_way.fetch_add(1, Ordering::Relaxed) >= limits::HANDSHAKES_MAX;
         let shared = Arc::clone(self);
@@ -137,7 +137,7 @@ impl Shared {
         }
     }
 
-    /// The facts of a link; `None` when an introduction was all that was wanted.
+    /// Runs the handshake and returns the link's parameters; `None` if the dialler only wanted an introduction.
     fn speak(&self, wire: &mut Wire<'_>, from: SocketAddr) -> Result<Option<handshake::Established>, HandshakeFailed> {
         let context = &*self.context;
         let (acceptor, challenge) = handshake::Acceptor::challenge(

@@ -1,23 +1,23 @@
-//! What travels on a link: the numbers of the channels.
+//! The channel numbers of messages on a link.
 //!
-//! Invariant: a number never gets another meaning; links themselves use those from
-//! [`annulus_net::peer_frame::CHANNELS_RESERVED`] on.
+//! Invariant: a number never changes its meaning. The link layer reserves the numbers from
+//! [`annulus_net::peer_frame::CHANNELS_RESERVED`] up.
 
-/// What a message is, and who takes it.
+/// The kind of a message, which selects its handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Channel {
     /// A message of the data plane, between the cores that have the same partitions.
     Data,
     /// A message of the control plane, between cores 0.
     Control,
-    /// A command that another node's core is to run.
+    /// A command forwarded to another node's core.
     Command,
-    /// The reply to one.
+    /// The reply to a forwarded command.
     Reply,
 }
 
 impl Channel {
-    /// As in a frame.
+    /// The channel's number on the wire.
     pub const fn number(self) -> u8 {
         match self {
             Self::Data => 1,
@@ -27,7 +27,7 @@ impl Channel {
         }
     }
 
-    /// The inverse; `None` for any other number.
+    /// Decodes a wire number; `None` if it is unknown.
     pub const fn from_number(number: u8) -> Option<Self> {
         match number {
             1 => Some(Self::Data),

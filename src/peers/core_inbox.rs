@@ -1,6 +1,6 @@
-//! What threads that are no cores tell a core: the control plane, and those that make and take connections of peers.
+//! A core's inbox for events from non-core threads: the control plane, the dialler and the acceptor.
 //!
-//! Invariant: an inbox is bounded; who finds it full keeps what it has or gives it up, and never waits for the core.
+//! Invariant: an inbox is bounded. A sender that finds it full keeps or drops its event, and never blocks.
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -14,7 +14,7 @@ use annulus_object::Actor;
 
 use crate::node::shared::admin_request::Fulfilled;
 
-/// What waits for a core at most; far more than a core takes in one turn.
+/// Capacity of an inbox; far more than a core processes in one event-loop iteration.
 const INBOX_MAX: usize = 4096;
 
 /// A core of a node of the cluster.
@@ -26,14 +26,14 @@ pub struct PeerCore {
     pub core: u16,
 }
 
-/// What is known of a connection when it stands.
+/// The properties of an established connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Connected {
     /// The other end.
     pub peer: PeerCore,
-    /// The newest version that both ends speak.
+    /// The negotiated protocol version.
     pub version: u16,
-    /// What both ends can do.
+    /// The capabilities that both ends have.
     pub capabilities: u64,
     /// This end has dialled.
     pub is_dialled: bool,
@@ -41,44 +41,45 @@ pub struct Connected {
     pub skew_ms: i64,
 }
 
-/// One thing that a core is told.
+/// An event in a core's inbox.
 #[derive(Debug)]
 pub enum CoreEvent {
-    /// A connection to another node's core stands: both have shown that they know the secret, and no byte of a frame was sent.
+    /// A connection to another node's core is established: both ends have authenticated, and no link frame has been
+    /// sent yet.
     PeerConnected {
-        /// What is known of it.
+        /// The connection's properties.
         connected: Connected,
         /// The socket, non-blocking.
         socket: OwnedFd,
     },
-    /// A connection that this core has asked for does not come about.
+    /// A dial that this core requested has failed.
     DialFailed {
         /// The other end.
         peer: PeerCore,
-        /// Why, for the log and for status.
+        /// The reason, for the log and for status output.
         why: String,
-        /// The other side is there, and refuses us: trying again soon is of no use.
+        /// The peer is up but refuses this node, so a quick retry is useless.
         is_refused: bool,
     },
-    /// The control plane has a message for a node's control plane; only core 0 is told.
+    /// Sends a message to another node's control plane. Only core 0 gets this event.
     SendControl {
-        /// Whom to.
+        /// The destination node.
         to: NodeId,
-        /// Where it is, if the map does not say so.
+        /// Its address, if the membership map lacks it.
         at: Option<SocketAddr>,
         /// One message.
         bytes: Vec<u8>,
     },
-    /// What became of an operator's wish.
+    /// The result of an admin request.
     Operated {
-        /// From the wish.
+        /// The request's token.
         token: u64,
-        /// What came of it.
+        /// The outcome.
         result: Result<Fulfilled, Refusal>,
     },
-    /// A new incarnation was stored, under which every core has to stamp from now on.
+    /// A new incarnation was stored; every core must assign dots under it from now on.
     Adopt(Actor),
-    /// What the core would write may be lost: it takes no more writes.
+    /// New writes could be lost, so the core must reject them.
     RefuseWrites,
 }
 
@@ -90,7 +91,7 @@ pub struct CoreSender {
 }
 
 impl CoreSender {
-    /// Tells the core something and wakes it; gives it back when the inbox is full, or the core has ended.
+    /// Sends an event and wakes the core. Returns the event if the inbox is full or the core has stopped.
     pub fn send(&self, event: CoreEvent) -> Result<(), CoreEvent> {
         match self.sender.try_send(event) {
             Ok(()) => {
@@ -101,16 +102,16 @@ impl CoreSender {
         }
     }
 
-    /// Wakes the core, which finds something elsewhere.
+    /// Wakes the core without an event, for work that it finds elsewhere.
     pub fn ring(&self) {
         self.bell.ring();
     }
 }
 
-/// Where every core leaves the sending end of its inbox when it has a ring; by core.
+/// The inbox senders, indexed by core. Each core sets its own once it has a ring.
 pub type CoreSenders = Arc<[OnceLock<CoreSender>]>;
 
-/// Places for the senders of so many cores.
+/// Creates empty slots for the senders of `cores` cores.
 pub fn senders(cores: u16) -> CoreSenders {
     (0..cores).map(|_| OnceLock::new()).collect()
 }
@@ -122,13 +123,13 @@ pub struct CoreInbox {
 }
 
 impl CoreInbox {
-    /// Both ends of a core whose ring watches the bell.
+    /// Creates both ends of an inbox. `bell` wakes the core's ring.
     pub fn new(bell: Bell) -> (CoreSender, Self) {
         let (sender, receiver) = sync_channel(INBOX_MAX);
         (CoreSender { sender, bell: Arc::new(bell) }, Self { receiver })
     }
 
-    /// What comes next.
+    /// The next event, if any; never blocks.
     pub fn next(&self) -> Option<CoreEvent> {
         self.receiver.try_recv().ok()
     }

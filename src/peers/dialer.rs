@@ -1,6 +1,6 @@
-//! Dialling: threads that make connections for cores, as many as there are dials, within bounds.
+//! A bounded thread pool that dials peers for the cores, and grows on demand.
 //!
-//! Invariant: every dial that was taken ends in one event for its core, unless that core's inbox is full.
+//! Invariant: every accepted dial results in one event for its core, unless that core's inbox is full.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,7 +21,7 @@ use super::handshaking::{HandshakeContext, HandshakeCounters, HandshakeFailed, W
 use super::limits;
 use crate::peers::core_inbox::{Connected, CoreEvent, CoreSender, PeerCore};
 
-/// Too many dials wait already, or there is no thread for them: the dial has failed.
+/// The dial was rejected: too many are queued, or no thread could be started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many dials wait")]
 pub struct TooManyDials;
@@ -49,13 +49,13 @@ struct State {
 }
 
 impl Dialer {
-    /// No thread yet. `senders` are those of the cores, in their order.
+    /// Creates a pool without threads. `senders` are the cores' inboxes, indexed by core.
     pub fn new(context: Arc<HandshakeContext>, senders: Vec<CoreSender>) -> Self {
         let shared = Shared { context, senders, state: Mutex::default(), wake: Condvar::new() };
         Self { shared: Arc::new(shared) }
     }
 
-    /// Makes a connection for a core, which is told of it by an event. Does not wait.
+    /// Queues a dial without blocking. The core gets the result as an event.
     ///
     /// Errors: [`TooManyDials`]; the core gets no event.
     pub fn dial(&self, core: u16, request: DialRequest) -> Result<(), TooManyDials> {
@@ -77,7 +77,7 @@ impl Dialer {
         Ok(())
     }
 
-    /// Takes no more dials; its threads go when they have done those that they are at.
+    /// Stops accepting dials. Each thread exits after its current dial.
     pub fn end(&self) {
         let mut state = self.shared.state();
         state.is_ending = true;
@@ -91,14 +91,14 @@ impl Shared {
         self.state.lock().expect("a panic ends the process")
     }
 
-    /// One thread.
+    /// The loop of one dial thread.
     fn run(&self) {
         while let Some((core, request)) = self.next() {
             self.dial(core, request);
         }
     }
 
-    /// The next dial; `None` when this thread is to go.
+    /// Waits for the next dial; `None` if this thread should exit.
     fn next(&self) -> Option<(u16, DialRequest)> {
         let mut state = self.state();
         let mut is_over = false;
@@ -130,7 +130,7 @@ impl Shared {
             }
             Err(failed) => {
                 self.context.counters.count_failure(&failed);
-                // The core says so in the log when that is news to it.
+                // The core logs a warning if the reason is new.
                 tracing::debug!(node = %peer.node, core = peer.core, %address, why = %failed, "a peer is not connected");
                 CoreEvent::DialFailed { peer, why: failed.to_string(), is_refused: failed.is_refused() }
             }
@@ -141,7 +141,7 @@ impl Shared {
     }
 }
 
-/// One connection: made, and both sides sure of each other.
+/// Connects to a peer and runs the handshake.
 fn connect(
     context: &HandshakeContext,
     core: u16,
@@ -156,9 +156,10 @@ fn connect(
     }
 }
 
-/// Asks a node which cluster it belongs to; for one that has none yet. Waits, at most three seconds.
+/// Asks a node for its cluster's identity, on behalf of a node that has no cluster yet. Blocks for at most three
+/// seconds.
 ///
-/// Errors: why it did not tell.
+/// Errors: the connection or the handshake failed.
 pub fn introduce(context: &HandshakeContext, address: SocketAddr) -> Result<Introduced, HandshakeFailed> {
     match shake_hands(context, address, Wish::Introduction) {
         Ok((_, Dialled::Introduced(introduced))) if NodeId::checked(introduced.node).is_some() => Ok(introduced),
@@ -184,7 +185,8 @@ fn shake_hands(
     result.map(|dialled| (stream, dialled))
 }
 
-/// A connection from one address to another, in time. Where something stands between nodes, it tells them by their addresses.
+/// Connects from `source` to `address`, with a timeout. Firewalls and proxies between nodes identify them by source
+/// address.
 fn connect_from(source: IpAddr, address: SocketAddr) -> io::Result<TcpStream> {
     if source.is_unspecified() || source.is_ipv4() != address.is_ipv4() {
         return TcpStream::connect_timeout(&address, limits::CONNECT_WITHIN);

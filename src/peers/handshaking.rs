@@ -1,8 +1,8 @@
-//! Handshakes over sockets: what both sides of one share, and frames read and written before a deadline.
+//! Socket I/O for handshakes: the context that dialler and acceptor share, and frame reads and writes with a deadline.
 //!
-//! These run on threads that are no cores, and block.
+//! This code blocks, and never runs on a core's thread.
 //!
-//! Invariant: a handshake reads its own frames and not a byte beyond them: what follows is the link's.
+//! Invariant: a handshake never reads beyond its own frames, because the following bytes belong to the link.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -17,47 +17,47 @@ use super::refusal_log::RefusalLog;
 
 /// Everything that handshakes of this node need; shared by those that dial and those that accept.
 pub struct HandshakeContext {
-    /// Who this node is.
+    /// This node's identity.
     pub identity: Identity,
     /// Made from the cluster's secrets.
     pub keys: Keys,
-    /// The key of the hash over keys, for newcomers; zeros while there is no cluster.
+    /// The key of the hash function that is applied to keys, for newcomers; zeros while there is no cluster.
     pub hash_key: [u8; 16],
     /// Cores of this node.
     pub cores: u16,
-    /// From which address others are dialled; any, if it is unspecified.
+    /// The source address of dials; any, if it is unspecified.
     pub source: IpAddr,
     /// Whether this node takes links now.
     pub gate: Box<dyn Fn() -> Gate + Send + Sync>,
     /// The wall clock in Unix milliseconds.
     pub clock_ms: Box<dyn Fn() -> u64 + Send + Sync>,
-    /// What became of handshakes.
+    /// Counters of handshake outcomes.
     pub counters: HandshakeCounters,
 }
 
 impl fmt::Debug for HandshakeContext {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The hash key stays out of logs: who knows it can make keys collide.
+        // Keep the hash key out of logs: an attacker who knows it can make keys collide.
         let mut fields = formatter.debug_struct("HandshakeContext");
         fields.field("identity", &self.identity).field("keys", &self.keys).field("cores", &self.cores);
         fields.field("counters", &self.counters).finish_non_exhaustive()
     }
 }
 
-/// What became of a node's handshakes, both those that it dialled and those that it was asked for.
+/// Counters of a node's handshakes, both dialled and accepted.
 #[derive(Debug, Default)]
 pub struct HandshakeCounters {
-    /// Links that stand since.
+    /// Links established.
     pub established: AtomicU64,
-    /// Newcomers that were told which cluster this is.
+    /// Introductions given to newcomers.
     pub introduced: AtomicU64,
     /// This side has refused the other.
     pub refused: AtomicU64,
     /// The other side has refused this one.
     pub refused_by_peer: AtomicU64,
-    /// The connection did not come about, or broke, or the other side took too long.
+    /// The connection failed, broke or timed out.
     pub failed: AtomicU64,
-    /// Turned away unheard, because too many were under way.
+    /// Rejected before the handshake, because too many were in flight.
     pub turned_away: AtomicU64,
     /// Established, and dropped because the core did not take it.
     pub not_taken: AtomicU64,
@@ -77,40 +77,40 @@ impl HandshakeCounters {
         });
     }
 
-    /// Whether a refusal is worth a line in the log.
+    /// Whether to log this refusal, subject to the rate limit.
     pub(super) fn may_log(&self, from: SocketAddr, why: &str) -> bool {
         self.log.is_news(from.ip(), why, Instant::now())
     }
 }
 
-/// Why a handshake came to nothing.
+/// The reason why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeFailed {
-    /// Nobody is there.
+    /// The TCP connection could not be made.
     #[error("cannot be reached: {0}")]
     Unreachable(io::Error),
-    /// One side will not have the other.
+    /// One side refused the other.
     #[error(transparent)]
     Refused(#[from] HandshakeError),
-    /// The other side took too long.
+    /// The handshake timed out.
     #[error("did not answer in time")]
     Late,
     /// The other side closed the connection.
     #[error("closed the connection during the handshake")]
     Ended,
-    /// What came was no frame.
+    /// The received bytes are not a valid frame.
     #[error("did not send a frame: {0}")]
     Garbage(#[from] FrameError),
     /// The socket failed.
     #[error("{0}")]
     Socket(io::Error),
-    /// The system gives no random bytes.
+    /// The system's random number source failed.
     #[error("no random bytes")]
     Random,
 }
 
 impl HandshakeFailed {
-    /// The other side is there, and trying again soon does not help.
+    /// Whether the handshake was refused for a reason that a quick retry cannot fix.
     pub fn is_refused(&self) -> bool {
         matches!(self, Self::Refused(error) if !error.code.is_passing())
     }
@@ -126,14 +126,14 @@ impl From<io::Error> for HandshakeFailed {
     }
 }
 
-/// Sixteen bytes that nobody has used before.
+/// A fresh random nonce.
 pub(super) fn nonce() -> Result<[u8; 16], HandshakeFailed> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|_| HandshakeFailed::Random)?;
     Ok(bytes)
 }
 
-/// A blocking socket with a deadline for all that is said on it.
+/// A blocking socket with one deadline for the whole handshake.
 #[derive(Debug)]
 pub(super) struct Wire<'a> {
     stream: &'a TcpStream,
@@ -150,7 +150,7 @@ impl<'a> Wire<'a> {
     }
 
     pub(super) fn send(&mut self, frame: &[u8]) -> Result<(), HandshakeFailed> {
-        // A handshake's frames fit the socket's buffer: this waits only for one who sends nothing but fills it.
+        // Handshake frames fit the socket buffer, so this blocks only if a peer has let it fill up.
         self.stream.set_write_timeout(Some(self.left()?))?;
         Ok((&mut &*self.stream).write_all(frame)?)
     }
@@ -168,7 +168,7 @@ impl<'a> Wire<'a> {
         Ok(decode_one(&self.received, FRAME_BYTES_MAX)?)
     }
 
-    /// Tells the other side why it is refused, as far as it still listens.
+    /// Sends the peer the reason for its refusal.
     pub(super) fn tell(&mut self, failed: &HandshakeFailed) {
         let frame = match failed {
             HandshakeFailed::Refused(error) => refusal(error),
@@ -176,12 +176,12 @@ impl<'a> Wire<'a> {
             _ => None,
         };
         if let Some(frame) = frame {
-            // Who does not listen is not told.
+            // Best effort: the peer may have stopped reading.
             let _ = self.send(&frame);
         }
     }
 
-    /// A socket on which every single read may wait, and all together only until the deadline.
+    /// Fills `into`. Each read may block, but only until the shared deadline.
     fn read_exact(&self, mut into: &mut [u8]) -> Result<(), HandshakeFailed> {
         while !into.is_empty() {
             self.stream.set_read_timeout(Some(self.left()?))?;
@@ -201,7 +201,7 @@ impl<'a> Wire<'a> {
     }
 }
 
-/// A socket that is to become a core's: it never waits, and has no time-outs of its own.
+/// Prepares a socket for a core: non-blocking and without timeouts.
 pub(super) fn hand_over(stream: TcpStream) -> Result<std::os::fd::OwnedFd, HandshakeFailed> {
     stream.set_read_timeout(None)?;
     stream.set_write_timeout(None)?;

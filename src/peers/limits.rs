@@ -1,4 +1,4 @@
-//! Bounds of one core's links and of those who make them.
+//! Limits on one core's links, and on the dialler and acceptor.
 
 use std::time::Duration;
 
@@ -7,24 +7,25 @@ use annulus_net::limits::LinkLimits;
 /// Bounds of one core's links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeersLimits {
-    /// Of each link.
+    /// The limits of each link.
     pub link: LinkLimits,
-    /// Connections to one core of a peer; with more the oldest goes. Two stand when both ends have dialled at once, and for a
-    /// moment one more than that when a peer has come back and the end of its former life was not noticed yet.
+    /// Maximum connections to one peer core; beyond it, the oldest is closed. There are two if both ends dial at once,
+    /// and briefly one more if a peer restarts before its old connection is noticed to be dead.
     pub connections_max: usize,
-    /// How long a peer that could not be reached is not dialled: at first, and at most, in microseconds.
+    /// The initial and the longest backoff before redialling an unreachable peer, in microseconds.
     pub redial_us: (u64, u64),
-    /// A dial of which nothing was heard for so long counts as failed, in microseconds. Far above what dialling may take: it is
-    /// for the event that got lost because the core's inbox was full.
+    /// Microseconds after which a dial without a result counts as failed. Far above the duration of a dial: it covers a
+    /// result that was dropped because the core's inbox was full.
     pub dial_unheard_us: u64,
-    /// A peer without a connection that nobody has needed for so long is forgotten, in microseconds.
+    /// Microseconds after which the entry of an unused, unconnected peer is removed.
     pub forget_us: u64,
-    /// What one look at the clock counts at most, in microseconds: a process that was stopped does not take its peers for dead.
+    /// Maximum microseconds by which one clock reading advances the links' time, so that a paused process does not
+    /// consider its peers dead.
     pub attention_us: u64,
 }
 
 impl PeersLimits {
-    /// What production uses.
+    /// The production defaults.
     pub const PRODUCTION: Self = Self {
         link: LinkLimits::PRODUCTION,
         connections_max: 4,
@@ -41,21 +42,21 @@ impl Default for PeersLimits {
     }
 }
 
-/// How long a connection may take to come about.
+/// The TCP connect timeout.
 pub const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// How long a handshake may take, from the first byte to the last.
 pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(2);
-/// Handshakes that are under way with those who have dialled this node; more are turned away.
+/// Maximum inbound handshakes in flight; further connections are rejected.
 pub const HANDSHAKES_MAX: usize = 32;
-/// Threads that dial. A node that vanished without a word takes one of them for [`CONNECT_WITHIN`] per core and try.
+/// Maximum dial threads. A node that vanished silently occupies one for [`CONNECT_WITHIN`] per core and attempt.
 pub const DIALLERS_MAX: usize = 32;
 /// Dials that wait for a thread.
 pub const DIALS_WAITING_MAX: usize = 1024;
-/// How long a thread that dials waits for the next dial before it goes.
+/// How long an idle dial thread waits before it exits.
 pub const DIALLER_IDLE: Duration = Duration::from_secs(10);
-/// Time before the next connection is accepted after that has failed.
+/// Delay before accepting again after a failed accept.
 pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// A stranger's refusal is logged once in this time, for each address and reason.
+/// A refusal is logged once per this period for each address and reason.
 pub const REFUSAL_REMEMBERED_FOR: Duration = Duration::from_secs(60);
-/// Refusals of strangers that are logged in that time.
+/// Maximum refusals logged in that period.
 pub const REFUSALS_REMEMBERED: usize = 64;

@@ -1,36 +1,36 @@
-//! What this process offers the others when they connect: versions of the protocol, and what it can do beyond them.
+//! The protocol versions and capabilities that this process offers in handshakes.
 //!
-//! A build with debug assertions stands in for the next version where its environment says so: it offers one version and one
-//! capability more, neither of which changes anything. So a test can roll real processes from this version to the next one, and
-//! everything in which the two meet is tried before there is a next one. A release has no such switch: nobody shall find out by
-//! a variable what happens when a node promises what it cannot do.
+//! With an environment variable, a build with debug assertions impersonates the next version: it offers one more
+//! version and one more capability, neither of which changes behaviour. Tests can thus run a rolling upgrade of real
+//! processes before a next version exists. Release builds lack this switch, so that no production node can offer what
+//! it does not support.
 //!
-//! Invariant: all handshakes of a process, and what the map says of it, offer the same.
+//! Invariant: all handshakes of a process, and its entry in the membership map, offer the same.
 
 use std::ops::RangeInclusive;
 
 use annulus_net::handshake::VERSIONS;
 
-/// What this build can do beyond the version that both ends speak, one bit each; none so far.
+/// This build's capability flags, beyond the protocol version; none so far.
 pub const CAPABILITIES: u64 = 0;
-/// What only the next version can do: the last bit, which no version will mean anything by.
+/// The capability of the simulated next version: the top bit, which no real version will use.
 #[cfg(debug_assertions)]
 const CAPABILITY_OF_NEXT: u64 = 1 << 63;
-/// `1` in the environment makes a build with debug assertions the next version.
+/// If this variable is `1`, a build with debug assertions impersonates the next version.
 #[cfg(debug_assertions)]
 const NEXT_VARIABLE: &str = "ANNULUS_NEXT_VERSION";
 
-/// See the module.
+/// A node's offer in version negotiation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Offered {
     /// Versions of the protocol between nodes.
     pub versions: RangeInclusive<u16>,
-    /// One bit each.
+    /// Capability flags.
     pub capabilities: u64,
 }
 
 impl Offered {
-    /// By this process.
+    /// The offer of this process.
     pub fn here() -> Self {
         #[cfg(debug_assertions)]
         if std::env::var_os(NEXT_VARIABLE).is_some_and(|value| value == "1") {

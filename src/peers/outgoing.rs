@@ -1,7 +1,7 @@
-//! A message on its way out: which link it takes, or that one has to be made for it.
+//! The send path: chooses a link for a message, or starts a dial for it.
 //!
-//! Invariant: a message is taken as a whole or not at all. When it is not, its node is noted as lost, unless a link to it only has
-//! no room: that is no sign of anything, and for the sender alone to know.
+//! Invariant: a message is accepted entirely or not at all. On rejection its node is reported as lost, unless the link
+//! itself rejected it: a full queue is no sign of failure, and only the sender learns of it.
 
 use std::net::SocketAddr;
 
@@ -12,27 +12,27 @@ use super::peer::Route;
 use super::{Channel, DialRequest, Peers, link_of};
 use crate::peers::core_inbox::PeerCore;
 
-/// Why a message was not taken: nothing of it will be sent. Unless it is for want of room, its node is told of by
-/// [`Peers::next_lost`] as well.
+/// The reason why a message was rejected; no part of it is sent. Except for `Link` errors, [`Peers::next_lost`] also
+/// reports its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unsent {
-    /// Too much waits for the peer, or the message is longer than messages may be.
+    /// The peer's queue is full, or the message is too long.
     #[error(transparent)]
     Link(#[from] SendError),
-    /// It could not be reached a moment ago, and is not tried again yet.
+    /// A recent dial failed, and its backoff has not expired.
     #[error("the peer could not be reached")]
     BackingOff,
-    /// No connection stands, and it is not known where the node is.
+    /// There is no connection, and the node's address is unknown.
     #[error("the peer's address is not known")]
     NoAddress,
 }
 
 impl Peers {
-    /// Sends a message to a core of another node, over a connection that stands or is made for it; `address` is where to dial.
-    /// The bytes are copied. `now_us` is the steady clock in microseconds, here and everywhere.
+    /// Sends a message to a core of another node, dialling `address` if there is no connection. The bytes are copied.
+    /// `now_us` is the monotonic clock in microseconds, as in all methods.
     ///
-    /// Messages of up to 64 KiB keep their order as long as the connection stands; longer ones are overtaken by what comes after
-    /// them: see [`Peers::send_in_lane`]. Those of the control plane leave before all others.
+    /// Messages of up to 64 KiB stay in order as long as the connection lasts. Later messages may overtake longer ones;
+    /// see [`Peers::send_in_lane`]. Control plane messages go ahead of all others.
     ///
     /// Errors: see [`Unsent`].
     pub fn send(
@@ -49,8 +49,8 @@ impl Peers {
         Ok(())
     }
 
-    /// The same for a message whose order matters: those of one lane, of whatever length, arrive in the order of their sending as
-    /// long as the connection stands. A partition makes a good lane.
+    /// Like `send`, but messages in one lane arrive in send order, whatever their length, as long as the connection
+    /// lasts. A partition makes a good lane.
     ///
     /// Errors: see [`Unsent`].
     pub fn send_in_lane(
@@ -67,7 +67,8 @@ impl Peers {
         Ok(())
     }
 
-    /// The same for a message that is not worth a send of its own: it leaves with the next one, or with [`Peers::tick`].
+    /// Like `send_in_lane`, but triggers no send: the message goes out with the next one, or at the next
+    /// [`Peers::tick`].
     ///
     /// Errors: see [`Unsent`].
     pub fn send_soon(
@@ -82,7 +83,7 @@ impl Peers {
         self.queue(peer, address, (channel, Some(lane)), bytes).map(drop)
     }
 
-    /// Gives the connection that has taken the message, if one stands.
+    /// Queues a message, and returns the connection that took it, if one is established.
     fn queue(
         &mut self,
         peer: PeerCore,
@@ -140,7 +141,7 @@ impl Peers {
 
 fn push(link: &mut Link, (channel, lane): (Channel, Option<u32>), bytes: &[u8]) -> Result<(), SendError> {
     match (channel, lane) {
-        // Who does not answer it is taken for gone: no data may hold it up.
+        // A node that does not answer control messages is considered down, so data must not delay them.
         (Channel::Control, _) => link.send_urgent(channel.number(), bytes),
         (_, Some(lane)) => link.send_in_lane(channel.number(), lane, bytes),
         (_, None) => link.send(channel.number(), bytes),

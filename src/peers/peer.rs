@@ -1,6 +1,6 @@
-//! One core of another node, as a core of this node deals with it: its connections, and the making of one.
+//! A local core's state for one remote core: its connections and its dial.
 //!
-//! Invariant: messages wait for a dial only while one is under way, or in no link at all.
+//! Invariant: messages wait for a connection only while a dial is in flight.
 
 use annulus_net::backoff::Backoff;
 use annulus_net::link::Link;
@@ -9,16 +9,16 @@ use smallvec::SmallVec;
 
 use crate::peers::core_inbox::PeerCore;
 
-/// What a message for a peer does.
+/// The handling of a message for a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
-    /// It goes out on a connection that stands.
+    /// Send it on an established connection.
     Link(ConnectionId),
-    /// It waits for the dial under way.
+    /// Queue it for the dial in flight.
     Waiting,
-    /// It is the reason to dial.
+    /// Start a dial for it.
     Dial,
-    /// It is not taken.
+    /// Reject it.
     BackingOff,
 }
 
@@ -32,12 +32,12 @@ enum Dial {
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: PeerCore,
-    /// Those that stand, the oldest first.
+    /// The established connections, oldest first.
     pub(super) connections: SmallVec<[ConnectionId; 2]>,
-    /// What waits for the dial under way; whichever connection comes first takes it.
+    /// Messages queued during a dial. The first connection, dialled or accepted, takes them.
     pub(super) waiting: Option<Box<Link>>,
     pub(super) last_refusal: Option<String>,
-    /// When anybody last had a message for it, or it was heard of.
+    /// The time of the last message for this peer, or of this entry's creation.
     pub(super) needed_us: u64,
     dial: Dial,
     backoff: Backoff,
@@ -56,8 +56,8 @@ impl Peer {
         }
     }
 
-    /// Messages stay with the oldest connection as long as it answers, so that they keep their order; the newest is the next
-    /// best guess.
+    /// Routes to the oldest responsive connection, which preserves message order. If none is responsive, the newest is
+    /// the best guess.
     pub(super) fn route(&self, now_us: u64, is_doubtful: impl Fn(&ConnectionId) -> bool) -> Route {
         if let Some(newest) = self.connections.last() {
             let sound = self.connections.iter().find(|connection| !is_doubtful(connection));
@@ -80,7 +80,7 @@ impl Peer {
         matches!(self.dial, Dial::UnderWay { .. })
     }
 
-    /// Until when it is not dialled.
+    /// The end of the current backoff, if any.
     pub(super) fn backing_off_until(&self, now_us: u64) -> Option<u64> {
         match self.dial {
             Dial::BackingOff { until_us } if now_us < until_us => Some(until_us),
@@ -94,7 +94,7 @@ impl Peer {
         self.last_refusal = None;
     }
 
-    /// True when messages that waited are lost.
+    /// Starts a backoff. Returns whether queued messages were dropped.
     pub(super) fn dial_failed(&mut self, why: String, is_refused: bool, random: u64, now_us: u64) -> bool {
         let wait_us = if is_refused { self.backoff.failed_for_long(random) } else { self.backoff.failed(random) };
         self.dial = Dial::BackingOff { until_us: now_us.saturating_add(wait_us) };

@@ -1,5 +1,5 @@
-//! Which refusals of strangers are worth a line in the log: each reason once a minute for each address, and not more than the disk
-//! can take from somebody who knocks with ever new ones.
+//! Rate limit for logging refused connections: once a minute per address and reason, with a total cap so that a flood
+//! of new addresses or reasons cannot fill the disk.
 //!
 //! Invariant: at most [`limits::REFUSALS_REMEMBERED`] lines in [`limits::REFUSAL_REMEMBERED_FOR`].
 
@@ -17,7 +17,7 @@ struct Logged {
     at: Instant,
 }
 
-/// See the module.
+/// The recently logged refusals.
 #[derive(Debug, Default)]
 pub struct RefusalLog {
     /// The oldest first.

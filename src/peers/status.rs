@@ -1,4 +1,4 @@
-//! What a core's links are doing, for those who look: `CLUSTER LINKS`, `INFO`, the metrics.
+//! The status of a core's links, for `CLUSTER LINKS`, `INFO` and the metrics.
 
 use annulus_net::link::{Link, LinkCounts};
 
@@ -6,32 +6,32 @@ use super::peer::Peer;
 use super::{Peers, Slot, link_of};
 use crate::peers::core_inbox::PeerCore;
 
-/// How it stands with a peer.
+/// The connection state of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
-    /// A connection stands.
+    /// A connection is established.
     Connected {
         /// This end has dialled.
         is_dialled: bool,
-        /// Since when, on the steady clock, in microseconds.
+        /// The time of connecting, in microseconds of the monotonic clock.
         since_us: u64,
-        /// The other end was asked whether it is there, and has not answered yet.
+        /// A heartbeat ping is unanswered.
         is_doubtful: bool,
-        /// The newest version that both ends speak.
+        /// The negotiated protocol version.
         version: u16,
-        /// What both ends can do.
+        /// The capabilities that both ends have.
         capabilities: u64,
         /// How far the other node's clock was ahead of this one's when they connected, in milliseconds.
         skew_ms: i64,
     },
     /// A connection is being made.
     Dialling,
-    /// None came about; none is tried before then, on the steady clock, in microseconds.
+    /// The last dial failed, and its backoff has not expired.
     BackingOff {
-        /// Then.
+        /// The end of the backoff, in microseconds of the monotonic clock.
         until_us: u64,
     },
-    /// None stands, and nobody has needed one since.
+    /// There is no connection, and no message has needed one.
     Idle,
 }
 
@@ -40,62 +40,62 @@ pub enum LinkState {
 pub struct LinkStatus<'a> {
     /// The other end.
     pub peer: PeerCore,
-    /// How it stands.
+    /// The connection state.
     pub state: LinkState,
     /// Bytes that wait to be sent.
     pub queued_bytes: usize,
     /// Messages that wait to be sent.
     pub queued_messages: usize,
-    /// What went through.
+    /// The traffic counters.
     pub counts: LinkCounts,
-    /// Why the last connection was refused or did not come about; forgotten when one stands that this end has dialled.
+    /// The reason why the last dial failed or was refused; cleared by a successful dial from this end.
     pub last_refusal: Option<&'a str>,
 }
 
-/// What a core has counted since it started.
+/// A core's connection counters since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PeersCounters {
     /// Connections that this end has dialled.
     pub dialled: u64,
     /// Connections that others have dialled.
     pub accepted: u64,
-    /// Dials that came to nothing, refused ones included.
+    /// Failed dials, including refused ones.
     pub dials_failed: u64,
     /// Dials that the other end refused.
     pub dials_refused: u64,
     /// Connections that ended, for whatever reason.
     pub ended: u64,
-    /// Of these, those whose other end did not answer.
+    /// Connections that ended by a heartbeat timeout.
     pub dead: u64,
-    /// Of these, those on which something came that no peer sends.
+    /// Connections that ended by a protocol error.
     pub bad: u64,
-    /// Messages that were not taken, for want of a connection or of room.
+    /// Messages rejected for lack of a connection or of queue space.
     pub unsent: u64,
 }
 
 impl Peers {
-    /// What was counted.
+    /// The connection counters.
     pub fn counters(&self) -> PeersCounters {
         self.counters
     }
 
-    /// What went through all links since the start.
+    /// The traffic of all links since the start.
     pub fn totals(&self) -> LinkCounts {
         let links = self.slots.iter().flatten().filter_map(|slot| slot.link.as_ref());
         links.fold(self.ended_counts, |total, link| sum(total, link.counts()))
     }
 
-    /// Links that stand.
+    /// Number of established links.
     pub fn len(&self) -> usize {
         self.slots.iter().flatten().filter(|slot| slot.link.is_some()).count()
     }
 
-    /// No link stands.
+    /// Whether no link is established.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Nothing waits to be sent.
+    /// Whether all send queues are empty.
     pub fn is_flushed(&self) -> bool {
         let is_flushed = |link: &Link| link.queued_messages() == 0;
         self.slots.iter().flatten().filter_map(|slot| slot.link.as_ref()).all(is_flushed)
@@ -120,7 +120,7 @@ impl Peers {
         })
     }
 
-    /// Every link that stands, and every peer that has none; ascending by peer.
+    /// The status of every established link and of every peer without one, sorted by peer.
     pub fn links(&self) -> impl Iterator<Item = LinkStatus<'_>> {
         self.peers.iter().flat_map(|peer| {
             let standing = peer.connections.iter().filter_map(|connection| {
