@@ -1,8 +1,8 @@
-//! Results of stores and loads that the caller has not taken yet.
+//! The queue of store and load results that the caller has not taken yet.
 //!
-//! Buffers are used again: the caller hands in the buffers that it has read, and gets those that the next load has filled.
+//! Buffers are reused: the caller swaps those that it has read for those of the next load.
 //!
-//! Invariant: results are given out in their order; `failures` is the number of failed stores among them.
+//! Invariant: results are returned in order; `failures` is the number of failed stores among them.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use annulus_engine as engine;
 
 use super::waiting::Loading;
 
-/// The most buffers that are kept for later loads, and the largest that is kept.
+/// Maximum number and size of the buffers kept for reuse.
 const BUFFERS_MAX: usize = 64;
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
@@ -25,7 +25,7 @@ pub struct LoadedBytes {
     pub object: Vec<u8>,
 }
 
-/// One result.
+/// The result of one request, or an engine event.
 #[derive(Debug)]
 pub enum Ended {
     /// A store.
@@ -39,32 +39,33 @@ pub enum Ended {
     Loaded {
         /// From the effect.
         token: StoreToken,
-        /// Where it was looked for.
+        /// The location that was searched.
         home: Home,
         /// The hash of the key's bytes.
         hash: u128,
-        /// False when the disk could not give the object: nothing is known of it.
+        /// False if the disk read failed, so that the object's state is unknown.
         is_told: bool,
     },
-    /// Records of a partition that another node wants.
+    /// Records of a partition, read for a transfer to another node.
     Records {
         /// From the request.
         token: StoreToken,
-        /// They lie back to back; `None` where they could not be read.
+        /// The concatenated records; `None` if they could not be read.
         records: Option<Vec<u8>>,
-        /// Where to go on; `None` at the partition's end.
+        /// The position at which to continue; `None` at the partition's end.
         next: Option<u64>,
     },
-    /// Records of a partition that another node has sent.
+    /// The result of ingesting records of a partition from another node.
     Taken {
         /// From the request.
         token: StoreToken,
-        /// Whether they are kept, on stable storage where the store has any. If not, nothing of them counts.
+        /// Whether the records are stored, durably if the store is persistent. If false, none of them may be relied on.
         is_taken: bool,
     },
-    /// A log write has ended that a promise may have waited for.
+    /// A log write has completed that may have made a clock durable, as requested by `keep_clock`.
     ClockKept,
-    /// An own write was lost: the node needs another incarnation, which [`engine::Engine::adopt_incarnation`] is given.
+    /// A local write was lost, so the node needs a new incarnation, to be passed to
+    /// [`engine::Engine::adopt_incarnation`].
     NeedIncarnation,
     /// The disk failed again: nothing more is written.
     ReadOnly,
@@ -122,7 +123,7 @@ impl EndedQueue {
         self.push(Ended::Loaded { token, home, hash, is_told: true });
     }
 
-    /// The disk did not give the object.
+    /// Queues a load whose object could not be read.
     pub(super) fn not_told(&mut self, loading: Loading) {
         let Loading { token, home, hash, key } = loading;
         self.keep(key);
@@ -143,7 +144,7 @@ impl EndedQueue {
             }
             _ => {}
         }
-        // A failure that is counted for ever would keep this node from stamping.
+        // A failure that stayed counted would stop this node from assigning dots forever.
         let is_settled = self.failures == 0 && self.loaded.is_empty();
         assert!(!self.ended.is_empty() || is_settled, "the counts are those of the results");
         Some(ended)

@@ -1,5 +1,5 @@
-//! One core's engine as the store of the replication protocol. The protocol asks for objects to be stored, loaded and
-//! forgotten; this crate carries that out and reports each result.
+//! Adapts one core's storage engine to the replication protocol's `Store`. The protocol asks to store and load objects
+//! and to drop hints; this crate does so and reports each result.
 //!
 //! ```text
 //! Effect::Store ──▶ merge ─┬─ is written ─────────▶ its commit ends ──▶ Stored
@@ -9,13 +9,14 @@
 //!                           └─ on the disk ───────▶ read, looked up again
 //! ```
 //!
-//! Partitions that move go by as they are: the engine reads their records and takes them.
+//! During a rebalance, partitions are transferred as raw records, which the engine reads and ingests.
 //!
-//! The core's loop passes in completions and finished background work, and calls [`ReplicaStore::end_turn`] once a turn. It then
-//! calls [`ReplicaStore::next_ended`] until that gives nothing more.
+//! The core's event loop passes in completions and finished background work, and calls [`ReplicaStore::end_turn`] once
+//! per iteration. It then calls [`ReplicaStore::next_ended`] until that returns `None`.
 //!
-//! Invariants: every store and every load ends once. Until a store has ended, its object is part of every answer, wherever it
-//! waits (rule S2). After a failed store this node stamps nothing until the failure has been reported (rule S1).
+//! Invariants: every store and every load completes exactly once. Until a store has completed, its object is included
+//! in every lookup, wherever it is queued (rule S2). After a failed store, this node assigns no dot until the failure
+//! has been reported (rule S1).
 
 mod ended;
 mod lookup;
@@ -40,7 +41,7 @@ use self::waiting::{Commits, Loading, Reading, Stalled, Unmerged, Waiting};
 /// Read tokens with this bit belong to this store. Other users of the engine leave the bit clear.
 pub const READ_TOKENS: u64 = 1 << 63;
 
-/// About how many bytes of records one request reads: enough for the disk's speed, and not much for one message.
+/// Approximate bytes of records per read: enough for disk throughput, yet small enough for one message.
 const RECORDS_BYTES: usize = 1 << 20;
 
 /// The store of one core.
@@ -53,11 +54,11 @@ pub struct ReplicaStore<D: Disk> {
     waiting: Waiting,
     commits: Commits,
     ended: EndedQueue,
-    /// Requests for records, and batches of them, that have not ended.
+    /// Partition transfer reads and ingests in flight.
     moving: usize,
-    /// Something has ended since the waiting stores and loads were last tried.
+    /// An operation has completed since the waiting stores and loads were last retried.
     has_news: bool,
-    /// The protocol has asked for a clock that was not kept yet.
+    /// The protocol waits for a clock value to become durable.
     awaits_clock: bool,
 }
 
@@ -84,12 +85,12 @@ impl<D: Disk> ReplicaStore<D> {
         &self.engine
     }
 
-    /// The engine, to be changed. Its events come out of [`ReplicaStore::next_ended`].
+    /// Mutable access to the engine. Its events are returned by [`ReplicaStore::next_ended`].
     pub fn engine_mut(&mut self) -> &mut Engine<D> {
         &mut self.engine
     }
 
-    /// Whether anything may be here of another database than 0, or waits to be.
+    /// Whether any stored or waiting key may belong to a database other than 0.
     pub fn has_databases(&self) -> bool {
         self.engine.has_databases() || self.waiting.has_databases()
     }
@@ -114,8 +115,8 @@ impl<D: Disk> ReplicaStore<D> {
         self.look(Loading { token, home, hash: key.hash, key: bytes }, None);
     }
 
-    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Forget`]; returns whether the hint is gone. A hint stays while a part of it
-    /// is still on its way to the disk. It is then handed over once more.
+    /// Drops a hint ([`annulus_cluster::data_plane::effect::Effect::Forget`]), and returns whether it is gone. A hint
+    /// is kept while a write to it is pending, and is then handed off again.
     pub fn forget(&mut self, home: Home, key: &Key<'_>, dot: Dot) -> bool {
         assert!(matches!(home, Home::Hinted { .. }), "an owner forgets nothing");
         if self.waiting.stalled_at(home, key.hash).next().is_some() {
@@ -125,7 +126,8 @@ impl<D: Disk> ReplicaStore<D> {
         hint.is_some_and(|hint| self.engine.forget(&hint, dot))
     }
 
-    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Drop`]. What arrives just now stays, and is found here later.
+    /// Carries out [`annulus_cluster::data_plane::effect::Effect::Drop`]. A partition with writes in flight is kept,
+    /// and is found again later.
     pub fn drop_partition(&mut self, partition: PartitionId) {
         use annulus_cluster::data_plane::store::Store;
         if !self.is_arriving(partition) {
@@ -133,15 +135,15 @@ impl<D: Disk> ReplicaStore<D> {
         }
     }
 
-    /// Reads records of a partition for another node, from its beginning (0) or from where an earlier answer says. Ends as
-    /// [`Ended::Records`].
+    /// Reads records of a partition for another node, starting at 0 or at the position that an earlier read returned.
+    /// Completes as [`Ended::Records`].
     pub fn read_records(&mut self, token: StoreToken, partition: PartitionId, from: u64) {
         self.moving += 1;
         self.engine.read_records(token.0, partition, from, RECORDS_BYTES);
     }
 
-    /// Takes records of a partition that another node has read. Ends as [`Ended::Taken`]: with `false` also where there is no
-    /// room now.
+    /// Ingests records of a partition from another node. Completes as [`Ended::Taken`], with `false` also if there is
+    /// no room now.
     pub fn take_records(&mut self, token: StoreToken, partition: PartitionId, bytes: &[u8]) {
         match self.engine.take_records(token.0, partition, bytes) {
             Ok(()) => self.moving += 1,
@@ -149,7 +151,7 @@ impl<D: Disk> ReplicaStore<D> {
         }
     }
 
-    /// An operation of the disk has ended.
+    /// Handles a completed disk operation.
     pub fn on_completion(&mut self, completion: Completion, now: Now) {
         self.engine.on_completion(completion, now.unix_ms);
         self.has_news = true;
@@ -168,7 +170,7 @@ impl<D: Disk> ReplicaStore<D> {
         self.take_events(now);
     }
 
-    /// About every 20 ms.
+    /// Runs the engine's timers. Call it about every 20 ms.
     pub fn tick(&mut self, now: Now) {
         self.engine.tick(now.unix_ms);
         if self.engine.wants_low() {
@@ -178,7 +180,7 @@ impl<D: Disk> ReplicaStore<D> {
         self.take_events(now);
     }
 
-    /// Ends a turn: tries waiting stores and loads again, and starts the next log write.
+    /// Ends an event-loop iteration: retries waiting stores and loads, and starts the next log write.
     pub fn end_turn(&mut self, now: Now) {
         if std::mem::take(&mut self.has_news) {
             self.try_again(now);
@@ -187,7 +189,7 @@ impl<D: Disk> ReplicaStore<D> {
         self.take_events(now);
     }
 
-    /// Whether objects wait for the log, and no request waits for any of them: they are repairs, or copies for a new owner.
+    /// Whether objects await a log flush but no request waits for them: they are repairs, or writes to a new replica.
     pub fn has_only_repairs(&self) -> bool {
         !self.commits.is_empty() && !self.commits.is_awaited() && !self.awaits_clock && self.waiting.is_empty()
     }
@@ -197,14 +199,13 @@ impl<D: Disk> ReplicaStore<D> {
         self.ended.next(bytes)
     }
 
-    /// Whether everything that the protocol asked for has ended and was reported.
+    /// Whether all of the protocol's requests have completed and been reported.
     pub fn is_idle(&self) -> bool {
         let has_none = self.reads.is_empty() && self.waiting.is_empty() && self.commits.is_empty();
         has_none && self.moving == 0 && self.ended.is_empty()
     }
 
-    /// The engine's key for an object that is to be written. `None` for a hint where hints are already kept for as many nodes as
-    /// there may be.
+    /// The engine's key for an object to be written. `None` for a hint if the limit on hint targets is reached.
     fn key_to_write<'a>(&mut self, home: Home, key: &Key<'a>) -> Option<engine::Key<'a>> {
         if let Home::Hinted { target, .. } = home {
             self.engine.add_hint_partition(target.raw())?;
@@ -212,7 +213,7 @@ impl<D: Disk> ReplicaStore<D> {
         key_in(&self.engine, home, key)
     }
 
-    /// Goes on after a step of a merge: its store has ended, waits for a commit, or needs a read.
+    /// Continues after a merge step: the store is complete, waits for a commit, or needs a read.
     fn go_on(&mut self, token: StoreToken, merge: Merge) {
         match merge {
             Merge::NeedsRead { ticket, plan } => self.read(Reading::Merge { token, ticket }, plan),
@@ -238,7 +239,7 @@ impl<D: Disk> ReplicaStore<D> {
         }
     }
 
-    /// Goes on with a merge, with the record that it waited for if that is still there.
+    /// Continues a merge, with the record that it waited for if that still exists.
     fn merge_on(&mut self, unmerged: Unmerged, now: Now) {
         let Unmerged { token, ticket, record, until_us } = unmerged;
         let result = match &record {
@@ -281,7 +282,7 @@ impl<D: Disk> ReplicaStore<D> {
         join_unmerged(&self.engine, &self.waiting, &loading, &place, &mut object);
         if loading.name_only().is_some() {
             if key.is_empty() && !object.is_empty() {
-                // Only what waits is left of it, and that does not tell its key before it is merged.
+                // Only an unmerged write of this hint is left, and its key is not available until it is merged.
                 return self.ended.not_told(loading);
             }
             let hash = if object.is_empty() { loading.hash } else { self.engine.key(&key, place_of(&loading)).hash };
@@ -293,7 +294,7 @@ impl<D: Disk> ReplicaStore<D> {
         self.ended.loaded(loading, (key, object));
     }
 
-    /// Looks up the durable state of an object of which only the index's part of the hash is known.
+    /// Looks up an object's durable state by the part of its hash that the index stores.
     fn look_in_index(&mut self, loading: Loading, fetched: Option<&Rc<Record>>) {
         let (mut key, mut object) = (self.ended.buffer(), self.ended.buffer());
         let partition = place_of(&loading);
@@ -359,7 +360,7 @@ impl<D: Disk> ReplicaStore<D> {
         }
     }
 
-    /// Tries waiting stores and loads again, the oldest first, until there is no room.
+    /// Retries waiting stores and loads, oldest first, until there is no room.
     fn try_again(&mut self, now: Now) {
         for _ in 0..self.waiting.unread() {
             let (reading, plan) = self.waiting.next_unread().expect("so many were counted");
@@ -384,13 +385,13 @@ impl<D: Disk> ReplicaStore<D> {
     }
 }
 
-/// The engine's key for an object; `None` for a hint where nothing was ever kept for its target.
+/// The engine's key for an object; `None` for a hint whose target has never had hints.
 fn key_in<'a, D: Disk>(engine: &Engine<D>, home: Home, key: &Key<'a>) -> Option<engine::Key<'a>> {
     assert_eq!(key.partition, home.partition(), "an object is kept in its key's partition");
     let owned = engine::Key { bytes: key.bytes, partition: home.partition(), hash: key.hash };
     match home {
         Home::Owned(_) => Some(owned),
-        // The hash may be a hint's name already: the name of a name is the name itself.
+        // The hash may already be a hint's name (its hash in the hint partition); the mapping is idempotent.
         Home::Hinted { target, .. } => engine.hint_key(&owned, target.raw()),
     }
 }
@@ -399,7 +400,7 @@ fn place_of(loading: &Loading) -> u16 {
     loading.home.partition()
 }
 
-/// Merges the objects that wait, here or in the engine, into the object that the engine has given.
+/// Merges the pending writes, queued here or in the engine, into the object that the engine returned.
 fn join_unmerged<D: Disk>(
     engine: &Engine<D>,
     waiting: &Waiting,

@@ -1,4 +1,4 @@
-//! The questions of the protocol that are answered at once, from memory.
+//! The protocol's synchronous `Store` queries, which are answered from memory.
 //!
 //! Invariant: objects that wait for room or for a record are part of every answer.
 
@@ -24,7 +24,7 @@ impl<D: Disk> Store for ReplicaStore<D> {
 
     fn object_at_once(&mut self, home: Home, key: &Key<'_>, out: &mut Vec<u8>) -> bool {
         let Some(place) = key_in(&self.engine, home, key) else { return true };
-        // What waits for room or for a record is merged by the long way.
+        // A write that waits for room or for a record must be merged in by the general path.
         let mut is_merged = self.waiting.stalled_at(home, key.hash).next().is_none();
         self.engine.waiting_objects(&place, |_| is_merged = false);
         is_merged && !matches!(self.engine.object_with(&place, None, out), ObjectFound::OnDisk(_))

@@ -1,4 +1,4 @@
-//! Stores and loads that have not ended: stores wait for a commit, for a record or for room, loads wait for a record.
+//! Queues of pending requests: stores wait for a commit, a record or room in the engine; loads wait for a record.
 //!
 //! Invariant: all queues are bounded. [`STALLED_MAX`] and [`STALLED_BYTES_MAX`] bound stalled stores, the engine's limit of reads
 //! bounds waiting merges, [`UNREAD_MAX`] bounds loads, and the engine's frames bound stores that wait for a commit.
@@ -11,12 +11,12 @@ use annulus_cluster::data_plane::event::{Key, Now};
 use annulus_engine::{Commit, MergeTicket, ReadPlan, Record};
 use annulus_object::{Clock, Database, ObjectView};
 
-/// The most stores that wait for room, and the most bytes of their keys and objects.
+/// Maximum number of stores that wait for room, and maximum total bytes of their keys and objects.
 pub(super) const STALLED_MAX: usize = 1024;
 const STALLED_BYTES_MAX: usize = 16 << 20;
-/// The most loads that wait until the engine can start their read.
+/// Maximum number of loads that wait until the engine can start their read.
 const UNREAD_MAX: usize = 4096;
-/// A store that finds no room for this long is refused. Its coordinator has given up by then.
+/// A store that finds no room for this long is refused. Its coordinator has timed out by then.
 const STALL_US_MAX: u64 = 1_000_000;
 
 /// A store that the engine has no room for yet.
@@ -46,7 +46,7 @@ impl Stalled {
     }
 }
 
-/// A merge that has its record, or whose record has gone, and no room.
+/// A merge that waits for room after its read; `record` is `None` if the record was gone.
 #[derive(Debug)]
 pub(super) struct Unmerged {
     pub(super) token: StoreToken,
@@ -61,7 +61,7 @@ impl Unmerged {
     }
 }
 
-/// A load that has not ended.
+/// A pending load.
 #[derive(Debug)]
 pub(super) struct Loading {
     pub(super) token: StoreToken,
@@ -76,7 +76,7 @@ impl Loading {
         Key { bytes: &self.key, partition: self.home.partition(), hash: self.hash }
     }
 
-    /// The target of a hint of which only the name is known.
+    /// The hint's target node, if this load knows the hint only by its name.
     pub(super) fn name_only(&self) -> Option<u64> {
         match self.home {
             Home::Hinted { target, .. } if self.key.is_empty() => Some(target.raw()),
@@ -84,7 +84,8 @@ impl Loading {
         }
     }
 
-    /// Whether this node is an owner and the request has no key bytes: the key is empty, or only a part of its hash is known.
+    /// Whether this load is for the node's own replica and has no key bytes: the key is empty, or only part of its hash
+    /// is known.
     pub(super) fn is_by_hash(&self) -> bool {
         matches!(self.home, Home::Owned(_)) && self.key.is_empty()
     }
@@ -112,7 +113,7 @@ impl Waiting {
         self.stalled.len() < STALLED_MAX && self.stalled_bytes + bytes <= STALLED_BYTES_MAX
     }
 
-    /// Whether a store that waits for room is of a key of another database than 0.
+    /// Whether any stalled store has a key in a database other than 0.
     pub(super) fn has_databases(&self) -> bool {
         self.stalled.iter().any(|stalled| Database::split(&stalled.key).0 != Database::ZERO)
     }
@@ -142,13 +143,13 @@ impl Waiting {
         Some(stalled)
     }
 
-    /// The oldest of the newest versions of stalled stores.
+    /// The minimum, over all stalled stores, of the clock of the store's newest version.
     pub(super) fn oldest(&self) -> Option<Clock> {
         let newest = |stalled: &Stalled| Some(ObjectView::checked_before(&stalled.object).latest()?.dot.clock);
         self.stalled.iter().filter_map(newest).min()
     }
 
-    /// Whether a store of a partition's owner waits for room.
+    /// Whether a store to the node's own replica of `partition` is stalled.
     pub(super) fn has_any_of(&self, partition: u16) -> bool {
         self.stalled.iter().any(|stalled| stalled.home == Home::Owned(partition))
     }
@@ -158,12 +159,12 @@ impl Waiting {
         self.stalled.iter().filter(move |stalled| (stalled.home, stalled.hash) == (home, hash))
     }
 
-    /// Whether a store of a key has stalled, wherever it is to be kept.
+    /// Whether a store of the key is stalled, as a replica write or as a hint.
     pub(super) fn has_stalled(&self, hash: u128) -> bool {
         self.stalled.iter().any(|stalled| stalled.hash == hash)
     }
 
-    /// Shows `visit` the nodes for which stalled stores of a key are to be kept.
+    /// Calls `visit` with the target of each stalled hint for the key.
     pub(super) fn stalled_targets(&self, key: &Key<'_>, mut visit: impl FnMut(NodeId)) {
         for stalled in self.stalled.iter().filter(|stalled| stalled.hash == key.hash) {
             if let Home::Hinted { target, .. } = stalled.home {
@@ -184,8 +185,8 @@ impl Waiting {
         self.unmerged.pop_front()
     }
 
-    /// Keeps a request whose read cannot start yet. A load comes back as an error where too many wait. Merges are always kept:
-    /// the engine bounds them.
+    /// Queues a request whose read cannot start yet. A load is returned as an error if the queue is full. Merges are
+    /// always queued, because the engine bounds them.
     pub(super) fn add_unread(&mut self, reading: Reading, plan: ReadPlan) -> Result<(), Reading> {
         if matches!(reading, Reading::Load(_)) && self.unread.len() >= UNREAD_MAX {
             return Err(reading);
@@ -212,7 +213,7 @@ impl Waiting {
 pub(super) struct Commits {
     /// The ordinal of the newest durable commit of each instance.
     durable: [u64; 2],
-    /// The same of the newest one that a request waits for.
+    /// The ordinal of each instance's newest commit that a request waits for.
     awaited: [u64; 2],
     queues: [VecDeque<(Commit, StoreToken)>; 2],
 }
@@ -237,7 +238,7 @@ impl Commits {
         );
     }
 
-    /// Takes out the stores that wait for this commit or an earlier one of its instance, and shows them to `visit`.
+    /// Removes the stores that wait for this commit or an earlier one of its instance, and passes them to `visit`.
     pub(super) fn up_to(&mut self, commit: Commit, mut visit: impl FnMut(StoreToken)) {
         let durable = &mut self.durable[usize::from(commit.instance)];
         assert!(commit.ordinal > *durable, "commits become durable in their order, and once");
@@ -248,7 +249,7 @@ impl Commits {
         }
     }
 
-    /// Takes out the stores that wait for exactly this commit, which has failed, and shows them to `visit`.
+    /// Removes the stores that wait for exactly this failed commit, and passes them to `visit`.
     pub(super) fn of(&mut self, commit: Commit, mut visit: impl FnMut(StoreToken)) {
         assert!(commit.ordinal > self.durable[usize::from(commit.instance)], "a durable commit does not fail later");
         self.queues[usize::from(commit.instance)].retain(|(other, token)| {
@@ -259,7 +260,7 @@ impl Commits {
         });
     }
 
-    /// Whether a request may wait for a commit.
+    /// Whether a request may be waiting for a commit.
     pub(super) fn is_awaited(&self) -> bool {
         self.awaited.iter().zip(&self.durable).any(|(awaited, durable)| awaited > durable)
     }
