@@ -1,4 +1,4 @@
-//! Errors on their way to the script or to the client.
+//! Conversion of errors for the script and for the client.
 //!
 //! Redis raises two kinds: messages, which are strings, and error replies, which are tables with a field `err`.
 //! `mlua` raises a Rust error as a userdata, so [`caught`] converts the error before a script sees it.
@@ -38,7 +38,7 @@ pub fn located(lua: &Lua, message: impl std::fmt::Display) -> Error {
     }
 }
 
-/// Lets a message that names a line of this crate's Lua code name the current line of the script.
+/// Rewrites a message that cites a line of this crate's Lua code to cite the script's current line.
 pub fn relocated(lua: &Lua, raised: &Value) -> Value {
     let moved = raised.as_string().and_then(|text| {
         let text = shortened(&text.as_bytes());
@@ -48,7 +48,7 @@ pub fn relocated(lua: &Lua, raised: &Value) -> Value {
     moved.unwrap_or_else(|| raised.clone())
 }
 
-/// What a script gets when it catches `raised`.
+/// The value that a script sees when it catches `raised`.
 pub fn caught(lua: &Lua, raised: Value) -> Result<Value> {
     match relocated(lua, &raised) {
         Value::Error(error) if is_reply(&error) => lua.create_table_from([("err", message(&error))]).map(Value::Table),
@@ -78,7 +78,7 @@ pub fn reply_text(error: &Error) -> String {
     if is_reply(error) { message(error) } else { format!("ERR {}", message(error)) }
 }
 
-/// The words of an error without what `mlua` adds.
+/// The error's message, without `mlua`'s additions.
 pub fn message(error: &Error) -> String {
     match cause(error) {
         Error::RuntimeError(message) | Error::MemoryError(message) | Error::SyntaxError { message, .. } => {

@@ -12,8 +12,8 @@ use std::rc::Rc;
 const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// The longest reply, command or string that Rust builds for a script, if the memory limit is not lower.
 const BUFFER_BYTES_MAX: usize = 64 << 20;
-/// A state that holds more than this part of its limit after a run is dropped, so that an idle core does not hold the
-/// garbage, and the next script has room.
+/// A state that holds more than 1/`IDLE_SHARE` of its limit after a run is dropped, so that an idle core does not hold
+/// the garbage, and the next script has room.
 const IDLE_SHARE: usize = 8;
 const CACHED_SCRIPTS_MAX: usize = 1024;
 const CACHED_SOURCE_BYTES_MAX: usize = 4 << 20;

@@ -4,11 +4,11 @@
 //! * `interpreter`: the Lua state of one core, its compiled functions, and one run from start to reply.
 //! * `sandbox`: the globals that a script sees.
 //! * `run`: the connection from a running script to its host, and the time limit.
-//! * `watchdog`: a CPU timer that makes a script with slow instructions look at its time limit.
+//! * `watchdog`: a CPU timer that makes a script with slow instructions check its time limit.
 //! * `number`: numbers as text.
 //! * `reply`: RESP replies to Lua values and back.
-//! * `failure`: errors on their way to the script or to the client.
-//! * `native`: what all Lua functions that are written in Rust have in common.
+//! * `failure`: conversion of errors for the script and for the client.
+//! * `native`: shared support for Lua functions that are written in Rust.
 //! * `library`: those functions.
 
 mod failure;
@@ -37,11 +37,11 @@ pub trait Host {
     /// Runs a command for `redis.call` or `redis.pcall`; `args` is never empty. Appends exactly one RESP reply to `out`.
     fn call(&mut self, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>);
 
-    /// Asked every few thousand instructions, and at each tick of a [`Watchdog`]. `true` ends the script.
+    /// Called every few thousand instructions, and at each tick of a [`Watchdog`]. `true` aborts the script.
     fn is_overdue(&mut self) -> bool;
 }
 
-/// What a client gives to one run of a script.
+/// The client's input to one run of a script.
 #[derive(Debug, Clone, Copy)]
 pub struct Call<'a> {
     /// The script's `KEYS`.

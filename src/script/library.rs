@@ -18,7 +18,7 @@ use crate::run::Run;
 use mlua::{Lua, Result, Table};
 use std::rc::Rc;
 
-/// Tables inside tables in JSON and MessagePack. The conversions are recursive and need [`crate::STACK_BYTES`].
+/// Maximum table nesting in JSON and MessagePack. The conversions are recursive and need [`crate::STACK_BYTES`].
 const DEPTH_MAX: usize = 1000;
 
 /// Adds the functions to the real globals. A function replaces Lua's own function of the same name.

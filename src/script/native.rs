@@ -1,4 +1,4 @@
-//! What all Lua functions that are written in Rust have in common: arguments, errors in Lua's words, and limits.
+//! Shared support for Lua functions that are written in Rust: arguments, Lua-style errors, and limits.
 
 use crate::failure;
 use crate::run::Run;
@@ -6,7 +6,7 @@ use mlua::{BorrowedBytes, Error, IntoLuaMulti, Lua, MultiValue, Result, Table, V
 use std::fmt::Display;
 use std::rc::Rc;
 
-/// The stack of one Lua function holds no more values.
+/// Maximum number of values on the stack of one Lua function.
 const RESULTS_MAX: usize = 8000;
 
 /// A table that is being filled with functions.
@@ -96,7 +96,7 @@ impl Native<'_> {
     }
 }
 
-/// What Lua's `type` says.
+/// The name that Lua's `type` returns.
 pub fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",
@@ -110,7 +110,7 @@ pub fn as_number(value: &Value) -> Option<f64> {
     value.as_number().or(value.as_integer().map(|integer| integer as f64))
 }
 
-/// Adds one of a number of results that the input decides.
+/// Appends a result, for functions whose result count depends on the input. Fails beyond `RESULTS_MAX`.
 pub fn push_result(native: &Native<'_>, results: &mut MultiValue, value: Value) -> Result<()> {
     if results.len() >= RESULTS_MAX {
         return Err(native.error("too many results"));

@@ -6,7 +6,7 @@ use crate::{Protocol, number};
 use annulus_net::resp::{reader, writer};
 use mlua::{Error, IntoLua, Lua, Result, Table, Value};
 
-/// Tables inside tables. Other cores must be able to read the reply, also inside the reply to EXEC.
+/// Maximum table nesting. Other cores must be able to parse the reply, also inside the reply to EXEC.
 const DEPTH_MAX: usize = reader::NESTING_MAX - 2;
 const STEPS_PER_ELEMENT: usize = 10;
 
@@ -84,7 +84,7 @@ impl Writer<'_> {
             Value::String(string) => self.bulk(&string.as_bytes())?,
             Value::Integer(integer) => writer::integer(self.out, *integer),
             Value::Number(number) if number.abs() < i64::MAX as f64 => writer::integer(self.out, *number as i64),
-            // What Redis answers on x86-64 for a number that does not fit.
+            // Redis replies with this value on x86-64 for a number that does not fit.
             Value::Number(_) => writer::integer(self.out, i64::MIN),
             Value::Boolean(truth) if self.run.protocol.get() == Protocol::Resp3 => {
                 writer::boolean(self.out, self.protocol, *truth)

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-/// Instructions, or steps of a similar cost, between two questions to the host.
+/// Instructions, or steps of a similar cost, between two checks of the time limit.
 const STEPS_PER_CHECK: usize = 2000;
 const STEPS_PER_HOOK: u8 = 100;
 const BYTES_PER_STEP: usize = 32;
@@ -33,7 +33,7 @@ pub enum Stop {
 /// The state of the current run. [`Run::with_host`] resets it.
 #[derive(Default)]
 pub struct Run {
-    /// What the script chose with `redis.setresp`.
+    /// The protocol that the script chose with `redis.setresp`.
     pub protocol: Cell<Protocol>,
     /// The state of `math.random`, once the script has used it.
     pub random: Cell<Option<u64>>,

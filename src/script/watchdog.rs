@@ -1,4 +1,4 @@
-//! Makes a running script look at its time limit after every few milliseconds of CPU time.
+//! Makes a running script check its time limit after every few milliseconds of CPU time.
 //!
 //! Lua's hook counts instructions, but one instruction may compare or copy megabytes. So a timer on the thread's CPU
 //! clock sends a signal, and the handler moves the hook to the next instruction, as `lua.c` does for Ctrl-C. The first

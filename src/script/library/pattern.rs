@@ -18,7 +18,7 @@ struct Capture {
     is_position: bool,
 }
 
-/// How far a match has come.
+/// The position of a match in progress.
 #[derive(Clone, Copy)]
 struct Cursor<'a> {
     at: usize,
@@ -29,7 +29,7 @@ struct Cursor<'a> {
     open: u32,
 }
 
-/// Other ways to match a repeated item.
+/// A backtracking point: the other ways to match a repeated item.
 enum Choice<'a> {
     /// Goes on at one of these offsets, the last one first.
     Fewer(RangeInclusive<usize>),

@@ -38,7 +38,7 @@ fn is_true(value: &Value) -> bool {
     !matches!(value, Value::Nil | Value::Boolean(false))
 }
 
-/// Where the search goes on after a match.
+/// The offset at which the search continues after a match.
 fn after(found: &Range<usize>) -> usize {
     found.end + usize::from(found.is_empty())
 }
