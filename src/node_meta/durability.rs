@@ -1,6 +1,6 @@
 //! Durability modes.
 
-/// What an acknowledged write is guaranteed to survive.
+/// The durability guarantee of an acknowledged write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     /// A reply means the write is on stable storage.

@@ -15,7 +15,7 @@ const SPANS_KEPT: usize = 1024;
 /// Bytes of an inline command's arguments kept from one command to the next.
 const SCRATCH_BYTES_KEPT: usize = 4096;
 
-/// What [`Parser::parse`] found at the start of the input.
+/// The item that [`Parser::parse`] found at the start of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Parsed {
     /// A complete command; [`Parser::arguments`] returns its arguments.
