@@ -1,24 +1,25 @@
-//! A client that was refused the state in which its next commands make sense: another database, or another user.
+//! Protects a client whose SELECT or AUTH failed from running its next commands in the wrong database or as the wrong
+//! user.
 //!
-//! Many programs send SELECT and do not look at the answer. What follows would then empty the wrong database.
-//! So it is refused until the client has what it asked for, or says that it goes on without. Where Redis refuses the
-//! same, it also goes on as before, and so does Annulus: only a wrong password counts all the same.
+//! Many programs ignore the reply to SELECT, and could then empty the wrong database. So commands are refused until the
+//! client gets the state that it asked for, or explicitly continues without it. After a SELECT that Redis refuses too,
+//! commands continue as they do in Redis. Unlike in Redis, a wrong password blocks them.
 //!
-//! Invariant: nothing that reads or writes keys is carried out for a client that is astray.
+//! Invariant: no command that reads or writes keys runs while a flag is set.
 
 use super::table::{Route, Row, flag};
 
-/// What a client asked for and did not get: each until that is settled.
+/// The client's failed SELECT or AUTH. Each flag stays set until the failure is resolved.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Astray {
     /// SELECT of a database that older members of the cluster do not know.
     pub database: bool,
-    /// AUTH as somebody else, or with a wrong password.
+    /// AUTH as an unknown user, or with a wrong password.
     pub user: bool,
 }
 
 impl Astray {
-    /// Why a command of the client is refused; `None` if it is carried out.
+    /// The error for a command of this client; `None` if it may run.
     #[inline]
     pub fn refusal(self, row: &Row) -> Option<&'static str> {
         if self == Self::default() { None } else { self.why(row) }

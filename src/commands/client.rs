@@ -1,4 +1,4 @@
-//! CLIENT: what a connection says about itself, the list of connections, and closing them.
+//! CLIENT: a connection's metadata, listing connections, and closing them.
 
 use std::fmt::Write as _;
 
@@ -97,7 +97,7 @@ pub fn no_use(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>
     ok(context.out);
 }
 
-/// Which clients CLIENT LIST and CLIENT KILL mean.
+/// The filter of CLIENT LIST and CLIENT KILL.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Filter {
     /// Any of these; empty means all.
@@ -110,7 +110,7 @@ struct Filter {
     age_s: Option<u64>,
     /// Those that have subscribed to something, or those that have not.
     subscribes: Option<bool>,
-    /// Of another type than any client has.
+    /// Matches no client: TYPE named a kind that does not exist here.
     nobody: bool,
 }
 
@@ -125,7 +125,7 @@ impl Filter {
             && self.age_s.is_none_or(|age_s| seconds(client.connected_ms, now_ms) >= age_s)
     }
 
-    /// TYPE: a client that has subscribed to something is no normal one.
+    /// Parses TYPE. A subscriber is not a `normal` client.
     fn take_type(&mut self, kind: &[u8]) -> Result<(), String> {
         match kind.to_ascii_lowercase().as_slice() {
             b"normal" => self.subscribes = Some(false),
@@ -136,7 +136,7 @@ impl Filter {
         Ok(())
     }
 
-    /// The arguments of CLIENT LIST behind its name. The error is the reply.
+    /// Parses the arguments of CLIENT LIST. The error is the reply.
     fn of_list(args: Args<'_>) -> Result<Self, String> {
         let mut filter = Self::default();
         match args {
@@ -151,8 +151,8 @@ impl Filter {
         Ok(filter)
     }
 
-    /// The pairs of CLIENT KILL's filters. `own_id` is the client that asks; a core part, which does not know it, gets it as
-    /// `NOTID`. The error is the reply.
+    /// Parses CLIENT KILL's filter pairs. `own_id` is the calling client. A core's part does not know it, and gets it
+    /// as `NOTID`. The error is the reply.
     fn of_kill(pairs: Args<'_>, own_id: Option<u64>) -> Result<Self, String> {
         let mut filter = Self { not_id: own_id, ..Self::default() };
         let (pairs, []) = pairs.as_chunks::<2>() else {

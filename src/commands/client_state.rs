@@ -1,4 +1,4 @@
-//! A client as commands see it: what it has told of itself, and how it wants to be answered.
+//! The per-connection state that commands use: the client's metadata and its reply settings.
 //!
 //! Its connection, its unparsed bytes and its replies belong to the core that serves it; commands never touch them.
 
@@ -27,7 +27,7 @@ pub enum ReplyMode {
     SkipThis,
 }
 
-/// See the module.
+/// The session state of one client.
 #[derive(Debug)]
 pub struct ClientState {
     /// `CLIENT ID`: unique in the node's lifetime.
@@ -38,7 +38,7 @@ pub struct ClientState {
     pub local: SocketAddr,
     /// True when it came through a core's own port.
     pub on_core_port: bool,
-    /// When a MOVED was last given, Unix milliseconds.
+    /// When it was last sent MOVED, in Unix milliseconds.
     pub last_moved_ms: u64,
     /// RESP2 or RESP3.
     pub protocol: Protocol,
@@ -48,15 +48,15 @@ pub struct ClientState {
     pub consistency: Consistency,
     /// `DYN.CONSISTENCY ORDER`; `None` follows `command-order`.
     pub(crate) order: Option<CommandOrder>,
-    /// A command that may write has come.
+    /// Whether it has sent a command that may write.
     pub has_written: bool,
-    /// What its earlier writes were promised, where that is less than what is in force.
+    /// The weakest guarantee of its earlier writes, if below the current quorums.
     pub promised: Promised,
     /// `AUTH` was given or is not needed.
     pub authenticated: bool,
-    /// What it was refused and takes for granted.
+    /// A failed SELECT or AUTH that blocks its commands.
     pub astray: Astray,
-    /// What it has subscribed to; `None` of a client without any subscription. Only the core changes it.
+    /// Its subscriptions; `None` if it has none. Only the core changes them.
     pub subscriptions: Option<Box<Subscriptions>>,
     /// `MULTI` and `WATCH`.
     pub transaction: Option<Box<Transaction>>,
@@ -78,7 +78,7 @@ pub struct ClientState {
     pub last_ms: u64,
     /// Its last command.
     pub last_command: &'static str,
-    /// The same, when it is a served one.
+    /// Its last command, if that is a supported one.
     pub last_served: Option<Command>,
     /// Commands run.
     pub commands: u64,
@@ -123,19 +123,19 @@ impl ClientState {
         }
     }
 
-    /// What its commands take along to the core of their key.
+    /// The client id and consistency settings that accompany its commands to their key's core.
     #[inline]
     pub fn asker(&self) -> Asker {
         Asker { client: self.id, consistency: self.consistency }
     }
 
-    /// How and for whom its commands are answered.
+    /// The protocol and client for which replies are written.
     #[inline]
     pub fn reply_as(&self) -> (Protocol, Asker) {
         (self.protocol, self.asker())
     }
 
-    /// A command was run or refused: CLIENT REPLY SKIP is of the one behind it.
+    /// Advances CLIENT REPLY SKIP after a command has run or was refused.
     #[inline]
     pub fn end_command(&mut self) {
         self.reply_mode = match self.reply_mode {
@@ -157,9 +157,9 @@ impl ClientState {
 pub struct Buffers {
     /// The connection's number; `None` when it has gone.
     pub connection: Option<usize>,
-    /// Bytes that are no whole command yet.
+    /// Bytes of an incomplete request.
     pub input_bytes: usize,
-    /// Memory for those.
+    /// Capacity of the input buffer.
     pub input_capacity: usize,
     /// Bytes of replies that were not sent yet.
     pub output_bytes: usize,
@@ -172,8 +172,8 @@ pub struct Buffers {
 pub struct Listed<'a> {
     /// Its place among the core's clients.
     pub index: u32,
-    /// What it told of itself.
+    /// Its session state.
     pub state: &'a ClientState,
-    /// Of its connection.
+    /// Its connection's buffers.
     pub buffers: Buffers,
 }

@@ -1,4 +1,4 @@
-//! CLUSTER: where the slots are, as [`crate::node::view::topology`] tells it, the keys of one slot, and connections to other nodes.
+//! CLUSTER: the slot map from [`crate::node::view::topology`], the slot of a key, and the connections to other nodes.
 
 use annulus_net::resp::{Protocol, writer};
 
@@ -26,7 +26,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
     Answer::Done
 }
 
-/// What follows from the newest view.
+/// Answers the subcommands that depend only on the newest view.
 fn tell(command: Command, context: &mut SessionCommand<'_>) {
     let (node, core, protocol) = (context.node, context.core, context.client.protocol);
     let (view, style) = (node.view.get(), Style::of(node));
@@ -70,7 +70,7 @@ pub fn links_part(cluster_id: &[u8; 16], links: &[LinkFact], protocol: Protocol,
         text(out, "events", if link.queued_bytes > 0 { "rw" } else { "r" });
         number(out, "send-buffer-allocated", link.buffer_bytes);
         number(out, "send-buffer-used", link.queued_bytes);
-        // Not of Redis: what the two ends have agreed on.
+        // Not in Redis: the negotiated version and capabilities.
         number(out, "protocol", link.version.into());
         text(out, "capabilities", &format!("{:x}", link.capabilities));
     }

@@ -1,4 +1,4 @@
-//! Commands on the connection itself: greeting, authentication, leaving.
+//! Connection commands: PING, QUIT, RESET, SELECT, AUTH and HELLO.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::rebalance::replica_states::DATABASES_SINCE_VERSION;
@@ -24,7 +24,7 @@ const HELLO_BEFORE_AUTH: &str = "NOAUTH HELLO must be called with the client alr
     <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \
     same time";
 
-/// PING. A client that is sent messages in RESP2 gets an array like them.
+/// PING. As in Redis, a RESP2 subscriber gets an array.
 pub fn ping(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     match args {
         [_] | [_, _] if messages::only_listens(context.client) => {
@@ -48,7 +48,7 @@ pub fn quit(context: &mut SessionCommand<'_>) -> Answer {
     Answer::Close
 }
 
-/// RESET: as if just connected; what the client library told about itself stays.
+/// RESET: restores the state of a new connection, except for CLIENT SETINFO.
 pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
     let client = &mut *context.client;
     client.protocol = Protocol::Resp2;
@@ -66,8 +66,8 @@ pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
     Answer::Done
 }
 
-/// SELECT. Redis refuses it in cluster mode. Here every connection has databases: a client that knows of clusters never asks for one,
-/// and any other client may come to any node of a cluster.
+/// SELECT. Redis refuses it in cluster mode. Annulus allows it, because cluster clients never send it and other clients
+/// may connect to any node of a cluster.
 pub fn select(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     match database_named(context.node, args[1]) {
         Ok(database) => {
@@ -87,7 +87,7 @@ pub fn select(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
 pub enum NoDatabase {
     /// Redis refuses it too, with this reply.
     Wrong(&'static str),
-    /// This member runs an older version, and would show stored names.
+    /// This member runs an older version, and would expose the keys' stored names.
     OldMember(NodeId),
 }
 
@@ -115,7 +115,7 @@ pub fn database_named(node: &Node, argument: &[u8]) -> Result<Database, NoDataba
     old.map_or(Ok(database), |node| Err(NoDatabase::OldMember(node)))
 }
 
-/// Whether a name and a password let a client in. There is one user, `default`; without a password anything does for it.
+/// Checks credentials. The only user is `default`. If no password is configured, any password is accepted.
 fn may_enter(runtime: &RuntimeConfig, user: &[u8], password: &[u8]) -> bool {
     let right = runtime.requirepass.as_ref().is_none_or(|required| required.matches(password));
     right & (user == b"default")
@@ -141,14 +141,14 @@ pub fn auth(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
         context.client.astray.user = false;
         ok(context.out);
     } else {
-        // Without a password everybody is the same.
+        // With no password configured, all clients have the same rights.
         context.client.astray.user = context.runtime.requirepass.is_some();
         writer::error(context.out, WRONG_PASSWORD);
     }
     Answer::Done
 }
 
-/// What HELLO was given.
+/// The arguments of HELLO.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Hello<'a> {
     protocol: Option<Protocol>,
@@ -200,7 +200,7 @@ fn try_hello(context: &mut SessionCommand<'_>, args: Args<'_>) -> Result<(), Str
     let hello = Hello::parse(args)?;
     if let Some((user, password)) = hello.credentials {
         if !may_enter(context.runtime, user, password) {
-            // Without a password everybody is the same.
+            // With no password configured, all clients have the same rights.
             context.client.astray.user = context.runtime.requirepass.is_some();
             return Err(WRONG_PASSWORD.to_owned());
         }
@@ -222,7 +222,7 @@ fn try_hello(context: &mut SessionCommand<'_>, args: Args<'_>) -> Result<(), Str
     Ok(())
 }
 
-/// What the server is, as a map.
+/// Writes HELLO's reply: a map that describes the server.
 fn greet(context: &mut SessionCommand<'_>) {
     let protocol = context.client.protocol;
     let version = match protocol {

@@ -1,36 +1,36 @@
-//! How many nodes have to answer for a command: as the node is configured, unless the connection has said otherwise, or the
-//! command itself.
+//! Tunable quorums: R and W as in Dynamo (section 4.5), and PR, PW and DW as in Riak. A command's options override the
+//! connection's settings, which override the node's configuration.
 //!
-//! Invariant: what is in force is never more than the ring has members for, and R and W are never 0.
+//! Invariant: an effective quorum never exceeds the ring's number of replicas, and R and W are never 0.
 
 use annulus_cluster::data_plane::event::Quorum;
 
 use crate::commands::data::parse_integer;
 use crate::config::{Config, Durability, QuorumConfig};
 
-/// Says nothing. Counts are at most [`annulus_cluster::base::limits::COPIES_MAX`].
+/// Marks a count as unset. Real counts are at most [`annulus_cluster::base::limits::COPIES_MAX`].
 const UNSAID: u8 = u8::MAX;
 
-/// One of the counts.
+/// A quorum parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Count {
-    /// R: nodes that tell of a read.
+    /// R: nodes that must answer a read.
     R,
-    /// W: nodes that have a write.
+    /// W: nodes that must acknowledge a write.
     W,
-    /// PR: owners among the R.
+    /// PR: how many of the R must be replicas rather than fallback nodes.
     Pr,
-    /// PW: owners among the W.
+    /// PW: how many of the W must be replicas rather than fallback nodes.
     Pw,
-    /// DW: nodes of the W that have it on stable storage.
+    /// DW: how many of the W must have the write on stable storage.
     Dw,
 }
 
 impl Count {
-    /// All of them, each at its own number.
+    /// All parameters, indexed by their discriminant.
     pub const ALL: [Self; 5] = [Self::R, Self::W, Self::Pr, Self::Pw, Self::Dw];
 
-    /// The one of that name, in any case.
+    /// Looks a parameter up by name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|count| count.name().as_bytes().eq_ignore_ascii_case(name))
     }
@@ -46,7 +46,7 @@ impl Count {
         }
     }
 
-    /// The least that can be asked for.
+    /// The minimum value.
     pub fn least(self) -> u8 {
         match self {
             Self::R | Self::W => 1,
@@ -55,22 +55,22 @@ impl Count {
     }
 }
 
-/// What may be asked for.
+/// Limits on the quorums that a client may request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// Copies that are wanted of a key.
+    /// The configured replication factor.
     pub copies: u8,
     /// Nothing is ever on stable storage.
     pub is_memory: bool,
 }
 
 impl Bounds {
-    /// As a node is configured.
+    /// The bounds from a node's configuration.
     pub fn of(config: &Config) -> Self {
         Self { copies: config.quorums.copies, is_memory: config.durability == Durability::Memory }
     }
 
-    /// Reads one of the counts. The error is the reply.
+    /// Parses and validates a count. The error is the reply.
     pub fn read(self, count: Count, text: &[u8]) -> Result<u8, String> {
         let (name, least, most) = (count.name(), count.least(), self.copies);
         let nodes = parse_integer(text).and_then(|nodes| u8::try_from(nodes).ok());
@@ -87,7 +87,7 @@ impl Bounds {
     }
 }
 
-/// The least that a connection's writes were promised, so far as that was said for them.
+/// The weakest W and DW that were recorded for a connection's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Promised {
     w: u8,
@@ -101,17 +101,17 @@ impl Default for Promised {
 }
 
 impl Promised {
-    /// A write was, or may have been, promised no more than this.
+    /// Records a write that had, or may have had, only this guarantee.
     pub fn lower(&mut self, w: u8, dw: u8) {
         (self.w, self.dw) = self.at_most(w, dw);
     }
 
-    /// A command says so for itself: its options, of which those that are no such counts are passed over.
+    /// Records the W and DW among a command's own options. Other options are ignored.
     pub fn lower_by_options(&mut self, options: &[&[u8]]) {
         for [name, value] in options.as_chunks::<2>().0 {
             let nodes = parse_integer(value).and_then(|nodes| u8::try_from(nodes).ok());
             match (Count::named(name), nodes) {
-                // What is to be durable follows W where nothing else is said.
+                // DW follows W unless it is given.
                 (Some(Count::W), Some(nodes)) => self.lower(nodes, nodes),
                 (Some(Count::Dw), Some(nodes)) => self.lower(UNSAID, nodes),
                 _ => {}
@@ -119,13 +119,13 @@ impl Promised {
         }
     }
 
-    /// The lesser of this and what is in force now.
+    /// The minimum of the recorded guarantee and the given quorums.
     pub fn at_most(self, w: u8, dw: u8) -> (u8, u8) {
         (self.w.min(w), self.dw.min(dw))
     }
 }
 
-/// What a connection, or a command, has said itself.
+/// The quorum overrides of a connection or a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Consistency {
     counts: [u8; 5],
@@ -143,7 +143,7 @@ impl Consistency {
     /// Bytes of [`Consistency::to_bytes`].
     pub const BYTES: usize = 6;
 
-    /// Asks for so many.
+    /// Overrides one count.
     pub fn set(&mut self, count: Count, nodes: u8) {
         assert!((count.least()..UNSAID).contains(&nodes), "counts are checked where they are read");
         self.counts[count as usize] = nodes;
@@ -153,11 +153,11 @@ impl Consistency {
         Some(self.counts[count as usize]).filter(|nodes| *nodes != UNSAID)
     }
 
-    /// What is in force with this configuration in a ring that has members for so many copies.
+    /// The effective quorum for this configuration, in a ring with `copies` replicas per key.
     pub fn quorum(self, config: &QuorumConfig, copies: usize) -> Quorum {
         let copies = u8::try_from(copies).unwrap_or(UNSAID).clamp(1, config.copies);
         let capped = |count: Count, configured: u8| self.said(count).unwrap_or(configured).min(copies);
-        // Who asks for another W means it with the durability that the configuration gives to its own.
+        // If the configuration has DW equal to W, DW follows an overridden W. Otherwise W only caps it.
         let durable = match self.said(Count::W) {
             Some(w) if config.durable == config.write => w,
             Some(w) => config.durable.min(w),
@@ -173,7 +173,7 @@ impl Consistency {
         }
     }
 
-    /// As it travels between the cores of a node.
+    /// Encodes it for a message between the cores of a node.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let [r, w, pr, pw, dw] = self.counts;
         [r, w, pr, pw, dw, u8::from(self.attributes)]
@@ -185,12 +185,12 @@ impl Consistency {
     }
 }
 
-/// Who asked for a command, as far as the core of its key has to know.
+/// The client of a command, as far as the key's core needs to know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Asker {
     /// The client: unique in the node's lifetime.
     pub client: u64,
-    /// What it has said about its commands.
+    /// The client's consistency settings.
     pub consistency: Consistency,
 }
 
@@ -198,7 +198,7 @@ impl Asker {
     /// Bytes of [`Asker::to_bytes`].
     pub const BYTES: usize = 8 + Consistency::BYTES;
 
-    /// As it travels between the cores of a node.
+    /// Encodes it for a message between the cores of a node.
     #[inline]
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];

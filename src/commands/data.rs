@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 /// How one core's part of a command on the node ended.
 #[derive(Debug)]
 pub enum Outcome {
-    /// The reply is complete. It may leave when this commit is durable, at once for `None`.
+    /// The reply is complete. It may be sent once this commit is durable, or at once for `None`.
     Done(Option<Commit>),
     /// The engine's buffers are full: run again later, nothing was written.
     Stall,
@@ -65,7 +65,7 @@ pub fn refused(out: &mut Vec<u8>, refusal: &Refusal) -> Outcome {
     Outcome::Done(None)
 }
 
-/// A decimal integer as Redis reads one: an optional minus, no plus, no leading zeros, nothing else; 64 bits.
+/// Parses a 64-bit decimal integer as Redis does: an optional minus, no plus, no leading zeros, nothing else.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let plain = match digits {

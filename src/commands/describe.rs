@@ -1,8 +1,8 @@
 //! COMMAND's replies and the HELP of every container, rendered from the table of commands.
 //!
-//! COMMAND and COMMAND INFO tell of refused commands too: cluster clients look up there where a command's keys are, and would
-//! otherwise call it unknown themselves instead of showing why it is refused. COMMAND DOCS and LIST are for people, and show what
-//! is served. The shapes are Redis 7.2's: maps and sets in RESP3, arrays in RESP2.
+//! COMMAND and COMMAND INFO include refused commands. Cluster clients look up key positions there, and would otherwise
+//! reject such a command as unknown instead of showing why it is refused. COMMAND DOCS and LIST are for people, and
+//! show only served commands. The reply shapes are Redis 7.2's: maps and sets in RESP3, arrays in RESP2.
 
 mod arguments;
 mod keys;
@@ -19,7 +19,7 @@ use crate::commands::glob;
 /// Answers COMMAND or one of its subcommands, whose arity has been checked, in one reply.
 ///
 /// # Panics
-/// When the command is another.
+/// If `command` is not COMMAND or one of its subcommands.
 pub fn answer(out: &mut Vec<u8>, protocol: Protocol, command: Command, args: Args<'_>) {
     match command {
         Command::Command => info(out, protocol, &[]),
@@ -167,7 +167,7 @@ fn list(out: &mut Vec<u8>, filter: Args<'_>) {
     match *filter {
         [] => listed(out, |_| true),
         [by, kind, value] if is(by, "FILTERBY") && is(kind, "MODULE") => {
-            // There are no modules, so that none has a command, whatever its name.
+            // There are no modules, so every name matches nothing.
             let _ = value;
             listed(out, |_| false);
         }

@@ -1,14 +1,15 @@
-//! The store's own commands on one key, which show what Redis' commands hide: DYN.GET gives all siblings and the context that
-//! covers them, DYN.PUT and DYN.DEL replace what a context has seen.
+//! Dynamo's `get` and `put` interface (DeCandia et al. 2007, section 4.1), which exposes the versions that Redis
+//! commands hide. DYN.GET returns all siblings and the causal context that covers them. DYN.PUT and DYN.DEL replace the
+//! versions that a context covers.
 //!
-//! They always go through the protocol, on a node alone too. Nothing here touches a store: [`parse`] says what is wanted, the
-//! other functions write the answers down.
+//! These commands always use the replication protocol, even on a standalone node. This module never touches a store:
+//! [`parse`] builds the request, and the other functions write the replies.
 //!
 //! ```text
 //!  DYN.GET key ──▶ [context, value, value]          DYN.PUT key merged CONTEXT context ──▶ context
 //! ```
 //!
-//! Invariant: a context that is given out was encoded for its key, and one that is taken belongs to its key.
+//! Invariant: every context is bound to its key. It is encoded for that key, and rejected for any other.
 
 mod options;
 
@@ -24,51 +25,51 @@ use super::table::Command;
 use crate::commands::consistency::{Bounds, Consistency};
 use options::Options;
 
-/// What a command asks of the protocol.
+/// A command's request to the replication protocol.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Wanted<'v> {
     /// To be answered by [`write_found`].
     Read,
     /// To be answered by [`write_written`].
     Write {
-        /// What the key shall be.
+        /// The new value, or a deletion.
         write: Write<'v>,
-        /// What the client has seen; `None` is a blind write.
+        /// The client's causal context; `None` for a blind write.
         seen: Option<Token>,
-        /// More than one owner may carry it out; only of a value with a context.
+        /// The write may be retried on another coordinator. Only for DYN.PUT with a context.
         is_repeatable: bool,
     },
 }
 
-/// A command, read and checked.
+/// A parsed and validated command.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Parsed<'v> {
-    /// What to do.
+    /// The request.
     pub wanted: Wanted<'v>,
-    /// What the connection has said, and the command instead of it.
+    /// The connection's consistency settings, overridden by the command's options.
     pub consistency: Consistency,
 }
 
-/// When a command is run, and under what.
+/// The inputs of parsing besides the arguments.
 #[derive(Debug, Clone, Copy)]
 pub struct Circumstances {
     /// The key's keyed hash.
     pub hash: u128,
     /// The wall clock, Unix milliseconds.
     pub now_ms: u64,
-    /// What the connection has said.
+    /// The connection's consistency settings.
     pub consistency: Consistency,
-    /// What may be asked for.
+    /// Limits on the requested quorums.
     pub bounds: Bounds,
 }
 
-/// What stands behind a command's key and value.
+/// The arguments after a command's key and value.
 pub fn options<'v>(command: Command, args: Args<'v>) -> Args<'v> {
     let first = if command == Command::DynPut { 3 } else { 2 };
     args.get(first..).unwrap_or_default()
 }
 
-/// Reads DYN.GET, DYN.PUT or DYN.DEL, whose number of arguments has been checked. The error is the reply.
+/// Parses DYN.GET, DYN.PUT or DYN.DEL, whose arity has been checked. The error is the reply.
 pub fn parse<'v>(command: Command, args: Args<'v>, circumstances: Circumstances) -> Result<Parsed<'v>, String> {
     let Circumstances { hash, now_ms, consistency, bounds } = circumstances;
     let options = Options::parse(command, options(command, args), (consistency, bounds))?;
@@ -90,7 +91,7 @@ pub fn parse<'v>(command: Command, args: Args<'v>, circumstances: Circumstances)
             let is_over = (1..=now_ms).contains(&expires_at_ms);
             match args.get(2).filter(|_| command == Command::DynPut && !is_over) {
                 Some(value) => Wanted::Write { write: Write::value(value, expires_at_ms), seen, is_repeatable },
-                // As with SET, a value whose expiry has come is none.
+                // As with SET, an expiry in the past deletes the key.
                 None => Wanted::Write { write: Write::DELETE, seen, is_repeatable },
             }
         }
@@ -99,8 +100,8 @@ pub fn parse<'v>(command: Command, args: Args<'v>, circumstances: Circumstances)
     Ok(Parsed { wanted, consistency: options.consistency })
 }
 
-/// Answers DYN.GET: the context, and the values of all siblings that live, the newest first. `object` was checked before; it
-/// is empty where nobody has one.
+/// Writes DYN.GET's reply: the context, and the values of all live siblings, newest first. `object` is already
+/// validated, and is empty if no replica has the key.
 pub fn write_found(out: &mut Vec<u8>, object: &[u8], hash: u128, now_ms: u64) {
     let values: SmallVec<[&[u8]; 4]> = live_siblings(object, now_ms).filter_map(|sibling| sibling.value).collect();
     writer::array_header(out, 1 + values.len());
@@ -108,8 +109,8 @@ pub fn write_found(out: &mut Vec<u8>, object: &[u8], hash: u128, now_ms: u64) {
     values.iter().for_each(|value| writer::bulk(out, value));
 }
 
-/// Answers DYN.PUT and DYN.DEL: the context for the client's next write. `written` is what the protocol says of a write: its
-/// dot, whether it stands alone, and the encoded context.
+/// Writes the reply of DYN.PUT or DYN.DEL: the context for the client's next write. `written` is the write's dot,
+/// whether it has no siblings, and the encoded context.
 pub fn write_written(out: &mut Vec<u8>, written: (Dot, bool, &[u8]), hash: u128) {
     write_token(out, &token_of_write(written), hash);
 }
@@ -124,7 +125,7 @@ pub fn write_written_attribute(out: &mut Vec<u8>, written: (Dot, bool, &[u8]), h
     write_attribute(out, &token_of_write(written), hash);
 }
 
-/// Whether the reply to a command carries the context, for who asked for that.
+/// Whether a command's reply carries the context as an attribute.
 #[inline]
 pub fn has_attribute(command: Command, consistency: Consistency) -> bool {
     consistency.attributes && matches!(command, Command::Get | Command::Set)

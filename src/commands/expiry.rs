@@ -1,6 +1,6 @@
-//! When keys expire: the commands on it, and how commands read instants from their arguments.
+//! Key expiry: the EXPIRE and TTL families, and the parsing of expiry arguments.
 //!
-//! Instants are Unix milliseconds; 0 stands for never. A key whose instant has come counts as absent everywhere.
+//! Instants are Unix milliseconds; 0 means never. An expired key counts as absent everywhere.
 
 use super::call::{Call, Stop};
 use super::data::parse_integer;
@@ -46,7 +46,7 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
         .access(RW | UPDATE);
 };
 
-/// What an argument counts.
+/// The unit of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     /// Seconds.
@@ -55,10 +55,10 @@ pub enum Unit {
     Milliseconds,
 }
 
-/// Where an argument counts from.
+/// The origin of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum From {
-    /// The turn's wall clock.
+    /// The wall clock of the current event-loop iteration.
     Now,
     /// The Unix epoch.
     Epoch,
@@ -79,7 +79,7 @@ pub fn instant(number: i64, unit: Unit, from: From, now_ms: u64) -> Option<i64> 
     }
 }
 
-/// The expiry that SET and its like are given: positive, and an instant that exists. The error is the reply.
+/// Parses the expiry of SET and similar commands. It must be positive and must not overflow. The error is the reply.
 pub fn parse_expiry(argument: &[u8], unit: Unit, from: From, now_ms: u64, command: &str) -> Result<u64, String> {
     let Some(number) = parse_integer(argument) else {
         return Err("ERR value is not an integer or out of range".to_owned());
@@ -105,7 +105,7 @@ struct Conditions {
 }
 
 impl Conditions {
-    /// Reads the options behind the number. The error is the reply.
+    /// Parses the options after the number. The error is the reply.
     fn parse(options: Args<'_>) -> Result<Self, String> {
         let mut conditions = Self::default();
         for option in options {

@@ -1,19 +1,20 @@
-//! What a client is told when the protocol could not do what it asked: what has happened, and what to do about it.
+//! Error replies for failures of the replication protocol. Each states what happened and what to do.
 //!
-//! Clients send a command again by themselves, and some of them a whole pipeline, when a reply begins with `TRYAGAIN`,
-//! `CLUSTERDOWN`, `LOADING` or `NOREPLICAS`. What is behind it in the pipeline would be carried out twice. So these words are only for
-//! a node that carries out no command at all; for one key the node itself has tried until the deadline (`cluster::put`, `get`).
+//! Clients retry automatically when a reply begins with `TRYAGAIN`, `CLUSTERDOWN`, `LOADING` or `NOREPLICAS`, and some
+//! resend the whole pipeline, whose other commands would then run twice. So only a node that runs no commands at all
+//! uses these words. For a single key the node has already retried until the timeout (`put` and `get` in the cluster's
+//! `coordinator`).
 
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_net::resp::writer;
 
-/// Appends the error of a command that failed so.
+/// Appends the error reply for a failure.
 #[cold]
 pub fn write(out: &mut Vec<u8>, failure: Failure) {
     writer::error(out, text(failure));
 }
 
-/// The error of a command that failed so.
+/// The error reply for a failure.
 #[cold]
 pub(crate) fn reply(failure: Failure) -> Vec<u8> {
     let mut out = Vec::new();
@@ -51,7 +52,7 @@ fn text(failure: Failure) -> &'static str {
     }
 }
 
-/// Whether an error says that nothing was done.
+/// Whether an error reply guarantees that nothing was changed.
 pub fn says_nothing_done(error: &[u8]) -> bool {
     const WORDS: [&[u8]; 6] =
         [b"-NOQUORUM ", b"-BUSY ", b"-TRYAGAIN ", b"-CLUSTERDOWN ", b"-LOADING ", b"-NOREPLICAS "];

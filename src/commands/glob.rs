@@ -1,30 +1,30 @@
 //! Redis' glob patterns, for KEYS, SCAN, CONFIG GET and COMMAND LIST.
 //!
-//! `*` any bytes, `?` one byte, `[abc]` `[a-z]` `[^a]` one of or none of these, `\x` x itself. It works on
-//! bytes, knows no directories, and keeps Redis' reading of broken patterns: a class that is not closed
-//! ends with the pattern, a backslash at the end is itself.
+//! `*` matches any bytes, `?` one byte, `[abc]` `[a-z]` `[^a]` a class or its complement, and `\x` a literal x.
+//! Matching is on bytes, with no special meaning for `/`. Malformed patterns behave as in Redis: an unclosed class ends
+//! with the pattern, and a trailing backslash is literal.
 //!
-//! Invariant: at most pattern × text steps and no recursion. When a byte does not match, only the last
-//! `*` takes one byte more: whatever an earlier one took, a later `*` can make up for it.
+//! Invariant: at most pattern × text steps, and no recursion. On a mismatch only the last `*` backtracks, by consuming
+//! one more byte. That suffices, because it can absorb anything that an earlier `*` could.
 
 /// Whether the whole text matches.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     glob(pattern, text, |byte| byte)
 }
 
-/// The same, with ASCII letters equal in both cases.
+/// Like `matches`, ignoring ASCII case.
 pub fn matches_ignoring_case(pattern: &[u8], text: &[u8]) -> bool {
     glob(pattern, text, |byte| byte.to_ascii_lowercase())
 }
 
-/// Whether a pattern matches one text only, itself: then it names a key and nothing need be searched.
+/// Whether a pattern has no special characters, so that a lookup can replace a scan.
 pub fn is_literal(pattern: &[u8]) -> bool {
     !pattern.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'))
 }
 
 fn glob(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool {
     let (mut at, mut read) = (0, 0);
-    // Where to go on after the last `*`, and the text that it has not taken.
+    // The backtrack point: the pattern position after the last `*`, and the first text byte that it has not consumed.
     let mut star: Option<(usize, usize)> = None;
     loop {
         if pattern.get(at) == Some(&b'*') {

@@ -1,8 +1,8 @@
-//! INFO: the node's state and figures as text, in Redis' sections and names, summed over cores; what is ours stands in the
-//! section `annulus`.
+//! INFO: the node's state and statistics, with Redis' sections and field names, summed over cores. The section
+//! `annulus` is our own.
 //!
-//! Figures are what the cores last published, so they may be some milliseconds old. What Redis counts and does not exist
-//! here is given as zero where clients look for it, and left out otherwise.
+//! Values are those that the cores last published, so they may be some milliseconds old. Redis fields that do not apply
+//! here are zero if clients expect them, and omitted otherwise.
 
 use std::fmt::Write as _;
 
@@ -19,7 +19,7 @@ use crate::node::shared::subscriptions::Kind;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::{Node, Phase};
 
-/// A section: its name as asked for, its title, whether INFO alone shows it, and what writes its lines.
+/// An INFO section: its name as an argument, its title, whether plain INFO shows it, and its writer.
 struct Section {
     name: &'static str,
     title: &'static str,
@@ -337,7 +337,7 @@ fn human(bytes: u64) -> String {
     }
 }
 
-/// Memory that the process has; 0 when the system does not say.
+/// The process's resident set size; 0 if it is unavailable.
 fn resident_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = text.split_ascii_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());

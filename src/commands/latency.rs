@@ -1,4 +1,4 @@
-//! LATENCY HISTOGRAM, and INFO's statistics of commands, from what [`crate::node::telemetry::latency`] counts.
+//! LATENCY HISTOGRAM and INFO's command statistics, from the counters in [`crate::node::telemetry::latency`].
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -34,7 +34,7 @@ pub fn histogram(context: &mut SessionCommand<'_>, args: Args<'_>) {
     write_histograms(context.out, context.client.protocol, &chosen);
 }
 
-/// The number of the command of a name, or those of all of a container's.
+/// The number of the named command, and those of its subcommands.
 fn commands_named(name: &[u8]) -> Vec<usize> {
     let Some(row) = table::resolve_full_name(name) else {
         return Vec::new();

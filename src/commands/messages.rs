@@ -1,6 +1,6 @@
-//! PUBLISH, SUBSCRIBE and PUBSUB: what a client has subscribed to, and how messages and confirmations are written.
+//! Pub/sub commands: a client's subscriptions, and the encoding of messages and confirmations.
 //!
-//! Who gets a message, and how it reaches other cores and nodes, is the core's business: `shard/routing/messages.rs`.
+//! `shard/routing/messages.rs` delivers messages to subscribers, other cores and other nodes.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::{Args, glob};
 use crate::limits;
 use crate::node::shared::subscriptions::{Kind, Name};
 
-/// What one client has subscribed to. A client without any subscription has none of these.
+/// One client's subscriptions. It exists only while the client has any.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     names: [BTreeSet<Name>; 3],
@@ -25,7 +25,7 @@ impl Subscriptions {
         &self.names[kind as usize]
     }
 
-    /// The same, to be changed.
+    /// Like `names`, but mutable.
     pub fn names_mut(&mut self, kind: Kind) -> &mut BTreeSet<Name> {
         &mut self.names[kind as usize]
     }
@@ -36,12 +36,12 @@ impl Subscriptions {
     }
 }
 
-/// What a client has subscribed to of one kind.
+/// A client's subscriptions of one kind.
 pub fn names(client: &ClientState, kind: Kind) -> Vec<Name> {
     client.subscriptions.iter().flat_map(|subscriptions| subscriptions.names(kind)).cloned().collect()
 }
 
-/// How many these are.
+/// The number of a client's subscriptions of one kind.
 pub fn count(client: &ClientState, kind: Kind) -> usize {
     client.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.names(kind).len())
 }
@@ -54,7 +54,7 @@ fn confirmed_count(client: &ClientState, kind: Kind) -> usize {
     }
 }
 
-/// Confirms what a command did about one name; `None` where there was nothing to unsubscribe from.
+/// Confirms one subscribe or unsubscribe. `name` is `None` if there was nothing to unsubscribe from.
 pub fn write_confirmation(out: &mut Vec<u8>, client: &ClientState, (row, kind): (&Row, Kind), name: Option<&[u8]>) {
     writer::push_header(out, client.protocol, 3);
     writer::bulk(out, row.name.as_bytes());
@@ -65,26 +65,26 @@ pub fn write_confirmation(out: &mut Vec<u8>, client: &ClientState, (row, kind): 
     write_count(out, confirmed_count(client, kind));
 }
 
-/// What is published.
+/// A published message.
 #[derive(Debug, Clone, Copy)]
 pub struct Message<'a> {
-    /// SPUBLISH: only those who subscribe to the sharded channel get it.
+    /// SPUBLISH: only subscribers of the sharded channel get it.
     pub is_sharded: bool,
-    /// Where.
+    /// The channel's name.
     pub channel: &'a [u8],
-    /// What.
+    /// The message body.
     pub payload: &'a [u8],
 }
 
 impl<'a> Message<'a> {
-    /// Of PUBLISH or SPUBLISH, whose arguments were counted.
+    /// The message of a PUBLISH or SPUBLISH whose arity has been checked.
     pub fn of(row: &Row, args: Args<'a>) -> Self {
         let command = row.command();
         assert!(matches!(command, Some(Command::Publish | Command::SPublish)), "{} publishes nothing", row.name);
         Self { is_sharded: command == Some(Command::SPublish), channel: args[1], payload: args[2] }
     }
 
-    /// As a subscriber gets it who has subscribed to this name.
+    /// Encodes the message for a subscriber of `name`.
     pub fn write(&self, out: &mut Vec<u8>, protocol: Protocol, (kind, name): (Kind, &[u8])) {
         let parts: &[&[u8]] = match kind {
             Kind::Channel => &[b"message", self.channel, self.payload],
@@ -96,7 +96,7 @@ impl<'a> Message<'a> {
     }
 }
 
-/// Why a client may not subscribe to so many or such names.
+/// The error if these subscriptions would exceed a limit on number or length.
 pub fn refusal(client: &ClientState, kind: Kind, names: Args<'_>) -> Option<String> {
     let (what, most) = match kind {
         Kind::Channel | Kind::Shard => ("channels", limits::CHANNELS_MAX),
@@ -109,20 +109,20 @@ pub fn refusal(client: &ClientState, kind: Kind, names: Args<'_>) -> Option<Stri
     names.iter().find_map(|name| refusal_of_name(name))
 }
 
-/// Why a channel or pattern is none; `None` if it is one.
+/// The error if a channel name or pattern is too long.
 pub fn refusal_of_name(name: &[u8]) -> Option<String> {
     let most = limits::CHANNEL_BYTES_MAX;
     let is_long = name.len() > most;
     is_long.then(|| format!("ERR the name of a channel, or a pattern, has {} bytes; it has at most {most}", name.len()))
 }
 
-/// Whether a client can only be sent messages, and commands about them: in RESP2 it could not tell a reply from a message.
+/// Whether a client is restricted to pub/sub commands: a RESP2 subscriber cannot distinguish replies from messages.
 #[inline]
 pub fn only_listens(client: &ClientState) -> bool {
     client.subscriptions.is_some() && client.protocol == Protocol::Resp2
 }
 
-/// What such a client is told of any other command.
+/// The error if a RESP2 subscriber may not run this command.
 #[cold]
 pub fn refusal_of_command(row: &Row) -> Option<String> {
     use Command::{PSubscribe, PUnsubscribe, Ping, Quit, Reset, SSubscribe, SUnsubscribe, Subscribe, Unsubscribe};

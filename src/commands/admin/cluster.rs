@@ -1,8 +1,8 @@
-//! What DYN.ADMIN tells of the cluster: members, ring, hints, what is in sync.
+//! DYN.ADMIN's reports on the cluster: members, ring, hints and anti-entropy.
 //!
-//! Members and ring are the newest view of the node that is asked; hints and sync every core tells for itself.
+//! Members and ring come from the queried node's newest view. Each core reports its own hints and anti-entropy state.
 //!
-//! Invariant: shares are by weight alone: where zones leave less choice, they cannot all be kept.
+//! Fair shares are computed from weights alone. Zone constraints can make them unattainable.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -19,16 +19,16 @@ use crate::commands::session::{CorePart, SessionCommand};
 use crate::node::telemetry::core_facts::HintFact;
 use crate::node::view::cluster_view::{ClusterView, MemberView};
 
-/// What a node has of the partitions.
+/// A node's share of the partitions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Share {
-    /// Partitions that it owns.
+    /// Partitions of which it is a replica.
     owned: u64,
-    /// Partitions of which it is the first owner.
+    /// Partitions in whose preference list it comes first.
     first: u64,
 }
 
-/// Of every owner.
+/// The share of every node that has replicas.
 fn shares(view: &ClusterView, partitions: u32) -> BTreeMap<NodeId, Share> {
     let mut shares: BTreeMap<NodeId, Share> = BTreeMap::new();
     for partition in 0..u16::try_from(partitions).expect("at most 16384 partitions") {
@@ -50,7 +50,7 @@ pub(super) fn host_and_port(endpoint: &Endpoint) -> String {
     }
 }
 
-/// `-` where nothing is known of it.
+/// Formats a member's announcement, or `-` if there is none.
 fn shown(member: &MemberView, show: impl FnOnce(&Announced) -> String) -> String {
     member.announced.as_ref().map_or_else(|| "-".to_owned(), show)
 }
@@ -108,7 +108,7 @@ pub(super) fn write_members(context: &mut SessionCommand<'_>) {
     }
 }
 
-/// RING: the whole, and each node's share.
+/// RING: a summary, and each node's share.
 pub(super) fn write_ring(context: &mut SessionCommand<'_>) {
     let (node, protocol) = (context.node, context.client.protocol);
     let (view, partitions) = (node.view.get(), node.map.partitions());
@@ -137,7 +137,7 @@ pub(super) fn write_ring(context: &mut SessionCommand<'_>) {
     for member in nodes {
         let share = shares.get(&member.node).copied().unwrap_or_default();
         let weight = if member.role == Role::Active { u64::from(member.weight.get()) } else { 0 };
-        // Nobody holds more than one copy of a partition.
+        // A node has at most one replica of a partition.
         let fair = (copies * weight / weights.max(1)).min(partitions.into());
         Fields::new(protocol)
             .text("node", member.node)
@@ -172,7 +172,8 @@ fn write_hints(core: u16, protocol: Protocol, hints: &[HintFact], out: &mut Vec<
     }
 }
 
-/// One core's part of SYNC: every other owner of the wanted partitions of this core, of those that this node owns.
+/// One core's part of SYNC: a row for each other replica of this core's partitions in `wanted`, if this node is a
+/// replica too.
 pub(super) fn sync<D: Disk>(part: &mut CorePart<'_, D>, wanted: &RangeInclusive<u32>) {
     let view = part.node.view.get();
     let owned = part.node.map.owned(part.core);
@@ -187,7 +188,7 @@ pub(super) fn sync<D: Disk>(part: &mut CorePart<'_, D>, wanted: &RangeInclusive<
     write_pairs((part.core, part.now_ms), part.protocol, (&pairs, &part.facts.pairs), part.out);
 }
 
-/// `facts` are by partition and node; of a pair without one nothing was compared yet.
+/// `facts` are sorted by partition and node. A pair without an entry has had no anti-entropy exchange yet.
 fn write_pairs(
     (core, now_ms): (u16, u64),
     protocol: Protocol,

@@ -1,6 +1,6 @@
 //! The first line of STATUS: whether the data is safe now, how long it takes until it is, and which nodes must stay up.
 //!
-//! Invariant: what the line allows, no brake refuses: both go by [`Safety`].
+//! Invariant: no safety check refuses an action that the line allows, because both use [`Safety`].
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Announced, Role};
@@ -13,10 +13,10 @@ use crate::commands::session::SessionCommand;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::view::cluster_view::{ClusterView, MemberView};
 
-/// Nodes that a sentence names.
+/// Maximum nodes named in one sentence.
 const NAMES_MAX: usize = 4;
 
-/// What a deleted key takes on average until all members have seen that: 24 bytes of the index, and a record.
+/// Average size of a tombstone: 24 bytes in the index, and a record.
 const DELETED_KEY_BYTES: u64 = 125;
 
 /// The line, and the figures behind it.
@@ -58,14 +58,14 @@ fn doubt(view: &ClusterView) -> Option<String> {
     Some(format!("{} does not reach {}: take no node down.", name_of(view, from), name_of(view, to)))
 }
 
-/// What is said.
+/// The status line: a state and its explanation.
 #[derive(Debug, PartialEq, Eq)]
 struct Told {
     state: &'static str,
     text: String,
 }
 
-/// `deleted`: keys of which this node remembers that they were deleted.
+/// Composes the status line. `deleted` is this node's number of tombstones.
 fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> Told {
     let safety = &view.safety;
     let Safety { partitions, copies, fewest, unreachable, thin, moving, .. } = *safety;
@@ -160,7 +160,7 @@ fn how_to_bring_back(member: &MemberView) -> &'static str {
     if awaits_restore(member) { "restore it" } else { "start it" }
 }
 
-/// The members of a restored cluster whose snapshots are neither in nor given up.
+/// Reports the members of a restored cluster whose snapshots are neither restored nor given up.
 fn not_restored(view: &ClusterView) -> Option<String> {
     let missing: Vec<NodeId> =
         view.members.iter().filter(|member| awaits_restore(member)).map(|member| member.node).collect();
@@ -181,7 +181,7 @@ fn away(view: &ClusterView, member: &MemberView, now_ms: u64) -> String {
     format!("{} has not answered for {}", name_of(view, member.node), duration(now_ms.saturating_sub(since_ms) / 1000))
 }
 
-/// Members without which nothing deleted is forgotten: they do not answer, and may have older versions. The longest silent first.
+/// The members that block tombstone purging: they are down, and may have older versions. Longest down first.
 fn forgetting_waits_for(view: &ClusterView) -> Vec<&MemberView> {
     let keepers = view.routes.keepers();
     let is_missed = |member: &&MemberView| member.silent_since_ms.is_some() && keepers.contains(&member.node);
@@ -206,7 +206,7 @@ fn what_is_remembered(view: &ClusterView, (now_ms, deleted): (u64, u64)) -> Opti
     ))
 }
 
-/// Some partitions have too few whole copies that answer.
+/// Advice for when some partitions have too few reachable complete replicas.
 fn what_helps(view: &ClusterView) -> Option<String> {
     if view.safety.missed.is_empty() {
         return Some(what_completes(view));
@@ -218,9 +218,9 @@ fn what_helps(view: &ClusterView) -> Option<String> {
     (!stopped.is_empty()).then(|| format!("Start {}.", names(view, stopped.into_iter(), "or")))
 }
 
-/// Some partitions have too few complete replicas at all.
+/// Advice for when some partitions have too few complete replicas, reachable or not.
 fn what_completes(view: &ClusterView) -> String {
-    // Nobody is whole before it was compared with whoever may have what others lack.
+    // A replica is complete only after it has caught up with every node that may have data that the others lack.
     let is_gone = |member: &&MemberView| member.role == Role::Removed && member.silent_since_ms.is_some();
     if let Some(member) = view.members.iter().find(is_gone) {
         let (gone, bring_back) = (name_of(view, member.node), how_to_bring_back(member));
@@ -238,7 +238,7 @@ fn what_completes(view: &ClusterView) -> String {
     }
 }
 
-/// A leaver waits for an owner that does not answer.
+/// Advice for when a leaving node's handoff waits for an unreachable replica.
 fn what_lets_go_on(view: &ClusterView, (leaver, gone): (NodeId, NodeId)) -> String {
     let answering = view.active().filter(|member| member.silent_since_ms.is_none()).count();
     let (leaver, gone) = (name_of(view, leaver), name_of(view, gone));

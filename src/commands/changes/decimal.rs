@@ -1,4 +1,5 @@
-//! Decimal numbers as INCRBYFLOAT adds them: exactly where they have up to 17 places and are not huge, so that 0.1 and 0.2 are 0.3.
+//! Decimal arithmetic for INCRBYFLOAT. It is exact for numbers of moderate size with up to 17 places, so 0.1 + 0.2 is
+//! 0.3.
 //!
 //! Invariant: a number is finite.
 
@@ -8,7 +9,7 @@ use std::fmt;
 const PLACES: u32 = 17;
 const UNIT: i128 = 10_i128.pow(PLACES);
 
-/// A number.
+/// A fixed-point number, with a floating-point fallback.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Decimal {
     /// In units of the last place.
@@ -20,10 +21,10 @@ pub(super) enum Decimal {
 impl Decimal {
     pub(super) const ZERO: Self = Self::Exact(0);
 
-    /// Reads a number as people and Redis write them: `3`, `-0.5`, `.5`, `5.0e3`.
+    /// Parses forms such as `3`, `-0.5`, `.5` and `5.0e3`.
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(text).ok()?;
-        // What else Rust reads are names, of which none is a number that can be added.
+        // Rust also parses names such as `inf` and `NaN`, which cannot be added.
         let is_number = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E'));
         let rough: f64 = text.parse().ok().filter(|number: &f64| is_number && number.is_finite())?;
         Some(exact(text).map_or(Self::Rough(rough), Self::Exact))
@@ -47,7 +48,7 @@ impl Decimal {
     }
 }
 
-/// The number in units of the last place, where these can say it.
+/// The number in units of the last place, if it is exactly representable.
 fn exact(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let exponent: i32 = exponent.parse().ok()?;

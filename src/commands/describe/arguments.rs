@@ -1,4 +1,4 @@
-//! A command's syntax, one line of text in the table, as the arguments that COMMAND DOCS describes.
+//! Parses a command's syntax line from the table into the argument tree of COMMAND DOCS.
 //!
 //! ```text
 //! sequence    = element…
@@ -8,8 +8,8 @@
 //! choice      = sequence ("|" sequence)…
 //! ```
 //!
-//! It reads only the table's own text, so that a mistake in it is a bug: the functions panic, and a test
-//! parses every row.
+//! The only input is the table's own text, so a syntax error is a bug: the functions panic, and a test parses every
+//! row.
 
 use annulus_net::resp::Protocol;
 use annulus_net::resp::writer as write;
@@ -38,7 +38,7 @@ enum Kind {
 /// The arguments of a syntax.
 ///
 /// # Panics
-/// When the syntax is none.
+/// If the syntax is malformed.
 pub(super) fn parse(syntax: &str) -> Vec<Argument> {
     let spaced =
         ["[", "]", "<", ">", "|"].iter().fold(syntax.to_owned(), |text, mark| text.replace(mark, &format!(" {mark} ")));
@@ -93,7 +93,7 @@ fn item(words: &mut &[&str], word: &str) -> Argument {
     }
 }
 
-/// A group in brackets: optional, or what stands before it once more and often.
+/// Parses a group in brackets: an optional argument, or a repetition of the preceding ones.
 fn optional(words: &mut &[&str], before: &mut Vec<Argument>) {
     *words = &words[1..];
     let mut ahead = *words;
@@ -114,7 +114,7 @@ fn optional(words: &mut &[&str], before: &mut Vec<Argument>) {
     before.push(Argument { multiple: true, ..whole });
 }
 
-/// What stands up to the closing mark, as one argument.
+/// Parses everything up to `close` as one argument.
 fn group(words: &mut &[&str], close: &str, token: Option<&str>) -> Argument {
     let mut choices = vec![sequence(words)];
     while words.first() == Some(&"|") {

@@ -1,5 +1,5 @@
-//! COMMAND GETKEYS and GETKEYSANDFLAGS: the keys of a full command, and what it does to them. Cluster clients ask this of commands
-//! that they do not know: for one that is refused they get its keys, or why it is refused.
+//! COMMAND GETKEYS and GETKEYSANDFLAGS: the keys of a full command, and how it accesses them. Cluster clients send
+//! these for commands that they do not know. For a refused command they get its keys, or the reason for the refusal.
 
 use annulus_net::resp::Protocol;
 use annulus_net::resp::writer as write;
@@ -68,7 +68,7 @@ fn row_with_keys(args: Args<'_>) -> Result<&'static Row, Vec<u8>> {
     Ok(row)
 }
 
-/// SET alone does something else to its key when an option says so.
+/// A command's key access flags. Only those of SET depend on an option.
 fn access_of(row: &Row, args: Args<'_>) -> u32 {
     if row.command() != Some(Command::Set) {
         return row.access;

@@ -1,6 +1,6 @@
 //! The options of DYN.GET, DYN.PUT and DYN.DEL: every one is a name and one argument.
 //!
-//! Invariant: no option is taken twice, and counts are within their bounds.
+//! Invariant: no option is accepted twice, and counts are within their bounds.
 
 use crate::commands::consistency::{Bounds, Consistency, Count};
 use crate::commands::expiry::{From, Unit};
@@ -10,16 +10,16 @@ use crate::commands::{Args, yes_or_no};
 pub(super) struct Options<'v> {
     /// The text of a context.
     pub(super) context: Option<&'v [u8]>,
-    /// Whether more than one owner may carry the write out.
+    /// Whether the write may be retried on another coordinator.
     pub(super) is_repeatable: Option<bool>,
-    /// An expiry that is not read yet.
+    /// An expiry argument, not yet parsed.
     pub(super) expiry: Option<(&'v [u8], Unit, From)>,
-    /// What the connection has said, and the command instead of it.
+    /// The connection's consistency settings, overridden by these options.
     pub(super) consistency: Consistency,
 }
 
 impl<'v> Options<'v> {
-    /// Reads the options of a command. The error is the reply.
+    /// Parses the options of a command. The error is the reply.
     pub(super) fn parse(
         command: Command,
         arguments: Args<'v>,
