@@ -1,17 +1,19 @@
-//! Who shall own what: a pure function of the members and of two numbers, so that nodes with equal maps have equal rings and nobody
-//! has to decide (Strategy 3 of the Dynamo paper: fixed equal partitions, placed apart from partitioning).
+//! Replica placement: consistent hashing with fixed, equal partitions that are placed independently of the partitioning
+//! (Dynamo, DeCandia et al. 2007, section 6.2, strategy 3). It is a pure function of the members, the partition count
+//! and the replication factor, so nodes with equal maps compute equal rings without coordination.
 //!
-//! Weighted rendezvous hashing: each node has a score for each partition, and a partition goes to the best ones; when a node comes
-//! or goes, little else changes. Two rules bend that:
+//! Instead of Dynamo's tokens it uses weighted rendezvous hashing: each node has a score for each partition, and the
+//! best-scoring nodes get it. When a node joins or leaves, little else moves. Two constraints apply:
 //!
-//! * The copies of a partition are in distinct zones; where there are fewer zones than copies, the zones take turns.
-//! * No node holds more than 1.05 of its fair share. Partitions are seated in order, and a node that is full is passed over.
+//! * The replicas of a partition are in distinct zones. With fewer zones than replicas, they are spread round robin.
+//! * Bounded load: no node holds more than 1.05 of its fair share. Partitions are assigned in order, skipping full
+//!   nodes.
 //!
-//! It knows weights, zones and ids; not who answers, not what anybody holds, not how full a disk is. Whatever shall change the ring
-//! has to change the map.
+//! The inputs are weights, zones and node ids, not liveness, replica states or disk usage. The ring changes only if the
+//! membership map does.
 //!
-//! Invariants: integers only; the order of the input does not matter; a partition has each node once at most; caps and zones are
-//! always kept, because shares are cut so that they can be.
+//! Invariants: only integer arithmetic; the input order does not matter; a partition's replicas are distinct nodes;
+//! caps and zone rules always hold, because the shares are computed to make them satisfiable.
 
 mod assignment;
 mod logarithm;
@@ -33,50 +35,52 @@ use share::Share;
 
 /// The most partitions that a key space can have: one per slot.
 pub const PARTITIONS_MAX: u16 = 16_384;
-/// How many nodes are kept by rank for each partition, at most: owners first. Who needs more asks [`Placement::ranked`].
+/// The most nodes of a partition's preference list that are stored, replicas first. [`Placement::ranked`] computes the
+/// full list.
 pub const RANKED_MAX: usize = 64;
 
 /// A node that owns partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
-    /// Who.
+    /// Its id.
     pub node: NodeId,
-    /// How much of the data.
+    /// Its relative share of the data.
     pub weight: Weight,
-    /// Where.
+    /// Its failure domain.
     pub zone: Zone,
 }
 
-/// What a node holds of all copies, and what it should.
+/// A node's actual and fair number of partition replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Load {
-    /// Thousandths of a copy that would be fair: by weight, as far as zones and distinct nodes allow.
+    /// Its fair share in thousandths of a replica: by weight, as far as the rules of distinct zones and nodes allow.
     pub share_per_mille: u64,
-    /// The most copies that it takes.
+    /// The most replicas that it may hold.
     pub cap: u32,
-    /// Copies of partitions.
+    /// The replicas that it holds.
     pub copies: u32,
-    /// Partitions of which it is the first owner.
+    /// Partitions of which it is the first replica.
     pub first: u32,
 }
 
-/// Owners and ranking of every partition.
+/// The replicas and the preference list of every partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
     members: Vec<Member>,
     partitions: u16,
     copies: usize,
-    /// Entries of a partition in the table.
+    /// The table's entries per partition.
     row: usize,
-    /// Places of members: the owners of a partition by score, then others by score.
+    /// Indexes into `members`. Per partition: its replicas by score, then other nodes by score.
     table: Vec<u16>,
     loads: Vec<Load>,
 }
 
-/// A score and whose it is. Equal scores are told apart by the id, in whose order members are numbered.
+/// A score and its member's index. Members are sorted by node id, so the id breaks ties.
 type Scored = Reverse<(u64, u16)>;
 
-/// Places `partitions` (a power of two, at most [`PARTITIONS_MAX`]) with `copies` each, or as many as there are members.
+/// Places `partitions` (a power of two, at most [`PARTITIONS_MAX`]) with `copies` replicas each, capped at the number
+/// of members.
 #[must_use]
 pub fn place(members: &[Member], partitions: u16, copies: u8) -> Placement {
     assert!(partitions.is_power_of_two() && partitions <= PARTITIONS_MAX, "{partitions} partitions");
@@ -96,7 +100,7 @@ pub fn place(members: &[Member], partitions: u16, copies: u8) -> Placement {
 }
 
 impl Placement {
-    /// Those among whom partitions are placed, by id.
+    /// The members among which partitions are placed, sorted by node id.
     #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.members
@@ -108,19 +112,19 @@ impl Placement {
         self.partitions
     }
 
-    /// Owners of each partition: fewer than wanted where there are fewer members.
+    /// The replicas per partition: the replication factor, capped at the number of members.
     #[must_use]
     pub fn copies(&self) -> usize {
         self.copies
     }
 
-    /// The owners of a partition, best score first, as places in [`Placement::members`].
+    /// The replicas of a partition, best score first, as indexes into [`Placement::members`].
     #[must_use]
     pub fn owners(&self, partition: PartitionId) -> &[u16] {
         &self.stored(partition)[..self.copies]
     }
 
-    /// The owners, and behind them the best of the others by score: all, or [`RANKED_MAX`].
+    /// The stored preference list: the replicas, then the other nodes by score, up to [`RANKED_MAX`] in all.
     #[must_use]
     pub fn stored(&self, partition: PartitionId) -> &[u16] {
         assert!(partition < self.partitions, "partition {partition} of {}", self.partitions);
@@ -128,13 +132,13 @@ impl Placement {
         &self.table[start..start + self.row]
     }
 
-    /// Of each member, in their order.
+    /// The load of each member, in member order.
     #[must_use]
     pub fn loads(&self) -> &[Load] {
         &self.loads
     }
 
-    /// The owners, and behind them all others by score. Takes a score and a comparison or two per member.
+    /// The full preference list: the replicas, then all other nodes by score. Scores and sorts all members.
     pub fn ranked(&self, partition: PartitionId, ranked: &mut Vec<u16>) {
         let owners = self.owners(partition);
         let mut scored: Vec<(u64, u16)> =
@@ -181,7 +185,7 @@ impl Placement {
         assert!(self.loads.iter().all(|load| load.copies <= load.cap), "no node holds more than its share allows");
     }
 
-    /// Fills one row: those that are seated, then others, both by score.
+    /// Fills one row of the table: the replicas, then other nodes, both by score.
     fn assign_one(&mut self, assignment: &mut Assignment, heap: &mut BinaryHeap<Scored>) {
         let mut passed: Vec<u16> = Vec::new();
         while !assignment.is_complete() {
@@ -212,7 +216,7 @@ impl Placement {
         );
     }
 
-    /// Number of the zone by member, and number of members by zone.
+    /// The zone index of each member, and the member count of each zone.
     fn zones(&self) -> (Vec<u16>, Vec<u32>) {
         let mut zones: Vec<Zone> = self.members.iter().map(|member| member.zone).collect();
         zones.sort_unstable();

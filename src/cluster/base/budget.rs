@@ -1,16 +1,17 @@
-//! So much of something a second: what exchanges and read repairs may cost.
+//! A token bucket that rate-limits anti-entropy and read repair.
 //!
-//! What is spent is not known before it is done, so a budget may go below nothing, and then pays off before more is begun.
+//! The cost of a step is known only afterwards, so the bucket may go into debt, which is repaid before the next step.
 //!
-//! Invariant: over any time, no more is spent than that time gives, besides a second's worth and what the last step cost.
+//! Invariant: spending in any interval is at most the rate times its length, plus one second's burst and the last
+//! step's cost.
 
 use crate::data_plane::event::Now;
 
-/// See the module.
+/// A token bucket that holds at most one second's worth.
 #[derive(Debug)]
 pub(crate) struct Budget {
     per_second: i64,
-    /// Millionths; below 0 is debt.
+    /// The balance in millionths of a token; below 0 is debt.
     saved: i64,
     last_us: u64,
 }
@@ -18,13 +19,13 @@ pub(crate) struct Budget {
 const ONE: i64 = 1_000_000;
 
 impl Budget {
-    /// Begins with a second's worth.
+    /// Starts full.
     pub(crate) fn new(per_second: u32) -> Self {
         let per_second = i64::from(per_second);
         Self { per_second, saved: per_second * ONE, last_us: 0 }
     }
 
-    /// Whether something is left now.
+    /// Refills the bucket, and returns whether it holds a token.
     pub(crate) fn has_any(&mut self, now: Now) -> bool {
         let passed_us = now.steady_us.saturating_sub(self.last_us).min(ONE.unsigned_abs()).cast_signed();
         self.last_us = self.last_us.max(now.steady_us);
@@ -32,7 +33,7 @@ impl Budget {
         self.saved >= ONE
     }
 
-    /// Whether something is left now; if so, one is spent.
+    /// Spends one token if there is one, and returns whether there was.
     pub(crate) fn take(&mut self, now: Now) -> bool {
         let has_any = self.has_any(now);
         if has_any {
@@ -41,7 +42,7 @@ impl Budget {
         has_any
     }
 
-    /// So much was done. Debt is paid off in ten seconds at most.
+    /// Spends `count` tokens. Debt is capped at ten seconds' worth.
     pub(crate) fn spend(&mut self, count: usize) {
         let count = i64::try_from(count).expect("a count is small").min(10 * self.per_second);
         self.saved = (self.saved - count * ONE).max(-10 * self.per_second * ONE);

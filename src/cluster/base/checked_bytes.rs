@@ -1,10 +1,10 @@
-//! A walk over bytes that nobody has vouched for: every step says whether there was enough.
+//! A bounds-checked cursor over untrusted bytes: every read returns `None` if too few are left.
 //!
-//! Invariant: never reads beyond the end; what a step takes is gone from the rest.
+//! Invariant: it never reads beyond the end, and each read consumes its bytes.
 
 use crate::base::ids::NodeId;
 
-/// What has not been read yet.
+/// A cursor over the unread bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckedBytes<'a> {
     rest: &'a [u8],
@@ -17,7 +17,7 @@ impl<'a> CheckedBytes<'a> {
         Self { rest: bytes }
     }
 
-    /// What is left.
+    /// The unread bytes.
     #[must_use]
     pub const fn rest(&self) -> &'a [u8] {
         self.rest
@@ -41,27 +41,27 @@ impl<'a> CheckedBytes<'a> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    /// Two bytes, the lowest first.
+    /// A little-endian `u16`.
     pub fn u16(&mut self) -> Option<u16> {
         self.array().map(u16::from_le_bytes)
     }
 
-    /// Four bytes, the lowest first.
+    /// A little-endian `u32`.
     pub fn u32(&mut self) -> Option<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// Eight bytes, the lowest first.
+    /// A little-endian `u64`.
     pub fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// Sixteen bytes as they are.
+    /// Sixteen raw bytes.
     pub fn octets(&mut self) -> Option<[u8; 16]> {
         self.array()
     }
 
-    /// A node's number in six bytes; 0 is none.
+    /// A node id in six bytes; `None` if it is 0.
     pub fn node(&mut self) -> Option<NodeId> {
         let mut bytes = [0; 8];
         bytes[..6].copy_from_slice(self.take(6)?);
@@ -69,7 +69,7 @@ impl<'a> CheckedBytes<'a> {
     }
 }
 
-/// Appends a node's number as [`CheckedBytes::node`] reads it.
+/// Appends a node id as [`CheckedBytes::node`] reads it.
 pub fn write_node(node: NodeId, out: &mut Vec<u8>) {
     out.extend_from_slice(&node.raw().to_le_bytes()[..6]);
 }

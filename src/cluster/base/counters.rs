@@ -1,122 +1,122 @@
-//! What a core's data plane has done, counted since its start: for INFO and for tests.
+//! Counters of a core's data plane, for INFO and for tests.
 
-/// The counters.
+/// Event counts since the core started.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Counters {
     /// Clients' writes that were coordinated here.
     pub puts: u64,
     /// Clients' reads that were coordinated here.
     pub gets: u64,
-    /// Messages in which reads have asked another owner together.
+    /// Batched digest reads sent to other replicas.
     pub bundles: u64,
-    /// Keys that were claimed for clients' commands.
+    /// CASPaxos rounds started for clients' commands.
     pub claims: u64,
-    /// Claims that began anew, because another one was newer.
+    /// CASPaxos rounds restarted because of a higher ballot.
     pub claims_again: u64,
-    /// Claims that ended before their client did anything with them.
+    /// CASPaxos rounds that expired between prepare and accept, unused by their client.
     pub claims_expired: u64,
     /// Clients' blind or Paxos writes that a replica stored beside a version which they did not cover.
     pub conflicts: u64,
-    /// Clients' commands that were passed to an owner.
+    /// Clients' commands that were forwarded to a replica.
     pub forwards: u64,
-    /// Repeatable writes that were passed to another owner because the first did not say what became of them.
+    /// Repeatable writes that were forwarded to another replica because the first reported no outcome.
     pub forwards_again: u64,
     /// Commands of other nodes' clients that were coordinated here.
     pub forwarded: u64,
-    /// Writes that this node coordinated without being an owner.
+    /// Writes that this node coordinated without being a replica.
     pub fallback_puts: u64,
-    /// Copies that went to a fallback.
+    /// Replica writes sent to a fallback (sloppy quorum).
     pub sloppy_copies: u64,
-    /// Copies that were sent to their owners again, because a connection was lost.
+    /// Replica writes that were resent because a connection was lost.
     pub copies_again: u64,
-    /// Clients that were told that a write may or may not survive.
+    /// Writes reported to the client as in doubt: they may or may not survive.
     pub in_doubt: u64,
-    /// Clients that were told that too few nodes answer; nothing was sent.
+    /// Requests refused, before anything was sent, because too few nodes are up.
     pub no_replicas: u64,
     /// Reads that too few nodes answered.
     pub read_timeouts: u64,
-    /// Reads that fewer owners answered than R.
+    /// Reads that fewer than R replicas answered.
     pub stale_possible: u64,
-    /// Clients that were refused because too much was under way.
+    /// Requests refused because too many were in flight.
     pub busy: u64,
     /// Writes after which a key had many siblings.
     pub siblings_warned: u64,
-    /// Writes that were refused because of too many.
+    /// Writes refused because the key had too many siblings.
     pub siblings_refused: u64,
     /// Reads for which objects were fetched, because versions differed.
     pub merged_reads: u64,
-    /// Objects sent to owners that a read found stale.
+    /// Read repairs: objects sent to replicas that a read found stale.
     pub read_repairs: u64,
     /// Repairs that were left to anti-entropy, because there were too many.
     pub read_repairs_skipped: u64,
-    /// Hints taken for other coordinators.
+    /// Hints stored for other coordinators.
     pub hints_taken: u64,
     /// Hints refused because there are too many for that target.
     pub hints_refused: u64,
     /// Hints that a coordinator kept itself.
     pub hints_own: u64,
-    /// Copies that nobody keeps a hint of: anti-entropy has to find them.
+    /// Missed replica writes for which no hint exists; anti-entropy has to repair them.
     pub dirty: u64,
-    /// Hints handed over and forgotten.
+    /// Hints delivered and dropped (hinted handoff).
     pub hints_handed_over: u64,
-    /// Attempts to hand over that failed.
+    /// Failed attempts to deliver hints.
     pub hint_failures: u64,
-    /// Hints whose target is no owner any more, handed to all current owners.
+    /// Hints whose target is no longer a replica, delivered to all current replicas.
     pub hints_rerouted: u64,
-    /// Times that a new incarnation was asked for.
+    /// Requests for a new incarnation.
     pub incarnations_needed: u64,
     /// Messages that did not decode.
     pub bad_messages: u64,
-    /// Messages of senders with another ring.
+    /// Messages from senders with a different ring.
     pub ring_differs: u64,
-    /// Replies that nobody waited for any more.
+    /// Replies to requests that had already ended.
     pub late_replies: u64,
-    /// Messages about a partition of another core: their senders had not heard of this node's number of cores.
+    /// Messages for a partition of another core: the sender did not know this node's number of cores.
     pub misdirected: u64,
-    /// Forwarded commands that came twice, late, or after their deadline, and were not carried out.
+    /// Forwarded commands dropped as duplicate, late, or past their deadline.
     pub forwards_dropped: u64,
-    /// Exchanges that this node has begun.
+    /// Anti-entropy exchanges that this node initiated.
     pub exchanges: u64,
-    /// Of these, such as found the same tree.
+    /// Exchanges that found equal trees.
     pub exchanges_equal: u64,
-    /// Such as found another tree, and were carried to the end.
+    /// Exchanges that found differences and completed.
     pub exchanges_differing: u64,
-    /// Such as were refused, or not answered in time.
+    /// Exchanges that were refused or timed out.
     pub exchanges_failed: u64,
     /// Exchanges of a pair that was known to differ.
     pub exchanges_of_dirty: u64,
     /// Keys whose versions were compared.
     pub exchange_keys: u64,
-    /// Objects sent to owners that lacked some of them.
+    /// Objects sent to replicas that lacked versions of them.
     pub exchange_objects_sent: u64,
-    /// Objects that other owners sent because this node lacked some of them.
+    /// Objects received from other replicas because this node lacked versions of them.
     pub exchange_objects_received: u64,
-    /// Objects that were left to the next exchange: too many waited, or they could not be read.
+    /// Objects left to the next exchange: the queue was full, or the read failed.
     pub exchange_objects_skipped: u64,
-    /// Rounds that were begun to forget deletes of a partition.
+    /// Rounds started to advance a partition's GC horizon.
     pub floor_rounds: u64,
-    /// Of these, such as all owners agreed to.
+    /// Rounds that advanced the GC horizon.
     pub floors_raised: u64,
-    /// Writes and hints that came after they had been replaced or deleted for good, and were not kept.
+    /// Writes and hints rejected as versions below the GC horizon, which were already replaced or purged.
     pub strays: u64,
-    /// Times that this node was asked what it has of a key, and what it told did not count, because it is being refilled.
+    /// Read replies of this node that did not count for the quorum, because its replica is bootstrapping.
     pub words_uncounted: u64,
-    /// Partitions that are whole, after this node had lost something or came to own them.
+    /// Bootstraps completed, after data loss or after this node became a target replica.
     pub partitions_refilled: u64,
-    /// Times that this node has set out to get everything that another one has of a partition.
+    /// Catch-up tasks started.
     pub errands: u64,
-    /// Of these, such as failed.
+    /// Catch-up tasks that failed.
     pub errands_failed: u64,
-    /// Batches of records that were sent to nodes that lack most of a partition.
+    /// Batches of records sent to bootstrapping nodes.
     pub batches_sent: u64,
-    /// Their bytes.
+    /// Bytes of the batches sent.
     pub batch_bytes_sent: u64,
-    /// Batches of records that came from other nodes and are on this one's disk.
+    /// Batches of records received and written to disk.
     pub batches_taken: u64,
-    /// Their bytes.
+    /// Bytes of the batches received.
     pub batch_bytes_taken: u64,
-    /// Pairs known to differ that were left to the regular exchanges.
+    /// Pairs known to differ that were left to the periodic exchanges.
     pub dirty_dropped: u64,
-    /// Clients' writes that are more than stores take, and objects too large for a message.
+    /// Clients' writes too large for the store, and objects too large for a message.
     pub oversized: u64,
 }

@@ -1,4 +1,4 @@
-//! Names of nodes, partitions, requests.
+//! Identifiers of nodes, partitions and requests.
 //!
 //! Invariant: none of them is ever 0 where 0 would mean "none".
 
@@ -9,20 +9,20 @@ use std::fmt;
 pub struct NodeId(u64);
 
 impl NodeId {
-    /// The node with this number: below 2^48 and not 0, asserted.
+    /// The node with this id: below 2^48 and not 0, asserted.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         assert!(number > 0 && number < 1 << 48, "a node id has 48 bits and is not 0");
         Self(number)
     }
 
-    /// The same from bytes that nobody has vouched for.
+    /// The node with an untrusted id; `None` if it is out of range.
     #[must_use]
     pub const fn checked(number: u64) -> Option<Self> {
         if number > 0 && number < 1 << 48 { Some(Self(number)) } else { None }
     }
 
-    /// Its number.
+    /// The id as an integer.
     #[must_use]
     pub const fn raw(self) -> u64 {
         self.0
@@ -49,42 +49,42 @@ pub type PartitionId = u16;
 pub struct RequestId(pub u64);
 
 impl RequestId {
-    /// Of a message that belongs to no request of its sender.
+    /// The id of a message that belongs to no request of its sender.
     pub const NONE: Self = Self(0);
 }
 
-/// One life of one core: no core of the cluster ever had the same before. It goes with every request and comes back in the
-/// reply, so that an answer to what a core asked before it was restarted is never taken for one to what it asks now.
+/// Identifies one run of one core, uniquely in the cluster. Replies echo it, so a reply to a request from before a
+/// restart is never mistaken for one to a current request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Session(pub u64);
 
-/// Who asked, in the terms of whoever drives the core; carried back unchanged.
+/// The caller's opaque id of a client request; returned unchanged.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientToken(pub u64);
 
-/// A write or read of the local store that is under way; carried back unchanged.
+/// Identifies an in-flight read or write of the local store; returned unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreToken(pub u64);
 
 impl StoreToken {
-    /// Of an operation that no request waits for.
+    /// The token of an operation that no request waits for.
     pub const NOBODY: Self = Self(0);
 }
 
-/// What a ring is recognised by: nodes with the same fingerprint own the same (rule S13).
+/// The fingerprint of a ring: nodes with equal fingerprints agree on the placement (rule S13).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint(pub u64);
 
-/// Where a replica keeps an object.
+/// Where a node stores an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Home {
-    /// As an owner.
+    /// As a replica of the partition.
     Owned(PartitionId),
-    /// For another node, until that has it (rule S5).
+    /// As a hint for another node, until that node has it (rule S5).
     Hinted {
         /// The key's partition.
         partition: PartitionId,
-        /// The owner that did not answer.
+        /// The replica that did not answer.
         target: NodeId,
     },
 }

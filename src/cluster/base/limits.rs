@@ -1,22 +1,22 @@
-//! Every size and count of the protocol.
+//! The protocol's size limits, rates and timeouts.
 //!
 //! Invariant: [`Limits::assert_valid`] holds for those in use; tests pass smaller ones.
 
 use annulus_object::Clock;
 
-/// Nodes in the map of the cluster, removed ones included until they are forgotten. Bounds what a map takes in memory and in a
-/// message: at most 3 MiB.
+/// The most nodes in the membership map, including removed ones until they are forgotten. It bounds a map to 3 MiB in
+/// memory and in a message.
 pub const MEMBERS_MAX: usize = 4_096;
 /// Tombstones of forgotten nodes in the map.
 pub const FORGOTTEN_MAX: usize = 1_024;
-/// Requests of one kind that a core can have under way at all.
+/// The hard limit on a core's in-flight requests of one kind.
 pub(crate) const SLOTS_MAX: usize = 1 << 20;
-/// What a message has beside a value or several siblings, generously: a key, a context, and the message's own.
+/// A generous bound on a message's bytes besides the value or siblings: key, context and header.
 const OBJECT_OVERHEAD_MAX: usize = 256 << 10;
-/// Copies of an object that anybody may ask for.
+/// The largest replication factor.
 pub const COPIES_MAX: usize = 16;
-/// No clock of a stamp is beyond this: 2150-01-01. What comes from outside with a later one is refused, so that stamps above
-/// it never reach the end of the clock.
+/// The latest valid clock of a dot: 2150-01-01. External input with a later one is refused, so that the dots assigned
+/// above it never overflow the clock.
 pub const CLOCK_LAST: Clock = Clock::from_unix_ms(5_680_281_600_000, 0);
 
 /// Limits of one core.
@@ -24,93 +24,95 @@ pub const CLOCK_LAST: Clock = Clock::from_unix_ms(5_680_281_600_000, 0);
 pub struct Limits {
     /// Requests that a core coordinates at once; more are refused with `Busy`.
     pub requests_max: usize,
-    /// Bytes of keys and objects that requests under way hold; more are refused with `Busy`.
+    /// Bytes of keys and objects held by in-flight requests; more are refused with `Busy`.
     pub request_bytes_max: usize,
     /// Requests of a core that wait until more nodes answer; more are refused at once.
     pub waiting_max: usize,
     /// While a replica is down, a partial replica counts for R if it has the key. Reads may then be stale.
     pub serves_cut_off: bool,
-    /// Bytes of their keys and values; a request with more than that never waits.
+    /// Bytes of the keys and values of waiting requests; a larger request never waits.
     pub waiting_bytes_max: usize,
     /// Bytes of a request's buffer that are kept for the next one.
     pub buffer_keep_bytes: usize,
-    /// Reads and writes that a core does for others at once; more are refused, and asked of another.
+    /// Replica reads and writes that a core serves at once; more are refused, and the coordinator asks another node.
     pub replica_operations_max: usize,
     /// Siblings at which a warning is counted.
     pub siblings_warn: usize,
-    /// Siblings at which a client's write that would add one is refused. Never binds merges (rule S14).
+    /// Siblings at which a client's write that would add one is refused. It never limits merges (rule S14).
     pub siblings_max: usize,
-    /// Bytes of a value, or of several siblings with their context, that stores take. A client's write of more is refused before
-    /// anything is sent: owners that cannot store it would leave it in doubt.
+    /// The largest value, or set of siblings with their context, that stores accept. A larger client write is refused
+    /// before anything is sent: replicas that cannot store it would leave it in doubt.
     pub object_bytes_max: usize,
     /// Bytes of a message between nodes.
     pub message_bytes_max: usize,
-    /// Bytes of messages that one event makes before the rest waits for the next.
+    /// Bytes of messages that one event may produce; the rest waits for the next event.
     pub turn_bytes_max: usize,
     /// Hints of a core for one target; above, a write is marked for anti-entropy instead.
     pub hints_per_target_max: usize,
-    /// Hints under way to one target.
+    /// Hints in flight to one target.
     pub hints_in_flight_max: usize,
-    /// Their bytes, as far as the last ones tell; one hint may always be under way.
+    /// Bytes of those hints, estimated from recent ones; one hint may always be in flight.
     pub hint_bytes_in_flight_max: usize,
-    /// Before a hint that its target has not acknowledged counts as not handed over, in microseconds.
+    /// The timeout for a target to acknowledge a hint, in microseconds.
     pub hint_timeout_us: u64,
-    /// Between two attempts to hand hints to a target that does not take them: at first, and at most, in microseconds.
+    /// The backoff between failed hint deliveries to a target, initial and maximum, in microseconds.
     pub hint_backoff_us: (u64, u64),
-    /// Between two looks for targets that have hints, in microseconds.
+    /// The interval between scans for targets that have hints, in microseconds.
     pub hint_scan_us: u64,
     /// Read repairs that a core sends in a second.
     pub read_repairs_per_second: u32,
-    /// Before a read asks all owners because one of the first few has not answered, in microseconds.
+    /// The delay after which a read with a missing reply is also sent to the remaining replicas, in microseconds.
     pub ask_all_after_us: u64,
-    /// Before a request asks another node instead of one that has not answered, in microseconds.
+    /// The delay after which a request is rerouted from a silent node to another, in microseconds.
     pub reroute_after_us: u64,
-    /// How long a node that did not answer is not waited for, in microseconds.
+    /// How long requests avoid a node that did not answer, in microseconds.
     pub avoid_us: u64,
-    /// How much longer nobody asks it who could not ask another, unless somebody else was answered meanwhile, in microseconds.
+    /// How much longer requests that cannot be rerouted avoid that node, unless it has answered meanwhile, in
+    /// microseconds.
     pub doubt_us: u64,
-    /// Cores that forward commands here and are remembered, so that no command is carried out twice.
+    /// Remote cores whose forwarded commands are tracked, so that none is executed twice.
     pub forwarders_max: usize,
-    /// Every pair of owners compares a partition once in this time, in microseconds.
+    /// The anti-entropy interval: every pair of replicas compares a partition once in it, in microseconds.
     pub exchange_interval_us: u64,
-    /// Exchanges that a core has begun and not ended.
+    /// Anti-entropy exchanges that a core has in flight as initiator.
     pub exchanges_max: usize,
-    /// Before an exchange whose other side does not answer is given up, in microseconds.
+    /// The timeout for a reply in an exchange, in microseconds.
     pub exchange_timeout_us: u64,
-    /// Trees are compared as of epochs of 2^this milliseconds; the same on all nodes.
+    /// A cutoff epoch lasts 2^this milliseconds. It must be the same on all nodes.
     pub exchange_epoch_bits: u32,
-    /// Keys of one message between owners that compare.
+    /// Keys per anti-entropy message.
     pub exchange_keys_per_message: usize,
-    /// Sums of trees that a core compares in a second, or tells others.
+    /// Merkle tree hashes that a core compares or sends per second.
     pub exchange_sums_per_second: u32,
-    /// Keys that a core compares in a second, or tells others the versions of.
+    /// Keys whose versions a core compares or sends per second.
     pub exchange_keys_per_second: u32,
-    /// Objects that a core sends, in a second, owners that have missed them.
+    /// Objects per second that a core sends to complete replicas that missed them.
     pub exchange_objects_per_second: u32,
-    /// The same of nodes that do not have all of a partition yet: at least as many. What is sent to these leaves less for the others.
+    /// The same for bootstrapping replicas, and at least as high. Both rates draw on one budget.
     pub filling_objects_per_second: u32,
     /// Objects that wait to be sent; more are left to the next exchange.
     pub exchange_objects_waiting_max: usize,
-    /// Partitions of which a core gets everything that another node has, at a time.
+    /// Catch-up tasks that a core runs at a time.
     pub errands_max: usize,
-    /// Batches of records that a core reads for others at a time. With 0 it gives none, and asks for none.
+    /// Batches of records that a core reads for others at a time. With 0 it neither serves nor requests batches.
     pub batches_read_max: usize,
-    /// Bytes of such batches that may be on their way to a core and to its disk. The store must have room for somewhat more.
+    /// Bytes of batches in flight to a core and its disk. The store must have room for somewhat more.
     pub batch_bytes_max: usize,
-    /// Pairs of partition and owner that are known to differ; more are left to the regular exchanges.
+    /// Pairs of partition and replica that are known to differ; more are left to the periodic exchanges.
     pub dirty_pairs_max: usize,
-    /// For so long a client may hold a key that it has claimed, in microseconds. Much less than the time after which deletes are forgotten.
+    /// How long a client may hold a key between CASPaxos prepare and accept, in microseconds. Much less than the time
+    /// until tombstones are purged.
     pub claim_us: u64,
-    /// In this time a core looks once at each of its partitions whether there are deletes to forget, in microseconds.
+    /// The interval in which a core checks each of its partitions for tombstones to purge, in microseconds.
     pub floor_interval_us: u64,
-    /// A floor is raised by no less than this, in milliseconds.
+    /// The smallest step by which a GC horizon advances, in milliseconds.
     pub floor_step_ms: u64,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            // A third of a second of what a core takes on, for the time until a node that stopped counts as down.
+            // A third of a second of a core's throughput, to cover the time until a stopped node is detected.
             requests_max: 32_768,
             request_bytes_max: 256 << 20,
             serves_cut_off: false,
@@ -144,7 +146,7 @@ impl Default for Limits {
             exchange_keys_per_second: 200_000,
             exchange_objects_per_second: 2_000,
             filling_objects_per_second: 20_000,
-            // What waits is sent before it is asked for again.
+            // Small enough that a queued object is sent before it is requested again.
             exchange_objects_waiting_max: 32_768,
             errands_max: 48,
             batches_read_max: 8,
@@ -157,23 +159,24 @@ impl Default for Limits {
     }
 }
 
-/// Bytes that networks and disks take in a millisecond, however slow they are.
+/// The lowest throughput assumed of networks and disks, in bytes per millisecond.
 const BYTES_PER_MS_MIN: usize = 4 << 10;
 
-/// How much longer a message or a write of so many bytes may take than a short one, in microseconds. Nobody is taken for silent,
-/// and no write for failed, because a value is large.
+/// The extra timeout for a message or write of `bytes`, in microseconds, so that a large value does not make a node
+/// look silent or a write look failed.
 #[must_use]
 pub fn carrying_us(bytes: usize) -> u64 {
     (bytes / BYTES_PER_MS_MIN) as u64 * 1_000
 }
 
 impl Limits {
-    /// Whether stores take a value of this length.
+    /// Whether stores accept a value of this length.
     pub(crate) fn takes_value(&self, value: Option<&[u8]>) -> bool {
         value.is_none_or(|value| value.len() <= self.object_bytes_max)
     }
 
-    /// How long a batch of records is waited for. How long it is, is not known: a single record may be as long as an object can be.
+    /// The timeout for a batch of records. Its size is unknown, and a single record may be as large as the largest
+    /// object.
     pub(crate) fn batch_timeout_us(&self) -> u64 {
         self.exchange_timeout_us + carrying_us(self.object_bytes_max)
     }
@@ -209,75 +212,76 @@ impl Limits {
     }
 }
 
-/// Limits and paces of the control plane. Times are in microseconds.
+/// Limits and intervals of the control plane. Times are in microseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlLimits {
-    /// Bytes of a datagram: what passes through a network without fragments.
+    /// Bytes of a datagram, small enough to avoid IP fragmentation.
     pub datagram_bytes_max: usize,
-    /// Of these, kept for news about the map.
+    /// Bytes of a datagram reserved for gossip about the membership map.
     pub news_bytes: usize,
-    /// Members, those that are gone and not forgotten yet among them.
+    /// The most members, including departed ones that are not forgotten yet.
     pub members_max: usize,
-    /// Paces grow with the logarithm of the cluster up to so many members. Smaller than the cluster it makes news faster and
-    /// judgement rash; simulations do that.
+    /// Intervals grow with the logarithm of the cluster size, up to this many members. Simulations set it below the
+    /// cluster size, which makes gossip faster and failure detection hasty.
     pub paced_members_max: usize,
     /// Bytes of one encoded entry of the map.
     pub entry_bytes_max: usize,
     /// Bytes of a message with entries; more entries make more messages.
     pub message_bytes_max: usize,
-    /// Between two probes of a member, in a network whose round trips are short.
+    /// The SWIM probe period, in a network with short round trips.
     pub probe_period_us: u64,
-    /// How long a probe is waited for before others are asked to probe, at least and at most; between them, measured round
-    /// trips decide.
+    /// The minimum timeout of a direct probe, after which indirect probes follow. Measured round trips can raise it.
     pub probe_wait_us: u64,
-    /// See `probe_wait_us`.
+    /// The maximum timeout of a direct probe.
     pub probe_wait_us_max: u64,
-    /// Members that are asked to probe one that did not answer; also members that one round of gossip goes to.
+    /// Members asked to probe a silent one indirectly; also the fanout of a gossip round.
     pub indirect_probes: u8,
-    /// Between two rounds of gossip, while there is any.
+    /// The interval between gossip rounds, while there are updates to spread.
     pub gossip_every_us: u64,
-    /// Between two questions to a member for members.
+    /// The interval at which a member is asked for its member list.
     pub announce_every_us: u64,
-    /// Timers that are later than this say that we stalled.
+    /// A timer that fires later than this indicates a local stall.
     pub stall_us: u64,
     /// How long after a stall members get twice the time to refute a suspicion.
     pub stall_memory_us: u64,
     /// After this long a member that is down is forgotten.
     pub forget_down_us: u64,
-    /// Between two tries to reach a seed while no member answers: the first time and at most.
+    /// The initial backoff between attempts to reach a seed while no member answers.
     pub seed_retry_us_min: u64,
-    /// See `seed_retry_us_min`.
+    /// The maximum of that backoff.
     pub seed_retry_us_max: u64,
-    /// Between two tries to reach a node that the map names and that nobody hears, while members answer.
+    /// The interval between attempts to reach a node that is in the map but unheard, while other members answer.
     pub contact_every_us: u64,
-    /// A question over the reliable transport counts as lost after this.
+    /// The timeout of a request over the reliable transport.
     pub answer_timeout_us: u64,
-    /// Maps that differ are compared once ours has not changed for this long: gossip needs some time.
+    /// Differing maps are compared once the local one has been unchanged for this long, which gives gossip time to
+    /// converge.
     pub settle_us: u64,
-    /// Between two comparisons of maps at least.
+    /// The minimum interval between comparisons of maps.
     pub compare_every_us: u64,
-    /// The same while comparing does not help.
+    /// The maximum of that interval, while comparing does not help.
     pub compare_every_us_max: u64,
-    /// Timeouts in a row after which a peer is routed around. A refusal is enough alone.
+    /// Consecutive timeouts after which a peer is routed around. A single refusal suffices.
     pub timeouts_max: u8,
-    /// How long a peer is routed around before it is probed: the first time and at most.
+    /// The initial time for which a peer is routed around before it is probed.
     pub avoid_us_min: u64,
-    /// See `avoid_us_min`.
+    /// The maximum of that time.
     pub avoid_us_max: u64,
-    /// How long a leaving node tells others at most.
+    /// The longest time that a leaving node spends announcing its departure.
     pub leave_us: u64,
-    /// Between two announcements of what this node says of itself.
+    /// The interval between announcements of this node's own entry.
     pub announce_self_every_us: u64,
-    /// Before a removal that was published is carried out: others have heard of it by then, and it of theirs.
+    /// The delay before a published removal is carried out, so that concurrent removals learn of each other.
     pub removal_wait_us: u64,
-    /// How long changes of the map are collected before the ring is made anew, so that data is not moved twice.
+    /// How long map changes are collected before the ring is recomputed, so that data is not moved twice.
     pub ring_settle_us: u64,
-    /// An owner that does not answer for so long is removed, and others own what it had; `None`: only when told.
+    /// A member that is down for this long is removed and its partitions are reassigned; `None`: only on an admin
+    /// request.
     pub replace_after_us: Option<u64>,
 }
 
 impl ControlLimits {
-    /// After a change of owners every node has its new ring, and has told what it lacks by it.
+    /// The time after a ring change by which every node has the new ring and has announced its pending bootstraps.
     #[must_use]
     pub const fn owners_settle_us(&self) -> u64 {
         self.ring_settle_us + self.settle_us

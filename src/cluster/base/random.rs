@@ -1,7 +1,7 @@
-//! The random numbers of the protocol: a small generator, seeded by whoever drives it.
+//! The protocol's deterministic random number generator, seeded by the caller.
 //!
-//! It is xoshiro256++ with its state drawn from SplitMix64, written out here so that a seed means the same numbers on every
-//! machine and after every update of a library. It is no source of secrets.
+//! It is xoshiro256++, seeded by SplitMix64. It is written out here so that a seed gives the same numbers on every
+//! machine and after every library update. It is not cryptographically secure.
 //!
 //! Invariant: the same seed and the same calls give the same numbers.
 
@@ -29,7 +29,7 @@ impl Random {
         Self { state }
     }
 
-    /// A stream of its own for one consumer, so that what others draw does not change what it draws.
+    /// An independent stream for one consumer, unaffected by other consumers' draws.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::new(self.draw())
@@ -51,12 +51,12 @@ impl Random {
         u64::try_from(wide >> 64).expect("the upper half of a product has 64 bits")
     }
 
-    /// `value` and up to a quarter more or less, so that many nodes do not act in step.
+    /// `value` with up to 25 % jitter either way, so that nodes do not act in step.
     pub fn about(&mut self, value: u64) -> u64 {
         value - value / 4 + self.below(value / 2 + 1)
     }
 
-    /// One of the items, or `None` of none.
+    /// A random item, or `None` if there are none.
     pub fn choose<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         let count = u64::try_from(items.len()).expect("a length has 64 bits");
         if count == 0 { None } else { items.get(usize::try_from(self.below(count)).expect("below a length")) }

@@ -1,17 +1,17 @@
-//! Deadlines of requests, one for each place of a slab: a wheel that is moved by the time given.
+//! A hashed timing wheel (Varghese and Lauck 1987) with one deadline per slab slot. The caller supplies the time.
 //!
 //! ```text
-//! bucket = (due / TICK_US) mod 256      every bucket a list through the entries, oldest first
+//! bucket = (due / TICK_US) mod 256      each bucket is an intrusive list of entries, oldest first
 //! ```
 //!
-//! A deadline passes when the tick that holds it is over: up to 8 ms late, never early. Setting, clearing and passing one cost
-//! the same however many there are; nothing is allocated but room for the places.
+//! A deadline fires when its tick is over: up to 8 ms late, never early. Setting, clearing and firing take constant
+//! time, and only the table of slots is allocated.
 //!
 //! Invariant: an entry is in exactly the list that its `list` names, or in none.
 
 const TICK_US: u64 = 1 << 13;
 const BUCKETS: u32 = 256;
-/// The list of what is due whatever the time.
+/// The list of deadlines that are already due.
 const AT_ONCE: u32 = BUCKETS;
 const NONE: u32 = u32::MAX;
 
@@ -29,25 +29,24 @@ struct List {
     last: u32,
 }
 
-/// The deadlines.
+/// The timing wheel.
 pub(crate) struct Timers {
     entries: Vec<Entry>,
     lists: Vec<List>,
-    /// The tick whose bucket is looked at next.
+    /// The tick whose bucket is scanned next.
     tick: u64,
-    /// Whether that has begun: the list is followed from `cursor` on.
+    /// Whether that scan has begun; it resumes at `cursor`.
     is_looking: bool,
     cursor: u32,
 }
 
 impl Timers {
-    /// No deadlines.
     pub(crate) fn new() -> Self {
         let empty = List { first: NONE, last: NONE };
         Self { entries: Vec::new(), lists: vec![empty; BUCKETS as usize + 1], tick: 0, is_looking: false, cursor: NONE }
     }
 
-    /// The place's deadline is `due_us` now; 0 is at once.
+    /// Sets the slot's deadline to `due_us`; 0 means at once.
     pub(crate) fn set(&mut self, place: u32, due_us: u64) {
         if self.entries.len() <= place as usize {
             self.entries.resize(place as usize + 1, Entry { due_us: 0, list: NONE, next: NONE, previous: NONE });
@@ -57,7 +56,7 @@ impl Timers {
             return;
         }
         self.clear(place);
-        // Behind the cursor nothing would be found.
+        // A deadline in a bucket that is already scanned would be missed.
         let is_past = due_us / TICK_US < self.tick + u64::from(self.is_looking);
         let list = if is_past { AT_ONCE } else { (due_us / TICK_US % u64::from(BUCKETS)) as u32 };
         assert!(self.entries[place as usize].list == NONE, "a place has one deadline");
@@ -70,7 +69,7 @@ impl Timers {
         self.lists[list as usize].last = place;
     }
 
-    /// The place has no deadline any more.
+    /// Cancels the slot's deadline.
     pub(crate) fn clear(&mut self, place: u32) {
         let Some(&entry) = self.entries.get(place as usize) else { return };
         if entry.list == NONE {
@@ -91,7 +90,7 @@ impl Timers {
         self.entries[place as usize].list = NONE;
     }
 
-    /// A place whose deadline has passed, if there is one; it has none any more.
+    /// Returns a slot whose deadline has passed, if any, and clears that deadline.
     pub(crate) fn pop_due(&mut self, now_us: u64) -> Option<u32> {
         let at_once = self.lists[AT_ONCE as usize].first;
         if at_once != NONE {
@@ -100,7 +99,7 @@ impl Timers {
             return Some(at_once);
         }
         let now = now_us / TICK_US;
-        // After a long sleep every bucket is looked at once.
+        // After a long pause, each bucket is scanned only once.
         if now > self.tick + u64::from(BUCKETS) {
             self.tick = now - u64::from(BUCKETS);
             self.is_looking = false;

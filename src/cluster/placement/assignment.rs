@@ -1,70 +1,73 @@
-//! Which nodes may take a copy of the partition at hand, so that caps and zones can be kept for all partitions still to come.
+//! Decides which nodes may take a replica of the current partition, so that caps and zone rules stay satisfiable for
+//! all later ones.
 //!
-//! Partitions are seated in order, each at the best scores that have room. Without foresight light zones would be full before the last
-//! partitions, which then would find rooms in too few zones. So a node is passed over when nothing good could follow. That is exact
-//! and cheap, because the R partitions to come are alike. With
+//! Partitions are assigned greedily in order, each to the best-scoring nodes with spare capacity. Without lookahead,
+//! light zones would fill up early, and the last partitions would find capacity in too few zones. So a node is skipped
+//! if choosing it makes the rest infeasible. The test is exact and cheap, because the R remaining partitions are alike.
+//! With
 //!
 //! ```text
-//! usable(z) = Σ min(rooms of the node, R)  over the nodes of zone z
+//! usable(z) = Σ min(spare capacity of the node, R)  over the nodes of zone z
 //! ```
 //!
-//! they can be seated if and only if `usable(z) >= R · least(z)` for every zone and `Σ min(usable(z), R · most(z)) >= R · copies`.
-//! While one partition is seated usable(z) falls by one for each node that has rooms for all that are to go, chosen or not, and for
-//! each other node that is chosen. The second sum therefore loses nothing by a node of the first kind; nor by others as long
-//! as their zone has more than it can use; and one by each of the rest. [`Demand`] counts that for the best way to go on.
+//! they can be assigned if and only if `usable(z) >= R · least(z)` for every zone and `Σ min(usable(z), R · most(z)) >=
+//! R · copies`. Call a node *critical* if it has capacity for all R. Assigning one partition lowers usable(z) by one
+//! for each critical node, chosen or not, and for each other node that is chosen. So choosing a critical node costs the
+//! second sum nothing. Choosing another node costs nothing while its zone has surplus capacity, and one otherwise.
+//! [`Demand`] computes that cost for the best completion.
 //!
-//! Invariant: what is still to come can be seated, always; so every partition finds all its seats.
+//! Invariant: the remaining partitions are always feasible, so every partition gets all its replicas.
 
 use super::share::Spread;
 
-/// More than can ever be lost: there is no way to go on.
+/// A loss above any real one, which stands for infeasibility.
 const IMPOSSIBLE: i64 = 1 << 40;
 
-/// The rooms, and the partition that is being seated.
+/// The nodes' spare capacity, and the state of the current partition.
 #[derive(Debug)]
 pub(crate) struct Assignment {
     copies: i64,
-    /// Of each node.
+    /// The zone index of each node.
     zone_of: Vec<u16>,
-    /// How many more copies each node may take.
+    /// How many more replicas each node may take.
     rooms: Vec<i64>,
     zones: Vec<Zone>,
-    /// Partitions to go, the one at hand included.
+    /// The remaining partitions, including the current one.
     to_go: i64,
-    /// Copies of the partition at hand that have no seat yet.
+    /// The unassigned replicas of the current partition.
     missing: i64,
-    /// What the sum may lose.
+    /// How much the second sum may still lose.
     slack: i64,
-    /// Of all zones.
+    /// The total over all zones.
     demand: Demand,
 }
 
-/// A zone, and what the partition at hand has taken there.
+/// A zone's capacity, and the current partition's replicas in it.
 #[derive(Debug, Clone, Copy)]
 struct Zone {
     least: i64,
     most: i64,
-    /// How far usable(z) may fall before the least of the partitions to come, and the most, is no longer there. Below zero it
-    /// already is less.
+    /// How far usable(z) may fall before it is below `least`, and `most`, replicas per remaining partition. Negative if
+    /// it already is.
     above_least: i64,
     above_most: i64,
-    /// Nodes without a copy of the partition yet that have rooms for all that are to go.
+    /// Nodes not yet chosen for the partition that have capacity for all remaining partitions.
     critical: i64,
-    /// Other nodes without a copy that have a room.
+    /// The other nodes not yet chosen that have spare capacity.
     others: i64,
-    /// Copies of the partition here, and those of them that are not at critical nodes.
+    /// The partition's replicas in this zone, and those of them on non-critical nodes.
     taken: i64,
     taken_of_others: i64,
 }
 
-/// What the partition at hand still needs, and what that costs at the least.
+/// The replicas that the current partition still needs, and their minimum cost.
 #[derive(Debug, Clone, Copy, Default)]
 struct Demand {
-    /// Copies that zones lack of their least.
+    /// The replicas that zones need to reach their minimum.
     lacking: i64,
-    /// What the sum loses by what was taken and by what is lacking.
+    /// The second sum's loss from the replicas already assigned and those lacking.
     loss: i64,
-    /// Zones that can take one more copy than the least, and those where it costs nothing.
+    /// The zones that can take one replica above their minimum, and those in which that costs nothing.
     extra: i64,
     extra_free: i64,
 }
@@ -115,7 +118,7 @@ impl Demand {
 }
 
 impl Assignment {
-    /// Empty seats: `zone_of` and `caps` by node, `spreads` by zone.
+    /// An empty assignment. `zone_of` and `caps` are indexed by node, `spreads` by zone.
     pub(crate) fn new(zone_of: Vec<u16>, spreads: &[Spread], caps: &[u32], copies: u32) -> Self {
         let zone = |spread: &Spread| Zone {
             least: i64::from(spread.least),
@@ -139,7 +142,7 @@ impl Assignment {
         }
     }
 
-    /// A partition takes its seats; `to_go` counts it and those after it.
+    /// Starts the next partition; `to_go` counts it and those after it.
     pub(crate) fn begin(&mut self, to_go: u32) {
         assert_eq!(self.missing, 0, "the partition before has all its seats");
         self.to_go = i64::from(to_go);
@@ -171,12 +174,12 @@ impl Assignment {
         assert!(self.demand.can_be_met(self.missing, self.slack), "shares fit zones, and caps are above shares");
     }
 
-    /// Whether every copy of the partition has its seat.
+    /// Whether all replicas of the partition are assigned.
     pub(crate) fn is_complete(&self) -> bool {
         self.missing == 0
     }
 
-    /// Seats a copy at `node`, which has none of this partition, if it has a room and all others can be seated then.
+    /// Assigns a replica to `node`, which has none of this partition, if it has capacity and the rest stays feasible.
     pub(crate) fn take(&mut self, node: u16) -> bool {
         let rooms = self.rooms[usize::from(node)];
         let number = usize::from(self.zone_of[usize::from(node)]);

@@ -1,6 +1,6 @@
-//! The natural logarithm in integers, so that every machine and every compiler draws the same ring (rule S13).
+//! A fixed-point natural logarithm, so that every machine and compiler computes the same ring (rule S13).
 //!
-//! It takes a 64-bit number as the fraction `u = number / 2^64` and gives `-ln(u)` with 56 bits behind the point:
+//! It takes a 64-bit number as the fraction `u = number / 2^64` and returns `-ln(u)` with 56 fractional bits:
 //!
 //! ```text
 //! number = 2^(63 - z) · m,  1 <= m < 2            z leading zeros
@@ -10,25 +10,25 @@
 //!
 //! Invariant: nothing here is a floating-point number, and the table is computed by the compiler from integers alone.
 
-/// Bits behind the point of what [`negative_ln`] gives.
+/// The fractional bits in the result of [`negative_ln`].
 pub(crate) const FRACTION_BITS: u32 = 56;
 
-/// ln 2 with 64 bits behind the point.
+/// ln 2 with 64 fractional bits.
 const LN_2: u64 = 0xb172_17f7_d1cf_79ab;
 const TABLE_BITS: u32 = 8;
 const STEPS: usize = 1 << TABLE_BITS;
-/// ln(1 + i/256) with 64 bits behind the point.
+/// ln(1 + i/256) with 64 fractional bits.
 static LN_STEPS: [u64; STEPS] = ln_steps();
 
-/// -ln(`number` / 2^64) with [`FRACTION_BITS`] behind the point: below 45, and 0 takes the place of 1, which is next to it.
-/// Off by less than 2^-54.
+/// -ln(`number` / 2^64) with [`FRACTION_BITS`] fractional bits. A `number` of 0 is treated as 1, so the result is
+/// below 45. The error is less than 2^-54.
 pub(crate) fn negative_ln(number: u64) -> u64 {
     let number = number.max(1);
     let zeros = number.leading_zeros();
     let mantissa = number << zeros;
     let step = (mantissa >> (63 - TABLE_BITS)) as usize & (STEPS - 1);
     let below = mantissa & ((1 << (63 - TABLE_BITS)) - 1);
-    // r with 64 bits behind the point: below / 2^63 divided by (256 + i) / 256.
+    // r with 64 fractional bits: below / 2^63 divided by (256 + i) / 256.
     let rest = (below << (TABLE_BITS + 1)) / (STEPS + step) as u64;
     let logarithm = u128::from(LN_STEPS[step]) + u128::from(ln_1_plus(rest));
     let whole = u128::from(LN_2) * u128::from(zeros + 1);
@@ -36,7 +36,7 @@ pub(crate) fn negative_ln(number: u64) -> u64 {
     u64::try_from(bits).expect("64 · ln 2 is below 2^8")
 }
 
-/// ln(1 + r) for r below 1/256, both with 64 bits behind the point.
+/// ln(1 + r) for r below 1/256, both with 64 fractional bits.
 fn ln_1_plus(r: u64) -> u64 {
     let mut sum = part(6);
     for divisor in [5, 4, 3, 2] {
@@ -55,7 +55,7 @@ fn times(a: u64, b: u64) -> u64 {
     ((u128::from(a) * u128::from(b)) >> 64) as u64
 }
 
-/// By ln(c) = 2 · artanh((c - 1) / (c + 1)), whose series needs nothing but multiplications.
+/// Computes the table from the series of ln(c) = 2 · artanh((c - 1) / (c + 1)).
 const fn ln_steps() -> [u64; STEPS] {
     let mut steps = [0; STEPS];
     let mut index = 0;

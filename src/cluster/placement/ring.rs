@@ -1,11 +1,13 @@
-//! Who owns what at an epoch of the map: the owner table, its fingerprint, and what changed since another table.
+//! The consistent hashing ring at one epoch of the membership map: the replica table, its fingerprint, and diffs
+//! between tables.
 //!
-//! A ring is made from a map and never changed; the next map makes the next ring. There is one per number of copies that keyspaces
-//! ask for.
+//! A ring is immutable; each new map yields a new ring. There is one for each replication factor that keyspaces ask
+//! for.
 //!
-//! It is not what nodes hold: a new owner has nothing at first, and an old one keeps everything until others have it.
+//! It names the target replicas, not the nodes that have the data: a new replica starts empty, and an old one keeps its
+//! data until the handoff.
 //!
-//! Invariant: rings with equal fingerprints have equal owners, in the same order, for every partition (rule S13).
+//! Invariant: rings with equal fingerprints have equal replicas, in the same order, for every partition (rule S13).
 
 #[cfg(test)]
 mod tests;
@@ -20,10 +22,10 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::control_plane::membership::Membership;
 use crate::placement::{self, Load, Member, Placement};
 
-/// "annulus: " and "ring own"; a different key is a different fingerprint on every frame.
+/// The SipHash key: "annulus: " and "ring own". Changing it changes the fingerprint in every frame.
 const KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x7269_6e67_206f_776e);
 
-/// The owners of every partition: see the module.
+/// The target replicas of every partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ring {
     epoch: Clock,
@@ -32,19 +34,19 @@ pub struct Ring {
     fingerprint: Fingerprint,
 }
 
-/// One copy of a partition that has another owner now.
+/// One replica of a partition that moves to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Move {
-    /// Which partition.
+    /// The partition.
     pub partition: PartitionId,
-    /// Who owned it; `None` where there are more copies now.
+    /// The old node; `None` if the number of replicas grew.
     pub from: Option<NodeId>,
-    /// Who owns it; `None` where there are fewer copies now.
+    /// The new node; `None` if the number of replicas shrank.
     pub to: Option<NodeId>,
 }
 
 impl Ring {
-    /// The ring of `members`, as they were at `epoch`. `partitions` is a power of two; `copies` are those wanted of each.
+    /// The ring of `members` at `epoch`. `partitions` is a power of two; `copies` is the replication factor.
     #[must_use]
     pub fn new(epoch: Clock, members: &[Member], partitions: u16, copies: u8) -> Self {
         let placement = placement::place(members, partitions, copies);
@@ -68,7 +70,7 @@ impl Ring {
         self.epoch
     }
 
-    /// Of the owner table.
+    /// The fingerprint of the replica table.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
@@ -80,35 +82,35 @@ impl Ring {
         self.placement.partitions()
     }
 
-    /// Owners of each partition.
+    /// The actual number of replicas per partition.
     #[must_use]
     pub fn copies(&self) -> usize {
         self.placement.copies()
     }
 
-    /// Owners that each partition should have; there are fewer while there are fewer members.
+    /// The replication factor. Partitions have fewer replicas while there are fewer members.
     #[must_use]
     pub fn wanted(&self) -> usize {
         usize::from(self.wanted)
     }
 
-    /// Whether there are too few members for the copies that are wanted.
+    /// Whether there are fewer members than the replication factor.
     #[must_use]
     pub fn is_capped(&self) -> bool {
         self.copies() < self.wanted()
     }
 
-    /// Those who own partitions, by id, and what each has of them.
+    /// The members that own partitions, sorted by node id, with their loads.
     pub fn loads(&self) -> impl Iterator<Item = (&Member, &Load)> {
         self.placement.members().iter().zip(self.placement.loads())
     }
 
-    /// The owners of a partition, best first.
+    /// The target replicas of a partition, in order of preference.
     pub fn owners(&self, partition: PartitionId) -> impl ExactSizeIterator<Item = NodeId> {
         self.placement.owners(partition).iter().map(|place| self.member(*place).node)
     }
 
-    /// Which owner of a partition a node is, from 0 on; `None` if it is none.
+    /// A node's position among the replicas of a partition, from 0; `None` if it is not one.
     #[must_use]
     pub fn rank(&self, partition: PartitionId, node: NodeId) -> Option<usize> {
         self.owners(partition).position(|owner| owner == node)
@@ -119,7 +121,7 @@ impl Ring {
         (0..self.partitions()).filter(move |partition| self.rank(*partition, node).is_some())
     }
 
-    /// What has another owner than in `old`, a ring with as many partitions: by partition, and within one in the order of owners.
+    /// The replicas that moved since `old`, a ring with as many partitions. Sorted by partition, then in replica order.
     #[must_use]
     pub fn moves_from(&self, old: &Self) -> Vec<Move> {
         assert_eq!(self.partitions(), old.partitions(), "partitions are fixed when a cluster is founded");
@@ -153,6 +155,6 @@ fn fingerprint(placement: &Placement) -> Fingerprint {
             hasher.write(&placement.members()[usize::from(*owner)].node.raw().to_le_bytes());
         }
     }
-    // 0 is what a frame carries that knows no ring.
+    // 0 is reserved for frames whose sender has no ring.
     Fingerprint(hasher.finish().max(1))
 }

@@ -1,94 +1,95 @@
-//! Who keeps what: the data plane's view of the ring and of who holds the data, and the preference list that it makes of it for one
-//! request.
+//! The data plane's view of the ring and the replica states, and the preference list of a request (Dynamo, section
+//! 4.3).
 //!
-//! While all is quiet the ring's owners have everything, and only they matter. While data moves, those that have it go on as its
-//! owners, and others are on their way there: see [`crate::rebalance::replica_states`].
+//! In the steady state the ring's target replicas are complete, and only they matter. During a rebalance the nodes that
+//! have the data keep serving while the targets bootstrap: see [`crate::rebalance::replica_states`].
 //!
 //! Invariant: a preference list names no node twice.
 
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 
-/// How a partition's data stands.
+/// The replication state of a partition, as this node sees it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PartitionState {
-    /// Equal on nodes by whose knowledge the same owners count.
+    /// A fingerprint that is equal on nodes that agree on which replicas count.
     pub mark: Fingerprint,
-    /// Which of the owners have everything, one bit each.
+    /// One bit per serving replica, set if it is complete.
     pub whole: u32,
-    /// This node has some of it, and may lack the rest.
+    /// This node is a partial replica.
     pub is_part: bool,
-    /// It waits with being whole: it would take the seat of an owner that is being filled, which others still count.
+    /// This node must not become complete yet: it would displace a bootstrapping replica that other nodes still count.
     pub waits_for_seat: bool,
-    /// Somebody who is no owner may have what owners lack.
+    /// A non-serving node may hold data that the serving replicas lack.
     pub is_elsewhere: bool,
-    /// All heirs have everything.
+    /// All target replicas are complete.
     pub are_heirs_whole: bool,
-    /// The same, and they are as many as copies are wanted: others may give up what they have.
+    /// All target replicas are complete and reach the replication factor, so other holders may drop their data.
     pub can_take_over: bool,
-    /// It is being copied to those that shall own it, or handed over to them.
+    /// A bootstrap or handoff is in progress.
     pub is_moving: bool,
-    /// This node has given its copy up, and has taken nothing of the partition since.
+    /// This node has handed off its replica, and has accepted no data of the partition since.
     pub is_handed_over: bool,
-    /// The incarnation under which this node gave its copy up last, or got one, 0 if it never did: it may have forgotten what it stamped
-    /// as that.
+    /// The incarnation in which this node last dropped or acquired its replica; 0 = never. It may have lost the dots
+    /// that it assigned in that incarnation.
     pub lost_by: u16,
 }
 
-/// The ring, who holds what and who answers, as the control plane sees them now. It changes between events only.
+/// The control plane's current view of the ring, the replica states and liveness. It changes only between events.
 pub trait Routes {
-    /// The owners of a partition in order, whose copies count: as many as its largest replication class has, fewer where there are
-    /// fewer members.
+    /// The serving replicas of a partition, in order: as many as its largest replication factor, capped at the number
+    /// of members.
     fn owners(&self, partition: PartitionId) -> &[NodeId];
 
-    /// Every other node that may stand in for an owner, in order; guests come first.
+    /// The other nodes that may substitute for a replica in a sloppy quorum, in order; non-serving holders come first.
     fn fallbacks(&self, partition: PartitionId) -> &[NodeId];
 
-    /// Whether there is such a partition. Of another one nothing may be asked.
+    /// Whether the partition exists. The other methods may be called only for one that does.
     fn has(&self, _partition: PartitionId) -> bool {
         true
     }
 
-    /// Who shall own a partition by the ring.
+    /// The target replicas of a partition: those that the ring names.
     fn heirs(&self, partition: PartitionId) -> &[NodeId] {
         self.owners(partition)
     }
 
-    /// Nodes that have some of a partition, or shall, and are no owners.
+    /// The non-serving holders of a partition, and its target replicas that do not serve yet.
     fn guests(&self, _partition: PartitionId) -> &[NodeId] {
         &[]
     }
 
-    /// Those of the guests that may count next: they are sent what is written. While all owners are whole, these are the whole heirs.
+    /// The non-serving holders that may be promoted next, and so receive writes. While all serving replicas are
+    /// complete, these are the complete target replicas.
     fn successors(&self, _partition: PartitionId) -> &[NodeId] {
         &[]
     }
 
-    /// Nodes that may have some of a partition, and are sent nothing: removed ones, and such of which nothing is known.
+    /// Former or unknown holders, which are sent nothing: removed members, and those whose states are unknown.
     fn ghosts(&self, _partition: PartitionId) -> &[NodeId] {
         &[]
     }
 
-    /// How the partition's data stands. Unless told, owners have all of it.
+    /// The partition's state. By default all replicas are complete.
     fn standing(&self, _partition: PartitionId) -> PartitionState {
         PartitionState { mark: self.fingerprint(), whole: u32::MAX, ..PartitionState::default() }
     }
 
-    /// Whether a node is an owner that has all of a partition.
+    /// Whether a node is a complete serving replica of a partition.
     fn is_complete_replica(&self, partition: PartitionId, node: NodeId) -> bool {
         serves_complete(self, partition, node)
     }
 
-    /// Whether some member speaks protocol version 1, and does not know what came after that.
+    /// Whether some member speaks only protocol version 1.
     fn is_mixed(&self) -> bool {
         false
     }
 
-    /// Whether every member knows what it means that a version ends: since protocol version 3.
+    /// Whether every member supports purge times and GC horizons: since protocol version 3.
     fn knows_ends(&self) -> bool {
         !self.is_mixed()
     }
 
-    /// Whether every member can promise a key to a claim: since protocol version 5.
+    /// Whether every member can act as a CASPaxos acceptor: since protocol version 5.
     fn knows_claims(&self) -> bool {
         !self.is_mixed()
     }
@@ -98,7 +99,7 @@ pub trait Routes {
         false
     }
 
-    /// The core of another node that has a partition, if that node answers bundles of questions: since protocol version 6.
+    /// The core that serves a partition on a peer, if the peer supports batched digest reads: since protocol version 6.
     fn core_for_digests(&self, _node: NodeId, _partition: PartitionId) -> Option<u16> {
         None
     }
@@ -108,15 +109,15 @@ pub trait Routes {
         &[]
     }
 
-    /// Every node that may keep hints, this one among them: also such as leave, or were removed.
+    /// Every node that may hold hints, including this one and members that are leaving or removed.
     fn keepers(&self) -> &[NodeId] {
         self.members()
     }
 
-    /// Whether a member answers, as far as the failure detector can tell.
+    /// Whether the failure detector considers a member up.
     fn is_up(&self, node: NodeId) -> bool;
 
-    /// What the ring is recognised by.
+    /// The fingerprint of the ring.
     fn fingerprint(&self) -> Fingerprint;
 }
 
@@ -126,17 +127,17 @@ pub(crate) fn serves_complete(routes: &(impl Routes + ?Sized), partition: Partit
     seat.is_some_and(|seat| routes.standing(partition).whole >> seat & 1 == 1)
 }
 
-/// The order in which nodes are asked for one key: its `n` owners, then whoever may stand in for one of them.
+/// The preference list of a key: its `n` replicas, then the fallbacks for a sloppy quorum.
 #[derive(Clone, Copy)]
 pub(crate) struct PreferenceList<'a> {
     pub(crate) owners: &'a [NodeId],
-    /// Owners of larger replication classes: the first to stand in.
+    /// The partition's replicas beyond `n`, which are the first fallbacks.
     others: &'a [NodeId],
     fallbacks: &'a [NodeId],
 }
 
 impl<'a> PreferenceList<'a> {
-    /// For keys of which there are `n` copies.
+    /// The list for keys with replication factor `n`.
     pub(crate) fn new(routes: &'a dyn Routes, partition: PartitionId, n: u8) -> Self {
         let owners = routes.owners(partition);
         let n = usize::from(n).clamp(1, crate::base::limits::COPIES_MAX).min(owners.len());
@@ -149,14 +150,14 @@ impl<'a> PreferenceList<'a> {
         Self { owners, others, fallbacks }
     }
 
-    /// Who stands in, in order.
+    /// The fallback at `index`.
     pub(crate) fn fallback(&self, index: usize) -> Option<NodeId> {
         let behind = index.checked_sub(self.others.len());
         let node = behind.map_or(self.others.get(index), |index| self.fallbacks.get(index));
         node.copied()
     }
 
-    /// All that stand in.
+    /// All fallbacks, in order.
     pub(crate) fn fallbacks(&self) -> impl Iterator<Item = NodeId> + 'a {
         self.others.iter().chain(self.fallbacks).copied()
     }

@@ -1,12 +1,11 @@
-//! How much a node wants a partition: the score of weighted rendezvous hashing, smaller is better.
+//! The score of a node for a partition in weighted rendezvous hashing; smaller is better.
 //!
-//! `-ln(u) / weight`, where u is a fraction between 0 and 1 drawn by node and partition; of several nodes each has the least score
-//! as often as its share of the weight says. The draws of one node over all partitions are not independent: their
-//! upper bits are a permutation of the partitions, so that each node draws evenly. That takes away about half of the
-//! deviation from the mean load that independent draws have, so that fewer nodes meet their cap, and less moves when one
-//! joins or leaves.
+//! The score is `-ln(u) / weight`, where u in (0, 1) is a hash of node and partition, so each node wins in proportion
+//! to its weight. Unlike in the usual scheme, one node's draws are stratified: their upper bits are a permutation of
+//! the partitions. That roughly halves the deviation from the mean load, so fewer nodes reach their cap, and less data
+//! moves when one joins or leaves.
 //!
-//! Invariant: a score depends on the node's id and weight, the partition and their number, and on nothing else.
+//! Invariant: a score depends only on the node's id and weight, the partition, and the partition count.
 
 use std::hash::Hasher;
 
@@ -15,7 +14,7 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use super::logarithm::negative_ln;
 use crate::base::ids::{NodeId, PartitionId};
 
-/// "annulus: " and "placement"; a different key is a different ring.
+/// The SipHash key: "annulus: " and "placement". Changing it changes the ring.
 const KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x706c_6163_656d_656e);
 const ROUNDS: usize = 4;
 
@@ -25,9 +24,9 @@ pub(crate) struct Score {
     weight: u64,
     /// How many bits a partition's number has.
     bits: u32,
-    /// For each round of the permutation what is added and what is multiplied with.
+    /// The addend and multiplier of each round of the permutation.
     rounds: [(u64, u64); ROUNDS],
-    /// For the bits below the permutation.
+    /// The seed of the bits below the permutation.
     below: u64,
 }
 
@@ -61,7 +60,7 @@ impl Score {
         self.permuted(partition) << (64 - self.bits) | below >> self.bits
     }
 
-    /// A permutation of the partitions: each step can be undone, the sum, the product with an odd number and the fold alike.
+    /// A permutation of the partitions. Each step is invertible: the addition, the odd multiplication and the xorshift.
     fn permuted(&self, partition: PartitionId) -> u64 {
         let mask = (1 << self.bits) - 1;
         let fold = self.bits.div_ceil(2);

@@ -1,24 +1,24 @@
-//! What is fair: how many copies each node would hold if copies could be divided, and how many it may hold at most.
+//! Each node's fair (fractional) share of the partition replicas, and its cap.
 //!
-//! A zone's part is what its weight says of all copies, but never less and never more than distinct zones force upon it: of
-//! three zones and three copies each holds every partition, whatever it weighs. Inside a zone each node's part is what its
-//! weight says of the zone's, but at most one copy of every partition.
+//! A zone's share is proportional to its weight, within the bounds that distinct zones force: with three zones and
+//! three replicas, each zone holds every partition whatever its weight. Within a zone, a node's share is proportional
+//! to its weight, but at most one replica of every partition.
 //!
-//! Invariant: the shares of all nodes add up to all copies, within what each zone and each node can hold; so copies can always be
-//! placed within the caps with every zone rule kept.
+//! Invariant: the shares add up to all replicas and respect the bounds of each zone and node. So a placement within the
+//! caps and zone rules always exists.
 
-/// What a node may hold of its fair share, in per cent; but at least one copy more than the whole copies in it.
+/// A node's cap in per cent of its fair share. The cap is at least the share rounded down, plus one.
 const CAP_PER_CENT: u128 = 105;
 
-/// How many copies of one partition a zone may have.
+/// The bounds on a zone's replicas of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Spread {
     pub(crate) least: u32,
     pub(crate) most: u32,
 }
 
-/// The spread of each zone for `copies`, at most as many as there are nodes: one copy each in turn, among zones that still have a
-/// node, until the copies are out; the last turn is of some zones only.
+/// Each zone's bounds for `copies` replicas, at most one per node. Replicas are dealt round robin to the zones that
+/// still have a node; the last round may reach only some zones.
 pub(crate) fn spreads(nodes_of_zones: &[u32], copies: u32) -> Vec<Spread> {
     let in_turns = |turns: u32| nodes_of_zones.iter().map(|nodes| nodes.min(&turns)).sum::<u32>();
     let full = (0..=copies).rev().find(|turns| in_turns(*turns) <= copies).expect("no turn takes no copy");
@@ -30,7 +30,7 @@ pub(crate) fn spreads(nodes_of_zones: &[u32], copies: u32) -> Vec<Spread> {
     nodes_of_zones.iter().map(spread).collect()
 }
 
-/// An exact fraction; what it counts are copies.
+/// A number of replicas, as an exact fraction.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Share {
     above: u128,
@@ -38,30 +38,30 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// Whole copies, rounded down.
+    /// The share, rounded down.
     pub(crate) fn floor(self) -> u128 {
         self.above / self.below
     }
 
-    /// In thousandths of a copy, rounded down: for reports.
+    /// The share in thousandths of a replica, rounded down, for reports.
     pub(crate) fn per_mille(self) -> u64 {
         u64::try_from(self.above * 1000 / self.below).expect("a share is at most all partitions")
     }
 
-    /// The most copies that its node holds: 5 % above the share, and at least one above its whole copies, because nodes that may
-    /// hold exactly their share can be filled in hardly more than one way, and everything moves when a node joins. Never more
-    /// than there are partitions.
+    /// The most replicas that the node may hold: 5 % above the share, at least the share rounded down plus one, and at
+    /// most `partitions`. Without that slack there is hardly more than one valid placement, and everything moves when a
+    /// node joins.
     pub(crate) fn cap(self, partitions: u32) -> u32 {
         let cap = (self.above * CAP_PER_CENT / (self.below * 100)).max(self.floor() + 1);
         u32::try_from(cap).map_or(partitions, |cap| cap.min(partitions))
     }
 }
 
-/// Divides `total` copies by weight, within the least and the most that each may get. Where these bind, the others divide
-/// what is left.
+/// Divides `total` replicas by weight within the given bounds (water-filling). The unconstrained entries share the
+/// remainder.
 ///
-/// Each round takes those that the plain division would leave outside of their bounds, on the side on which more is missing, and
-/// gives them their bound: so the rest can only come nearer to its own.
+/// Each round finds the entries whose proportional share violates a bound, and fixes those on the side with the larger
+/// total violation at their bound. That can only move the others towards their final shares.
 fn divide(total: Share, weights: &[u64], bounds: &[(u64, u64)]) -> Vec<Share> {
     let mut fixed: Vec<Option<u64>> = vec![None; weights.len()];
     loop {
@@ -94,7 +94,7 @@ fn divide(total: Share, weights: &[u64], bounds: &[(u64, u64)]) -> Vec<Share> {
     }
 }
 
-/// The fair share of every node, in their order: `nodes` are weight and number of the zone, `spreads` are of the zones.
+/// The fair share of every node, in input order. `nodes` holds weight and zone index; `spreads` is indexed by zone.
 pub(crate) fn shares(nodes: &[(u16, u16)], spreads: &[Spread], partitions: u32, copies: u32) -> Vec<Share> {
     let mut zone_weights = vec![0u64; spreads.len()];
     nodes.iter().for_each(|(weight, zone)| zone_weights[usize::from(*zone)] += u64::from(*weight));

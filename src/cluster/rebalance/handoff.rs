@@ -1,19 +1,22 @@
-//! What a core does so that its node may say to have all of a partition, or none of it (rule S11, invariant I3).
+//! Partition bootstrap and handoff: the steps before a node may declare its replica complete, or drop it (rule S11,
+//! invariant I3).
 //!
 //! ```text
-//!  an heir that is part:   catches up with enough owners that are whole ─────────────────────────▶ whole
-//!  a holder, and no heir:  offers ──▶ every heir catches up with it ──▶ takes no writes ──▶ offers again ──▶ none
+//!  bootstrap (partial target replica):  catch up with enough complete replicas ──▶ complete
+//!  handoff (holder, not a target):      offer ──▶ all targets catch up ──▶ refuse writes ──▶ offer again ──▶ drop
 //! ```
 //!
-//! *Catching up* with a node means to get everything that it has on its disk, and to know that: see `exchange/catch_up`.
+//! To *catch up* with a node is to fetch everything on its disk, and to verify that: see `exchange/catch_up`.
 //!
-//! A holder that is no heir gives its copy up only when all heirs have promised, in one round, to keep everything that it has. In that
-//! round it takes nothing new. Whoever promises forgets the promises that it was given itself: so two nodes never give up a copy
-//! because of each other, whatever their maps say.
+//! A holder that is not a target replica drops its data only after all target replicas have acknowledged (`Promise`),
+//! in one round, that they keep all of it. During that round it accepts no writes. A node that acknowledges a handoff
+//! discards the acknowledgements of its own handoff of that partition. So two nodes never drop their data by relying on
+//! each other, even if their membership maps differ.
 //!
-//! What is found out here is only reported. The node stores it, and says so by its next routes; until then nothing is deleted.
+//! This module only reports its findings. The control plane persists them and confirms with its next routes; until then
+//! nothing is deleted.
 //!
-//! Invariant: a partition that is being given up takes nothing new.
+//! Invariant: a partition accepts no new data during the last round of its handoff.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,57 +30,58 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, Header, Message};
 use crate::rebalance::replica_states::{Finding, Nodes};
 
-/// For so long at most a partition takes no writes here before it is given up; others stand in meanwhile.
+/// The longest time that a partition refuses writes during a handoff; fallbacks take them meanwhile.
 const CLOSED_US_MAX: u64 = 1_000_000;
-/// Between two offers of the same, and between two looks at a partition that could not be given up: at first, and at most.
+/// The backoff between repeated offers, and between attempts at a handoff: initial and maximum.
 const PAUSE_US: (u64, u64) = (200_000, 10_000_000);
-/// For so long at most a holder waits for one that gives the same partition up before it. That takes two rounds, a stored report and
-/// the news of it.
+/// The longest wait for another holder that hands off the same partition first. That takes two rounds, a persisted
+/// report and its gossip.
 const TURN_US: u64 = 3_000_000;
-/// Partitions that are offered at a time.
+/// The most partitions on offer at a time.
 const OFFERED_MAX: usize = 8;
-/// So many more may be released, and wait until the node has stored that. They cost the heirs nothing any more.
+/// This many more may be released and waiting for the control plane to persist that. They put no load on the target
+/// replicas.
 const RELEASED_MAX: usize = 32;
-/// Offers of others that are kept in mind; they come again.
+/// The most incoming offers that are queued. Senders repeat the ones that are dropped.
 const OFFERS_MAX: usize = 1024;
-/// After so long a report is repeated: the node may have had no room for it.
+/// The interval at which a report is resent: the control plane may have had no room for it.
 const REPORT_AGAIN_US: u64 = 1_000_000;
-/// Partitions that are looked at in one event.
+/// The most partitions examined per event.
 const LOOKS_MAX: usize = 256;
 
-/// A node with which this one is to catch up.
+/// A task to catch up with one peer on one partition.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CatchUpTask {
     pub(crate) partition: PartitionId,
     pub(crate) peer: NodeId,
-    /// It has offered what it has, and waits for a promise.
+    /// Set if the peer is handing off the partition and waits for an acknowledgement.
     pub(crate) offer: Option<Offer>,
 }
 
-/// What another node would give up.
+/// Another node's offer to hand off a partition.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Offer {
     from: NodeId,
     asked: Header,
     round: u64,
-    /// After that it has no promise of use: it is made again.
+    /// The time after which an acknowledgement would be useless; the sender then offers again.
     until_us: u64,
 }
 
-/// A partition of which this node lacks something.
+/// The bootstrap of a partition for which this node is a partial target replica.
 #[derive(Debug)]
 struct Bootstrap {
     mark: Fingerprint,
-    /// With whom it has caught up while the same ones counted.
+    /// The peers with which it has caught up under the fingerprint `mark`.
     covered: Nodes,
     not_before_us: u64,
-    /// Errands in vain: the next one goes to another node.
+    /// The number of failed tasks; it rotates the choice of peer.
     failures: usize,
     /// This replica was complete once, and had to start over.
     is_repeat: bool,
 }
 
-/// A partition that this node shall not own any more.
+/// The handoff of a partition for which this node is no longer a target replica.
 #[derive(Debug)]
 struct Handoff {
     step: HandoffStep,
@@ -85,27 +89,27 @@ struct Handoff {
     promised: Nodes,
     until_us: u64,
     pause_us: u64,
-    /// All heirs have what it had by these routes, and are too few for it to be given up.
+    /// The fingerprint under which all target replicas have caught up, but are too few for this node to drop its data.
     copied: Option<Fingerprint>,
-    /// It rests because an heir is not whole, or is away.
+    /// The handoff is paused because a target replica is partial or down.
     awaits_targets: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum HandoffStep {
-    /// Until `until_us` nothing is offered.
+    /// Paused until `until_us`.
     Resting,
-    /// Heirs catch up, and it still takes writes.
+    /// The target replicas are catching up; writes are still accepted.
     Offered,
-    /// It takes none; what is on its way to the disk is waited for.
+    /// Writes are refused; waiting for those in flight to reach the disk.
     Closed,
-    /// It takes none, and heirs catch up for the last time.
+    /// Writes are refused; the target replicas are catching up for the last time.
     Asking,
-    /// All have promised. The node decides.
+    /// All target replicas have acknowledged. The control plane decides.
     Released,
 }
 
-/// Something that the node was told, and has not decided on.
+/// A finding that was reported to the control plane and is not yet decided.
 #[derive(Debug, Clone, Copy)]
 struct Report {
     finding: Finding,
@@ -114,25 +118,25 @@ struct Report {
     at_us: u64,
 }
 
-/// See the module.
+/// The bootstraps and handoffs of one core.
 #[derive(Debug, Default)]
 pub(crate) struct Rebalancer {
-    /// It knows what this core is to do by the routes of now.
+    /// The tasks have been derived from the routes at least once.
     has_begun: bool,
     filling: BTreeMap<PartitionId, Bootstrap>,
     leaving: BTreeMap<PartitionId, Handoff>,
-    /// Partitions of `filling` whose last errand has brought their data. Their next errand goes first. Otherwise all partitions
-    /// would become whole at the end of a move, and all would be handed over and erased at once.
+    /// Partitions of `filling` whose last task has fetched their data. Their next task has priority. Otherwise all
+    /// partitions would complete at the end of a rebalance, and all would be handed off and erased at once.
     begun: BTreeSet<PartitionId>,
     /// Partitions that this core has bootstrapped, while its node is their target replica.
     completed: BTreeSet<PartitionId>,
     reports: BTreeMap<PartitionId, Report>,
     offers: Vec<(PartitionId, Offer)>,
-    /// How many partitions take no writes.
+    /// The number of partitions that refuse writes.
     closed: usize,
     rounds: u64,
     reported: u64,
-    /// Where the looks at what is filled and what is left go on.
+    /// The round-robin cursors into `filling` and `leaving`.
     next_bootstrap: PartitionId,
     next_leaving: PartitionId,
 }
@@ -144,11 +148,11 @@ impl HandoffStep {
 }
 
 impl Rebalancer {
-    /// The routes are others. The node has decided on this core's reports up to `decided`.
+    /// Handles new routes. The control plane has decided this core's reports up to number `decided`.
     pub(crate) fn follow(&mut self, turn: &mut EventContext<'_>, decided: u64) {
         self.has_begun = true;
         for (partition, _) in self.reports.extract_if(.., |_, report| report.number <= decided) {
-            // Where the node has refused it, it waits for news of others.
+            // If the report was rejected, the bootstrap waits for news from other nodes.
             if let Some(filling) = self.filling.get_mut(&partition) {
                 filling.not_before_us = turn.now.steady_us + PAUSE_US.0;
             }
@@ -176,7 +180,8 @@ impl Rebalancer {
                 turn.effects.push(Effect::Drop { partition });
             } else if !is_released && !is_undecided && turn.store.has_any(partition) {
                 if turn.routes.standing(partition).is_handed_over {
-                    // The node stopped while it erased its copy. What is left may be a value without the delete that hid it.
+                    // The node stopped while erasing its replica. The remainder may hold a value without the tombstone
+                    // that hid it.
                     turn.effects.push(Effect::Drop { partition });
                 } else if !mutated(Mutation::FoundIsIgnored) {
                     self.report(turn, partition, Finding::Found);
@@ -202,11 +207,12 @@ impl Rebalancer {
         }
         let leaving = self.leaving.entry(partition).or_insert_with(Handoff::new);
         if leaving.awaits_targets && may_be_copied(turn, partition) {
-            // Partitions are offered at the pace at which they arrive. Their pauses began together, and would end together.
+            // Offer each partition as soon as its targets are ready. The backoffs began together, and would expire
+            // together.
             (leaving.awaits_targets, leaving.until_us, leaving.pause_us) = (false, 0, PAUSE_US.0);
         }
         if leaving.step == HandoffStep::Released && !is_undecided {
-            // The node has refused it: somebody else counts by now, or shall own it.
+            // The control plane rejected the release: the serving or target replicas have changed.
             leaving.rest(turn.now);
         }
     }
@@ -215,17 +221,17 @@ impl Rebalancer {
         self.closed = self.leaving.values().filter(|leaving| leaving.step.is_closed()).count();
     }
 
-    /// Whether a partition takes no writes here, because it is being given up.
+    /// Whether a partition refuses writes because it is being handed off.
     pub(crate) fn is_closed(&self, partition: PartitionId) -> bool {
         self.closed > 0 && self.leaving.get(&partition).is_some_and(|leaving| leaving.step.is_closed())
     }
 
-    /// Whether all heirs have a partition, so that what this node tells of it counts no more.
+    /// Whether all target replicas have acknowledged the handoff, so that this node's read replies no longer count.
     pub(crate) fn is_released(&self, partition: PartitionId) -> bool {
         self.closed > 0 && self.leaving.get(&partition).is_some_and(|leaving| leaving.step == HandoffStep::Released)
     }
 
-    /// This node takes something new of a partition: what it was promised does not cover that.
+    /// Restarts a closed handoff when the partition accepts new data, which the acknowledgements do not cover.
     pub(crate) fn on_taken(&mut self, partition: PartitionId, now: Now) {
         if self.closed == 0 || mutated(Mutation::ReleasedWhileTaking) {
             return;
@@ -240,17 +246,17 @@ impl Rebalancer {
         }
     }
 
-    /// Whether nothing is left to be filled or to be given up.
+    /// Whether no bootstrap, handoff or report is pending.
     pub(crate) fn is_idle(&self) -> bool {
         self.filling.is_empty() && self.leaving.is_empty() && self.reports.is_empty()
     }
 
-    /// How many partitions are filled, and how many are given up.
+    /// The numbers of pending bootstraps and handoffs.
     pub(crate) fn len(&self) -> (usize, usize) {
         (self.filling.len(), self.leaving.len())
     }
 
-    /// Time has passed.
+    /// Resends undecided reports and advances the handoffs.
     pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         if !self.has_begun {
             self.follow(turn, 0);
@@ -281,7 +287,7 @@ impl Rebalancer {
         }
     }
 
-    /// The next step of giving a partition up.
+    /// Takes the next step of a handoff.
     fn go_on(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
         let (may, standing) = (may_be_copied(turn, partition), turn.routes.standing(partition));
         let leaving = self.leaving.get_mut(&partition).expect("it is being given up");
@@ -292,7 +298,7 @@ impl Rebalancer {
             _ if !may => leaving.rest(turn.now),
             HandoffStep::Resting if leaving.copied == Some(standing.mark) => leaving.rest(turn.now),
             HandoffStep::Resting => self.offer(turn, partition, HandoffStep::Offered),
-            // While there are fewer members than copies nobody gives anything up.
+            // While there are fewer members than the replication factor, no node drops data.
             HandoffStep::Offered if leaving.has_all(turn, partition) && !standing.can_take_over => {
                 leaving.copied = Some(standing.mark);
                 leaving.rest(turn.now);
@@ -304,7 +310,7 @@ impl Rebalancer {
                     leaving.until_us = turn.now.steady_us + CLOSED_US_MAX;
                 }
             }
-            // Who has much to get takes long; it is asked again for the case that it did not hear.
+            // A target with much to fetch takes long. The offer is repeated in case it was lost.
             HandoffStep::Offered if is_over => self.offer(turn, partition, HandoffStep::Offered),
             HandoffStep::Closed | HandoffStep::Asking if is_over => leaving.rest(turn.now),
             HandoffStep::Closed if !turn.store.is_arriving(partition) && !turn.common.taking.has_any(partition) => {
@@ -321,7 +327,7 @@ impl Rebalancer {
         }
     }
 
-    /// Asks all heirs to promise that they keep everything that this node has.
+    /// Asks all target replicas to catch up and to acknowledge that they keep all of this node's data.
     fn offer(&mut self, turn: &mut EventContext<'_>, partition: PartitionId, step: HandoffStep) {
         let leaving = self.leaving.get_mut(&partition).expect("it is being given up");
         let is_again = leaving.step == step;
@@ -330,7 +336,7 @@ impl Rebalancer {
             (leaving.step, leaving.round) = (step, self.rounds);
             leaving.promised.clear();
         }
-        // The last round has the time for which the partition is closed.
+        // The last round keeps the deadline that was set when the partition closed.
         if step == HandoffStep::Offered {
             leaving.until_us = turn.now.steady_us + leaving.pause_us;
             leaving.pause_us = (2 * leaving.pause_us).min(PAUSE_US.1);
@@ -344,7 +350,7 @@ impl Rebalancer {
         }
     }
 
-    /// An heir has everything that this node had when it made an offer, and will keep it.
+    /// Handles a target replica's acknowledgement: it has all data that this node had at the offer, and will keep it.
     pub(crate) fn on_promise(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -365,7 +371,7 @@ impl Rebalancer {
         }
     }
 
-    /// A node would give up what it has of a partition that this one shall own.
+    /// Queues a handoff offer if this node is a complete target replica of the partition.
     pub(crate) fn on_offer(&mut self, turn: &EventContext<'_>, (from, asked): (NodeId, &Header), round: u64) {
         let partition = asked.partition;
         let offer = Offer { from, asked: *asked, round, until_us: turn.now.steady_us + CLOSED_US_MAX };
@@ -378,15 +384,15 @@ impl Rebalancer {
         }
     }
 
-    /// The next node to catch up with: one that waits for a promise, or with `may_fill` one that has what this node lacks.
-    /// `is_under_way` tells of a partition whether that is done with some node now.
+    /// The next catch-up task: for a handoff that awaits acknowledgement or, if `may_fill`, for a bootstrap.
+    /// `is_under_way` returns whether a partition already has a task in flight.
     pub(crate) fn next_catch_up(
         &mut self,
         turn: &mut EventContext<'_>,
         may_fill: bool,
         is_under_way: impl Fn(PartitionId) -> bool,
     ) -> Option<CatchUpTask> {
-        // Whom requests avoid because it is slow is not avoided here: nobody else can give what it has.
+        // A node that requests avoid for being slow is not avoided here: no other node can supply its data.
         let is_due = |(partition, offer): &(PartitionId, Offer)| {
             !is_under_way(*partition) && turn.routes.is_up(offer.from) && knows_its_turn(turn, *partition)
         };
@@ -398,7 +404,7 @@ impl Rebalancer {
         if may_fill { self.next_to_fill(turn, is_under_way) } else { None }
     }
 
-    /// The next errand for a partition that this node lacks something of: one that is begun, or each in turn.
+    /// The next bootstrap task: partitions in `begun` first, then round robin.
     fn next_to_fill(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -419,7 +425,7 @@ impl Rebalancer {
             }
             self.begun.remove(&partition);
             let peer = filling.next_peer(turn, partition);
-            // It may be that nobody else could have any of it.
+            // No task is needed if no other node can hold any of the data.
             if !self.end_bootstrap(turn, partition)
                 && let Some(peer) = peer
             {
@@ -429,11 +435,12 @@ impl Rebalancer {
         None
     }
 
-    /// This node has everything that another had when the errand began. `is_same`: the same ones count by what both know.
+    /// Handles a finished task: this node has all data that the peer had at its start. `is_same`: both agree on which
+    /// replicas count.
     pub(crate) fn on_caught_up(&mut self, turn: &mut EventContext<'_>, task: CatchUpTask, is_same: bool) {
         let CatchUpTask { partition, peer, offer } = task;
         if let Some(offer) = offer.filter(|_| keeps_all(turn, partition)) {
-            // Whoever promises relies on no promise that is older.
+            // A node that acknowledges a handoff discards the acknowledgements of its own.
             if let Some(leaving) = self.leaving.get_mut(&partition) {
                 leaving.rest(turn.now);
             }
@@ -454,7 +461,8 @@ impl Rebalancer {
         }
     }
 
-    /// Says that this node has all of a partition, as soon as it may. False where it has to be compared with others first.
+    /// Reports the replica as complete as soon as that is allowed. Returns false if it must first catch up with more
+    /// peers.
     fn end_bootstrap(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) -> bool {
         let is_enough = self.filling.get(&partition).is_some_and(|filling| filling.is_enough(turn, partition));
         if is_enough && !turn.routes.standing(partition).waits_for_seat {
@@ -464,7 +472,7 @@ impl Rebalancer {
         is_enough
     }
 
-    /// The other node did not answer, or could not give everything.
+    /// Handles a failed task: the peer did not reply, or could not supply everything.
     pub(crate) fn on_failed(&mut self, turn: &EventContext<'_>, task: CatchUpTask) {
         if let Some(filling) = self.filling.get_mut(&task.partition).filter(|_| task.offer.is_none()) {
             filling.not_before_us = turn.now.steady_us + PAUSE_US.0;
@@ -472,7 +480,7 @@ impl Rebalancer {
         }
     }
 
-    /// Something that this node seemed to have is lost: it catches up again.
+    /// Restarts all bootstraps: the store has lost data that it appeared to have.
     pub(crate) fn on_store_failed(&mut self) {
         self.filling.values_mut().for_each(|filling| filling.covered.clear());
     }
@@ -494,13 +502,13 @@ impl Report {
 }
 
 impl Handoff {
-    /// A partition that may be offered at once.
+    /// A handoff that may be offered at once.
     fn new() -> Self {
         let (step, promised) = (HandoffStep::Resting, Nodes::new());
         Self { step, round: 0, promised, until_us: 0, pause_us: PAUSE_US.0, copied: None, awaits_targets: false }
     }
 
-    /// Not now: it takes writes again, and is offered later.
+    /// Pauses the handoff: the partition accepts writes again, and is offered after a backoff.
     fn rest(&mut self, now: Now) {
         self.step = HandoffStep::Resting;
         self.promised.clear();
@@ -509,7 +517,7 @@ impl Handoff {
         self.pause_us = (2 * self.pause_us).min(PAUSE_US.1);
     }
 
-    /// Whether all heirs have promised.
+    /// Whether all target replicas have acknowledged.
     fn has_all(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
         let mut heirs = turn.routes.heirs(partition).iter();
         match mutated(Mutation::OnePromiseIsEnough) {
@@ -520,12 +528,12 @@ impl Handoff {
 }
 
 impl Bootstrap {
-    /// The next node that counts; or where too few do, the next that may have something.
+    /// The next complete replica to catch up with or, if none is left, the next node that may hold data.
     fn next_peer(&self, turn: &EventContext<'_>, partition: PartitionId) -> Option<NodeId> {
         let is_left =
             |node: &NodeId| *node != turn.common.node && !self.covered.contains(node) && turn.routes.is_up(*node);
         let whole: Nodes = complete_replicas(turn, partition).filter(is_left).collect();
-        // Not all partitions at once from the same node.
+        // Spread the partitions over the source nodes.
         if !whole.is_empty() {
             return Some(whole[(usize::from(partition) + self.failures) % whole.len()]);
         }
@@ -533,7 +541,7 @@ impl Bootstrap {
         others.get(self.failures % others.len().max(1)).copied()
     }
 
-    /// Whether of every majority of owners one was among them; or everybody who may have something.
+    /// Whether the covered peers intersect every majority of the serving replicas, or include every possible holder.
     fn is_enough(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
         let has = |node: &NodeId| *node == turn.common.node || self.covered.contains(node);
         let whole = complete_replicas(turn, partition).filter(|node| self.covered.contains(node)).count();
@@ -542,8 +550,9 @@ impl Bootstrap {
             || mutated(Mutation::WholeByAnyOne)
     }
 
-    /// Whether a repeated bootstrap has compared with every complete replica that is up. Two target replicas could else
-    /// demote each other for ever: each completes by stale news that the other is complete, then takes its place unchecked.
+    /// Whether a repeated bootstrap has compared with every complete replica that is up. Otherwise two target replicas
+    /// could demote each other for ever: each completes by stale news that the other is complete, then takes its place
+    /// unchecked.
     fn is_confirmed(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
         let is_compared = |node| self.covered.contains(&node) || !turn.routes.is_up(node);
         !self.is_repeat
@@ -552,14 +561,14 @@ impl Bootstrap {
     }
 }
 
-/// Other owners that are whole.
+/// The other serving replicas that are complete.
 fn complete_replicas<'a>(turn: &EventContext<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
     let (whole, own) = (turn.routes.standing(partition).whole, turn.common.node);
     let owners = turn.routes.owners(partition).iter().copied().enumerate();
     owners.filter(move |(seat, node)| whole >> seat & 1 == 1 && *node != own).map(|(_, node)| node)
 }
 
-/// Everybody who may have some of a partition.
+/// All nodes that may hold data of a partition.
 fn holders<'a>(turn: &EventContext<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
     let routes = turn.routes;
     let lists: SmallVec<[&[NodeId]; 3]> =
@@ -567,7 +576,7 @@ fn holders<'a>(turn: &EventContext<'a>, partition: PartitionId) -> impl Iterator
     lists.into_iter().flatten().copied()
 }
 
-/// How many other owners that are whole are enough, of so many owners altogether: every majority has one of them.
+/// How many complete replicas a bootstrap must catch up with to intersect every majority of `owners` replicas.
 pub(crate) fn enough(owners: usize) -> usize {
     let majority = owners / 2 + 1;
     let enough = (owners + 1).saturating_sub(majority).max(1);
@@ -575,26 +584,26 @@ pub(crate) fn enough(owners: usize) -> usize {
     enough
 }
 
-/// Whether this node shall own a partition, and has all of it.
+/// Whether this node is a complete target replica of a partition.
 fn keeps_all(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     let is_target = turn.routes.heirs(partition).contains(&turn.common.node);
     is_target && turn.is_holder(partition) && !turn.routes.standing(partition).is_part
 }
 
-/// Whether this node knows which heir takes the seat that a handover frees. One that had not heard of an heir that was whole earlier
-/// would take the same seat, and strict quorums of the two need not meet.
+/// Whether this node knows which target replica starts serving after a handoff. If it had not heard of a target that
+/// completed earlier, both would take the same position, and their strict quorums might not intersect.
 fn knows_its_turn(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     turn.routes.standing(partition).are_heirs_whole || mutated(Mutation::PromisesOutOfTurn)
 }
 
-/// Whether all that shall own a partition are whole and there.
+/// Whether all target replicas of a partition are complete and up.
 fn may_be_copied(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     let heirs = turn.routes.heirs(partition);
     turn.routes.standing(partition).are_heirs_whole
         && heirs.iter().all(|target_replica| turn.routes.is_up(*target_replica))
 }
 
-/// Of those that hold a partition and are no heirs one closes after the other, so that writes find enough owners.
+/// Whether this node is next to close. Outgoing holders close one at a time, so that writes find enough replicas.
 fn is_first_to_go(turn: &EventContext<'_>, partition: PartitionId) -> bool {
     let heirs = turn.routes.heirs(partition);
     let goes = |node: &NodeId| !heirs.contains(node) && turn.routes.is_up(*node);

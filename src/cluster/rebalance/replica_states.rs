@@ -1,26 +1,27 @@
-//! Who holds what: what every node says to have of each partition, and who counts by that.
+//! Replica states: each node's declared state for each partition, and the serving replicas that follow from them.
 //!
-//! The ring says who *shall* own a partition, its heirs. It does not say who has the data. So each node keeps one state per
-//! partition, stores it, and tells it to the others; nobody else writes it, so there is nothing to agree on.
+//! The ring names the *target replicas* of a partition (`heirs`), but not the nodes that have its data. So each node
+//! keeps one state per partition, persists it, and gossips it. Each state has a single writer, so no consensus is
+//! needed.
 //!
 //! ```text
-//!  none ──▶ part ──▶ whole ──▶ none
-//!   │        │         │         └ all heirs have promised to keep everything (custody)
-//!   │        │         └ compared with enough of those that count (custody)
-//!   │        └ an heir now, or data was found here
-//!   └ nothing is here
+//!  none ──▶ partial ──▶ complete ──▶ none
+//!   │        │           │            └ all target replicas have acknowledged the handoff
+//!   │        │           └ caught up with enough serving replicas (bootstrap)
+//!   │        └ became a target replica, or found local data
+//!   └ holds no data
 //! ```
 //!
-//! *Seats* are the nodes that count for a partition: as many as copies are wanted, those that have been whole for the longest time.
-//! Where fewer are whole, heirs fill the other seats: they take writes, and their "absent" says nothing. So new heirs wait behind
-//! old holders, and move up when one of these has handed over. *Guests* have no seat. Those that are whole, *successors*, are sent what is
-//! written nevertheless.
+//! The *serving replicas* (`seats`) count for quorums: the N nodes that have been complete for the longest time. If
+//! fewer are complete, target replicas fill the remaining positions: they accept writes, but their "not found" proves
+//! nothing. So new target replicas wait behind the old holders, and are promoted when one of those has handed off.
+//! Among the *non-serving holders* (`guests`), the complete ones (`successors`) receive writes too.
 //!
-//! While some member of protocol version 1 is left, which says nothing of what it holds, it is taken to be whole of what the ring
-//! gives it. That is the counting of that version.
+//! A member on protocol version 1 declares no states. It is assumed to be a complete replica of the partitions that the
+//! ring assigns to it, as that version does.
 //!
-//! Invariant: whoever takes a seat has everything that the one had who left it, or it is compared again first. Only this node's
-//! own states are changed here; those of others come from them.
+//! Invariant: a promoted replica has all data of the one that it replaces, or it first bootstraps again. Only this
+//! node's own states are changed here; those of other nodes originate from them.
 
 mod codec;
 mod row;
@@ -43,59 +44,60 @@ use crate::rebalance::handoff::enough;
 pub use codec::{BadHoldings, Saying, UncheckedHoldings};
 pub use row::Row;
 
-/// The first version of the protocol whose nodes say what they hold.
+/// The first protocol version whose nodes declare replica states.
 pub const SAYS_SINCE_VERSION: u32 = 2;
-/// Nodes know that versions end since this version of the protocol.
+/// The first protocol version with purge times and GC horizons.
 pub const ENDS_SINCE_VERSION: u32 = 3;
-/// Nodes agree on what a FLUSHALL deletes since this version of the protocol.
+/// The first protocol version in which nodes agree on what a FLUSHALL deletes.
 pub const FLUSHES_SINCE_VERSION: u32 = 4;
-/// Nodes promise keys to commands that change them by what they were since this version of the protocol.
+/// The first protocol version with CASPaxos rounds for read-modify-write commands.
 pub const CLAIMS_SINCE_VERSION: u32 = 5;
-/// Nodes pass on published messages since this version of the protocol.
+/// The first protocol version that forwards published messages.
 pub const MESSAGES_SINCE_VERSION: u32 = 5;
-/// Nodes show a key of another database than 0 as such since this version of the protocol.
+/// The first protocol version that recognises keys of databases other than 0.
 pub const DATABASES_SINCE_VERSION: u32 = 5;
-/// Nodes answer bundles of questions since this version of the protocol.
+/// The first protocol version with batched digest reads.
 pub const BUNDLES_SINCE_VERSION: u32 = 6;
-/// Replicas report the versions that a write does not replace since this version of the protocol.
+/// The first protocol version in which replicas report the versions that a write does not replace.
 pub const CONFLICTS_SINCE_VERSION: u32 = 7;
-/// Nodes send health reports since this version of the protocol.
+/// The first protocol version with health reports.
 pub const HEALTH_SINCE_VERSION: u32 = 7;
-/// "annulus: " and "holdings"; only for telling lists apart.
+/// The SipHash key of digests and fingerprints: "annulus: " and "holdings". It is not a secret.
 const MARK_KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x686f_6c64_696e_6773);
 
 /// Nodes of one partition.
 pub type Nodes = SmallVec<[NodeId; 4]>;
 
-/// What a node has of a partition.
+/// The state of a node's replica of a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
-    /// Nothing.
+    /// No data.
     #[default]
     None,
-    /// It may lack something: its "absent" counts for nothing.
+    /// A partial replica: it may lack data, so its "not found" proves nothing.
     Part,
-    /// It was compared with enough others.
+    /// A complete replica: it has caught up with enough others.
     Whole,
 }
 
-/// What a core has found out of a partition.
+/// A core's report to the control plane about a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Finding {
-    /// Something of it is here, though this node says to have nothing.
+    /// The store holds data of it, although this node's state is `None`.
     Found,
-    /// This node has everything that enough of those have that count.
+    /// The bootstrap is finished: this node has caught up with enough serving replicas.
     Whole,
-    /// All heirs have promised to keep everything that this node has.
+    /// The handoff is finished: all target replicas have acknowledged it.
     Released,
-    /// All heirs have what this node had, and are fewer than copies are wanted: it keeps its copy, and may be stopped.
+    /// All target replicas have caught up, but are fewer than the replication factor. This node keeps its data, and may
+    /// be stopped.
     Copied,
 }
 
-/// The time by which states are said: above everything that this node has heard, whatever its wall clock shows.
+/// The source of timestamps for replica states: above all that this node has observed, whatever its wall clock shows.
 #[derive(Debug)]
 pub struct Clocks<'a> {
-    /// What stamps this node's part of the membership map, too.
+    /// The hybrid logical clock, shared with this node's entry in the membership map.
     pub clock: &'a mut HybridClock,
     /// The wall clock.
     pub unix_ms: u64,
@@ -107,7 +109,7 @@ impl Clocks<'_> {
     }
 }
 
-/// One node's word on one partition.
+/// One node's declared state for one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Holder {
     node: NodeId,
@@ -115,82 +117,84 @@ struct Holder {
     since: Clock,
 }
 
-/// What is known of one partition.
+/// The replica states of one partition.
 #[derive(Debug, Clone, Default)]
 struct Known {
-    /// By node. Those that have handed everything over among them: that is another thing than never having said anything.
-    /// Three old and three new owners need no allocation.
+    /// Sorted by node. Includes nodes that have handed off, which differs from never having declared a state. Three old
+    /// and three new replicas need no allocation.
     holders: SmallVec<[Holder; 6]>,
-    /// Who was whole and had a seat when that was looked at last.
+    /// The complete serving replicas at the last evaluation.
     counted: Nodes,
-    /// The incarnation under which this node gave its copy up last, or got one: its stamps of before are forgotten (rule S4).
+    /// The incarnation in which this node last dropped or acquired its replica. It may have lost the dots that it
+    /// assigned up to then (rule S4).
     lost_by: u16,
     /// See [`Finding::Copied`].
     is_copied: bool,
 }
 
-/// What a node has said, all in all.
+/// A summary of all states that one node has declared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Said {
-    /// When it began to speak: after it lost its disk, and after it was removed, it begins anew, and what it said before is void.
+    /// The start of the node's declarations. A disk loss or a removal starts a new epoch, which voids all earlier
+    /// states.
     epoch: Clock,
     newest: Clock,
     digest: u64,
 }
 
-/// What the membership map says of a node, as far as its holdings depend on that.
+/// The fields of a node's membership entry that its replica states depend on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Member {
     is_removed: bool,
-    /// What it said before it was removed last does not count.
+    /// The time of its last removal. States declared before that are void.
     returned: Clock,
-    /// It speaks version 1: what it is taken to have of what the ring gives it.
+    /// For a node on protocol version 1: the state assumed for the partitions that the ring assigns to it.
     silent: Option<State>,
     /// The digest that it has announced, and when.
     digest: u64,
     announced: Clock,
     /// Its greatest incarnation.
     incarnation: u16,
-    /// The version of the protocol that it has announced; 0 before it has.
+    /// The protocol version that it has announced; 0 until then.
     version: u32,
-    /// How many cores it has announced; 0 before it has.
+    /// The number of cores that it has announced; 0 until then.
     cores: u16,
 }
 
 impl Member {
-    /// What decides whether a node counts.
+    /// The fields that decide whether a node may serve.
     fn role((node, member): (&NodeId, &Self)) -> (NodeId, bool, Clock, Option<State>) {
         (*node, member.is_removed, member.returned, member.silent)
     }
 
-    /// Whether it is there, and says nothing of what it holds.
+    /// Whether it is a current member that declares no replica states.
     fn is_silent(&self) -> bool {
         self.silent.is_some() && !self.is_removed
     }
 }
 
-/// See the module.
+/// This node's view of all nodes' replica states.
 #[derive(Debug, Clone)]
 pub struct ReplicaStates {
     own: NodeId,
-    /// Copies that are wanted.
+    /// The replication factor.
     wanted: usize,
-    /// Who shall own each partition, by the ring: so many nodes for each.
+    /// The ring's target replicas: `copies` nodes per partition.
     heirs: Vec<NodeId>,
     copies: usize,
     ring: Fingerprint,
     members: BTreeMap<NodeId, Member>,
     said: BTreeMap<NodeId, Said>,
     partitions: Vec<Known>,
-    /// Members that hold something and have not told what.
+    /// Members that hold data, but whose states have not arrived.
     unknown: Vec<NodeId>,
     is_mixed: bool,
-    /// Somebody has told this node of itself, whom its map does not have yet.
+    /// A peer that is not in the membership map yet has reported this node's earlier states.
     awaits_others: bool,
 }
 
 impl ReplicaStates {
-    /// Nobody holds anything.
+    /// A view in which no node holds any data.
     #[must_use]
     pub fn new(own: NodeId, partitions: u16, wanted: u8) -> Self {
         Self {
@@ -208,7 +212,7 @@ impl ReplicaStates {
         }
     }
 
-    /// As if the ring had never changed: its owners have everything.
+    /// A view of a ring that has never changed: all its replicas are complete.
     #[must_use]
     pub fn settled(own: NodeId, ring: &Ring) -> Self {
         let wanted = u8::try_from(ring.wanted()).expect("copies are counted in a byte");
@@ -220,19 +224,19 @@ impl ReplicaStates {
         holdings
     }
 
-    /// Another ring is in force.
+    /// Applies a new ring. Returns whether this node's states changed.
     pub fn on_ring(&mut self, ring: &Ring, clocks: &mut Clocks<'_>) -> bool {
         self.take_ring(ring);
         self.look(clocks)
     }
 
-    /// Goes on with what was stored. True when this node says something else now.
+    /// Resumes from the persisted states. Returns whether this node's states changed.
     pub fn resume(&mut self, map: &Membership, ring: &Ring, clocks: &mut Clocks<'_>) -> bool {
         self.take_ring(ring);
         self.on_map(map, clocks) | self.look(clocks)
     }
 
-    /// This is the first ring of a new cluster: nobody has anything that its owners lack.
+    /// Applies the first ring of a new cluster, whose replicas all start complete.
     pub fn found(&mut self, ring: &Ring, clocks: &mut Clocks<'_>) {
         self.take_ring(ring);
         if !self.said.contains_key(&self.own) {
@@ -250,13 +254,13 @@ impl ReplicaStates {
         (self.copies, self.ring) = (ring.copies(), ring.fingerprint());
     }
 
-    /// Takes note of a map and a ring, and says nothing: [`ReplicaStates::begin`] follows.
+    /// Adopts a map and a ring without declaring any state: [`ReplicaStates::begin`] follows.
     pub fn take_up(&mut self, map: &Membership, ring: &Ring) {
         self.members = self.members_of(map);
         self.take_ring(ring);
     }
 
-    /// The membership map is another one. True when this node holds something else now, or says so anew.
+    /// Applies a new membership map. Returns whether this node's states changed or were declared anew.
     pub fn on_map(&mut self, map: &Membership, clocks: &mut Clocks<'_>) -> bool {
         let members = self.members_of(map);
         if members == self.members {
@@ -268,7 +272,8 @@ impl ReplicaStates {
         self.awaits_others &= !members.keys().any(|node| *node != self.own);
         let is_same = members.iter().map(Member::role).eq(self.members.iter().map(Member::role));
         self.members = members;
-        // While partitions move, each member announces another digest every second. Only a node that is alone depends on those.
+        // During a rebalance, each member announces a new digest every second. Only a sole member's states depend on
+        // those.
         if is_same && self.has_fellows() {
             self.find_unknown();
             return false;
@@ -294,14 +299,15 @@ impl ReplicaStates {
         };
         let mut members: BTreeMap<NodeId, Member> =
             map.iter().map(|(node, entry)| (node, member(node, entry))).collect();
-        // The map may still have what this node announced before it was upgraded.
+        // The map may still have this node's announcement from before an upgrade.
         members.entry(self.own).and_modify(|member| {
             (member.silent, member.version) = (None, u32::MAX);
         });
         members
     }
 
-    /// This node comes back with what `is_whole` says of the partitions that the ring gives it, and has never said so.
+    /// Declares this node's first states: complete if `is_whole`, else partial, for the partitions that the ring
+    /// assigns to it.
     pub fn begin(&mut self, is_whole: bool, clocks: &mut Clocks<'_>) {
         assert!(!self.said.contains_key(&self.own), "what this node said before is in force");
         let state = if is_whole { State::Whole } else { State::Part };
@@ -315,14 +321,14 @@ impl ReplicaStates {
         }
     }
 
-    /// Somebody else knows what this node has said and forgotten. So it is not alone, though its map may have nobody else yet: it does not
-    /// take itself for whole before it has heard of them.
+    /// Records that a peer knows states that this node has declared and lost. So other members exist, though the map
+    /// may lack them, and this node does not declare itself complete until it has heard of them.
     pub fn expect_others(&mut self) {
         self.awaits_others =
             !self.members.keys().any(|node| *node != self.own) && !mutated(Mutation::EmptyNodeIsOnlyReplica);
     }
 
-    /// This node may have lost some of what it had.
+    /// Handles possible data loss: this node's replicas become partial.
     pub fn on_loss(&mut self, clocks: &mut Clocks<'_>) -> bool {
         if mutated(Mutation::LossForgotten) {
             return false;
@@ -332,7 +338,7 @@ impl ReplicaStates {
         true
     }
 
-    /// Nothing that this node has said before is in force; what it has may lack something.
+    /// Starts a new epoch: voids this node's earlier states, and declares its replicas partial.
     fn begin_anew(&mut self, clocks: &mut Clocks<'_>) {
         let held: Vec<PartitionId> =
             self.all().filter(|partition| self.said_of(*partition, self.own).is_some_and(State::is_any)).collect();
@@ -342,7 +348,7 @@ impl ReplicaStates {
         held.into_iter().for_each(|partition| self.say(partition, State::Part, clocks));
     }
 
-    /// A core has found something out, by a view in which the partition had this mark. True when it was taken.
+    /// Applies a core's finding, made while the partition had the fingerprint `mark`. Returns whether it was accepted.
     pub fn on_finding(
         &mut self,
         (partition, mark): (PartitionId, Fingerprint),
@@ -377,9 +383,9 @@ impl ReplicaStates {
         true
     }
 
-    /// Whether whoever was compared with enough others is whole. Where too few count, this node must have heard what every member has by
-    /// now. Removed ones may have burnt, and are waited for only where nobody counts: else one that returns with its old map would take
-    /// the partition for its own as well.
+    /// Whether a replica that has caught up with enough others may become complete. If too few complete replicas serve,
+    /// this node must know every member's current states. Removed members may be lost for good, so they are awaited
+    /// only if no other replica is complete: otherwise one that returns with its old map would serve the partition too.
     fn may_be_complete(&self, partition: PartitionId, row: &Row) -> bool {
         let others = self.counted(partition).iter().filter(|node| **node != self.own).count();
         let is_known = |node| {
@@ -390,20 +396,20 @@ impl ReplicaStates {
         !row.standing.waits_for_seat && (are_known || mutated(Mutation::UnheardHasNothing))
     }
 
-    /// What this node stamped up to an incarnation it may have forgotten.
+    /// Records that this node may have lost the dots that it assigned up to `incarnation`.
     fn note_lost(&mut self, partition: PartitionId, incarnation: u16) {
         let lost_by = &mut self.partitions[usize::from(partition)].lost_by;
         *lost_by = incarnation.max(*lost_by);
     }
 
-    /// What this node has of a partition.
+    /// This node's state for a partition.
     #[must_use]
     pub fn own_state(&self, partition: PartitionId) -> State {
         let as_settled = || self.silent_state(self.own).filter(|_| self.heirs(partition).contains(&self.own));
         self.said_of(partition, self.own).or_else(as_settled).unwrap_or_default()
     }
 
-    /// In short, for the membership map.
+    /// The summary of this node's states for the membership map.
     #[must_use]
     pub fn summary(&self) -> membership::ReplicaSummary {
         let mut summary = membership::ReplicaSummary::default();
@@ -421,30 +427,31 @@ impl ReplicaStates {
         summary
     }
 
-    /// Members that have announced to hold something else than is known, and from when on what they have said is not known.
+    /// The members whose announced digest is ahead of the states known here, each with the epoch and newest clock that
+    /// are known.
     pub fn behind(&self) -> impl Iterator<Item = (NodeId, Clock, Clock)> {
         let said = |node: &NodeId| self.said.get(node).copied();
         self.members.iter().filter(|(node, _)| **node != self.own).filter_map(move |(node, member)| {
             let known = said(node).map_or(0, |said| said.digest);
             let from = self.known_of(*node);
-            // What a node says travels faster than what it announces.
+            // A node's states spread faster than its announced digest.
             let is_older = member.digest != known && from.1 <= member.announced;
             (member.silent.is_none() && is_older).then_some((*node, from.0, from.1))
         })
     }
 
-    /// When a node began to speak, and its newest word, as far as known here.
+    /// The epoch and the newest clock of a node's states, as known here.
     pub(crate) fn known_of(&self, node: NodeId) -> (Clock, Clock) {
         self.said.get(&node).map_or((Clock::ZERO, Clock::ZERO), |said| (said.epoch, said.newest))
     }
 
-    /// How many partitions there are; 0 where nobody keeps data.
+    /// The number of partitions; 0 if no node stores data.
     #[must_use]
     pub fn partitions(&self) -> u16 {
         self.all().end
     }
 
-    /// Copies that are wanted of each partition.
+    /// The replication factor.
     #[must_use]
     pub fn wanted(&self) -> usize {
         self.wanted
@@ -456,13 +463,13 @@ impl ReplicaStates {
         self.is_mixed
     }
 
-    /// Whether every member knows that versions end.
+    /// Whether every member supports purge times and GC horizons.
     #[must_use]
     pub fn knows_ends(&self) -> bool {
         self.all_speak(ENDS_SINCE_VERSION)
     }
 
-    /// Whether every member can promise a key.
+    /// Whether every member can act as a CASPaxos acceptor.
     #[must_use]
     pub fn knows_claims(&self) -> bool {
         self.all_speak(CLAIMS_SINCE_VERSION)
@@ -474,7 +481,7 @@ impl ReplicaStates {
         self.all_speak(CONFLICTS_SINCE_VERSION)
     }
 
-    /// The members that answer bundles of questions, ascending, and how many cores each has.
+    /// The members that support batched digest reads, ascending, each with its number of cores.
     pub(crate) fn cores_for_digests(&self) -> impl Iterator<Item = (NodeId, u16)> {
         let answers = |(_, member): &(&NodeId, &Member)| member.version >= BUNDLES_SINCE_VERSION && member.cores > 0;
         self.members.iter().filter(answers).map(|(node, member)| (*node, member.cores))
@@ -484,13 +491,13 @@ impl ReplicaStates {
         self.members.values().all(|member| member.version >= version || member.is_removed)
     }
 
-    /// Every node that may keep hints: all that are not forgotten. One that has said that it holds nothing may be cut off, take a client's
-    /// write, and keep it as a hint.
+    /// Every node that may hold hints: all members that are not forgotten. Even one that has declared no data may be
+    /// cut off by a network partition, accept a client's write, and keep it as a hint.
     pub fn keepers(&self) -> impl Iterator<Item = NodeId> + Clone {
         self.members.keys().copied().filter(|node| *node != self.own).chain([self.own])
     }
 
-    /// One of these members.
+    /// Some member that speaks protocol version 1, if there is one.
     #[must_use]
     pub fn old_member(&self) -> Option<NodeId> {
         self.members.iter().find(|(_, member)| member.is_silent()).map(|(node, _)| *node)
@@ -501,20 +508,20 @@ impl ReplicaStates {
         0..PartitionId::try_from(self.partitions.len()).expect("at most 2^14 partitions")
     }
 
-    /// Who shall own a partition, the best first.
+    /// The target replicas of a partition, in the ring's order of preference.
     #[must_use]
     pub fn heirs(&self, partition: PartitionId) -> &[NodeId] {
         let start = usize::from(partition) * self.copies;
         &self.heirs[start..start + self.copies]
     }
 
-    /// What a node has said of a partition; `None` where it has said nothing that is in force.
+    /// A node's declared state for a partition; `None` if it has no valid one.
     fn said_of(&self, partition: PartitionId, node: NodeId) -> Option<State> {
         let holders = &self.partitions[usize::from(partition)].holders;
         holders.iter().find(|holder| holder.node == node).map(|holder| holder.state)
     }
 
-    /// This node says what it has of a partition.
+    /// Declares this node's state for a partition.
     fn say(&mut self, partition: PartitionId, state: State, clocks: &mut Clocks<'_>) {
         if !self.said.contains_key(&self.own) {
             let epoch = clocks.stamp();
@@ -524,7 +531,7 @@ impl ReplicaStates {
         self.put(partition, Holder { node: self.own, state, since });
     }
 
-    /// Takes a node's word, which is newer than the one that is there.
+    /// Stores a node's state, which must be newer than the stored one.
     fn put(&mut self, partition: PartitionId, new: Holder) {
         let said = self.said.get_mut(&new.node).expect("whoever speaks has begun to");
         let holders = &mut self.partitions[usize::from(partition)].holders;
@@ -540,7 +547,7 @@ impl ReplicaStates {
         said.newest = said.newest.max(new.since);
     }
 
-    /// Takes what a node says, from itself or from another that has heard it. True when something of it is new.
+    /// Merges a node's states, received from it or relayed by a peer. Returns whether any were new.
     pub fn on_saying(&mut self, saying: &Saying<'_>, clocks: &mut Clocks<'_>) -> bool {
         let node = saying.node();
         clocks.clock.observe(saying.newest());
@@ -574,7 +581,7 @@ impl ReplicaStates {
         is_news
     }
 
-    /// What a node has said is void.
+    /// Discards all states of a node.
     fn drop_said(&mut self, node: NodeId) {
         self.said.remove(&node);
         for known in &mut self.partitions {
@@ -582,14 +589,15 @@ impl ReplicaStates {
         }
     }
 
-    /// Brings what this node says into line with the ring, the map and what others say. True when it says something else now.
+    /// Reconciles this node's states with the ring, the map and the other nodes' states. Returns whether they changed.
     fn look(&mut self, clocks: &mut Clocks<'_>) -> bool {
         self.is_mixed = self.members.values().any(Member::is_silent);
         self.find_unknown();
         let before = self.said.get(&self.own).copied();
         let returned = self.members.get(&self.own).map_or(Clock::ZERO, |member| member.returned);
         if before.is_some_and(|said| said.epoch < returned) && !mutated(Mutation::ReturnedCountsAtOnce) {
-            // The removal may bear a clock that was far ahead. An epoch below it would be void again at the next look.
+            // The removal may bear a clock that was far ahead. An epoch below it would be void again at the next
+            // evaluation.
             clocks.clock.observe(returned);
             self.begin_anew(clocks);
         }
@@ -615,7 +623,8 @@ impl ReplicaStates {
             let next = match state {
                 State::None if is_target_replica => State::Part,
                 State::Part if is_target_replica && self.is_only_holder(partition) => State::Whole,
-                // It would move up later without what those that leave have given to the heirs only.
+                // Otherwise it could be promoted later without the data that outgoing holders handed only to the target
+                // replicas.
                 State::Whole if !is_target_replica && !is_serving && !mutated(Mutation::SpareStaysWhole) => State::Part,
                 State::Whole
                     if is_new && !self.is_next(partition, &counted) && !mutated(Mutation::MovesUpUncompared) =>
@@ -628,20 +637,20 @@ impl ReplicaStates {
                 }
             };
             if state == State::None {
-                // It may have stood in for owners of the partition, and forgotten what it stamped for them.
+                // It may have been a fallback for the partition, and dropped the writes to which it assigned dots.
                 let stamped_as = self.members.get(&self.own).map_or(0, |member| member.incarnation);
                 self.note_lost(partition, stamped_as);
             }
             if state == State::Whole {
-                // Whoever comes back is compared by what counts now.
+                // A demoted replica bootstraps against the current serving replicas.
                 self.partitions[usize::from(partition)].counted = counted;
             }
             self.say(partition, next, clocks);
         }
     }
 
-    /// Whether this node, which is among the `counted` from now on, has all that those had whose seat it takes. They must have handed
-    /// over. All heirs were whole then: one that is not any more may have had the seat meanwhile.
+    /// Whether this node, newly among the `counted`, has all data of the replicas that it replaces. They must have
+    /// handed off. All target replicas were complete then, so one that no longer is may have served in between.
     fn is_next(&self, partition: PartitionId, counted: &Nodes) -> bool {
         let is_whole = |target_replica: &NodeId| {
             counted.contains(target_replica) || self.said_of(partition, *target_replica) == Some(State::Whole)
@@ -650,13 +659,13 @@ impl ReplicaStates {
         gone.all(|node| self.has_handed_over(partition, *node) && self.heirs(partition).iter().all(is_whole))
     }
 
-    /// Whether a node has said to have nothing any more, so that all heirs have what it had.
+    /// Whether a node has declared that it dropped the partition, which implies that all target replicas have its data.
     fn has_handed_over(&self, partition: PartitionId, node: NodeId) -> bool {
         self.said_of(partition, node) == Some(State::None)
     }
 
-    /// Of how many partitions a node may have what no other member has that answers: because none of them has the whole, or because
-    /// it is not known what the node has.
+    /// The number of partitions for which `node` may have the only reachable data: no other complete replica is up, or
+    /// its states are unknown.
     #[must_use]
     pub fn only_at(&self, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> usize {
         let is_silent = self.members.get(&node).is_some_and(|member| member.silent.is_some());
@@ -668,24 +677,24 @@ impl ReplicaStates {
         self.all().filter(holds).filter(|partition| !is_elsewhere(*partition)).count()
     }
 
-    /// Whether nobody else is there who could have any of a partition.
+    /// Whether no other node could hold any data of a partition.
     fn is_only_holder(&self, partition: PartitionId) -> bool {
         let holders = &self.partitions[usize::from(partition)].holders;
         let holds = |holder: &Holder| holder.node != self.own && holder.state.is_any();
         !self.awaits_others && !self.has_fellows() && !holders.iter().any(holds) && self.behind().next().is_none()
     }
 
-    /// Whether another member is there that was not removed.
+    /// Whether there is another member that was not removed.
     fn has_fellows(&self) -> bool {
         self.members.iter().any(|(node, member)| *node != self.own && !member.is_removed)
     }
 
-    /// What a node of version 1 is taken to have of a partition that the ring gives it.
+    /// The state assumed for a node on protocol version 1, for the partitions that the ring assigns to it.
     fn silent_state(&self, node: NodeId) -> Option<State> {
         self.members.get(&node).filter(|member| !member.is_removed).and_then(|member| member.silent)
     }
 
-    /// Those that are whole and have a seat, the longest whole first.
+    /// The complete serving replicas, in the order in which they became complete.
     fn counted(&self, partition: PartitionId) -> Nodes {
         let holders = self.partitions[usize::from(partition)].holders.iter();
         let counts = |holder: &&Holder| {
@@ -712,7 +721,7 @@ impl ReplicaStates {
 }
 
 impl State {
-    /// Whether anything is there.
+    /// Whether the replica is partial or complete.
     #[must_use]
     pub const fn is_any(self) -> bool {
         !matches!(self, Self::None)

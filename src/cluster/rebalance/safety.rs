@@ -1,11 +1,12 @@
-//! Whether the data is safe now, and which members it needs.
+//! Whether every partition has a majority of complete replicas up, and which members that depends on.
 //!
-//! One look for everybody who asks: the line that operators read first, and the brakes that hold changes back. So nothing is called
-//! safe that a brake would refuse.
+//! The status line for operators and the checks that hold back membership changes share this computation. So the status
+//! never calls safe what a check would refuse.
 //!
-//! A *whole copy* is that of an owner that has everything of a partition. Only those count that answer.
+//! Only complete serving replicas that are up are counted.
 //!
-//! Invariant: without any one node that [`Safety::needed`] does not name, every partition that has enough whole copies still has them.
+//! Invariant: after losing any one node that is not in [`Safety::needed`], every partition that had enough complete
+//! replicas still has.
 
 use std::collections::BTreeSet;
 
@@ -13,35 +14,35 @@ use crate::base::ids::{NodeId, PartitionId};
 use crate::placement::route::{PartitionState, Routes};
 use crate::rebalance::replica_states::ReplicaStates;
 
-/// See the module.
+/// A summary of replica availability over all partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Safety {
-    /// How many partitions there are; 0 where nobody owns anything.
+    /// The number of partitions; 0 if none has a replica.
     pub partitions: usize,
-    /// Copies that each partition shall have: as many as are wanted, or as there are members.
+    /// The target replicas per partition: the replication factor, capped at the number of members.
     pub copies: usize,
-    /// Whole copies that answer, of the partition that has the fewest.
+    /// The fewest complete replicas that any partition has up.
     pub fewest: usize,
-    /// Partitions of which no whole copy answers.
+    /// Partitions with no complete replica up.
     pub unreachable: usize,
-    /// Partitions with fewer whole copies than [`enough`], those without any among them.
+    /// Under-replicated partitions: fewer complete replicas are up than [`enough`]. Includes the unreachable ones.
     pub thin: usize,
-    /// Partitions that are copied, or handed over. Those that wait for a node which does not answer are not among them.
+    /// Partitions in bootstrap or handoff, except those that wait for a node that is down.
     pub moving: usize,
-    /// Without one of these, some partition would have fewer whole copies than [`enough`].
+    /// Without one of these nodes, some partition would have fewer complete replicas than [`enough`].
     pub needed: BTreeSet<NodeId>,
-    /// They have whole copies of partitions that have too few, and do not answer.
+    /// Nodes that are down and are complete replicas of under-replicated partitions.
     pub missed: BTreeSet<NodeId>,
 }
 
-/// How many whole copies each partition needs at any time, where it shall have so many: most of them, as reads and writes do.
+/// The complete replicas that a partition always needs: a majority of `copies`, as for reads and writes.
 #[must_use]
 pub const fn enough(copies: usize) -> usize {
     copies / 2 + 1
 }
 
 impl Safety {
-    /// As the data plane routes; `is_up` tells who answers.
+    /// Computes the summary from the data plane's routes.
     #[must_use]
     pub fn of_routes(routes: &dyn Routes, partitions: u16, is_up: impl Fn(NodeId) -> bool) -> Self {
         let mut safety = Self::default();
@@ -52,7 +53,7 @@ impl Safety {
         safety
     }
 
-    /// The same of what the control plane knows.
+    /// Computes the summary from the control plane's replica states.
     #[must_use]
     pub fn of_holdings(holdings: &ReplicaStates, is_up: impl Fn(NodeId) -> bool) -> Self {
         let mut safety = Self::default();
@@ -85,7 +86,7 @@ impl Safety {
         }
     }
 
-    /// Whether every partition has enough whole copies that answer.
+    /// Whether every partition has a majority of complete replicas up.
     #[must_use]
     pub const fn is_safe(&self) -> bool {
         self.partitions > 0 && self.thin == 0

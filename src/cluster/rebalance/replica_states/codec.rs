@@ -1,25 +1,25 @@
-//! What nodes say to hold as bytes, for peers and for the disk.
+//! The wire and disk encoding of replica states.
 //!
 //! ```text
 //! bytes  little endian
-//!        a saying: what one node has said, or what is new of it
-//!     6    node
-//!     8    when it began to speak: what it said before that is void
-//!     4    partitions that follow, ascending; of each:
+//!        a `Saying`: one node's states, or a delta of them
+//!     6    node id
+//!     8    epoch: the node's earlier states are void
+//!     4    number of partitions, ascending; for each:
 //!     2      partition
-//!     1      0 nothing, 1 part, 2 whole
-//!     8      since when
+//!     1      0 none, 1 partial, 2 complete
+//!     8      clock of the state
 //!
-//!        all that a node knows, for its own disk
-//!     4    sayings, which follow
-//!     4    own partitions that follow, ascending; of each:
+//!        all states that a node knows, for its own disk
+//!     4    number of `Saying`s, which follow
+//!     4    number of own partitions, ascending; for each:
 //!     2      partition
-//!     2      the incarnation under which its copy was given up last
-//!     1      nodes that counted when that was looked at last, which follow
-//!     6      each
+//!     2      the incarnation in which the replica was last dropped or acquired
+//!     1      number of complete serving replicas at the last evaluation; for each:
+//!     6        node id
 //! ```
 //!
-//! Invariant: a [`Saying`] was checked to its end; what is written here is read here.
+//! Invariant: a [`Saying`] is fully validated; the decoder accepts all that the encoder writes.
 
 use annulus_object::Clock;
 
@@ -28,19 +28,19 @@ use crate::base::checked_bytes::{CheckedBytes, write_node};
 use crate::base::ids::{NodeId, PartitionId};
 use crate::base::limits::{CLOCK_LAST, COPIES_MAX, MEMBERS_MAX};
 
-/// Bytes of one partition of a saying.
+/// The bytes of one partition's entry.
 const ENTRY_BYTES: usize = 2 + 1 + 8;
 
-/// Cut, or no encoder writes it.
+/// The encoded replica states are truncated or invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it is cut, or says something impossible of a partition")]
 pub struct BadHoldings;
 
-/// Bytes that somebody says are a saying.
+/// The unvalidated encoding of one node's replica states.
 #[derive(Debug, Clone, Copy)]
 pub struct UncheckedHoldings<'a>(pub &'a [u8]);
 
-/// What one node says to hold, or what is new of it.
+/// One node's declared replica states, or a delta of them.
 #[derive(Debug, Clone, Copy)]
 pub struct Saying<'a> {
     node: NodeId,
@@ -50,7 +50,7 @@ pub struct Saying<'a> {
 }
 
 impl<'a> Saying<'a> {
-    /// Whose word it is.
+    /// The node that declared the states.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.node
@@ -81,7 +81,7 @@ fn read_clock(raw: u64) -> Option<Clock> {
 }
 
 impl<'a> UncheckedHoldings<'a> {
-    /// The saying of a node of a cluster with so many partitions, if it is one to its end.
+    /// Validates all the bytes, for a cluster with this many `partitions`.
     pub fn check(self, partitions: u16) -> Result<Saying<'a>, BadHoldings> {
         let mut bytes = CheckedBytes::new(self.0);
         let saying = read_saying(&mut bytes, partitions).ok_or(BadHoldings)?;
@@ -105,8 +105,8 @@ fn read_saying<'a>(bytes: &mut CheckedBytes<'a>, partitions: u16) -> Option<Sayi
 }
 
 impl ReplicaStates {
-    /// Appends what a node has said, for one that knows what it said up to `newest` of what it began at `epoch`. False where
-    /// nothing is known of it.
+    /// Appends a node's states, as a delta for a peer that knows them up to `newest` in `epoch`. Returns false if none
+    /// are known here.
     pub fn write_saying(&self, node: NodeId, (epoch, newest): (Clock, Clock), out: &mut Vec<u8>) -> bool {
         let Some(said) = self.said.get(&node) else { return false };
         let from = if said.epoch == epoch { newest } else { Clock::ZERO };
@@ -127,7 +127,7 @@ impl ReplicaStates {
         true
     }
 
-    /// Appends all that is known.
+    /// Appends all known states, for the disk.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let count = |count: usize| u32::try_from(count).expect("nodes and partitions are few").to_le_bytes();
         out.extend_from_slice(&count(self.said.len()));
@@ -145,7 +145,7 @@ impl ReplicaStates {
         }
     }
 
-    /// What [`ReplicaStates::encode`] wrote at this node.
+    /// Decodes the output of [`ReplicaStates::encode`] on this node.
     pub fn decode(own: NodeId, partitions: u16, wanted: u8, bytes: &[u8]) -> Result<Self, BadHoldings> {
         let mut holdings = Self::new(own, partitions, wanted);
         let mut bytes = CheckedBytes::new(bytes);
@@ -178,7 +178,7 @@ impl ReplicaStates {
         Some(())
     }
 
-    /// Above everything that was said.
+    /// The largest clock of all known states.
     #[must_use]
     pub fn newest(&self) -> Clock {
         self.said.values().map(|said| said.newest).fold(Clock::ZERO, Clock::max)

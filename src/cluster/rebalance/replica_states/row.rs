@@ -1,6 +1,6 @@
-//! One partition for whoever routes: who counts for it, who else has some of it, and how its data stands.
+//! The route table's row for one partition: its serving replicas, its other holders, and its state.
 //!
-//! Invariant: nodes with the same mark know the same seats, and since when each of them is whole.
+//! Invariant: nodes with the same fingerprint (`mark`) agree on the serving replicas, and on when each became complete.
 
 use std::hash::Hasher;
 
@@ -11,23 +11,24 @@ use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::placement::route::PartitionState;
 
-/// One partition, for whoever routes.
+/// The routing information of one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Row {
-    /// Those that count: heirs first, in the ring's order.
+    /// The serving replicas: target replicas first, in the ring's order.
     pub seats: Nodes,
-    /// Members that were removed, or have not told: they may have something, and are sent nothing.
+    /// Former or unknown holders: members that were removed, or whose states are unknown. They are sent nothing.
     pub ghosts: Nodes,
-    /// They hold something, or shall, and have no seat.
+    /// Non-serving holders, and target replicas that do not serve yet.
     pub guests: Nodes,
-    /// So many of the guests, the first ones, are sent what is written: heirs that have everything, or all where one could count unseen.
+    /// How many of the first `guests` receive writes: the complete target replicas, or all if one could be promoted
+    /// unnoticed.
     pub successors: u16,
-    /// How its data stands.
+    /// The partition's state.
     pub standing: PartitionState,
 }
 
 impl ReplicaStates {
-    /// How a partition is routed.
+    /// Computes the routing information of a partition.
     #[must_use]
     pub fn row(&self, partition: PartitionId) -> Row {
         let (known, heirs) = (&self.partitions[usize::from(partition)], self.heirs(partition));
@@ -60,7 +61,8 @@ impl ReplicaStates {
             counted.contains(target_replica)
                 || self.said_of(partition, *target_replica) == Some(State::Whole) && !is_removed(target_replica)
         };
-        // A handover brings a guest what it has missed. There is none before a free seat is taken, or one of a node of version 1.
+        // A handoff brings a non-serving holder up to date. None happens before it fills a vacancy or replaces a
+        // version 1 node.
         let may_count_unseen = counted.len() < row.seats.len() || self.is_mixed;
         let succeeds = |holder: &NodeId| may_count_unseen || heirs.contains(holder) && is_whole(holder);
         let (successors, others): (Nodes, Nodes) = row.guests.iter().copied().partition(succeeds);
@@ -79,7 +81,7 @@ impl ReplicaStates {
             is_elsewhere,
             are_heirs_whole,
             can_take_over,
-            // Who leaves while there are fewer members than copies keeps what it has.
+            // While there are fewer members than the replication factor, a leaving node keeps its data.
             is_moving: !self.is_mixed && (!are_heirs_whole || (can_take_over && !row.guests.is_empty())),
             is_handed_over: self.has_handed_over(partition, self.own),
             lost_by: known.lost_by,
@@ -87,7 +89,7 @@ impl ReplicaStates {
         row
     }
 
-    /// Tells of a partition whether [`ReplicaStates::row`] would find in `earlier` all that it finds here.
+    /// Returns a predicate: whether [`ReplicaStates::row`] has the same inputs for a partition here as in `earlier`.
     pub(crate) fn has_rows_of<'a>(&'a self, earlier: &'a Self) -> impl Fn(PartitionId) -> bool {
         // Every field is named, so that a new one is not overlooked.
         let Self { own, wanted, heirs, copies, ring, members, said, partitions, unknown, is_mixed, awaits_others: _ } =
@@ -105,7 +107,8 @@ impl ReplicaStates {
         }
     }
 
-    /// Covers who shall own a partition, who counts and since when; and where too few are whole, all that may have something.
+    /// The fingerprint of the target replicas, the serving replicas and when they became complete; and, if too few are
+    /// complete, of all other possible holders.
     fn mark(&self, partition: PartitionId, row: &Row, whole: u32) -> Fingerprint {
         if self.is_mixed {
             return self.ring;
@@ -128,7 +131,7 @@ impl ReplicaStates {
             others.sort_unstable();
             others.iter().for_each(|node| hasher.write_u64(node.raw() << 1 | 1));
         }
-        // 0 is what a frame carries that knows no ring.
+        // 0 is reserved for frames whose sender has no ring.
         Fingerprint(hasher.finish().max(1))
     }
 }
