@@ -1,4 +1,4 @@
-//! Arguments with their own memory, for commands that are kept beyond the bytes in which they came.
+//! Owned arguments, for commands that outlive their input buffer.
 
 use smallvec::SmallVec;
 
@@ -12,7 +12,7 @@ pub struct Packed {
 }
 
 impl Packed {
-    /// A copy of these.
+    /// Copies the arguments.
     pub fn of(args: Args<'_>) -> Self {
         let mut packed = Self::default();
         packed.extend(args);

@@ -1,11 +1,11 @@
-//! What SCAN's arguments say.
+//! Parsing of SCAN's arguments.
 
 use super::Args;
 
-/// See the module.
+/// SCAN's cursor and options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScanOptions<'a> {
-    /// Where it goes on; 0 from the beginning.
+    /// Where the scan continues; 0 starts a new one.
     pub cursor: u64,
     /// Only keys that match; `None` for any.
     pub pattern: Option<&'a [u8]>,
@@ -15,7 +15,7 @@ pub struct ScanOptions<'a> {
     pub any_type: bool,
 }
 
-/// Takes SCAN's arguments apart, its name first and a cursor behind it. The error is what the client is told.
+/// Parses SCAN's arguments, which begin with its name and the cursor. The error is the reply.
 pub fn parse<'a>(args: Args<'a>) -> Result<ScanOptions<'a>, &'static str> {
     let number = |bytes: &[u8]| std::str::from_utf8(bytes).ok()?.parse::<u64>().ok();
     let cursor = number(args[1]).ok_or("ERR invalid cursor")?;

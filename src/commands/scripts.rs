@@ -1,6 +1,6 @@
 //! EVAL and SCRIPT: scripts on one key, and which commands they may call. The crate `script` is the interpreter.
 //!
-//! A script is a data command on a draft of its key. In a cluster it runs in a Paxos round, perhaps more than once
+//! A script is a data command on a draft of its key. In a cluster it runs in a CASPaxos round, perhaps more than once
 //! before its write is sent. So it may call nothing that has an effect beyond the draft.
 //!
 //! Invariant: a script that raises an error, or runs for too long, changes nothing.
@@ -20,12 +20,12 @@ use super::table::{self, Command, Row, flag};
 use super::{Args, server, session};
 use crate::node::shared::scripts::{Came, KnownScripts};
 
-/// Which argument of EVAL is its first key.
+/// The index of EVAL's first key argument.
 pub const KEY_ARGUMENT: usize = 3;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-/// What one core needs to run scripts.
+/// One core's Lua interpreter, and the node's script cache.
 pub struct Scripts {
     interpreter: Interpreter,
     known: Arc<KnownScripts>,
@@ -34,12 +34,12 @@ pub struct Scripts {
 }
 
 impl Scripts {
-    /// With the scripts of its node.
+    /// Creates an interpreter that uses the node's script cache.
     pub fn new(known: Arc<KnownScripts>, time_max_ms: u32) -> Self {
         Self { interpreter: Interpreter::default(), known, time_max_ms }
     }
 
-    /// The same, with at most so much memory for Lua.
+    /// Limits Lua's memory.
     pub(crate) fn with_memory_limit(self, bytes: usize) -> Self {
         Self { interpreter: Interpreter::with_memory_limit(bytes), ..self }
     }
@@ -49,7 +49,7 @@ impl Scripts {
         self.interpreter.memory_bytes() + self.known.bytes() / usize::from(cores)
     }
 
-    /// The script of an EVAL or EVALSHA, which all cores know from now on. The error is the reply.
+    /// Finds the script of an EVAL or EVALSHA. A new one is compiled and cached for all cores. The error is the reply.
     pub fn find(&mut self, command: Command, args: Args<'_>) -> Result<Arc<Script>, String> {
         if matches!(command, Command::EvalSha | Command::EvalShaRo) {
             return self.by_digest(args[1]).ok_or_else(|| NO_SCRIPT.to_owned());
@@ -84,7 +84,7 @@ impl Scripts {
                 session::ok(out);
             }
             Command::ScriptFlush => writer::error(out, "ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
-            // A script ends by itself long before anybody could ask for that.
+            // A script times out before a client could kill it.
             Command::ScriptKill => writer::error(out, "NOTBUSY No scripts in execution right now."),
             other => unreachable!("{other:?} is no subcommand of SCRIPT"),
         }
@@ -109,7 +109,7 @@ pub fn key_of(args: Args<'_>) -> Result<Option<&[u8]>, &'static str> {
     }
 }
 
-/// EVAL and its like. A script with a key runs on the core of that key.
+/// EVAL and its variants. A script with a key runs on that key's core.
 pub(super) fn eval(call: &mut Call<'_>) -> Result<(), Stop> {
     if call.scope.key_name.is_some() {
         // The interpreter cannot wait for the key in the middle of a script.

@@ -1,15 +1,14 @@
-//! SENTINEL: how clients that know nothing of clusters find a node that answers.
+//! SENTINEL: emulates Redis Sentinel, so that clients without cluster support find a live node.
 //!
-//! Redis Sentinel tells clients who leads, and after a failure who leads instead. Here every node takes every command, so each node
-//! names itself: that it answers is all that matters. When it dies, its clients ask the next node of their list, which names itself.
-//! A node that owns nothing, because it waits to join or leaves, names another one. A node that cannot serve names none, so that
-//! the client asks the next. It also closes the connections of hosts that have asked it before (`clients::close_idle`), as a Redis
-//! Sentinel kills the clients of a demoted master.
+//! Redis Sentinel tells clients the current master. Here every node accepts every command, so each node names itself.
+//! When it dies, its clients ask the next node in their list, which names itself. A joining or leaving node names
+//! another one. A node that cannot serve names none, so that the client asks the next. It also closes the connections
+//! of hosts that have asked it before (`clients::close_idle`), as Redis Sentinel kills the clients of a demoted master.
 //!
-//! Some clients ask only once, and then wait for a message that there is another master (Jedis, Lettuce). They get it from each node
-//! that goes on when another one is lost.
+//! Some clients (Jedis, Lettuce) ask only once, and then wait for a `+switch-master` message. Every surviving node
+//! publishes one when another node is lost.
 //!
-//! Invariant: nobody is sent to a node that is not known to answer.
+//! Invariant: clients are sent only to nodes that are known to be reachable.
 
 use std::net::SocketAddr;
 
@@ -23,10 +22,10 @@ use crate::node::Node;
 use crate::node::view::cluster_view::{ClusterView, MemberView};
 use crate::node::view::topology;
 
-/// The name that Redis' manual gives a master, and many programs ask for.
+/// The master name in Redis' manual, which many programs use.
 const USUAL_NAME: &str = "mymaster";
 
-/// The channel of that message.
+/// The channel on which a new master is announced.
 pub const SWITCHED: &[u8] = b"+switch-master";
 
 /// A node as clients reach it.
@@ -50,7 +49,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
     }
     let out = &mut *context.out;
     let (master, others) = (living.remove(0), living);
-    // Whatever a program calls its master, it means this cluster.
+    // Every master name means this cluster.
     let asked = args.get(2).map(|name| String::from_utf8_lossy(name).into_owned()).unwrap_or_default();
     match command {
         Command::SentinelGetMasterAddrByName => {
@@ -76,7 +75,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
     }
 }
 
-/// The replies of a node that knows of no node that serves. Libraries take these for a reason to ask the next Sentinel, and
+/// The replies when no serving node is known. They are not errors: client libraries then ask the next Sentinel, whereas
 /// some give up on an error.
 fn write_no_master(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>, view: &ClusterView) {
     let (node, protocol, out) = (context.node, context.client.protocol, &mut *context.out);
@@ -106,8 +105,9 @@ fn write_no_master(command: Command, context: &mut SessionCommand<'_>, args: Arg
     }
 }
 
-/// What a client that reached `local` is told when a member is lost: for each name of the master, where it was and where it is now.
-/// Nothing while most members do not answer: then this node is the one that is cut off.
+/// The `+switch-master` messages about a lost member, for a client connected to `local`: one per master name, with the
+/// old and the new address. There are none unless a majority is reachable, because this node may be the partitioned
+/// one.
 pub fn switched(node: &Node, view: &ClusterView, lost: &MemberView, local: SocketAddr) -> Vec<String> {
     let answering = view.active().filter(|member| member.is_up).count();
     let before = instance(node, view, lost, local);
@@ -127,14 +127,14 @@ fn names(node: &Node) -> Vec<&str> {
     own_name.filter(|name| *name != USUAL_NAME).into_iter().chain([USUAL_NAME]).collect()
 }
 
-/// A member as a client reaches it that reached `local`.
+/// A member's address and id, for a client connected to `local`.
 fn instance(node: &Node, view: &ClusterView, member: &MemberView, local: SocketAddr) -> Option<Instance> {
     let (host, port) = topology::base_port(view, node, member, local)?;
     Some(Instance { host, port, id: topology::core_id(&node.cluster_id, member.node.raw(), 0) })
 }
 
-/// The members that serve and answer: this node first if it is one, then in the order of the ring of numbers behind it, so that the nodes
-/// that stand aside do not all name the same one.
+/// The reachable serving members, in node id order from this node on, wrapping around. So non-serving nodes do not all
+/// name the same master.
 fn living(view: &ClusterView) -> impl Iterator<Item = &MemberView> {
     let behind = view.members.partition_point(|member| member.node < view.own);
     let (before, from_own) = view.members.split_at(behind);

@@ -1,4 +1,4 @@
-//! Commands on the server: configuration, time, the whole database, the end.
+//! Server commands: CONFIG, TIME, ROLE, DBSIZE, FLUSHALL, FLUSHDB and SHUTDOWN.
 
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
@@ -58,8 +58,8 @@ pub fn config_set_part<D: Disk>(part: &mut CorePart<'_, D>, args: Args<'_>) {
     }
 }
 
-/// CONFIG RESETSTAT on one core, whose figures have just been published: those that INFO shows begin anew. Counters that are
-/// exported never go back.
+/// CONFIG RESETSTAT on one core, which has just published its metrics. It resets INFO's statistics, but not the
+/// exported counters.
 pub fn reset_statistics_part<D: Disk>(part: &mut CorePart<'_, D>) {
     part.latency.reset();
     part.node.metrics.cores()[usize::from(part.core)].forget();
@@ -87,7 +87,7 @@ pub fn write_time(out: &mut Vec<u8>, now_ms: u64) {
     }
 }
 
-/// DBSIZE on one core: of the keys that it answers for.
+/// DBSIZE on one core: counts the keys of the partitions that it covers.
 pub fn count_keys_part<D: Disk>(part: &mut CorePart<'_, D>) {
     let (engine, is_only) = (&part.engine, part.database == Database::ZERO && !part.engine.has_databases());
     let keys = match part.coverage {
@@ -98,7 +98,8 @@ pub fn count_keys_part<D: Disk>(part: &mut CorePart<'_, D>) {
     writer::integer(part.out, i64::try_from(keys).unwrap_or(i64::MAX));
 }
 
-/// Whether the options of FLUSHALL and FLUSHDB are such. It takes no longer than a write, so ASYNC and SYNC are the same.
+/// Whether the options of FLUSHALL or FLUSHDB are valid. A flush takes no longer than a write, so ASYNC and SYNC are
+/// the same.
 pub fn may_flush_with(options: Args<'_>) -> bool {
     match options {
         [] => true,
@@ -107,7 +108,7 @@ pub fn may_flush_with(options: Args<'_>) -> bool {
     }
 }
 
-/// FLUSHALL on one core of a node that is alone. In a cluster the control planes agree on it.
+/// FLUSHALL on one core of a standalone node. In a cluster the control planes coordinate it.
 pub fn flush_part<D: Disk>(part: &mut CorePart<'_, D>, args: Args<'_>) -> Outcome {
     if !may_flush_with(&args[1..]) {
         syntax_error(part.out);
@@ -116,8 +117,8 @@ pub fn flush_part<D: Disk>(part: &mut CorePart<'_, D>, args: Args<'_>) -> Outcom
     flush(part, ok)
 }
 
-/// FLUSHDB of database 0 on one core of a node that is alone: answers 0 when all is deleted, and 1 when nothing is, because other databases
-/// may have keys here.
+/// FLUSHDB of database 0 on one core of a standalone node. Replies 0 after deleting everything, or 1 without deleting
+/// anything if other databases may have keys here.
 pub fn flush_alone_part<D: Disk>(part: &mut CorePart<'_, D>) -> Outcome {
     if part.engine.has_databases() {
         writer::integer(part.out, 1);
@@ -140,14 +141,14 @@ fn flush<D: Disk>(part: &mut CorePart<'_, D>, done: impl FnOnce(&mut Vec<u8>)) -
     }
 }
 
-/// What SHUTDOWN is asked for.
+/// The action that SHUTDOWN requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Shutdown {
     Stop,
     Abort,
 }
 
-/// The options of SHUTDOWN. Whatever is asked, what was acknowledged is durable before the end, so most change nothing.
+/// Parses SHUTDOWN's options. Most have no effect, because acknowledged writes are always made durable before exit.
 fn parse_shutdown(options: Args<'_>) -> Option<Shutdown> {
     let is = |option: &&[u8], name: &str| option.eq_ignore_ascii_case(name.as_bytes());
     let has = |name: &str| options.iter().any(|option| is(option, name));

@@ -3,8 +3,8 @@
 //! [`run`] answers on the client's own core. A command that concerns every core gives [`Answer::EveryCore`]: the caller then
 //! runs its [`core_part`] on each core and gathers the parts' replies.
 //!
-//! Invariant: `run` has checked all arguments before it asks for core parts. Commands that the table sends to every core, or
-//! to a slot's core, come to [`core_part`] unchecked but for their number.
+//! Invariant: `run` validates all arguments before it requests core parts. Commands that the table routes to every
+//! core, or to a slot's core, reach [`core_part`] with only their arity checked.
 
 use annulus_engine::{Disk, Engine};
 use annulus_net::resp::{Protocol, writer};
@@ -26,32 +26,33 @@ use crate::node::telemetry::core_facts::CoreFacts;
 use crate::node::telemetry::latency::Latency;
 use crate::node::view::coverage::OwnCoverage;
 
-/// What a session command sees on the client's core.
+/// The context of a session command on the client's core.
 pub struct SessionCommand<'a> {
     /// The node.
     pub node: &'a Node,
     /// The client's core.
     pub core: u16,
-    /// What may have changed since the node started.
+    /// The settings that can change at run time.
     pub runtime: &'a RuntimeConfig,
     /// The client.
     pub client: &'a mut ClientState,
-    /// Of its connection.
+    /// The buffers of its connection.
     pub buffers: Buffers,
-    /// The wall clock of this turn, Unix milliseconds.
+    /// The wall clock of this event-loop iteration, in Unix milliseconds.
     pub now_ms: u64,
     /// Where the reply goes.
     pub out: &'a mut Vec<u8>,
 }
 
-/// How a session command goes on.
+/// How a session command continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// The reply is complete.
     Done,
-    /// The reply is complete if no earlier write is in doubt; else this is the reply.
+    /// A pending acknowledgement (WAIT). The written reply stands unless an earlier write is in doubt; then these bytes
+    /// replace it.
     Promise(&'static [u8]),
-    /// The reply is complete, and the client is closed behind it.
+    /// The reply is complete, and the connection is closed after it.
     Close,
     /// No reply yet: run the core part on every core and gather. What was written so far is the reply's beginning.
     EveryCore(Gather),
@@ -59,13 +60,13 @@ pub enum Answer {
     EveryCoreWith(Gather, Vec<Vec<u8>>),
     /// No reply yet: run the core part on this core only; its reply is the client's.
     ThisCore,
-    /// No reply yet: the control plane is to change the map, and answers.
+    /// No reply yet: the control plane executes this admin request, and its result is the reply.
     Operate(AdminRequest),
     /// No reply: the node shall stop.
     Shutdown,
 }
 
-/// What a command's part sees on each core.
+/// The context of a command's part on each core.
 pub struct CorePart<'a, D: Disk> {
     /// The node.
     pub node: &'a Node,
@@ -75,21 +76,21 @@ pub struct CorePart<'a, D: Disk> {
     pub engine: &'a mut Engine<D>,
     /// Its clients, for commands about them; else empty.
     pub clients: &'a [Listed<'a>],
-    /// Its copy of what may change while the node runs.
+    /// Its copy of the settings that can change at run time.
     pub runtime: &'a mut RuntimeConfig,
     /// Its slow log.
     pub slowlog: &'a mut SlowLog,
-    /// Its commands' times.
+    /// Its command latencies.
     pub latency: &'a mut Latency,
-    /// What it has to tell of the cluster, for commands that show it.
+    /// Its cluster state, for the commands that report it.
     pub facts: &'a CoreFacts,
-    /// Which partitions it answers for; `None` of a node alone: for all that it has.
+    /// The partitions that it covers; `None` on a standalone node, where it covers all that it has.
     pub coverage: Option<&'a OwnCoverage>,
-    /// Which keys a command on all keys is about.
+    /// The database of a command on all keys.
     pub database: Database,
-    /// The wall clock of this turn, Unix milliseconds.
+    /// The wall clock of this event-loop iteration, in Unix milliseconds.
     pub now_ms: u64,
-    /// How the client wants replies.
+    /// The client's RESP version.
     pub protocol: Protocol,
     /// Where the part's reply goes.
     pub out: &'a mut Vec<u8>,
@@ -209,7 +210,7 @@ fn reply(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
     }
 }
 
-/// Runs the part of a session command that every core has.
+/// Runs one core's part of a session command.
 pub fn core_part<D: Disk>(command: Command, part: &mut CorePart<'_, D>, args: Args<'_>) -> Outcome {
     match command {
         Command::ClientList => client::list_part(part, args),
@@ -241,12 +242,12 @@ pub fn core_part<D: Disk>(command: Command, part: &mut CorePart<'_, D>, args: Ar
     Outcome::Done(None)
 }
 
-/// The plain reply.
+/// Writes `+OK`.
 pub(super) fn ok(out: &mut Vec<u8>) {
     out.extend_from_slice(writer::OK);
 }
 
-/// Redis' answer to arguments that make no sense.
+/// Writes Redis' syntax error.
 pub(crate) fn syntax_error(out: &mut Vec<u8>) {
     writer::error(out, "ERR syntax error");
 }
@@ -256,7 +257,7 @@ fn help(out: &mut Vec<u8>, args: Args<'_>) {
     describe::help(out, container);
 }
 
-/// A container without a subcommand has too few arguments; only its row says so, and that was checked.
+/// The error for a container without a known subcommand. Its row's arity check normally rejects a missing one earlier.
 fn container_alone(out: &mut Vec<u8>, args: Args<'_>) {
     match args.get(1).and_then(|_| table::lookup(args[0])) {
         Some(container) => table::unknown_subcommand(out, container, args[1]),

@@ -1,7 +1,7 @@
-//! SLOWLOG: the newest commands of each core that took too long to run, and the commands on them.
+//! SLOWLOG: each core's log of recent slow commands.
 //!
-//! Only the run itself is measured, not what a command waited for. Ids carry the time, so that the entries of all cores
-//! can be put in order.
+//! Only execution time is measured, not waiting time. Ids include the time, so that the entries of all cores can be
+//! merged in order.
 //!
 //! Invariant: a bounded number of entries with a bounded number of bytes each; passwords are not kept.
 
@@ -22,7 +22,7 @@ const ARGUMENTS_MAX: usize = 32;
 const ARGUMENT_BYTES_MAX: usize = 128;
 /// Entries kept unless configured otherwise, as in Redis.
 const ENTRIES_MAX_DEFAULT: usize = 128;
-/// Entries that SLOWLOG GET gives unless told otherwise.
+/// The default count of SLOWLOG GET.
 const GET_COUNT_DEFAULT: i64 = 10;
 const REDACTED: &[u8] = b"(redacted)";
 
@@ -53,7 +53,7 @@ impl SlowLog {
         Self { core: core.into(), cores: cores.into(), last_id: -1, entries_max, entries: VecDeque::new() }
     }
 
-    /// Keeps so many entries from now on.
+    /// Sets the capacity, and drops the oldest entries beyond it.
     pub fn set_entries_max(&mut self, entries_max: usize) {
         self.entries_max = entries_max;
         self.entries.truncate(entries_max);
@@ -71,7 +71,7 @@ impl SlowLog {
         self.entries.push_front(Entry { id, unix_s: now_ms / 1000, micros, args });
     }
 
-    /// Entries there are.
+    /// The number of entries.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -81,12 +81,13 @@ impl SlowLog {
         self.entries.is_empty()
     }
 
-    /// Forgets all entries; ids go on.
+    /// Removes all entries. Ids are not reset.
     pub fn clear(&mut self) {
         self.entries.clear();
     }
 
-    /// Above the core's last one, roughly in the order of time across cores, and the core's own modulo their number.
+    /// The next id: increasing on this core, roughly time-ordered across cores, and equal to the core's number modulo
+    /// the number of cores.
     fn next_id(&mut self, now_ms: u64) -> i64 {
         let by_time = i64::try_from(now_ms).unwrap_or(0).saturating_mul(self.cores);
         let least = by_time.max(self.last_id + 1);
@@ -113,7 +114,7 @@ impl SlowLog {
     }
 }
 
-/// What is kept of the arguments; `None` for commands that carry passwords.
+/// The truncated and redacted arguments; `None` for AUTH and HELLO, which carry passwords.
 fn shorten(args: Args<'_>) -> Option<Vec<Vec<u8>>> {
     let is = |at: usize, name: &[u8]| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(name));
     if is(0, b"auth") || is(0, b"hello") {
@@ -125,7 +126,7 @@ fn shorten(args: Args<'_>) -> Option<Vec<Vec<u8>>> {
         if is_config_set && at > 2 && is(at - 1, b"requirepass") {
             return REDACTED.to_vec();
         }
-        // A key of another database runs under its stored name, which is nobody's business.
+        // Outside database 0 a key runs under its stored name, which is internal.
         let (_, arg) = Database::split(arg);
         let Some((start, rest)) = arg.split_at_checked(ARGUMENT_BYTES_MAX).filter(|(_, rest)| !rest.is_empty()) else {
             return arg.to_vec();
@@ -139,7 +140,7 @@ fn shorten(args: Args<'_>) -> Option<Vec<Vec<u8>>> {
     Some(short)
 }
 
-/// How many entries SLOWLOG GET is to give; the error is the reply.
+/// Parses the count of SLOWLOG GET. The error is the reply.
 fn parse_count(args: Args<'_>) -> Result<i64, &'static str> {
     match args {
         [_, _] => Ok(GET_COUNT_DEFAULT),

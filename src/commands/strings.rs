@@ -147,7 +147,7 @@ fn getex(call: &mut Call<'_>) -> Result<(), Stop> {
         Expiry::Persist => Ok(0),
         Expiry::Given { argument, unit, from } => expiry_argument(call, argument, unit, from),
     };
-    // As in Redis, a missing key comes before a wrong expiry.
+    // As in Redis, the reply for a missing key takes precedence over an invalid expiry.
     let Some(old) = call.key.describe()? else { return call.reply.null() };
     let expires_at_ms = expires_at_ms?;
     get(call)?;

@@ -61,7 +61,7 @@ static ROWS: [&[Row]; 22] = [
     messaging::SCRIPTING,
 ];
 
-/// What a command is, as far as clients and the router need to know.
+/// A command's declaration, for clients and for routing.
 #[derive(Debug)]
 pub struct Row {
     /// Lower case; a subcommand's has its container in front: `client|id`.
@@ -70,7 +70,7 @@ pub struct Row {
     pub arity: i8,
     /// Bits of [`flag`].
     pub flags: u32,
-    /// Where its keys stand; `None` when it has none, or when only its arguments tell.
+    /// Its key positions; `None` if it has no keys, or if they depend on the arguments.
     pub keys: Option<Keys>,
     /// Which cores answer it. `Session` for a refused one.
     pub route: Route,
@@ -80,25 +80,25 @@ pub struct Row {
     pub(crate) data: Option<data::DataCommand>,
     /// Redis' group of commands.
     pub group: Group,
-    /// First version of Redis that had it; of Annulus, when Redis has none such.
+    /// The Redis version that introduced it, or the Annulus version for our own commands.
     pub since: &'static str,
     /// Bits of [`category`] that do not follow from the flags.
     own_categories: u32,
-    /// What it does to its keys: bits of [`access`]. Served rows only, like all that follow.
+    /// Bits of [`access`]. This and the following fields apply to served rows only.
     pub access: u32,
     /// Redis' hints for routing clients.
     pub tips: &'static [&'static str],
-    /// What follows the name, as Redis' manual writes it: `key [key ...]`, `[EX seconds | KEEPTTL]`.
+    /// The arguments in the notation of Redis' manual: `key [key ...]`, `[EX seconds | KEEPTTL]`.
     pub syntax: &'static str,
     /// Cost of one execution.
     pub complexity: &'static str,
     /// One sentence.
     pub summary: &'static str,
-    /// What a data command promises under concurrent writes, a split and a retry.
+    /// A data command's guarantee under concurrent writes, a network partition and a retry.
     pub promise: Option<Promise>,
-    /// Options of a DYN command with which it promises something else. See [`Row::promises_by_option`].
+    /// Options that give a DYN command another guarantee. See [`Row::promises_by_option`].
     pub promise_with: &'static [(&'static str, Promise)],
-    /// Since which version Redis advises against it, and what it advises.
+    /// The Redis version that deprecated it, and the replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
     /// Rows of a container's subcommands.
     pub subcommands: &'static [Row],
@@ -118,9 +118,9 @@ pub struct Keys {
 /// Whether a command is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
-    /// Yes, by this code.
+    /// Served as this command.
     Served(Command),
-    /// No.
+    /// Refused for this reason.
     Refused(Refusal),
 }
 
@@ -131,7 +131,7 @@ pub enum Route {
     Session,
     /// On the core of its only key, at `keys.first`.
     OneKey,
-    /// On the core of its only key, at `keys.first`, and always by the protocol.
+    /// On the core of its only key, at `keys.first`, always through the replication protocol.
     Protocol,
     /// On the core of the slot that argument 2 names.
     Slot,
@@ -141,7 +141,7 @@ pub enum Route {
     EveryCore(Gather),
     /// On the core of the partition that the cursor names.
     Cursor,
-    /// By who subscribes to what: on the connection's own core, and wherever a message goes.
+    /// Pub/sub: on the connection's own core, and on the cores of a message's subscribers.
     Messages,
     /// In rounds, each on the cores of some keys.
     Rounds,
@@ -158,14 +158,14 @@ impl Route {
     }
 }
 
-/// How several cores' replies become one.
+/// How the replies of several cores are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gather {
     /// Integers are added.
     Sum,
     /// OK when all are OK, else the first error.
     AllOk,
-    /// Elements go where their keys stood.
+    /// Elements are placed in the order of their keys.
     Positions,
     /// Arrays are appended.
     Concat,
@@ -263,7 +263,7 @@ pub mod category {
     }
 }
 
-/// What a command does to its keys, numbered in the order in which COMMAND lists it.
+/// Key access flags, numbered in the order in which COMMAND lists them.
 pub mod access {
     bits! { NAMES:
         RO = "RO", RW = "RW", OW = "OW", RM = "RM", ACCESS = "access", UPDATE = "update",
@@ -296,8 +296,8 @@ pub fn served() -> impl Iterator<Item = &'static Row> {
     all().filter(|row| row.command().is_some())
 }
 
-/// The row that a request means: the subcommand's when its first argument names one. A container
-/// that is refused answers for its subcommands, known or not.
+/// Resolves a request to its row: the subcommand's, if the first argument names one. An unknown subcommand of a refused
+/// container resolves to the container.
 pub fn resolve(name: &[u8], first_argument: Option<&[u8]>) -> Result<&'static Row, Unknown> {
     let row = lookup(name).ok_or(Unknown::Command)?;
     if row.subcommands.is_empty() {
@@ -326,7 +326,7 @@ pub fn resolve_full_name(name: &[u8]) -> Option<&'static Row> {
 }
 
 impl Row {
-    /// The code behind a served row.
+    /// The command of a served row.
     #[inline]
     pub fn command(&self) -> Option<Command> {
         match self.service {
@@ -344,7 +344,7 @@ impl Row {
         }
     }
 
-    /// Whether so many arguments, the name included, can be right.
+    /// Whether this number of arguments, including the name, fits the arity.
     #[inline]
     pub fn check_arity(&self, arguments: usize) -> bool {
         let least = usize::from(self.arity.unsigned_abs());
@@ -377,7 +377,7 @@ impl Row {
         (usize::from(keys.first)..last + 1).step_by(usize::from(keys.step))
     }
 
-    /// Which argument is the key of a command on one key, or of a part of a command on several, which stands there, too.
+    /// The index of the key in a single-key command, or in one part of a multi-key command.
     pub fn key_argument(&self) -> Option<usize> {
         if self.route == Route::Script {
             return Some(super::scripts::KEY_ARGUMENT);

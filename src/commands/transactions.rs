@@ -1,8 +1,8 @@
-//! What a connection keeps for a transaction: the commands since MULTI, and the keys that it watches.
+//! A connection's transaction state: the commands queued since MULTI, and the watched keys.
 //!
-//! EXEC and WATCH need the keys' cores, so routing carries them out (`shard::routing::rounds`).
+//! EXEC and WATCH need the keys' cores, so routing runs them (`shard::routing::rounds`).
 //!
-//! Invariant: a transaction of which one command was refused runs no command at all.
+//! Invariant: if any command of a transaction was refused, none of them runs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::session::{SessionCommand, ok};
 use super::table::{Command, Group, Route, Row, flag};
 use crate::limits;
 
-/// What an argument or a watched key is counted as, beside its bytes.
+/// Bytes charged per argument or watched key, in addition to its length.
 const OVERHEAD_BYTES: usize = 64;
 
 /// The memory that all transactions of one core may take, and how much of it they take.
@@ -29,7 +29,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// So many bytes.
+    /// A budget of `most` bytes.
     pub fn new(most: usize) -> Arc<Self> {
         Arc::new(Self { most, taken: AtomicUsize::new(0) })
     }
@@ -43,7 +43,7 @@ pub struct Share {
 }
 
 impl Share {
-    /// Takes room for arguments. The error is the reply.
+    /// Reserves memory for arguments. The error is the reply.
     pub fn grow(&mut self, budget: &Arc<Budget>, args: Args<'_>) -> Result<(), String> {
         let bytes: usize = args.iter().map(|argument| argument.len() + OVERHEAD_BYTES).sum();
         if self.bytes + bytes > limits::TRANSACTION_BYTES_MAX {
@@ -75,7 +75,7 @@ impl Drop for Share {
     }
 }
 
-/// See the module.
+/// One connection's MULTI and WATCH state.
 #[derive(Debug, Default)]
 pub struct Transaction {
     /// The commands since MULTI; `None` before it.
@@ -91,7 +91,7 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// The client was shown this version of a key, which it watches from now on.
+    /// Watches a key at this version. Marks the transaction as outdated if it already watches another version.
     pub fn note_version(&mut self, name: Vec<u8>, version: &[u8]) {
         let first = self.watched.entry(name).or_insert_with(|| Version::from_slice(version));
         self.is_outdated |= **first != *version;
@@ -109,13 +109,13 @@ pub fn on_refused(client: &mut ClientState) {
     match open(client) {
         Some(_) if command == Some(Command::Exec) => client.transaction = None,
         Some(transaction) => transaction.is_aborted = true,
-        // A program that does not look at the reply must not go on as if its keys were watched.
+        // A client that ignores the error must not continue as if its keys were watched.
         None if command == Some(Command::Watch) => client.transaction.get_or_insert_default().is_outdated = true,
         None => {}
     }
 }
 
-/// Whether a command runs at once also after MULTI.
+/// Whether a command runs immediately even after MULTI.
 pub fn is_never_queued(command: Command) -> bool {
     matches!(
         command,
@@ -123,7 +123,8 @@ pub fn is_never_queued(command: Command) -> bool {
     )
 }
 
-/// Whether a transaction takes a command. It takes none that runs with nothing beside it, or changes how EXEC is carried out or answered.
+/// Whether a command may be queued. Commands that must run exclusively, or that change how EXEC runs or replies, may
+/// not.
 pub fn may_queue(row: &Row, command: Command, args: Args<'_>) -> bool {
     match command {
         Command::FlushAll | Command::FlushDb | Command::Hello | Command::Auth | Command::ClientReply => false,

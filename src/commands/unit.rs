@@ -1,13 +1,13 @@
 //! A unit: several commands on one key that run as one command. Transactions, WATCH and MSETNX are made of units.
 //!
-//! A unit travels and waits like any command on one key. Only the node itself makes units; no client can send one.
+//! A unit is routed and queued like any single-key command. Only the node itself builds units; no client can send one.
 //!
 //! ```text
 //! request   name │ key │ watch │ count, arguments │ count, arguments │ …
 //! reply     [version, reply, reply, …]    or null: the key has another version    or one error for all commands
 //! ```
 //!
-//! Invariant: a unit reads its key at most once and writes it at most once, so nobody sees a part of its changes.
+//! Invariant: a unit reads its key at most once and writes it at most once, so its changes are atomic.
 
 use annulus_net::resp::{reader, writer};
 use smallvec::SmallVec;
@@ -24,11 +24,11 @@ pub(super) static ROWS: &[Row] = rows! { Transactions:
     "exec-on-key" -3 (1 1 1) [WRITE] "1.2.0" => data(run, Access::Exact, "", "", "").nests(Command::Exec, access);
 };
 
-/// The argument `watch`: empty for nothing, this for the key's version in the reply, or `EXPECT` with a version behind it.
+/// The argument `watch` is empty, or `TELL` to return the key's version, or `EXPECT` followed by the required version.
 const TELL: u8 = b'?';
 const EXPECT: u8 = b'=';
 
-/// A unit that is put together on the client's core.
+/// A unit being built on the client's core.
 #[derive(Debug, Clone)]
 pub struct Unit {
     /// The stored name of its key.
@@ -56,7 +56,7 @@ impl Unit {
         self.watch = [&[EXPECT], version].concat();
     }
 
-    /// Adds a checked command on the key; gives its place among the replies.
+    /// Adds a validated command on the key, and returns its index among the replies.
     pub fn push(&mut self, args: Args<'_>) -> usize {
         self.writes |= row_of(args).writes();
         self.commands.extend(&[args.len().to_string().as_bytes()]);
@@ -88,7 +88,7 @@ pub enum Ran<'a> {
 }
 
 impl<'a> Ran<'a> {
-    /// Reads a reply.
+    /// Parses a unit's reply.
     pub fn of(reply: &'a [u8]) -> Self {
         match reply.first() {
             Some(b'-') => Self::Failed(reply),
@@ -119,7 +119,7 @@ fn commands(args: Args<'_>) -> impl Iterator<Item = (&'static Row, Args<'_>)> {
     })
 }
 
-/// Whether a unit tells or expects its key's version.
+/// Whether a unit returns or checks its key's version.
 pub fn watches(args: Args<'_>) -> bool {
     !args[2].is_empty()
 }

@@ -1,20 +1,20 @@
 //! The options of SET and GETEX.
 //!
-//! Invariant: at most one of the options on expiry is in force; numbers are not read here.
+//! Invariant: at most one expiry option applies. Its number is parsed elsewhere.
 
 use crate::commands::Args;
 use crate::commands::expiry::{From, Unit};
 
-/// What becomes of the expiry of a key that is written.
+/// The expiry option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Expiry {
-    /// It goes, or stays with GETEX: nothing was said.
+    /// No option: SET removes the expiry, and GETEX keeps it.
     Unsaid,
-    /// It stays.
+    /// KEEPTTL.
     Keep,
-    /// It goes.
+    /// PERSIST.
     Persist,
-    /// It becomes what the argument at this index says.
+    /// EX, PX, EXAT or PXAT, with the index of its argument.
     Given { argument: usize, unit: Unit, from: From },
 }
 
@@ -40,11 +40,11 @@ pub(super) struct Options {
     pub(super) only_if: Option<bool>,
 }
 
-/// Options that contradict each other, or are none.
+/// Unknown or conflicting options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BadSyntax;
 
-/// Whose options are read.
+/// The command whose options are parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionsOf {
     Set,
@@ -52,7 +52,7 @@ pub(super) enum OptionsOf {
 }
 
 impl Options {
-    /// Reads the options from `first` on.
+    /// Parses the options from index `first` on.
     pub(super) fn parse(args: Args<'_>, first: usize, of: OptionsOf) -> Result<Self, BadSyntax> {
         let mut options = Self { expiry: Expiry::Unsaid, get: false, only_if: None };
         let mut at = first;
@@ -93,7 +93,7 @@ impl Options {
     }
 }
 
-/// An option in capitals; one that is longer than any is cut, and so matches none.
+/// An option in upper case. An overlong one is truncated, and matches no option.
 fn upper<'a>(option: &[u8], buffer: &'a mut [u8; 8]) -> &'a [u8] {
     buffer.iter_mut().zip(option).for_each(|(upper, byte)| *upper = byte.to_ascii_uppercase());
     &buffer[..option.len().min(8)]

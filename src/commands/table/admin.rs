@@ -1,6 +1,6 @@
-//! DYN.ADMIN: our own commands on the node, for whoever runs it.
+//! The rows of DYN.ADMIN, our own commands for operators.
 //!
-//! How to add one stands in `commands::admin`.
+//! `commands::admin` explains how to add one.
 
 use super::build::rows;
 use super::{Command::*, Route::*, Row};

@@ -16,7 +16,7 @@ macro_rules! rows {
     )*) => {
         {
             const COUNT: usize = [$($name),*].len();
-            // A static of its own: a row has one address, whoever refers to it.
+            // A separate static gives each row a single address.
             static ROWS: [$crate::commands::table::Row; COUNT] = [$(
                 $crate::commands::table::build::row(
                     $name, $arity, 0 $(| $crate::commands::table::flag::$flag)*,
@@ -105,7 +105,7 @@ impl Row {
         self
     }
 
-    /// A data command on one key. The manual's promise follows from the access class.
+    /// A data command on one key. Its guarantee in the manual follows from the access class.
     pub(in crate::commands) const fn data(
         mut self,
         handler: Handler,
@@ -132,7 +132,7 @@ impl Row {
         self
     }
 
-    /// Of a data command that has several keys, or names its key in another way.
+    /// Overrides the route of a data command that has several keys, or names its key in another way.
     pub(in crate::commands) const fn route(mut self, route: Route) -> Self {
         self.route = route;
         self
@@ -163,7 +163,7 @@ impl Row {
         self
     }
 
-    /// Instead of the group's category.
+    /// Replaces the group's category.
     pub(in crate::commands) const fn categories_instead(mut self, categories: u32) -> Self {
         self.own_categories = categories;
         self

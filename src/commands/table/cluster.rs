@@ -25,7 +25,7 @@ pub(super) static ROWS: &[Row] = rows! { Cluster:
         .container(SENTINEL);
 };
 
-/// Whatever name is given: there is one cluster, and no node leads it.
+/// The master name is ignored: there is one cluster, and it has no leader.
 static SENTINEL: &[Row] = rows! { Cluster:
     "sentinel|ckquorum" 3 () [] "2.8.4"
         => served(SentinelCkQuorum, Session, "master-name", "O(N) for N nodes", "Tells how many nodes answer.");

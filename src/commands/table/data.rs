@@ -1,6 +1,6 @@
 //! The part of a row that makes it a data command: its handler and its access class.
 //!
-//! The access class decides how a cluster runs the command, and which promise the manual prints for it.
+//! The access class decides how a cluster runs the command, and which guarantee the manual prints for it.
 
 use super::{Promise, Row};
 use crate::commands::Args;
@@ -15,7 +15,7 @@ pub(crate) enum Access {
     Overwrite,
     /// Deletes. A CASPaxos round while a majority answers, else a quorum read and a quorum write.
     Delete,
-    /// Sets or keeps an expiry. It runs as `Delete` does, because sessions need it while machines are away.
+    /// Sets or keeps an expiry. It runs as `Delete` does, because session stores need it while nodes are down.
     Expiry,
     /// Writes depending on what it reads: a CASPaxos round, refused without a majority.
     Exact,
@@ -36,7 +36,7 @@ impl Access {
 /// Options, any of which gives a command this access class.
 pub(crate) type OptionAccess = (&'static [&'static str], Access);
 
-/// See the module.
+/// A data command's handler and access class.
 #[derive(Debug)]
 pub(crate) struct DataCommand {
     pub(crate) handler: Handler,
@@ -44,12 +44,12 @@ pub(crate) struct DataCommand {
     pub(crate) access: Access,
     /// The first entry that matches counts.
     pub(super) options: &'static [OptionAccess],
-    /// Of a command that holds other commands: computes the access class instead.
+    /// Computes the access class instead, for a command that contains other commands.
     pub(super) classify: Option<fn(Args<'_>) -> Access>,
 }
 
 impl Row {
-    /// The access class of a data command with these arguments, whose number was checked; `None` of other commands.
+    /// The access class of a data command with these arity-checked arguments; `None` for other commands.
     #[inline]
     pub(crate) fn access_class(&self, args: Args<'_>) -> Option<Access> {
         let command = self.data.as_ref()?;
@@ -68,7 +68,7 @@ impl Row {
         options.find_map(|(names, access)| Some((*names.iter().find(is_given)?, *access)))
     }
 
-    /// The options with which the command promises something else than it does without them, in words.
+    /// The options that change the command's guarantee, as text for the manual, each with that guarantee.
     pub fn promises_by_option(&self) -> impl Iterator<Item = (String, Promise)> {
         let derived = self.data.iter().flat_map(|command| command.options);
         let derived = derived.map(|(names, access)| (alternatives(names), access.promise()));

@@ -1,4 +1,4 @@
-//! Our own commands on keys, and on how many nodes have to answer for a connection's commands.
+//! The rows of DYN.GET, DYN.PUT, DYN.DEL and DYN.CONSISTENCY.
 
 use super::access::{ACCESS, DELETE, OW, RM, RO, UPDATE};
 use super::build::rows;

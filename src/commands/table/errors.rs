@@ -47,7 +47,7 @@ pub fn refused(out: &mut Vec<u8>, row: &Row) {
     refuse(out, &row.title(), &refusal);
 }
 
-/// The same for an option of a served command: `SET NX`, `SELECT 1`.
+/// Like `refused`, for an option of a served command: `SET NX`, `SELECT 1`.
 pub fn refuse(out: &mut Vec<u8>, what: &str, refusal: &Refusal) {
     let Refusal { why, instead } = refusal;
     let text = format!("ERR {what} is not served by Annulus: {why}; {instead}");

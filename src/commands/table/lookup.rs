@@ -1,4 +1,4 @@
-//! A command's row from its name in any case, without allocation.
+//! Case-insensitive lookup of a command's row, without allocation.
 //!
 //! A name is packed into three words, lower case, zeros behind it and its length in the last byte;
 //! an open-addressing table built at compile time is probed linearly and compares words. A name of
@@ -77,7 +77,7 @@ fn pack(name: &[u8]) -> Option<Packed> {
     Some(words)
 }
 
-/// The same for the table's own names, which are lower case, at compile time.
+/// Like `pack`, at compile time, for the table's own lower-case names.
 const fn pack_constant(name: &[u8]) -> Packed {
     assert!(!name.is_empty() && name.len() <= NAME_BYTES_MAX);
     let mut words = [0; 3];
@@ -91,7 +91,7 @@ const fn pack_constant(name: &[u8]) -> Packed {
     words
 }
 
-/// ASCII capitals among eight bytes made small; all other bytes stay.
+/// Lower-cases eight ASCII bytes at once (SWAR). Other bytes are unchanged.
 const fn lower(word: u64) -> u64 {
     const ONES: u64 = 0x0101_0101_0101_0101;
     let low = word & (0x7F * ONES);

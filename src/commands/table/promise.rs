@@ -1,6 +1,6 @@
-//! What a data command promises in a cluster with the default settings. Commands share a few kinds of promise.
+//! The consistency guarantees of data commands in a cluster with default settings. Commands share a few kinds.
 
-/// A kind of promise.
+/// A kind of guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
     /// Reads a key.
@@ -9,13 +9,13 @@ pub enum Promise {
     Overwrite,
     /// Deletes whatever is there.
     Delete,
-    /// Runs in a Paxos round of its key.
+    /// Runs in a CASPaxos round on its key.
     Exact,
-    /// Runs in a Paxos round while a majority answers.
+    /// Runs in a CASPaxos round while a majority is reachable.
     Expiry,
     /// Writes with a context.
     Versioned,
-    /// Runs a Paxos round for each of several keys.
+    /// Runs a CASPaxos round for each of several keys.
     NewKeys,
     /// Runs other commands, key by key.
     Transaction,
@@ -27,21 +27,21 @@ pub enum Promise {
     Message,
 }
 
-/// A promise in words.
+/// A guarantee as the manual words it.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
     /// The name of the kind in the manual.
     pub name: &'static str,
     /// While other clients write the same key.
     pub concurrent: &'static str,
-    /// While the network is split.
+    /// During a network partition.
     pub split: &'static str,
     /// When the client sends the command again, after `INDOUBT` or a lost connection.
     pub retry: &'static str,
 }
 
 impl Promise {
-    /// What is promised.
+    /// The guarantee's text.
     pub const fn terms(self) -> Terms {
         match self {
             Self::Read => Terms {

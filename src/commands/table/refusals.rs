@@ -3,9 +3,9 @@
 /// One reason, shared by all commands that it concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// What stands against it.
+    /// The reason for the refusal.
     pub why: &'static str,
-    /// What does the work here.
+    /// The alternative to use.
     pub instead: &'static str,
 }
 
@@ -16,10 +16,10 @@ macro_rules! refusals {
 }
 
 refusals! {
-    /// Commands that claim their key, while a member cannot promise it.
+    /// Commands that need a CASPaxos round, while a member is too old to be an acceptor.
     OLD_MEMBER: "a member of the cluster runs an older version, and could change the key in between";
         "upgrade all members, then send it again";
-    /// The same, of those that are served nevertheless where the operator wants that.
+    /// The same, for commands that `relaxed-commands` would allow anyway.
     OLD_MEMBER_OR_RELAXED: "a member of the cluster runs an older version, and could change the key in between";
         "upgrade all members, or let it be done in two steps with relaxed-commands = yes";
     /// LCS.
