@@ -80,20 +80,20 @@ Questions:
   status --check            the first line alone; the exit code is 1 unless every replica works
   ring                      how the partitions are spread over the nodes
   members                   the id, address and role of each member
-  join [--node ID|ADDRESS]  let a node own its share: the one that is asked, or another
-  leave [--node ID|ADDRESS] move a node's data to the others, and wait until they have it
-  remove NODE               let others own what a dead node had
+  join [--node ID|ADDRESS]  bootstrap a node into the ring: the one that is asked, or another
+  leave [--node ID|ADDRESS] decommission a node, and wait until its data has moved
+  remove NODE               take a dead node out of the ring, and rebalance
   forget NODE               give a removed node up for good
   weight NODE WEIGHT        set a node's share of the data; the default weight is 100
-  plan CHANGES              what several changes would move: join NODE... leave NODE... weight NODE WEIGHT
+  plan CHANGES              the rebalance that several changes would cause: join NODE... leave NODE... weight NODE WEIGHT
   apply NUMBER CHANGES      make the changes of a plan
-  hints                     what each core keeps for nodes that did not answer
-  sync [FIRST [LAST]]       since when the copies of partitions are known to be equal, and what was mended
+  hints                     the hints that each core keeps for unreachable nodes
+  sync [FIRST [LAST]]       anti-entropy: since when replicas are known to be equal, and the repairs
   partitions [FIRST [LAST]] all partitions, one, or some
   merkle [FIRST [LAST]]     the Merkle roots of all partitions, of one, or of some
-  scrub [places|now]        how far the search for damage has come, what it has found, or let it read everything now
-  compaction pause|resume   hold drains and compactions back, or let them go on
-  snapshot DIR              keep what the node holds in DIR, a path on its machine that is empty or not there
+  scrub [places|now]        the scrub's progress, the damage that it has found, or start a full scrub
+  compaction pause|resume   pause or resume log flushes and compactions
+  snapshot DIR              write a snapshot of the node to DIR, a path on its machine that is empty or not there
   help                      everything that the node can be asked
 Without a node:
   restore SNAPSHOT --data DIR                make a data directory of a snapshot

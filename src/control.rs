@@ -111,7 +111,7 @@ pub enum Fatal {
     /// An operator had it forgotten.
     #[error(
         "this node has left its cluster or was removed from it, and the cluster has forgotten it: it can never be a member again \
-         under its number. Start it with an empty directory to have it join as a new node"
+         under its node id. Start it with an empty directory to have it join as a new node"
     )]
     Forgotten,
     /// Another process has its number.
@@ -121,7 +121,7 @@ pub enum Fatal {
     )]
     Twice(NodeId),
     /// It came as a new node, and was a member before it lost its disk: see `former`.
-    #[error("this node was member {0} of the cluster before it lost its disk: it begins anew under that number")]
+    #[error("this node was member {0} of the cluster before it lost its disk: it restarts under that node id")]
     Returns(NodeId),
     /// It needs another incarnation, and can store none.
     #[error("this node needs a new incarnation and cannot store one: {0}")]

@@ -231,7 +231,7 @@ impl Node {
             Some((seen, wanted)) => {
                 format!("CLUSTERDOWN the cluster is not founded yet: {seen} of {wanted} nodes seen")
             }
-            None => "CLUSTERDOWN no member of the cluster owns anything yet: `annulus admin join` makes one Active"
+            None => "CLUSTERDOWN no member of the cluster owns partitions yet: `annulus admin join` makes one Active"
                 .to_owned(),
         }
     }

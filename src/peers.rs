@@ -233,7 +233,7 @@ impl Peers {
         for at in 0..self.peers.len() {
             if self.peers[at].is_dial_unheard(now_us, self.limits.dial_unheard_us) {
                 let peer = self.peers[at].id;
-                self.on_dial_failed(peer, "nothing was heard of the dial".to_owned(), false, now_us);
+                self.on_dial_failed(peer, "the connection attempt has timed out".to_owned(), false, now_us);
             }
         }
         let forget_us = self.limits.forget_us;

@@ -475,7 +475,7 @@ impl<D: Disk> Shard<D> {
     pub fn on_peer_connected(&mut self, connection: ConnectionId, connected: Connected) {
         let Connected { peer, skew_ms, .. } = connected;
         if self.core.node.skews.note(peer.node, skew_ms) {
-            tracing::warn!(node = %peer.node, skew_ms, "the clocks of this node and another one are apart");
+            tracing::warn!(node = %peer.node, skew_ms, "clock skew between this node and another one");
         }
         self.links.peers.on_connected(connection, connected, self.core.now_us());
     }

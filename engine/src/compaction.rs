@@ -321,7 +321,7 @@ impl<D: Disk> Engine<D> {
 
     /// Gives a compaction up: everything stays as it was.
     fn abandon(&mut self, job: Compaction<D::File>, error: &CompactionStepError) {
-        tracing::error!(core = self.config.core, what = %job.input, %error, "a compaction is given up; nothing is lost");
+        tracing::error!(core = self.config.core, what = %job.input, %error, "a compaction is aborted; nothing is lost");
         self.counts.compactions_failed += 1;
         if job.input == CompactionInput::Received {
             let (CompactionStepError::Disk(error) | CompactionStepError::Sync(error)) = error;

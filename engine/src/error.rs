@@ -31,7 +31,9 @@ pub enum Error {
         error: crate::format::sealed_run::RunError,
     },
     /// What a FLUSHALL deleted could not be taken out of a partition's files while the number of cores changes.
-    #[error("partition {0}: what FLUSHALL deleted cannot be taken out of its files now; the log says why; try again")]
+    #[error(
+        "partition {0}: the keys that FLUSHALL deleted cannot be purged from its files now; the log says why; try again"
+    )]
     Purge(u16),
     /// More files of a partition than places can name.
     #[error("partition {0} has too many files")]

@@ -177,7 +177,7 @@ impl<D: Disk> Engine<D> {
                 state.is_full &= !takes_more;
                 if level != state.level {
                     let available_mib = space.available_bytes >> 20;
-                    tracing::warn!(core = self.config.core, ?level, before = ?state.level, available_mib, "disk water mark");
+                    tracing::warn!(core = self.config.core, ?level, before = ?state.level, available_mib, "a disk watermark is crossed");
                     state.level = level;
                 }
             }

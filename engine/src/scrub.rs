@@ -253,7 +253,7 @@ impl<D: Disk> Engine<D> {
 
     fn end_cycle(&mut self) {
         let scrub = &mut self.scrub;
-        tracing::debug!(core = self.config.core, bytes = scrub.cycle_bytes, "everything on disk was read");
+        tracing::debug!(core = self.config.core, bytes = scrub.cycle_bytes, "the scrub has read all files");
         // One in which everything was being compacted says nothing.
         self.counts.scrub_cycles += u64::from(scrub.cycle_bytes > 0 || scrub.is_hurried);
         scrub.last_cycle_bytes = scrub.cycle_bytes;

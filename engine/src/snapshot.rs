@@ -59,7 +59,7 @@ pub struct SnapshotReport {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// One at a time.
-    #[error("a snapshot is under way")]
+    #[error("a snapshot is in progress")]
     Busy,
     /// With memory durability nothing is on disk.
     #[error("with memory durability nothing is on disk that could be kept")]

@@ -41,7 +41,7 @@ pub struct Counts {
     pub segments_drained: u64,
     /// Compactions of a partition's whole set that ended well.
     pub compactions: u64,
-    /// Drains and compactions that were given up.
+    /// Log flushes and compactions that were aborted.
     pub compactions_failed: u64,
     /// Runs that were sealed.
     pub runs_sealed: u64,

@@ -174,6 +174,6 @@ fn log_recovery(core: u16, engine: &engine::Engine<RingDisk>) {
     let (runs, interrupted_runs) = (report.runs, report.interrupted_runs);
     tracing::info!(core, keys = engine.keys(), records, segments, runs, interrupted_runs, "recovered");
     for corruption in &report.corruption {
-        tracing::error!(core, %corruption, "acknowledged data is damaged; what it held is missing");
+        tracing::error!(core, %corruption, "acknowledged data is damaged, and its records are missing");
     }
 }

@@ -143,7 +143,7 @@ fn settle(meta: &mut NodeMeta, introduced: Introduced) -> Result<(), MetaError> 
     tracing::warn!(
         node = %known.node,
         incarnation = meta.incarnation,
-        "this node was a member before and has lost its disk: it takes its number back, and counts for nothing until it is filled"
+        "this node was a member before and has lost its disk: it takes its node id back, and counts for no quorum until it has bootstrapped"
     );
     Ok(())
 }

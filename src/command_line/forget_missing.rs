@@ -22,13 +22,11 @@ pub fn run(data: &Path) -> Result<String, String> {
         return Ok(format!("no file of {shown} is missing: nothing was changed"));
     }
     if meta.cluster.has_others {
-        return Err(format!("{shown} is of a node of a cluster: start it, and the other nodes fill it again"));
+        return Err(format!("{shown} is of a node of a cluster: start it, and it bootstraps from the other replicas"));
     }
     meta.clean = false;
     file.save(&meta).map_err(|error| error.to_string())?;
     inventory::forget(data).map_err(failed)?;
     let lack = lack.text();
-    Ok(format!(
-        "given up: {lack}\nwhat was stored in them is lost, and what was deleted by them may be there again; the node can start now"
-    ))
+    Ok(format!("given up: {lack}\ntheir data is lost, and keys that they deleted may reappear; the node can start now"))
 }

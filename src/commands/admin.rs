@@ -115,7 +115,7 @@ fn may_snapshot(context: &SessionCommand<'_>, directory: &[u8]) -> Result<(), &'
     if context.node.config.durability == Durability::Memory {
         return Err("ERR with memory durability nothing is on disk that could be kept");
     }
-    if context.node.begin_snapshot() { Ok(()) } else { Err("BUSY a snapshot is under way: one at a time") }
+    if context.node.begin_snapshot() { Ok(()) } else { Err("BUSY a snapshot is in progress: one at a time") }
 }
 
 /// One core's part of a snapshot.

@@ -84,9 +84,7 @@ pub fn parse<'v>(command: Command, args: Args<'v>, circumstances: Circumstances)
             let seen = seen.map_err(|error| format!("ERR {error}: read the key with DYN.GET for another"))?;
             let is_repeatable = options.is_repeatable.unwrap_or(false);
             if is_repeatable && seen.is_none() {
-                return Err(
-                    "ERR REPEATABLE needs a CONTEXT: without one it would replace what is written meanwhile".into()
-                );
+                return Err("ERR REPEATABLE needs a CONTEXT: without one it would replace concurrent writes".into());
             }
             let is_over = (1..=now_ms).contains(&expires_at_ms);
             match args.get(2).filter(|_| command == Command::DynPut && !is_over) {

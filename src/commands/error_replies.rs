@@ -42,8 +42,8 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply {
         begins: "CLUSTERDOWN",
-        why: "the cluster is not founded yet, or nobody owns the key's partition",
-        remedy: "start the other nodes; `annulus admin status` shows who is missing",
+        why: "the cluster is not founded yet, or no node owns the key's partition",
+        remedy: "start the other nodes; `annulus admin status` shows which are missing",
     },
     ErrorReply {
         begins: "MOVED",
@@ -67,13 +67,13 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply {
         begins: "BUSY",
-        why: "a snapshot or too many changes of members are under way; or a core has as much work for other \
-            nodes' clients as it may: 32,768 keys, or 256 MiB. (The core's own clients wait instead)",
+        why: "a snapshot or too many membership changes are in progress; or a core has too many requests of \
+            other nodes' clients in flight: 32,768 keys, or 256 MiB. (The core's own clients wait instead)",
         remedy: "ask again when the snapshot has ended, or a little later",
     },
     ErrorReply {
         begins: "MISCONF the disk is nearly full",
-        why: "a [disk mark](operations.md#disk) is reached",
+        why: "a [disk watermark](operations.md#disk) is reached",
         remedy: "free space on the file system",
     },
     ErrorReply {
@@ -92,7 +92,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     ErrorReply {
         begins: "INDOUBT FLUSHALL is under way",
         why: "all keys are deleted as soon as the member that is named answers",
-        remedy: "start that member; go on writing: what comes now stays",
+        remedy: "start that member; go on writing: new writes are kept",
     },
     ErrorReply {
         begins: "ERR FLUSHALL …",
@@ -103,7 +103,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     ErrorReply {
         begins: "NOQUORUM",
         why: "too few nodes answered for R or W until the deadline, or this node coordinates no writes now",
-        remedy: "see who is down, or ask for fewer: `DYN.CONSISTENCY`",
+        remedy: "check which nodes are down, or lower the quorum: `DYN.CONSISTENCY`",
     },
     ErrorReply {
         begins: "TRYAGAIN the node is shutting down",

@@ -25,7 +25,7 @@ pub(crate) fn reply(failure: Failure) -> Vec<u8> {
 fn text(failure: Failure) -> &'static str {
     match failure {
         Failure::NoReplicas => {
-            "NOQUORUM too few nodes answer for this command; nothing was changed: see who is down, or ask for fewer with \
+            "NOQUORUM too few nodes answer for this command; nothing was changed: check which nodes are down, or lower the quorum with \
              DYN.CONSISTENCY"
         }
         Failure::InDoubt => {
@@ -33,7 +33,7 @@ fn text(failure: Failure) -> &'static str {
              read before retrying"
         }
         Failure::ReadTimeout => {
-            "NOQUORUM too few nodes answered the read in time; nothing was changed: see who is down, or ask for fewer with \
+            "NOQUORUM too few nodes answered the read in time; nothing was changed: check which nodes are down, or lower the quorum with \
              DYN.CONSISTENCY"
         }
         Failure::TooManySiblings => {
@@ -44,7 +44,7 @@ fn text(failure: Failure) -> &'static str {
             "ERR the value is too long to be stored, or it and the siblings that would stay beside it are; nothing was \
              written: with the context of DYN.GET a write replaces the siblings"
         }
-        Failure::Busy => "BUSY this core has as much under way as it may; nothing was changed: send it again later",
+        Failure::Busy => "BUSY too many requests in flight; nothing was changed: send it again later",
         Failure::NotCoordinating => {
             "NOQUORUM this node coordinates no writes now: it waits for a new incarnation, or its disk takes no writes; \
              nothing was changed: write through another node"

@@ -156,7 +156,7 @@ impl QuorumConfig {
                 fits.ok_or_else(|| format!("{count} is outside {low} to {high}, {high_is}"))
             })
         };
-        let copies = within("copies", 1, copies_max, "the most copies there can be")?.unwrap_or(Limits::COPIES);
+        let copies = within("copies", 1, copies_max, "the greatest replication factor")?.unwrap_or(Limits::COPIES);
         let majority = copies / 2 + 1;
         let read = within("read-quorum", 1, copies, "the number of copies")?.unwrap_or(majority);
         let write = within("write-quorum", 1, copies, "the number of copies")?.unwrap_or(majority);

@@ -33,7 +33,11 @@ const fn list(section: &'static str, name: &'static str, meaning: &'static str) 
 /// Every key, in the order in which the listing prints them; sections are contiguous.
 pub(super) const KEYS: &[Key] = &[
     key("storage", "data", "data directory; one process at a time can use it").by_default("`./annulus-data`"),
-    key("storage", "durability", "`sync`, `interval` or `memory`: [what a reply promises](consistency.md#durability)"),
+    key(
+        "storage",
+        "durability",
+        "`sync`, `interval` or `memory`: [what a reply guarantees](consistency.md#durability)",
+    ),
     key("storage", "interval", "for `durability = \"interval\"`; 10 ms to 1 s"),
     key(
         "storage",
@@ -91,8 +95,8 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "cluster",
         "zone",
-        "what fails together, such as a rack: copies are spread over zones; at most 63 characters. A \
-         member's new zone counts when no other change of members is under way",
+        "the failure domain, such as a rack: replicas are spread over zones; at most 63 characters. \
+         A member's new zone counts when no other membership change is in progress",
     )
     .by_default("as the cluster knows it"),
     key("cluster", "peer-listen", "where other nodes connect, TCP and UDP; no wildcard unless `announce-host` is set")
@@ -103,10 +107,10 @@ pub(super) const KEYS: &[Key] = &[
         "HOST:PORT under which other nodes reach `peer-listen`, where something stands between",
     )
     .by_default("`announce-host`, or `peer-listen`"),
-    key("cluster", "copies", "copies of a key (N), at most 16; the same on every node"),
-    key("cluster", "read-quorum", "nodes that answer a read (R)").by_default("most of the copies"),
+    key("cluster", "copies", "the replication factor (N), at most 16; the same on every node"),
+    key("cluster", "read-quorum", "nodes that answer a read (R)").by_default("a majority of N"),
     key("cluster", "write-quorum", "nodes that have a write before it is acknowledged (W)")
-        .by_default("most of the copies"),
+        .by_default("a majority of N"),
     key("cluster", "durable-quorum", "how many of them have it on stable storage (DW)")
         .by_default("W with `durability = \"sync\"`, else 0"),
     key(
@@ -124,7 +128,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "cluster",
         "replace-dead-after",
-        "a member that does not answer for so long is removed, and the others copy what it had: see \
+        "a member that does not answer for so long is removed, and the cluster rebalances: see \
          [machines](machines.md#let-the-cluster-replace-a-dead-node); 1 min to 30 days; the same on every \
          node",
     )
@@ -152,8 +156,8 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "clients",
         "relaxed-commands",
-        "serve [locks and counters](commands.md#locks-and-counters) also where too few copies answer: \
-         others may then write between the look and the write",
+        "serve [locks and counters](commands.md#locks-and-counters) also without a majority: other \
+         clients may then write between the read and the write",
     ),
     key(
         "clients",

@@ -139,7 +139,7 @@ impl<H: Host> Control<H> {
                 self.outgoing.store_from_us = now_us + u64::try_from(STORE_RETRY.as_micros()).expect("a short while");
                 tracing::error!(
                     error,
-                    "the membership map, or who holds what, cannot be stored: this node is silent until it can"
+                    "the membership map or the replica states cannot be stored: this node does not gossip until they can"
                 );
             }
         }

@@ -70,7 +70,7 @@ impl<H: Host> Control<H> {
         };
         // First: whoever starts under a number that was forgotten has to end.
         if let Err(error) = node_meta::save(&self.meta, returns) {
-            tracing::error!(%error, %node, "this node cannot store its former node number");
+            tracing::error!(%error, %node, "this node cannot store its former node id");
             self.former = Former::default();
             return false;
         }

@@ -159,7 +159,7 @@ impl<H: Host> Control<H> {
             tracing::info!("a cluster of one: others can join it");
             self.event(NodeEvent::Operate { node: own, change: MapChange::Join });
         } else if role == Role::Joining && !std::mem::replace(&mut self.joiner.has_said_joining, true) {
-            tracing::info!(node = %own, "joining: this node owns nothing until `annulus admin join {own}` makes it Active");
+            tracing::info!(node = %own, "joining: this node owns no partitions until `annulus admin join {own}` makes it Active");
         }
     }
 

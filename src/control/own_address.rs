@@ -168,7 +168,7 @@ impl<H: Host> Control<H> {
         let address = own.choose(now_us, current, arrivals, self.is_newcomer);
         if address != current {
             let (name, resolved) = (&*own.name.host, own.lookup.addresses());
-            tracing::info!(name, ?resolved, before = %current, %address, "this node tells the others another address");
+            tracing::info!(name, ?resolved, before = %current, %address, "this node gossips a new address");
             self.event(NodeEvent::Address(address));
         }
     }

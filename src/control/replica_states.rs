@@ -32,7 +32,7 @@ pub(super) fn stored(
     let cluster = meta.lock().expect("a panic ends the process").1.cluster;
     let was_member = cluster.ring == 0 && map.get(own).is_some();
     let known = match host.read_holdings(own, partitions, wanted) {
-        Ok(None) if was_member => lose(node, meta, "there is no file that says what this node holds"),
+        Ok(None) if was_member => lose(node, meta, "the file with this node's replica states is missing"),
         Ok(known) => known,
         Err(error) => {
             let lost = lose(node, meta, &error.to_string());
@@ -63,7 +63,7 @@ pub(super) fn stored(
 
 /// What this node held is not known: it may lack everything, and may have forgotten what it stamped.
 fn lose(node: &Node, meta: &SharedMeta, why: &str) -> Option<ReplicaStates> {
-    tracing::error!(why, "what this node holds is not known: it is compared with the others again");
+    tracing::error!(why, "this node's replica states are unknown: it bootstraps again");
     let mut guard = meta.lock().expect("a panic ends the process");
     let (file, meta) = &mut *guard;
     meta.note_loss(Loss::Missing);
@@ -106,15 +106,19 @@ impl<H: Host> Control<H> {
         if now.pending > before.pending {
             tracing::info!(
                 partitions = now.pending,
-                "this node owns more than it has: it counts for that when it is filled"
+                "bootstrap begins: partial replicas count for no quorum until they are complete"
             );
         } else if now.pending == 0 && before.pending > 0 {
-            tracing::info!("this node is filled: it has all that it owns");
+            // Operators' scripts wait for the words behind the colon.
+            tracing::info!("bootstrap has ended: this node is filled");
         }
         if now.draining > before.draining {
-            tracing::info!(partitions = now.draining, "this node holds what others own: it hands that over");
+            tracing::info!(
+                partitions = now.draining,
+                "partition handoff begins: this node holds partitions that other nodes own"
+            );
         } else if now.draining == 0 && before.draining > 0 {
-            tracing::info!("this node has handed over all that others own");
+            tracing::info!("partition handoff has ended");
         }
     }
 }

@@ -101,7 +101,7 @@ impl<H: Host> Control<H> {
         if view.members.len() > 1 && view.safety.needed.contains(&self.own) {
             tracing::warn!(
                 whole_copies = view.safety.fewest,
-                "this node stops, and some partitions have too few whole copies without it: start it again soon"
+                "this node stops, and some partitions have too few complete replicas without it: start it again soon"
             );
         }
     }
@@ -233,7 +233,7 @@ impl<H: Host> Control<H> {
             }
             NodeEffect::Operated { node, result } => {
                 if let Err(refusal) = result {
-                    tracing::warn!(%node, %refusal, "the map was not changed");
+                    tracing::warn!(%node, %refusal, "the membership change was refused");
                 } else if self.control.map().is_forgotten(*node) {
                     tracing::info!(%node, "forgotten: the node is no member any more");
                 }
@@ -272,7 +272,7 @@ impl<H: Host> Control<H> {
         tracing::warn!(
             node = %self.own,
             above,
-            "somebody else has announced this node: its disk was lost or put back, or another process has its number"
+            "the cluster knows a newer announcement of this node: its disk was lost or rolled back, or another process has its id"
         );
         self.start_over(above);
     }

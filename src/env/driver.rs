@@ -463,7 +463,11 @@ impl Driver {
         if took > limits::STALL {
             self.shard.count_stall();
             let millis = took.as_millis();
-            tracing::warn!(core = self.core, millis, "a turn of this core took long; its clients waited");
+            tracing::warn!(
+                core = self.core,
+                millis,
+                "an event-loop iteration of this core was slow; its clients waited"
+            );
         }
     }
 }

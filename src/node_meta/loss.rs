@@ -47,7 +47,7 @@ impl Loss {
             Self::Damage => "acknowledged data is damaged",
             Self::Missing => "files of its data directory are missing",
             Self::Restored => "its directory was restored from a snapshot",
-            Self::PutBack => "its directory is older than what others remember of it",
+            Self::PutBack => "its directory is older than the state that other members remember",
             Self::Ring => "the ring has changed just before its last run ended",
         }
     }
@@ -64,7 +64,7 @@ impl NodeMeta {
         let why = loss.text();
         tracing::warn!(
             why,
-            "this node may lack what it owns: its answer that a key is absent does not count until it is filled"
+            "this node may lack data: its replicas are partial, and count for no quorum until it has bootstrapped"
         );
     }
 }

@@ -105,7 +105,7 @@ impl Shared {
             self.under_way.fetch_sub(1, Ordering::Relaxed);
             HandshakeCounters::count(&self.context.counters.turned_away);
             if self.context.counters.may_log(from, "turned away") {
-                tracing::warn!(%from, "a peer is turned away: too many handshakes are under way");
+                tracing::warn!(%from, "a peer is refused: too many handshakes are in progress");
             }
         }
     }
@@ -118,9 +118,9 @@ impl Shared {
         let why = failed.to_string();
         if matches!(failed, HandshakeFailed::Ended) {
             // A port probe does this, and so does a node that gave up waiting while this one was loading.
-            tracing::debug!(%from, why, "a peer has gone before it was let in");
+            tracing::debug!(%from, why, "a peer has disconnected during the handshake");
         } else if self.context.counters.may_log(from, &why) {
-            tracing::warn!(%from, why, "a peer is not let in");
+            tracing::warn!(%from, why, "a peer's handshake is refused");
         }
     }
 

@@ -253,8 +253,8 @@ impl Core {
                 true => tracing::warn!(
                     read,
                     write,
-                    "fewer members answer than R and W ask for: the node goes on, as when-cut-off wants. Until they are back, what is \
-                     written now is lost with the machines that have it"
+                    "fewer members answer than R and W ask for: the node goes on, as when-cut-off wants. Until they are back, new \
+                     writes are lost with the machines that have them"
                 ),
                 false => tracing::info!("as many members answer again as R and W ask for"),
             }
@@ -272,10 +272,10 @@ impl Core {
             (false, true) => tracing::warn!(
                 core = self.number,
                 ahead_ms = self.wall_ms.cast_signed() - judged_ms.cast_signed(),
-                "this machine's clock is wrong, say most members: keys expire by theirs. Set it right"
+                "this machine's clock disagrees with a majority of members: keys expire by theirs. Correct it"
             ),
             (true, false) => {
-                tracing::info!(core = self.number, "this machine's clock agrees with most members again");
+                tracing::info!(core = self.number, "this machine's clock agrees with a majority of members again");
             }
             _ => {}
         }

@@ -111,7 +111,7 @@ fn expect_told(cluster: &mut Cluster, ahead: &[i64; NODES]) {
         assert!((skew_ms - ahead[WRONG]).abs() <= NOISE_MS, "{row}");
         wait_until("the log to say so", || {
             let said = cluster.node(number).said();
-            said.lines().any(|line| line.contains("are apart") && line.contains(&id))
+            said.lines().any(|line| line.contains("clock skew") && line.contains(&id))
         });
     }
     for number in 0..NODES {
@@ -189,7 +189,7 @@ fn the_later_write_wins(cluster: &Cluster) {
 
 fn values_live_by_the_time_of_most(cluster: &mut Cluster) {
     wait_until("the wrong clock to be known as wrong", || {
-        cluster.node(WRONG).said().contains("this machine's clock is wrong, say most members")
+        cluster.node(WRONG).said().contains("this machine's clock disagrees with a majority")
     });
     let mut clients = clients(cluster);
     for setter in 0..NODES {

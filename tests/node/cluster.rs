@@ -360,7 +360,7 @@ fn a_founding_logs_no_warning() {
     let mut cluster = Cluster::start("cluster-quiet", 3);
     expect_writes(&cluster, &[0]);
     // These warnings are about the machine of the test.
-    let is_of_machine = |line: &str| ["boot::check", "took long", "are apart"].iter().any(|text| line.contains(text));
+    let is_of_machine = |line: &str| ["boot::check", "was slow", "clock skew"].iter().any(|text| line.contains(text));
     for number in 0..3 {
         let said = cluster.node(number).said();
         let warnings: Vec<&str> = said.lines().filter(|line| line.contains(" WARN ") && !is_of_machine(line)).collect();

@@ -141,7 +141,7 @@ fn names_find_their_rows() {
         ("client list", "open connections"),
         ("HSET", "only strings"),
         ("noquorum", "too few nodes"),
-        ("--write-quorum", "most of the copies"),
+        ("--write-quorum", "a majority of N"),
         ("GC horizon", "gc_grace_seconds"),
         ("annulus_hints_kept", "did not answer"),
     ] {

@@ -36,7 +36,7 @@ impl<D: Disk> Engine<D> {
         };
         if self.pacing.stopped || self.failures.read_only || is_blocked(SMALL) || is_blocked(LARGE) {
             // One core that cannot empty its log must not keep the whole cluster from forgetting.
-            tracing::warn!(core = self.config.core, "records of partitions that were handed over cannot be removed");
+            tracing::warn!(core = self.config.core, "records of partitions that were handed off cannot be removed");
             self.pacing.dropped_partitions = None;
             return;
         }

@@ -177,7 +177,7 @@ impl<D: Disk> Engine<D> {
     /// Checks everything that can be wrong with records of another node.
     fn check_records(&self, partition: u16, bytes: &[u8]) -> Result<(), TakeError> {
         self.check_each(partition, bytes).inspect_err(|error| {
-            tracing::error!(core = self.config.core, partition, %error, "a batch of another node is refused");
+            tracing::error!(core = self.config.core, partition, %error, "a bootstrap batch from another node is refused");
         })
     }
 

@@ -87,7 +87,7 @@ pub enum RunError {
         found_at: u64,
     },
     /// A footer of format 1 that is whole, but does not say what the siblings of some records are: the records do.
-    #[error("it does not say what siblings there are")]
+    #[error("its list of siblings is missing")]
     SiblingsUnknown,
     /// Contents that no writer writes.
     #[error("its contents are impossible: {0}")]

@@ -118,7 +118,11 @@ impl<D: Disk> Engine<D> {
         let versions = self.versions_of_entry(partition, &entry).siblings;
         if versions.iter().any(|version| is_left_out(version) && is_held(version)) {
             let core = self.config.core;
-            tracing::error!(core, partition, "another owner has lost a value that all owners had: it stays here");
+            tracing::error!(
+                core,
+                partition,
+                "another replica has lost a value below the GC horizon: this replica keeps it"
+            );
             // Or it has expired, and its run does not tell that of siblings. A compaction reads the record, and learns it.
             if entry.has_siblings() && entry.place.is_cold() {
                 self.partition_files.set_mut(partition).must_compact = true;

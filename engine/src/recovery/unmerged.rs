@@ -111,7 +111,7 @@ impl<D: Disk> Engine<D> {
         if keys.is_empty() {
             return Ok(());
         }
-        tracing::warn!(core = self.config.core, keys = keys.len(), "keys whose records have to be joined");
+        tracing::warn!(core = self.config.core, keys = keys.len(), "recovery merges keys that have several records");
         for ((partition, hash), places) in keys {
             // FLUSHALL may have deleted it.
             if let Some(entry) = self.index.get(partition, hash) {

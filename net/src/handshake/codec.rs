@@ -222,7 +222,7 @@ pub(super) fn read_hello<'a>(payload: &'a [u8], newest_known: u16) -> Result<Hel
     let is_known_purpose = raw.purpose == PURPOSE_LINK || view.is_introduction;
     let is_exact = rest.len() == host.len() && raw.zero == 0 && is_known_purpose;
     if view.versions().is_empty() || view.node() == 0 || !host.iter().all(u8::is_ascii_graphic) {
-        return Err(HandshakeError::malformed("what no node says of itself"));
+        return Err(HandshakeError::malformed("an invalid node description"));
     }
     if is_exact || (is_later && is_known_purpose) {
         Ok(view)
@@ -325,7 +325,7 @@ fn head(payload: &[u8], kind: u8) -> Result<(&[u8], &[u8]), HandshakeError> {
             payload.split_at_checked(bytes).ok_or_else(|| HandshakeError::malformed("cut"))
         }
         Some(&KIND_REFUSED) => Err(read_refused(payload)),
-        _ => Err(HandshakeError::malformed("not what comes next in a handshake")),
+        _ => Err(HandshakeError::malformed("an unexpected handshake message")),
     }
 }
 

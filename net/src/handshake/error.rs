@@ -51,7 +51,7 @@ const CODES: [(RefusalCode, u8, &str); 15] = [
     (RefusalCode::SameNode, 5, "same node id, as of a copied data directory"),
     (RefusalCode::OtherNode, 6, "another node is at this address"),
     (RefusalCode::OtherPartitions, 7, "other number of partitions"),
-    (RefusalCode::OtherCopies, 8, "other number of copies"),
+    (RefusalCode::OtherCopies, 8, "different replication factor (copies)"),
     (RefusalCode::NoSuchCore, 9, "no such core"),
     (RefusalCode::Loading, 10, "loading"),
     (RefusalCode::Draining, 11, "draining"),

@@ -30,7 +30,7 @@ pub enum StreamError {
     #[error("a message of {0} bytes is announced")]
     TooLong(usize),
     /// Too many messages, or too many bytes, are in flight.
-    #[error("too many messages are under way")]
+    #[error("too many messages are in flight")]
     TooMany,
 }
 

@@ -115,7 +115,7 @@ fn try_block(path: &Path, flags: i32) -> io::Result<()> {
     let read = file.read_at(&mut block.0, 0)?;
     match read == BLOCK_BYTES && block.0 == [0x5a; BLOCK_BYTES] {
         true => Ok(()),
-        false => Err(io::Error::other("what was written is not what is read")),
+        false => Err(io::Error::other("data read back differs from the data written")),
     }
 }
 
@@ -180,10 +180,10 @@ fn files(directory: &Path, meta: &NodeMeta) -> Finding {
     };
     let text = format!("part of {} is missing: {lack}", directory.display());
     if meta.cluster.has_others {
-        return Finding::warn(name, text, "the node starts, and other nodes fill it again");
+        return Finding::warn(name, text, "the node starts, and bootstraps from the other replicas");
     }
     let remedy = format!(
-        "a volume that is not mounted, or a copy that broke off? Bring the files back; or give up what they held, for good: `annulus \
+        "a volume that is not mounted, or a copy that broke off? Bring the files back; or give up their data for good: `annulus \
          admin forget-missing --data {}`",
         directory.display()
     );

@@ -50,7 +50,7 @@ pub enum Refused {
     #[error("malformed")]
     Malformed,
     /// A seed's address is our own, or two processes have one node id.
-    #[error("from a node with our own number")]
+    #[error("from a node with our own id")]
     OurOwn,
     /// We were told that we are dead a moment ago.
     #[error("told already")]

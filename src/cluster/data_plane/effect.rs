@@ -87,7 +87,7 @@ pub enum Failure {
     #[error("the value is too large, or the siblings that would stay beside it are")]
     TooLarge,
     /// The core has as much to do as it may.
-    #[error("too much is under way")]
+    #[error("too many requests in flight")]
     Busy,
     /// This node cannot stamp now: it waits for an incarnation, or its store takes no writes.
     #[error("this node coordinates no writes now")]

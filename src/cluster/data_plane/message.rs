@@ -358,7 +358,7 @@ pub enum MessageError {
     #[error("a clock is impossibly late")]
     Clock,
     /// An object, a context or versions that do not decode.
-    #[error("what it carries does not decode: {0}")]
+    #[error("its payload does not decode: {0}")]
     Content(DecodeError),
 }
 

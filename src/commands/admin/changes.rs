@@ -85,8 +85,8 @@ fn parse_request(view: &ClusterView, command: Command, words: &[&[u8]]) -> Resul
     }?;
     match too_few_remain(view, &request.changes) {
         Some(remain) if request.manner != AdminMode::Plan && !has("force") => Err(format!(
-            "ERR fewer members would remain ({remain}) than a key has copies ({}): let another node join first, or accept fewer \
-             copies with --force (FORCE at the end of the command)",
+            "ERR fewer members would remain ({remain}) than the replication factor ({}): let another node join first, or accept \
+             fewer replicas with --force (FORCE at the end of the command)",
             view.wanted
         )),
         _ => Ok(request),

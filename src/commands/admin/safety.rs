@@ -70,12 +70,12 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
     let safety = &view.safety;
     let Safety { partitions, copies, fewest, unreachable, thin, moving, .. } = *safety;
     if partitions == 0 {
-        return Told { state: "WAITING", text: "No node owns anything yet.".to_owned() };
+        return Told { state: "WAITING", text: "No node owns partitions yet.".to_owned() };
     }
     if !is_cluster {
         return Told { state: "SAFE", text: "Every key is on this node alone: keep backups.".to_owned() };
     }
-    let whole = |count: usize| format!("{count} whole {}", if count == 1 { "copy" } else { "copies" });
+    let whole = |count: usize| format!("{count} complete {}", if count == 1 { "replica" } else { "replicas" });
     let mut lines = vec![match (unreachable, thin) {
         (0, 0) if fewest >= copies => format!("Every key has {}.", whole(fewest)),
         (0, 0) => format!("Every key has at least {}.", whole(fewest)),
@@ -85,7 +85,7 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
                 whole(fewest)
             )
         }
-        _ => format!("{unreachable} of {partitions} partitions have no whole copy that answers."),
+        _ => format!("{unreachable} of {partitions} partitions have no complete replica that answers."),
     }];
     let keepers: Vec<NodeId> =
         view.members.iter().filter(|member| member.still_hands_over()).map(|member| member.node).collect();
@@ -104,7 +104,7 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
         lines.extend(what_helps(view));
     } else if let Some(leaver) = stuck {
         lines.push(format!(
-            "{} cannot hand over what it has: {}.",
+            "{} cannot hand off its partitions: {}.",
             name_of(view, *leaver),
             away(view, missed[0], now_ms)
         ));
@@ -122,11 +122,11 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
         let left = view.seconds_left(now_ms).map(|seconds| format!(", done in about {}", duration(seconds)));
         lines.push(format!("{moving} of {partitions} partitions are moving{}.", left.unwrap_or_default()));
     } else if view.is_settling {
-        lines.push("Members have just changed: what moves is known in some seconds.".to_owned());
+        lines.push("Membership or liveness has just changed: any rebalance shows in a few seconds.".to_owned());
     }
     if !keepers.is_empty() {
         lines.push(format!(
-            "Do not erase the disk of {}: others still get what it has.",
+            "Do not erase the disk of {}: other nodes still copy data from it.",
             names(view, keepers.into_iter(), "or")
         ));
     }
@@ -137,7 +137,7 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
     if copies < view.wanted {
         let more = view.wanted - copies;
         lines.push(format!(
-            "{} copies are wanted: add {more} {}.",
+            "{} replicas are wanted: add {more} {}.",
             view.wanted,
             if more == 1 { "node" } else { "nodes" }
         ));
@@ -225,14 +225,14 @@ fn what_completes(view: &ClusterView) -> String {
     if let Some(member) = view.members.iter().find(is_gone) {
         let (gone, bring_back) = (name_of(view, member.node), how_to_bring_back(member));
         return format!(
-            "{gone} was removed and may have what others lack: {bring_back}, or give that up: annulus admin forget {gone}."
+            "{gone} was removed and may hold data that other nodes lack: {bring_back}, or give that up: annulus admin forget {gone}."
         );
     }
     let wait = "The nodes that answer complete each other: wait.";
     match view.members.iter().find(|member| is_missed(member)) {
         Some(member) => {
             let (away, bring_back) = (name_of(view, member.node), how_to_bring_back(member));
-            format!("{wait} What that does not mend waits for {away}: {bring_back}, or: annulus admin remove {away}.")
+            format!("{wait} The remaining partitions wait for {away}: {bring_back}, or: annulus admin remove {away}.")
         }
         None => wait.to_owned(),
     }
@@ -316,7 +316,7 @@ mod tests {
         view.members[1].is_up = false;
         let name = name_of(&view, view.members[1].node);
         let advice = "has just failed to answer: take no node down, and ask again in some seconds.";
-        assert_eq!(line(&view), format!("SAFE. Every key has 3 whole copies. {name} {advice}"));
+        assert_eq!(line(&view), format!("SAFE. Every key has 3 complete replicas. {name} {advice}"));
         view.members[1].role = Role::Leaving;
         for (draining, is_doubted) in [(1, true), (0, false)] {
             let announced = view.members[1].announced.as_mut().unwrap();
@@ -328,25 +328,25 @@ mod tests {
 
     #[test]
     fn three_nodes_as_they_go_down() {
-        assert_eq!(line(&view(3, &[])), "SAFE. Every key has 3 whole copies. You may take down any one node.");
+        assert_eq!(line(&view(3, &[])), "SAFE. Every key has 3 complete replicas. You may take down any one node.");
         let mut one_down = view(3, &[3]);
         one_down.members[2].silent_since_ms = Some(1_000_000 - 12 * 60_000);
         assert_eq!(
             line(&one_down),
-            "SAFE. Every key has at least 2 whole copies. 10.0.0.3:7379 has not answered for 12 min. \
+            "SAFE. Every key has at least 2 complete replicas. 10.0.0.3:7379 has not answered for 12 min. \
              Do not take down 10.0.0.1:7379 or 10.0.0.2:7379 now."
         );
         assert_eq!(
             line(&view(3, &[2, 3])),
-            "NOT SAFE. 64 of 64 partitions have only 1 whole copy that answers, and 3 are wanted. \
+            "NOT SAFE. 64 of 64 partitions have only 1 complete replica that answers, and 3 are wanted. \
              Start 10.0.0.2:7379 or 10.0.0.3:7379. Do not take down 10.0.0.1:7379 now."
         );
     }
 
     #[test]
     fn too_few_members_and_nobody_at_all() {
-        assert_eq!(line(&view(1, &[])), "SAFE. Every key has 1 whole copy. 3 copies are wanted: add 2 nodes.");
-        assert_eq!(line(&example::view(1, 1, 64, 3, &[])), "WAITING. No node owns anything yet.");
+        assert_eq!(line(&view(1, &[])), "SAFE. Every key has 1 complete replica. 3 replicas are wanted: add 2 nodes.");
+        assert_eq!(line(&example::view(1, 1, 64, 3, &[])), "WAITING. No node owns partitions yet.");
         let alone = tell(&view(1, &[]), (0, 0), false);
         assert_eq!(alone.text, "Every key is on this node alone: keep backups.");
     }
@@ -377,7 +377,7 @@ mod tests {
         view.progress = Some(Progress { since_ms: 1_000_000 - 30_000, most: 64 });
         assert_eq!(
             line(&view),
-            "SAFE, MOVING. Every key has 3 whole copies. 16 of 64 partitions are moving, done in about 10 s. \
+            "SAFE, MOVING. Every key has 3 complete replicas. 16 of 64 partitions are moving, done in about 10 s. \
              You may take down any one node."
         );
     }
@@ -388,10 +388,10 @@ mod tests {
         view.members[0].role = Role::Leaving;
         view.members[0].announced.as_mut().unwrap().holdings.draining = 7;
         (view.safety.moving, view.held_back) = (0, Some((NodeId::new(5), Brake::ChangeUnderWay)));
-        let expected = "WAITING. Every key has at least 2 whole copies. 10.0.0.1:7379 cannot hand over what it has: 10.0.0.5:7379 has \
+        let expected = "WAITING. Every key has at least 2 complete replicas. 10.0.0.1:7379 cannot hand off its partitions: 10.0.0.5:7379 has \
                         not answered for 0 s. Start it, or: annulus admin remove 10.0.0.5:7379. Do not erase the disk of \
-                        10.0.0.1:7379: others still get what it has. 10.0.0.5:7379 is not replaced by itself yet: another change of \
-                        the members is under way. Do not take down ";
+                        10.0.0.1:7379: other nodes still copy data from it. 10.0.0.5:7379 is not replaced by itself yet: another \
+                        membership change is in progress. Do not take down ";
         assert!(line(&view).starts_with(expected), "{}", line(&view));
         view.wanted = 4;
         assert!(line(&view).contains("Start it, or keep the other: annulus admin join --node 10.0.0.1:7379."));
@@ -401,7 +401,10 @@ mod tests {
     fn nothing_is_plainly_safe_while_a_disk_must_not_be_erased() {
         let mut view = view(4, &[]);
         view.is_settling = true;
-        assert!(line(&view).starts_with("SAFE, MOVING. ") && line(&view).contains("Members have just changed"));
+        assert!(
+            line(&view).starts_with("SAFE, MOVING. ")
+                && line(&view).contains("Membership or liveness has just changed")
+        );
         (view.is_settling, view.members[3].role) = (false, Role::Removed);
         view.members[3].announced.as_mut().unwrap().holdings.active = 7;
         assert!(
@@ -416,7 +419,9 @@ mod tests {
         (view.safety.thin, view.safety.fewest) = (9, 1);
         view.safety.missed.clear();
         assert!(
-            line(&view).contains("10.0.0.4:7379 was removed and may have what others lack: start it, or give that up")
+            line(&view).contains(
+                "10.0.0.4:7379 was removed and may hold data that other nodes lack: start it, or give that up"
+            )
         );
         view.members[3].role = Role::Active;
         assert!(line(&view).contains("waits for 10.0.0.4:7379: start it, or: annulus admin remove 10.0.0.4:7379."));

@@ -113,7 +113,7 @@ fn what_is_wrong_is_named() {
         ("DYN.PUT k v CONTEXT \"\" REPEATABLE no REPEATABLE no", "ERR syntax error"),
         (
             "DYN.PUT k v REPEATABLE yes",
-            "ERR REPEATABLE needs a CONTEXT: without one it would replace what is written meanwhile",
+            "ERR REPEATABLE needs a CONTEXT: without one it would replace concurrent writes",
         ),
         ("DYN.GET k W 1", "ERR DYN.GET has no option 'W'; it has R and PR"),
         ("DYN.GET k CONTEXT x", "ERR DYN.GET has no option 'CONTEXT'; it has R and PR"),

@@ -9,7 +9,7 @@ const FIGURES: &[&str] = &["nondeterministic_output", "request_policy:all_nodes"
 
 pub(super) static ROWS: &[Row] = rows! { Server:
     "dyn.admin" -2 () [] "0.1.0"
-        => served(DynAdmin, Session, "", "Depends on the subcommand.", "Holds the commands on running the node.")
+        => served(DynAdmin, Session, "", "Depends on the subcommand.", "A container for administration commands.")
         .container(ADMIN);
 };
 
@@ -20,22 +20,22 @@ static ADMIN: &[Row] = rows! { Server:
              FORCE is as for LEAVE.");
     "dyn.admin|compaction" 3 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminCompaction, Session, "<PAUSE | RESUME>", "O(N) for N cores",
-            "Holds drains and compactions back, or lets them go on. While they are held back the log grows.")
+            "Pauses or resumes log flushes and compactions. The write-ahead log grows while they are paused.")
         .tips(FIGURES);
     "dyn.admin|forget" -3 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminForget, Session, "node [GIVE-UP-DATA]", "O(N) for N partitions",
-            "Forgets a removed node for good. What only that node has is given up when GIVE-UP-DATA says so.");
+            "Forgets a removed node for good. GIVE-UP-DATA abandons data that only this node has.");
     "dyn.admin|help" 2 () [LOADING STALE] "0.1.0" => help();
     "dyn.admin|hints" 2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminHints, Session, "", "O(N) for N nodes and cores",
-            "Returns what each core keeps for nodes that did not answer.")
+            "Returns the hints that each core keeps for unreachable nodes.")
         .tips(FIGURES);
     "dyn.admin|join" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminJoin, Session, "[node]", "O(N) for N partitions",
-            "Lets a node own its share: this one, or the one with that id or address.");
+            "Bootstraps a node into the ring: this one, or the one with that id or address.");
     "dyn.admin|leave" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminLeave, Session, "[node] [WAIT] [FORCE]", "O(N) for N partitions",
-            "Lets a node own nothing any more: this one, or the one with that id or address. With WAIT it answers when that node holds \
+            "Decommissions a node: this one, or the one with that id or address. With WAIT it answers when that node holds \
              nothing any more. Without FORCE it is refused if fewer members than copies would remain.");
     "dyn.admin|members" 2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminMembers, Session, "", "O(N) for N nodes", "Returns the map of the cluster as this node has it.")
@@ -50,10 +50,10 @@ static ADMIN: &[Row] = rows! { Server:
         .tips(FIGURES);
     "dyn.admin|plan" -4 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminPlan, Session, "<JOIN | LEAVE | REMOVE | WEIGHT> node [node ...]", "O(N) for N partitions",
-            "Returns what changes of members would move, and the command that makes them.");
+            "Returns the rebalance that membership changes would cause, and the command that makes them.");
     "dyn.admin|remove" 3 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminRemove, Session, "node", "O(N) for N partitions",
-            "Removes a node that does not answer: others own what it had, and copy it from each other. Replies when that is so.");
+            "Removes a node that does not answer: the others take over its partitions. Replies when it is removed.");
     "dyn.admin|ring" 2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminRing, Session, "", "O(N) for N partitions", "Returns how the partitions are spread over the nodes.")
         .tips(FIGURES);
@@ -63,14 +63,14 @@ static ADMIN: &[Row] = rows! { Server:
         .tips(FIGURES);
     "dyn.admin|snapshot" 3 () [ADMIN NOSCRIPT] "0.1.0"
         => served(DynAdminSnapshot, Session, "directory", "O(N) for N files, and for the bytes of the log",
-            "Keeps what the node holds in a directory of its machine, while writes go on. Replies when it is complete.")
+            "Writes a snapshot of the node to a directory of its machine, while writes go on. Replies when it is complete.")
         .tips(FIGURES);
     "dyn.admin|status" 2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminStatus, Session, "", "O(N) for N cores", "Returns how the node, the cluster, and each of its cores stand.")
         .tips(FIGURES);
     "dyn.admin|sync" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminSync, Session, "[first [last]]", "O(N) for N partitions",
-            "Returns since when copies are known to be equal, for all partitions, one, or some, by other owner.")
+            "Returns since when anti-entropy knows replicas to be equal, for all partitions, one, or some, by peer.")
         .tips(FIGURES);
     "dyn.admin|weight" 4 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminWeight, Session, "node weight", "O(N) for N partitions",

@@ -9,7 +9,7 @@ const CHANGES_BY_ITSELF: &[&str] = &["nondeterministic_output"];
 
 pub(super) static ROWS: &[Row] = rows! { Cluster:
     "cluster" -2 () [] "3.0.0"
-        => served(Cluster, Session, "", "Depends on the subcommand.", "Holds the commands on the cluster.")
+        => served(Cluster, Session, "", "Depends on the subcommand.", "A container for Redis Cluster commands.")
         .container(CLUSTER);
     "readonly" 1 () [LOADING STALE FAST] "3.0.0"
         => served(ReadOnly, Session, "", "O(1)", "Accepted; every node reads for every client.")
@@ -21,7 +21,7 @@ pub(super) static ROWS: &[Row] = rows! { Cluster:
         => served(Asking, Session, "", "O(1)", "Accepted; no slot is ever half moved.")
         .categories_instead(CONNECTION);
     "sentinel" -2 () [] "2.8.4"
-        => served(Sentinel, Session, "", "Depends on the subcommand.", "Holds what clients ask Redis Sentinel.")
+        => served(Sentinel, Session, "", "Depends on the subcommand.", "A container for Redis Sentinel commands.")
         .container(SENTINEL);
 };
 

@@ -25,7 +25,7 @@ pub(super) static ROWS: &[Row] = rows! { Connection:
     "select" 2 () [LOADING STALE FAST] "1.0.0"
         => served(Select, Session, "index", "O(1)", "Chooses the database, 0 to 15.");
     "client" -2 () [] "2.4.0"
-        => served(Client, Session, "", "Depends on the subcommand.", "Holds the commands on client connections.")
+        => served(Client, Session, "", "Depends on the subcommand.", "A container for client connection commands.")
         .container(CLIENT);
 };
 

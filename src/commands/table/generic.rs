@@ -21,7 +21,7 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
         .tips(&["request_policy:all_shards", "nondeterministic_output"]).promise(Promise::Listing);
     "wait" 3 () [NOSCRIPT] "3.0.0"
         => served(Wait, Session, "numreplicas timeout", "O(1)",
-            "Returns how many other replicas have what the connection was told is written. It never waits.")
+            "Returns how many other replicas have the connection's acknowledged writes. It never waits.")
         .categories_instead(CONNECTION).tips(&["request_policy:all_shards", "response_policy:agg_min"]);
     "waitaof" 4 () [BLOCKING] "7.2.0"
         => served(WaitAof, Session, "numlocal numreplicas timeout", "O(1)",

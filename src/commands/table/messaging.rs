@@ -18,7 +18,7 @@ pub(super) static MESSAGING: &[Row] = rows! { Pubsub:
             "Sends a message to all who subscribe to a channel, on all nodes, and returns how many of them are on this node.")
         .promise(Promise::Message);
     "pubsub" -2 () [] "2.8.0"
-        => served(PubSub, Session, "", "Depends on the subcommand.", "Holds the commands that tell who subscribes to what.")
+        => served(PubSub, Session, "", "Depends on the subcommand.", "A container for Pub/Sub introspection commands.")
         .container(PUBSUB);
     "punsubscribe" -1 () [PUBSUB NOSCRIPT LOADING STALE] "2.0.0"
         => served(PUnsubscribe, Messages, "[pattern [pattern ...]]", "O(N) for N patterns",
@@ -80,7 +80,7 @@ pub(super) static SCRIPTING: &[Row] = rows! { Scripting:
         => refused(FUNCTIONS);
     "function" -2 () [] "7.0.0" => refused(FUNCTIONS).container(FUNCTION);
     "script" -2 () [] "2.6.0"
-        => served(Command::Script, Session, "", "Depends on the subcommand.", "Holds the commands on the scripts that a node knows.")
+        => served(Command::Script, Session, "", "Depends on the subcommand.", "A container for script cache commands.")
         .container(SCRIPT);
 };
 

@@ -47,7 +47,7 @@ impl Promise {
             Self::Read => Terms {
                 name: "read",
                 concurrent: "Shows the newest value that R nodes have; each key is read separately",
-                split: "NOQUORUM where fewer than R nodes answer; can be stale where other nodes stand in for owners",
+                split: "NOQUORUM where fewer than R nodes answer; can be stale under a sloppy quorum",
                 retry: "Safe",
             },
             Self::Overwrite => Terms {
@@ -59,22 +59,22 @@ impl Promise {
             },
             Self::Delete => Terms {
                 name: "delete",
-                concurrent: "As exact while most copies answer: no EXPIRE or INCR brings the value back. DYN.DEL deletes \
+                concurrent: "As exact while a majority of replicas answers: no EXPIRE or INCR brings the value back. DYN.DEL deletes \
                     what R nodes have",
-                split: "Served where R and W nodes answer, but not exact without most copies: a write of the other side stays",
+                split: "Served where R and W nodes answer, but not exact without a majority: a write of the other side stays",
                 retry: "Can delete what another client wrote in between; the count may differ",
             },
             Self::Exact => Terms {
                 name: "exact",
                 concurrent: "Linearizable among the exact commands on a key: one SET NX succeeds, no INCR is lost. A plain \
                     SET does not wait for them",
-                split: "Served only where most copies of the key answer, else NOQUORUM",
+                split: "Served only where a majority of the key's replicas answers, else NOQUORUM",
                 retry: "Not safe: INCR can count twice, SET NX can find its own lock. Read first",
             },
             Self::Expiry => Terms {
                 name: "expiry",
-                concurrent: "As exact while most copies answer; a new expiry never hides a newer value",
-                split: "Served where R and W nodes answer, but not exact without most copies",
+                concurrent: "As exact while a majority of replicas answers; a new expiry never hides a newer value",
+                split: "Served where R and W nodes answer, but not exact without a majority",
                 retry: "A relative time starts again; KEEPTTL writes its value again",
             },
             Self::Versioned => Terms {
@@ -86,7 +86,7 @@ impl Promise {
             Self::NewKeys => Terms {
                 name: "new keys",
                 concurrent: "Of clients with a common key at most one gets 1; others can see some keys before the rest",
-                split: "Needs most copies of every key",
+                split: "Needs a majority for every key",
                 retry: "Some keys of the first attempt may have stayed, and the answer is then 0",
             },
             Self::Transaction => Terms {
@@ -97,7 +97,7 @@ impl Promise {
             },
             Self::Listing => Terms {
                 name: "listing",
-                concurrent: "Shows what one owner of each partition has; a new write can be missing",
+                concurrent: "Shows the keys of one replica of each partition; a new write can be missing",
                 split: "NOQUORUM while the core that is asked for some partition does not answer",
                 retry: "Safe",
             },

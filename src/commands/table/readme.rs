@@ -63,7 +63,7 @@ fn plain(rows: impl Iterator<Item = &'static Row>) -> String {
 }
 
 fn promising(rows: impl Iterator<Item = &'static Row>) -> String {
-    let mut text = String::from("| Command | Arguments | | Promise |\n|---|---|---|---|\n");
+    let mut text = String::from("| Command | Arguments | | Guarantee |\n|---|---|---|---|\n");
     for row in rows {
         let mut names: Vec<String> = row.promise.iter().map(|promise| promise.terms().name.to_owned()).collect();
         names.extend(
@@ -86,7 +86,8 @@ fn promises() -> String {
             }
         }
     }
-    let mut text = String::from("| Commands | Promise | Concurrent writes | Split | Retry |\n|---|---|---|---|---|\n");
+    let mut text =
+        String::from("| Commands | Guarantee | Concurrent writes | Split | Retry |\n|---|---|---|---|---|\n");
     for (promise, titles) in kinds {
         let Terms { name, concurrent, split, retry } = promise.terms();
         text.push_str(&format!("| {} | {name} | {concurrent} | {split} | {retry} |\n", titles.join(", ")));

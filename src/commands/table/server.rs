@@ -19,7 +19,7 @@ pub(super) static ROWS: &[Row] = rows! { Server:
         => served(Command, Session, "", "O(N) for N commands", "Describes all commands.")
         .container(COMMAND).categories_instead(CONNECTION).tips(ANY_ORDER);
     "config" -2 () [] "2.0.0"
-        => served(Config, Session, "", DEPENDS, "Holds the commands on the configuration.").container(CONFIG);
+        => served(Config, Session, "", DEPENDS, "A container for configuration commands.").container(CONFIG);
     "dbsize" 1 () [READONLY FAST] "1.0.0"
         => served(DbSize, EveryCore(Sum), "", "O(1)", "Counts the keys of the database.")
         .categories_instead(KEYSPACE).tips(&["request_policy:all_shards", "response_policy:agg_sum"])
@@ -35,20 +35,20 @@ pub(super) static ROWS: &[Row] = rows! { Server:
         .categories_instead(DANGEROUS)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]);
     "latency" -2 () [] "2.8.13"
-        => served(Latency, Session, "", DEPENDS, "Holds the commands on latencies.").container(LATENCY);
+        => served(Latency, Session, "", DEPENDS, "A container for latency commands.").container(LATENCY);
     "memory" -2 () [] "4.0.0"
-        => served(Memory, Session, "", DEPENDS, "Holds the commands on memory.").container(MEMORY);
+        => served(Memory, Session, "", DEPENDS, "A container for memory commands.").container(MEMORY);
     "shutdown" -1 () [ADMIN NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY] "1.0.0"
         => served(Shutdown, Session, "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]", "O(1)",
-            "Finishes what is under way and stops the server.");
+            "Finishes requests in flight and stops the server.");
     "slowlog" -2 () [] "2.2.12"
-        => served(SlowLog, Session, "", DEPENDS, "Holds the commands on the slow log.").container(SLOWLOG);
+        => served(SlowLog, Session, "", DEPENDS, "A container for slow log commands.").container(SLOWLOG);
     "time" 1 () [LOADING STALE FAST] "2.6.0"
         => served(Time, Session, "", "O(1)", "Returns the server's time: seconds and microseconds.")
         .tips(&["nondeterministic_output"]);
     "acl" -2 () [] "6.0.0" => refused(ACCOUNTS).container(ACL);
     "module" -2 () [] "4.0.0"
-        => served(Module, Session, "", DEPENDS, "Holds the commands on modules.").container(MODULE);
+        => served(Module, Session, "", DEPENDS, "A container for module commands.").container(MODULE);
 
     "bgrewriteaof" 1 () [ADMIN NOSCRIPT NO_ASYNC_LOADING] "1.0.0" => refused(DURABLE_LOG);
     "bgsave" -1 () [ADMIN NOSCRIPT NO_ASYNC_LOADING] "1.0.0" => refused(DURABLE_LOG);

@@ -147,7 +147,7 @@ pub fn is_snapshot(directory: &Path) -> bool {
 /// The error reply for a core's failed part.
 pub fn failure(core: u16, directory: &Path, error: &str) -> String {
     let directory = directory.display();
-    format!("ERR core {core} made no snapshot: {error}; what is in {directory} is none")
+    format!("ERR core {core} made no snapshot: {error}; {directory} holds no usable snapshot")
 }
 
 /// Parses the snapshot directory argument. The error is the reply.

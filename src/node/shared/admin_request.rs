@@ -84,7 +84,7 @@ pub enum NotDone {
     #[error("ERR this node belongs to no cluster: start it with a cluster's name and secret")]
     NoCluster,
     /// Too many admin requests are in flight, here or in the control plane.
-    #[error("BUSY too many changes of the cluster are under way: try again")]
+    #[error("BUSY too many membership changes are in progress: try again")]
     Busy,
     /// The membership map does not allow the change.
     #[error("ERR {0}")]

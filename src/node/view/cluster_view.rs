@@ -146,7 +146,7 @@ impl ClusterView {
     /// Why this node can serve no command on keys, if it cannot.
     pub(crate) fn cannot_serve(&self) -> Option<&'static str> {
         match (self.has_owners(), self.health.cut_off_since_ms) {
-            (false, _) => Some("no member of the cluster owns anything yet"),
+            (false, _) => Some("no member of the cluster owns partitions yet"),
             (true, Some(_)) => Some("too few members answer for a quorum"),
             (true, None) => None,
         }

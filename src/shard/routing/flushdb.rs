@@ -69,7 +69,7 @@ enum FlushDbStep {
 }
 
 const TOO_FEW_OWNERS: &[u8] =
-    b"-NOQUORUM too few owners of a partition answer; some keys may have been deleted: send it again\r\n";
+    b"-NOQUORUM too few replicas of a partition answer; some keys may have been deleted: send it again\r\n";
 
 fn row(name: &[u8]) -> &'static Row {
     table::lookup(name).expect("it has a row")

@@ -129,7 +129,7 @@ impl PeerParts {
         }
         let PeerCore { node, core } = peer;
         tracing::warn!(%node, core, "a part of a command got an unexpected reply");
-        let text = format!("ERR node {node} core {core} has answered with what is no answer to this command");
+        let text = format!("ERR node {node} core {core} sent an unexpected reply to this command");
         Some((given.to, Err(text)))
     }
 

@@ -330,7 +330,7 @@ fn a_reply_that_is_none_is_told_as_an_error_and_the_right_one_then_counts_for_no
         let said = fleet.nodes[0].replies(clients[0]);
         assert_eq!(said.len(), 1, "{command} {wrong:?}");
         assert!(
-            said[0].starts_with("-ERR node ") && said[0].contains("no answer to this command"),
+            said[0].starts_with("-ERR node ") && said[0].contains("unexpected reply to this command"),
             "{command} {wrong:?}: {said:?}"
         );
     }

@@ -32,7 +32,7 @@ pub enum Brake {
     #[error("node {0} is not upgraded yet")]
     Upgrading(NodeId),
     /// One at a time.
-    #[error("another change of the members is under way")]
+    #[error("another membership change is in progress")]
     ChangeUnderWay,
     /// It may be this node that is cut off.
     #[error("only {answering} of {members} members answer")]
@@ -43,13 +43,13 @@ pub enum Brake {
         members: usize,
     },
     /// Fewer members than copies.
-    #[error("{0} members would be left, which is fewer than there are copies")]
+    #[error("{0} members would be left, which is below the replication factor")]
     TooFewRemain(usize),
     /// What they have in common has failed, and will be mended.
     #[error("all members of zone {} are away", .0.name())]
     ZoneAway(Zone),
     /// What is left is not copied before it is complete.
-    #[error("{0} partitions have no whole copy that answers")]
+    #[error("{0} partitions have no complete replica that answers")]
     NoWholeCopy(usize),
 }
 

@@ -37,7 +37,7 @@ pub enum MapChange {
     Forget,
 }
 
-/// Why the map was not changed.
+/// Why the membership change was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The map does not name it, or it was forgotten.
@@ -54,18 +54,18 @@ pub enum Refusal {
     NotLeaving,
     /// Nobody would own anything.
     #[error(
-        "it is the only member that owns anything, and no key could be served without it: let another node join first, or stop \
+        "it is the only member that owns partitions, and no key could be served without it: let another node join first, or stop \
          this one if the cluster is to end"
     )]
     LastOwner,
     /// One at a time.
-    #[error("the removal of node {0} is under way")]
+    #[error("the removal of node {0} is in progress")]
     RemovalUnderWay(NodeId),
     /// Some member speaks the first version of the protocol, in which nodes do not hand over what they hold.
     #[error("node {0} is not upgraded yet: start all members with this version first, then change them")]
     Upgrading(NodeId),
     /// It was leaving, and was let in again before it had handed everything over.
-    #[error("node {0} was let in again meanwhile, and owns its share")]
+    #[error("node {0} has joined again meanwhile, and owns partitions")]
     OwnsAgain(NodeId),
     /// A member does not answer, so that what it has can neither move nor be counted on.
     #[error("node {0} does not answer: start it again, or let it leave first if it will not come back")]
@@ -78,23 +78,21 @@ pub enum Refusal {
     TooFewRemain(NodeId),
     /// Who answers hands over what it has.
     #[error(
-        "node {0} answers: let it leave instead (`annulus admin leave --node {0}`), so that it hands over what it has"
+        "node {0} answers: let it leave instead (`annulus admin leave --node {0}`), so that it hands off its partitions"
     )]
     Answers(NodeId),
     /// It was to be removed.
-    #[error(
-        "node {0} was not removed: it answers again, another removal was first, or somebody has changed it meanwhile"
-    )]
+    #[error("node {0} was not removed: it answers again, another removal was first, or its role has changed meanwhile")]
     Stays(NodeId),
     /// It was removed, and is giving back what it has.
     #[error(
-        "node {0} answers and still hands over what it has: wait until `annulus admin status` shows 0 for it in `handing_over`"
+        "node {0} answers and is still handing off partitions: wait until `annulus admin status` shows 0 for it in `handing_over`"
     )]
     HandsOver(NodeId),
     /// Its data would be gone.
     #[error(
-        "node {node} may have what no other node has that answers, of {partitions} partitions: start it, and wait until `annulus admin \
-         status` says SAFE; or give that up, with GIVE-UP-DATA at the end"
+        "node {node} may hold the only reachable data of {partitions} partitions: start it, and wait until `annulus admin \
+         status` says SAFE; or give that data up, with GIVE-UP-DATA at the end"
     )]
     OnlyCopy {
         /// Which.
@@ -126,7 +124,7 @@ pub enum Refusal {
     /// All members would have to stamp as late.
     #[error(
         "FLUSHALL would have all members follow the clock of node {0}, which is more than a minute ahead: nothing was deleted. Set the \
-         clocks right, and wait until they have come to what that node has stamped"
+         clocks right, and wait until they have passed that node's newest timestamp"
     )]
     FlushAhead(NodeId),
     /// Two nodes cannot ask at once.
@@ -134,8 +132,8 @@ pub enum Refusal {
     FlushBusy(NodeId),
     /// It is decided, and will be carried out.
     #[error(
-        "FLUSHALL is under way, and node {0} has not carried it out yet: it will, as soon as it answers. What is written from now on \
-         stays"
+        "FLUSHALL is under way, and node {0} has not carried it out yet: it will, as soon as it answers. New writes are \
+         kept"
     )]
     FlushUnderWay(NodeId),
     /// The map has as many nodes as it may.

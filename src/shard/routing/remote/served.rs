@@ -51,7 +51,7 @@ pub fn check<'a>(
     let parsed = parser.parse(command, true);
     if !matches!(parsed, Ok(Parsed::Command { consumed }) if consumed == command.len()) {
         parser.reset();
-        return Err("ERR another node sent what is no command");
+        return Err("ERR another node sent a malformed command");
     }
     let args: SmallVec<[&[u8]; 8]> = match parser.arguments_in(command) {
         Some(args) => args.collect(),

@@ -54,7 +54,7 @@ impl Figures {
         self.log_written + self.compaction_written
     }
 
-    /// Bytes that drains and compactions have moved: read and written.
+    /// Bytes that log flushes and compactions have moved: read and written.
     pub fn compacted(&self) -> u64 {
         self.compaction_read + self.compaction_written
     }
