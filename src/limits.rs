@@ -125,7 +125,7 @@ pub const IDLE_SLEEP: Duration = Duration::from_millis(100);
 /// How long a core may sleep while its executor has background work in flight. Completions are noticed only on waking,
 /// and creating a file takes several such operations in sequence.
 pub const BACKGROUND_SLEEP: Duration = Duration::from_micros(100);
-/// The same while that work is gentle (low priority). The executor then runs no more often than this.
+/// The same while that work is throttled. The executor then runs no more often than this.
 pub const GENTLE_SLEEP: Duration = Duration::from_micros(500);
 /// Time between two runs of a core's housekeeping.
 pub const TICK: Duration = Duration::from_millis(20);

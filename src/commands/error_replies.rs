@@ -1,7 +1,7 @@
 //! The error replies that a client must be ready for, as the manual lists them.
 //!
-//! The full texts stand where they are sent. `tests/node/manual/tables.rs` compares both: each row is in the sources, and
-//! each error word in the sources has a row.
+//! The full texts are in the code that sends them. `tests/node/manual/tables.rs` checks that each row occurs in the
+//! sources, and that each error word in the sources has a row.
 
 /// One kind of error reply.
 #[derive(Clone, Copy, Debug)]
