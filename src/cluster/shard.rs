@@ -1,9 +1,9 @@
-//! The data plane of one core: an event goes in, and what is to be done comes out.
+//! The entry point of one core's data plane (Dynamo, DeCandia et al. 2007): events in, effects out, no I/O.
 //!
-//! It routes; the nouns beside it decide: `put` and `get` coordinate, `forward` passes on, `replica` serves coordinators
-//! elsewhere, `hints` hands over what is kept for others, `exchange` compares this node with other owners.
+//! The shard only dispatches. `coordinator` runs reads and writes or forwards them, `paxos` runs CASPaxos rounds,
+//! `replica` serves remote coordinators and does hinted handoff, and `anti_entropy` compares replicas.
 //!
-//! Invariant: everything is bounded. Beyond its limits the shard refuses, and never forgets what it has acknowledged.
+//! Invariant: all state is bounded. Beyond its limits the shard refuses requests; it never drops an acknowledged write.
 
 use annulus_object::{Actor, Context, ContextView, Database};
 
@@ -41,21 +41,21 @@ use crate::rebalance::handoff::Rebalancer;
 use crate::replica::hinted_handoff::Hints;
 use crate::replica::{Replica, is_owner};
 
-/// A client's command is given no longer than this by another node's word, in milliseconds.
+/// Upper bound on the timeout of a forwarded command, in milliseconds.
 const FORWARD_MS_MAX: u64 = 600_000;
 
-/// With what a core's data plane begins.
+/// The startup parameters of a core's data plane.
 #[derive(Debug, Clone)]
 pub struct Start {
     /// This node.
     pub node: NodeId,
-    /// This life of this core: no core ever had the same.
+    /// Identifies this run of this core; never reused.
     pub session: Session,
-    /// The actor, if this life goes on stamping with one of an earlier life; `None` if its incarnation is new. An earlier life
-    /// may have forgotten hints that it stamped as a fallback: before this one stamps as a fallback, it asks for a new
-    /// incarnation (rule S4).
+    /// The actor of an earlier run, if this run keeps assigning dots with it; `None` if the incarnation is new. The
+    /// earlier run may have dropped hints that it coordinated as a fallback, so this run requests a new incarnation
+    /// before it assigns a dot as a fallback (rule S4).
     pub earlier_actor: Option<Actor>,
-    /// What it may have under way.
+    /// Limits on work in flight.
     pub limits: Limits,
 }
 
@@ -73,12 +73,12 @@ struct Parts {
     clocks: MemberClocks,
     horizons: Horizons,
     once: Once,
-    /// Scratch, for a context that came with a command.
+    /// Scratch space for the context of a forwarded write.
     context: Context,
 }
 
 impl Shard {
-    /// Nothing under way.
+    /// Creates an idle shard.
     #[must_use]
     pub fn new(start: Start) -> Self {
         let limits = start.limits;
@@ -116,7 +116,7 @@ impl Shard {
         Self { common, parts }
     }
 
-    /// Handles one event; what is to be done is added to `effects`, and carried out before the next.
+    /// Handles one event and appends to `effects`. The caller executes them before the next event.
     pub fn handle(
         &mut self,
         now: Now,
@@ -127,7 +127,7 @@ impl Shard {
     ) {
         let before = effects.list().len();
         let turn = &mut EventContext { now, store, routes, effects, common: &mut self.common };
-        // Those behind them go on after this event: it may be the news that a stamp of theirs was lost.
+        // Queued commands continue after this event, which may report that an earlier write was not stored.
         let mut lines = self.parts.requests.lines();
         let mut is_release = matches!(event, Event::Release { .. });
         match event {
@@ -153,7 +153,7 @@ impl Shard {
             Event::Tick => {
                 turn.common.promises.begin(&*turn.store, now.unix_ms);
                 self.parts.requests.send_digest_batches(turn);
-                // The log write that was to keep the clock may have failed.
+                // The log write that was to persist the clock may have failed.
                 self.parts.resume_promises(turn);
                 self.parts.clocks.on_tick(turn);
                 self.parts.hints.on_tick(turn);
@@ -169,7 +169,7 @@ impl Shard {
             Event::Liveness { node, up: false } => self.parts.on_unreachable(turn, node),
         }
         if is_release {
-            // Nothing was stamped, so there is no news to wait for.
+            // A release assigns no dot, so there is no store result to wait for.
             lines = self.parts.requests.lines();
         }
         assert!(lines <= self.parts.requests.lines(), "only the next event moves a line up (rule S2)");
@@ -178,33 +178,33 @@ impl Shard {
         debug_assert!(are_answered_once(&turn.effects.list()[before..]), "a client is answered once");
     }
 
-    /// What time it is for whoever judges an expiry, in Unix milliseconds: what the wall clock of `now` says, unless that is far from the
-    /// time on which most members agree.
+    /// The time for expiry checks, in Unix milliseconds: the wall clock of `now`, unless that is far from the time on
+    /// which a majority of members agree.
     #[must_use]
     pub fn judge_time(&self, now: Now) -> u64 {
         self.parts.clocks.judge(now)
     }
 
-    /// Whether the node's next life may go on stamping as this actor, as far as this core is concerned (rule S4).
+    /// Whether this core allows the node to keep assigning dots with this actor after a restart (rule S4).
     #[must_use]
     pub fn may_keep_actor(&self, actor: Actor) -> bool {
         self.common.dots.may_keep_actor(actor)
     }
 
-    /// What was done so far.
+    /// The counters so far.
     #[must_use]
     pub fn counters(&self) -> Counters {
         Counters { incarnations_needed: self.common.dots.needed(), ..self.common.counters }
     }
 
-    /// Commands, operations for others, and hints that are under way.
+    /// The numbers of commands, replica operations and hints in flight.
     #[must_use]
     pub fn in_flight(&self) -> (usize, usize, usize) {
         (self.parts.requests.len(), self.parts.replica.len(), self.parts.hints.len())
     }
 
-    /// Whether a client's command should be handed in now: an eighth of the room is kept for those that go on, and for those of
-    /// other nodes' clients. A write that was answered takes room until its last copy is accounted for.
+    /// Whether the shard should be given a new client command. An eighth of the capacity is reserved for continuing and
+    /// forwarded commands. An acknowledged write uses capacity until its last copy is accounted for.
     #[must_use]
     pub fn has_room(&self) -> bool {
         let limits = &self.common.limits;
@@ -213,31 +213,31 @@ impl Shard {
             && self.common.request_bytes < most(limits.request_bytes_max)
     }
 
-    /// Whether a key of another database than 0 is in a Paxos round. Its write will bear the ballot, which may be stamped
-    /// already, so a FLUSHDB must count it like a stored key.
+    /// Whether a key of a database other than 0 is in a Paxos round. Its write will carry the ballot, which may be
+    /// assigned already, so a FLUSHDB must count it like a stored key.
     pub fn has_round_in_other_database(&self) -> bool {
         self.parts.requests.has_round(|name| Database::split(name).0 != Database::ZERO)
     }
 
-    /// Paxos messages or rounds for these keys follow. This changes nothing but caches.
+    /// Prefetches the acceptor state of keys whose Paxos messages or rounds follow. Affects only CPU caches.
     pub fn prefetch_promises(&self, hashes: impl Iterator<Item = u128>) {
         self.common.promises.prefetch(hashes);
     }
 
-    /// Whether reads wait for [`Event::TurnEnds`], so that their questions leave together.
+    /// Whether batched digest reads are waiting for [`Event::TurnEnds`] to be sent.
     #[must_use]
     pub fn gathers_questions(&self) -> bool {
         self.parts.requests.has_open_digest_batches()
     }
 
-    /// Exchanges that this core has begun and not ended.
+    /// The number of anti-entropy exchanges in flight that this core started.
     #[must_use]
     pub fn exchanges_in_flight(&self) -> usize {
         self.parts.exchanges.len()
     }
 
-    /// The routes are others: to be told before any event that comes with them. The node has decided on what this core has reported up
-    /// to the number `decided`: see [`Effect::Report`].
+    /// Applies new routes; call it before any event that uses them. The node has processed this core's reports up to
+    /// the number `decided`: see [`Effect::Report`].
     pub fn follow(
         &mut self,
         now: Now,
@@ -252,24 +252,24 @@ impl Shard {
         self.parts.requests.hurry();
     }
 
-    /// Partitions that this core is to have all of and has not, and such as it hands over to others.
+    /// Rebalance progress: the numbers of partitions that this core is bootstrapping, and handing off.
     #[must_use]
     pub fn custody(&self) -> (usize, usize) {
         self.common.rebalancer.len()
     }
 
-    /// What is remembered of comparing partitions with other owners, by partition and node.
+    /// Anti-entropy statistics, by partition and peer.
     pub fn pair_facts(&self) -> impl Iterator<Item = &PairFact> {
         self.common.pair_facts.iter()
     }
 
-    /// Of each node for which hints are kept: how many were handed over and forgotten, and how many attempts failed, since there
-    /// are hints for it.
+    /// For each hint target: the numbers of hints handed off and dropped, and of failed attempts, since this core has
+    /// had hints for it.
     pub fn hint_targets(&self) -> impl Iterator<Item = (NodeId, u64, u64)> {
         self.parts.hints.targets()
     }
 
-    /// Whether this core compares nothing now, has nothing to send another owner, and knows of no owner that lacks anything.
+    /// Whether anti-entropy and rebalancing are idle on this core, and no replica is known to lack a write.
     #[must_use]
     pub fn has_no_repairs(&self) -> bool {
         self.parts.exchanges.is_idle() && self.common.dirty.len() == 0 && self.common.rebalancer.is_idle()
@@ -298,7 +298,7 @@ impl Parts {
         self.requests.on_prepare(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes: 0 }, deletes);
     }
 
-    /// Promises that wait for the store's clock ask for it again.
+    /// Retries the Paxos promises that wait for the store to persist its clock.
     fn resume_promises(&mut self, turn: &mut EventContext<'_>) {
         self.replica.send_promises(turn);
         self.requests.resume_promises();
@@ -319,7 +319,8 @@ impl Parts {
         self.horizons.on_unreachable(node);
     }
 
-    /// There was no room for a message. The node that waits for an answer, or for what an exchange sends, notices that by itself.
+    /// Handles a message that was dropped for lack of send capacity. A peer that awaits a reply or anti-entropy data
+    /// notices the loss by itself.
     fn on_unsent(&mut self, turn: &mut EventContext<'_>, to: NodeId, message: &[u8]) {
         let Some((session, request)) = asked_by(message) else { return };
         let Some(id) = Handle::of_request(request).filter(|_| session == turn.common.session) else { return };
@@ -339,7 +340,7 @@ impl Parts {
     }
 
     fn on_stored(&mut self, turn: &mut EventContext<'_>, token: StoreToken, result: Result<(), StoreFailure>) {
-        // What was refused was never shown to anybody.
+        // A refused write was never visible.
         if result == Err(StoreFailure::Unknown) {
             self.exchanges.on_store_failed(turn);
         }
@@ -382,7 +383,7 @@ impl Parts {
         }
     }
 
-    /// True of a message that releases a claim.
+    /// Dispatches a peer's message. Returns true if it releases a Paxos round.
     fn on_message(&mut self, turn: &mut EventContext<'_>, from: NodeId, bytes: &[u8]) -> bool {
         let checked = Unverified::new(bytes).check(turn.common.limits.message_bytes_max);
         let Some((header, message)) = checked.ok().filter(|(header, _)| turn.routes.has(header.partition)) else {
@@ -449,7 +450,7 @@ impl Parts {
         is_release
     }
 
-    /// Something that this core has asked for.
+    /// Dispatches a reply to one of this core's requests.
     fn on_reply(&mut self, turn: &mut EventContext<'_>, from: NodeId, header: &Header, reply: &Message<'_>) {
         let id = Handle::of_request(header.request)
             .filter(|_| header.session == turn.common.session || mutated(Mutation::StaleReplyAccepted));
@@ -496,11 +497,11 @@ impl Parts {
         }
     }
 
-    /// Another node's client writes, and this node is taken for an owner.
+    /// Handles a write forwarded by a node that takes this one for a replica.
     fn on_forward_put(&mut self, turn: &mut EventContext<'_>, from: NodeId, header: &Header, put: &ForwardPut<'_>) {
         let origin = origin(from, header);
         let partition = header.partition;
-        // One that was decided on already is not answered a second time: the answers might differ.
+        // A duplicate gets no second reply: the two replies might differ.
         if !self.once.is_new(header.session, put.number) && !mutated(Mutation::ForwardExecutedTwice) {
             turn.common.counters.forwards_dropped += 1;
             return;
@@ -534,7 +535,7 @@ impl Parts {
         self.context = context;
     }
 
-    /// Another node's client reads, and this node is taken for an owner.
+    /// Handles a read or Paxos prepare forwarded by a node that takes this one for a replica.
     fn on_forward_get(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -558,7 +559,8 @@ impl Parts {
         }
     }
 
-    /// A deadline on the hybrid clock as one on this core's steady clock; `None` once it has passed, and the sender is told.
+    /// Converts a hybrid-clock deadline to this core's steady clock. If it has passed, replies `Expired` and returns
+    /// `None`.
     fn deadline_us(
         &self,
         turn: &mut EventContext<'_>,
@@ -578,8 +580,8 @@ impl Parts {
     }
 }
 
-/// A message is about another core's partition: this node has started with another number of cores, and its sender has not heard yet.
-/// A write, or a command that was passed on, goes elsewhere at once. Whoever has asked anything else asks others after a while.
+/// Refuses a message for another core's partition: this node restarted with a different core count, and the sender does
+/// not know yet. A write or forwarded command is refused at once; other requests time out and go to other nodes.
 fn refuse_foreign(turn: &mut EventContext<'_>, from: NodeId, header: &Header, message: &Message<'_>) {
     turn.common.counters.misdirected += 1;
     match message {

@@ -1,18 +1,19 @@
-//! From a client's write to the object that is sent: what it replaces, what stays beside it, its dot and its context.
+//! Builds the replicated object from a client's write: the update operation of dotted version vectors (Preguiça et al.
+//! 2010). Here a dot is a hybrid logical clock value and an actor, not a counter.
 //!
 //! ```text
 //! seen     = the request's context, or all that this node holds (a blind write), and the client's own last dot (S9)
-//! stays    = siblings here that are not seen
-//! stamp    > own clock, everything here, everything seen                                                      (S2)
-//! object   = stays + the new version;   context = everything here + seen + the new dot                   (S2, S3)
-//! end      = when the new version and all that it replaces have expired; never, if some of that is not here,
-//!            or if it deletes a value that has not expired                                                          (E1)
+//! stays    = local siblings that are not seen
+//! new dot  > own clock, everything local, everything seen                                                     (S2)
+//! object   = stays + the new version;   context = everything local + seen + the new dot                  (S2, S3)
+//! purge at = when the new version and all that it replaces have expired; never, if some of that is not local,
+//!            or if it deletes a value that has not expired                                                    (E1)
 //! ```
 //!
-//! What stays is sent with its value, which is read first: the new dot's entry in the context covers all that this actor
-//! stamped before, so a sibling that were left out would be dead wherever the object arrives (rule S3).
+//! Surviving siblings are read first and sent with their values. The new dot's context entry covers all earlier dots of
+//! this actor, so a sibling that was left out would be discarded wherever the object arrives (rule S3).
 //!
-//! Invariant: the object includes everything that this node had of the key when it was stamped.
+//! Invariant: the object includes everything that this node had of the key when the dot was assigned.
 
 use annulus_object::{
     Actor, CONTEXT_ENTRIES_MAX, Clock, Context, Dot, ObjectView, SiblingRef, Version, Write, encode_object,
@@ -26,11 +27,11 @@ use crate::data_plane::event::Key;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::store::Versions;
 
-/// A client's write, borrowed from wherever it is.
+/// A borrowed client write.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WriteRef<'a> {
     pub(crate) key: Key<'a>,
-    /// What the key shall be.
+    /// The key's new value, or a delete.
     pub(crate) wanted: Write<'a>,
     /// `None` is a blind write.
     pub(crate) context: Option<&'a Context>,
@@ -38,7 +39,7 @@ pub(crate) struct WriteRef<'a> {
     pub(crate) own_is_alone: bool,
 }
 
-/// A write that has to outlive its event, in buffers that are used again.
+/// A write that outlives its event, in reusable buffers.
 #[derive(Debug, Default)]
 pub(crate) struct SavedWrite {
     partition: u16,
@@ -87,49 +88,49 @@ impl SavedWrite {
         }
     }
 
-    /// What the client had seen, as it said.
+    /// The context that the client sent.
     pub(crate) fn context(&self) -> &Context {
         &self.context
     }
 
-    /// Gives large buffers back.
+    /// Frees large buffers.
     pub(crate) fn shrink(&mut self, keep: usize) {
         shrink(&mut self.value, keep);
     }
 }
 
-/// Gives a buffer back that is larger than most.
+/// Frees a buffer whose capacity exceeds `keep`.
 pub(crate) fn shrink(buffer: &mut Vec<u8>, keep: usize) {
     if buffer.capacity() > keep {
         *buffer = Vec::new();
     }
 }
 
-/// A write that was stamped.
+/// A write that has its dot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Composed {
     pub(crate) dot: Dot,
-    /// Nothing stands beside it.
+    /// The write has no siblings.
     pub(crate) is_alone: bool,
-    /// The newest version here that a Paxos write has left out.
+    /// The newest local version that a Paxos write has left out.
     pub(crate) beside: Option<Dot>,
 }
 
-/// Why a write was not stamped. Nothing was changed.
+/// Why no dot was assigned. Nothing was changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Obstacle {
-    /// What stays has to be read first; `Common::held` names where it is.
+    /// The surviving siblings must be read first; `Common::held` lists their homes.
     NeedValues,
-    /// This node must not stamp now.
+    /// This node must not assign a dot now.
     NotNow,
-    /// The client would add a sibling where there are as many as it may make.
+    /// The write would exceed the sibling limit.
     TooManySiblings,
-    /// It is more than stores take, alone or with what stays beside it.
+    /// The value, alone or with the surviving siblings, exceeds the size limit.
     TooLarge,
 }
 
-/// Stamps a write and puts its object into `object`; with a `ballot` the write was stamped when its key was claimed. `seen` is what was
-/// learned of other owners (rule S7), `loaded` what was read of this node's homes.
+/// Assigns a dot to a write and encodes its object into `object`. A Paxos write takes its dot from `ballot`. `seen` is
+/// the context read from other replicas (rule S7); `loaded` is the object read from the local store.
 pub(crate) fn compose(
     turn: &mut EventContext<'_>,
     write: &WriteRef<'_>,
@@ -157,9 +158,9 @@ pub(crate) fn compose(
     let mut stays = staying(&versions.siblings, write);
     let beside = ballot.and(stays.last().copied());
     if let Some(ballot) = ballot.filter(|_| !stays.is_empty()) {
-        // A plain write has come since the prepare read the key. A delete, or a change of the older value, is ordered before
-        // it and leaves it alone, as if it had not arrived yet. A new value would compete with it, and reads again.
-        // So does a round whose read has missed an earlier one that this node was still storing.
+        // A plain write has arrived since the prepare read the key. A delete, or a change of the older value, is
+        // ordered before it and leaves it alone, as if it had not arrived yet. A new value would compete with it, so
+        // its round reads again. So does a round whose read missed an earlier round that this node was still storing.
         let is_new_value = write.wanted.value.is_some() && write.wanted.value_dot.is_none();
         let has_missed_round = stays.iter().any(|dot| dot.actor == Actor::CLAIMS);
         if is_new_value || has_missed_round || versions.context.covers(Dot::new(ballot.clock, Actor::CLAIMS)) {
@@ -203,7 +204,7 @@ pub(crate) fn compose(
         *context = Context::from_parts(Clock::ZERO, stays.iter().map(|dot| (dot.actor, dot.clock)));
     }
     context.insert(dot);
-    // What is replaced is covered, or it would come back from an owner that still has it (rule S2).
+    // The context must cover replaced versions, or a replica that still has them would bring them back (rule S2).
     assert!(
         mutated(Mutation::ContextNotOnWire) || versions.siblings.iter().all(|known| context.covers(known.dot)),
         "the context covers what is replaced and what stays"
@@ -216,7 +217,7 @@ pub(crate) fn compose(
         mutated(Mutation::ContextNotOnWire) || context.includes(seen),
         "a plain delete replaces all that other owners have told of (rule S7)"
     );
-    // A stamp is above what was seen, and so above the write that made a value which was touched.
+    // The new dot is above everything seen, and so above `value_dot`, the write that created a rewritten value.
     let Write { value, expires_at_ms, value_dot } = write.wanted;
     let value_dot = value_dot.filter(|made| value.is_some() && dot.may_touch(*made));
     let ends_at_ms = replaced.end_with(write, dot);
@@ -244,7 +245,7 @@ pub(crate) fn compose(
     Ok(Composed { dot, is_alone: stays.is_empty(), beside })
 }
 
-/// The write, unless a deliberate bug makes another of it.
+/// Applies deliberate bugs to the write, if any are enabled.
 fn mutate<'a>(mut write: WriteRef<'a>, nothing: &'a Context) -> WriteRef<'a> {
     if mutated(Mutation::OwnLastIgnored) {
         write.own = None;
@@ -258,7 +259,7 @@ fn mutate<'a>(mut write: WriteRef<'a>, nothing: &'a Context) -> WriteRef<'a> {
     write
 }
 
-/// The siblings that the write leaves beside itself.
+/// The siblings that survive the write.
 fn staying(siblings: &[Version], write: &WriteRef<'_>) -> SmallVec<[Dot; 4]> {
     let Some(context) = write.context else { return SmallVec::new() };
     let is_own = |dot: Dot| {
@@ -268,14 +269,15 @@ fn staying(siblings: &[Version], write: &WriteRef<'_>) -> SmallVec<[Dot; 4]> {
     siblings.iter().map(|version| version.dot).filter(|dot| !context.covers(*dot) && !is_own(*dot)).collect()
 }
 
-/// What is known of the versions that a write replaces.
+/// The purge time of the versions that a write replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Replaced {
-    /// Some of them never end, or are not here: nobody knows when those end.
+    /// Never: some have no purge time, or are not stored here, so theirs is unknown.
     Stays,
-    /// All of them have ended at this instant, in Unix milliseconds; 0 where there are none.
+    /// The latest of their purge times, in Unix milliseconds; 0 if nothing is replaced.
     Ends(u64),
-    /// The same, if this dot was stamped by the actor that stamps now: what that had here and has no more has ended.
+    /// Like `Ends`, provided that this dot is from the current actor: a version that it stored here and no longer has
+    /// was purged.
     EndsIfOwn(u64, Dot),
 }
 
@@ -305,22 +307,22 @@ fn end_of_replaced(versions: &Versions, write: &WriteRef<'_>, seen: &Context, st
 }
 
 impl Replaced {
-    /// When the new version ends: see [`annulus_object::Sibling::ends_at_ms`].
+    /// The new version's purge time: see [`annulus_object::Sibling::ends_at_ms`].
     fn end_with(self, write: &WriteRef<'_>, dot: Dot) -> u64 {
         let ends_at_ms = match self {
             Self::Stays => return 0,
             Self::EndsIfOwn(_, own) if own.actor != dot.actor => return 0,
             Self::Ends(ends_at_ms) | Self::EndsIfOwn(ends_at_ms, _) => ends_at_ms,
         };
-        // A delete has nothing of its own that could expire; it is there for a moment, even if it replaces nothing.
+        // A tombstone has no expiry, so its own timestamp is used: it exists briefly even if it replaces nothing.
         let own_ms = if write.wanted.value.is_some() { write.wanted.expires_at_ms } else { dot.clock.unix_ms() };
         let ends_at_ms = ends_at_ms.max(own_ms);
-        // Later than stamps can tell: as good as never.
+        // Beyond the clock's range: treat as never.
         if ends_at_ms <= CLOCK_LAST.unix_ms() { ends_at_ms } else { 0 }
     }
 }
 
-/// Makes everything that counts as seen part of what this node knows; the clock that the stamp must be above.
+/// Merges everything that counts as seen into `context`. Returns the clock that the new dot must exceed.
 fn see(context: &mut Context, write: &WriteRef<'_>, seen: &Context) -> Clock {
     let stored = context.highest();
     context.merge(seen);

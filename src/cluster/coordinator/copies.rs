@@ -1,24 +1,27 @@
-//! The copies of one stamped write: which node keeps which copy, and which node is asked next (sloppy quorum).
+//! Replicates one write with a sloppy quorum (Dynamo, section 4.6): tracks which node stores which copy, and which node
+//! is asked next.
 //!
-//! The coordinator sends the whole object to every owner at once. Each owner has one *slot*. When an owner is down, refuses or
-//! does not answer in time, the next healthy node of the preference list gets the slot's copy, with a hint for that owner. When
-//! no such node is left, or at the deadline, the coordinator keeps the hint itself. That copy does not count for W, because the
-//! coordinator counts already. When room for new writes runs short, the coordinator does the same earlier for writes that were
-//! answered. A copy of which not even a hint is kept is left to anti-entropy.
+//! The coordinator sends the whole object to all replicas at once. Each replica has one *slot*. When a replica is down,
+//! refuses or times out, the next healthy node of the preference list gets the slot's copy, with a hint for that
+//! replica. When no such node is left, or at the deadline, the coordinator stores the hint itself. That hint does not
+//! count for W, because the coordinator counts already. Under load, the coordinator does this earlier for acknowledged
+//! writes. A copy without even a hint is left to anti-entropy.
 //!
-//! While data moves, new owners that have all of a partition wait for a seat (successors): each is sent the object as a repair, and nobody
-//! waits for it. What is lost on that way they get when they catch up. While all owners are whole, new ones that are not filled yet are sent
-//! nothing: their filling brings it in bulk, and otherwise every write of a whole move would cost up to twice as much.
+//! During a rebalance, complete target replicas that do not serve yet (successors) get the object as an unacknowledged
+//! repair; catch-up brings them any that are lost. While all serving replicas are complete, bootstrapping replicas are
+//! sent nothing: the bootstrap brings the write in bulk, and otherwise every write during a rebalance would cost up to
+//! twice as much.
 //!
-//! The coordinator may take a node for an owner that has no seat, because it has not heard of one that was whole earlier. Strict reads do not
-//! count such a node, so PW must not. An answer that bears the coordinator's mark shows that its sender knows of its seat. An owner whose
-//! answer bears another is asked for its versions, which tell that too; and again after a while, since it may be the one that is behind.
+//! With stale routes, the coordinator may take a node for a serving replica although another became complete before it.
+//! Strict reads do not count such a node, so PW must not. A reply with the coordinator's routes fingerprint proves that
+//! its sender knows that it serves. A replica that replies with another fingerprint is sent a version read, whose reply
+//! also shows that. The read is repeated after a while, since the replica may be the one that is behind.
 //!
-//! An owner may be up although the connection to it was lost. The coordinator then sends the copy again until the client has its
-//! answer. Otherwise two connections that break at the same moment would fail a write where there is no fallback. A copy that
-//! arrives twice changes nothing.
+//! A replica may be up although its connection was lost. The coordinator then resends the copy until the client has its
+//! reply. Otherwise two connections that break together would fail a write that has no fallback. A duplicate copy
+//! changes nothing.
 //!
-//! Invariant: no node is asked for two slots; a slot's hint is always for that slot's owner.
+//! Invariant: no node is asked for two slots; a slot's hint is always for that slot's replica.
 
 use annulus_object::ObjectView;
 use smallvec::SmallVec;
@@ -34,21 +37,21 @@ use crate::data_plane::message::{Message, WRITE_KEY_AT};
 use crate::data_plane::quorum::{Keeping, SlotState, Verdict, WriteTally};
 use crate::replica::is_young;
 
-/// The part of a request's token that means this node's own copy.
+/// The part of a store token that denotes this node's own copy.
 pub(crate) const OWN_COPY: u8 = 0x40;
-/// With the slot behind it: a hint that this node keeps beside its own copy.
+/// Combined with a slot number: a hint that this node stores in addition to its own copy.
 const OWN_HINT: u8 = 0x80;
 
-/// Which of the owners' answers count for PW, by the mark that they bear.
+/// Which replicas' replies count for PW, by their routes fingerprint.
 #[derive(Debug, Default, Clone, Copy)]
 enum Strictness {
     /// The write has no PW.
     #[default]
     None,
-    /// Those of whole owners that go by these routes. One that goes by others counts once it has said that it has a seat.
+    /// Complete replicas with this fingerprint. One with another fingerprint counts once it confirms that it serves.
     Seated(Fingerprint),
-    /// Only those by these routes. The key was claimed by them; or owners count that are being filled, and by other routes there may be
-    /// an owner that this node does not ask.
+    /// Only replicas with this fingerprint. Either the Paxos promises were given under it, or bootstrapping replicas
+    /// count, and other routes may name a replica that this node does not ask.
     Fixed(Fingerprint),
 }
 
@@ -64,25 +67,26 @@ pub(crate) struct Copies {
     owners: SmallVec<[NodeId; 5]>,
     tally: WriteTally,
     strictness: Strictness,
-    /// The write's key was claimed: only owners that have everything count, and these take it only if they have promised nothing newer.
+    /// The write is a Paxos accept: only complete replicas count, and they refuse it if they promised a higher ballot.
     is_claimed: bool,
     /// Per slot: when a node was last asked for it.
     asked_us: SmallVec<[u64; 5]>,
     next_fallback: usize,
-    /// Slots for which this node has tried to keep a hint itself, and those of them of which the end is not known.
+    /// Bit sets of slots: those for which this node has tried to store a hint, and those whose hint is still being
+    /// stored.
     own_hints: u32,
     open_hints: u32,
-    /// Whether the end of this node's own copy is not known: until it is, its failure must not be missed (rule S1).
+    /// The local copy is still being stored. The write must wait for the result, so that it sees a failure (rule S1).
     is_own_open: bool,
 }
 
 impl Copies {
-    /// Whether as many nodes answer as the write needs. Nothing is sent.
+    /// Whether enough nodes are up for the write's quorum. Sends nothing.
     pub(crate) fn is_possible(turn: &EventContext<'_>, partition: u16, quorum: Quorum) -> bool {
         Self::is_enough(turn, partition, quorum, |node| node == turn.common.node || turn.routes.is_up(node))
     }
 
-    /// Whether as many have answered in time of late.
+    /// Whether enough nodes are up and have not timed out recently.
     pub(crate) fn is_likely(turn: &EventContext<'_>, partition: u16, quorum: Quorum) -> bool {
         Self::is_enough(turn, partition, quorum, |node| turn.is_usable(node))
     }
@@ -102,7 +106,7 @@ impl Copies {
         is_enough && (quorum.pw == 0 || is_strict())
     }
 
-    /// Sends the object, which is in `object` already, to all owners.
+    /// Sends the object, already composed in `object`, to all replicas.
     pub(crate) fn start(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -157,7 +161,7 @@ impl Copies {
         }
     }
 
-    /// Decides which owners count for PW.
+    /// Decides which replicas count for PW.
     fn count_strictly(&mut self, turn: &EventContext<'_>, pw: u8) {
         let standing = turn.routes.standing(self.partition);
         let whole = standing.whole & ((1 << self.owners.len()) - 1);
@@ -175,7 +179,7 @@ impl Copies {
         }
     }
 
-    /// Sends the object to those that are no owners, and may be the next.
+    /// Sends the object to the target replicas that may serve next.
     fn tell_successors(&self, turn: &mut EventContext<'_>, key: &Key<'_>) {
         let guests = turn.routes.successors(self.partition);
         if guests.is_empty() {
@@ -190,12 +194,13 @@ impl Copies {
         }
     }
 
-    /// Whether another node than the owner was asked for the slot.
+    /// Whether a fallback's reply for the slot is pending.
     fn is_stood_in_for(&self, slot: usize, owner: NodeId) -> bool {
         self.tally.waiting().any(|(node, of)| of == slot && node != owner)
     }
 
-    /// This node is no owner and has stamped nevertheless: what it stamps it keeps (rule S4), for an owner that is missing.
+    /// This node coordinates without being a replica. It must store what it assigns a dot to (rule S4), and does so as
+    /// a hint for a missing replica.
     fn stand_in_itself(&mut self, turn: &mut EventContext<'_>, id: Handle, message: &Span) {
         assert!(!self.owners.contains(&turn.common.node), "an owner keeps its own copy");
         let is_missing = |owner: &NodeId| !self.tally.was_asked(*owner);
@@ -208,7 +213,7 @@ impl Copies {
         turn.store_object(id.token(OWN_COPY), home, self.hash, self.spans(message));
     }
 
-    /// The next healthy node is asked to keep the slot's copy, with a hint for its owner; false when there is none.
+    /// Asks the next healthy fallback to store the slot's copy as a hint. Returns false if there is none.
     fn stand_in(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) -> bool {
         let Some(node) = self.next_fallback(turn, slot) else {
             self.tally.close(slot);
@@ -227,11 +232,10 @@ impl Copies {
         true
     }
 
-    /// The next node that may stand in: one that answers. When none is left and no answer is awaited, one that was silent a short
-    /// while ago.
+    /// The next responsive fallback. If none is left and no reply is pending, one that timed out recently.
     fn next_fallback(&mut self, turn: &EventContext<'_>, slot: usize) -> Option<NodeId> {
         let list = turn.preference_list(self.partition, self.n);
-        // The ring may have changed meanwhile: one of the owners may be among the fallbacks now.
+        // The ring may have changed: one of this write's replicas may be listed as a fallback now.
         let is_new = |node: &NodeId| !self.tally.was_asked(*node) && !self.owners.contains(node);
         while let Some(node) = list.fallback(self.next_fallback) {
             self.next_fallback += 1;
@@ -243,7 +247,7 @@ impl Copies {
         if self.tally.is_waiting(slot) { None } else { list.fallbacks().find(is_left) }
     }
 
-    /// No other node keeps the slot's copy for its owner: this node does, beside its own copy.
+    /// Stores a local hint for the slot's replica, because no other node has its copy.
     fn hint_here(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) {
         let (bit, target) = (1 << slot, self.owners[slot]);
         if self.own_hints & bit != 0 || self.tally.is_kept(slot) {
@@ -251,7 +255,7 @@ impl Copies {
         }
         self.own_hints |= bit;
         let has_room = turn.store.hint_count(target) < turn.common.limits.hints_per_target_max;
-        // An old one would be lost at the next start.
+        // A hint that is too old would be lost at the next restart.
         if target == turn.common.node || !has_room || !is_young(turn, &self.object) {
             self.give_up(turn, target);
             return;
@@ -271,7 +275,7 @@ impl Copies {
         turn.effects.push(Effect::Dirty { partition: self.partition, node });
     }
 
-    /// This node's own copy, or one of its own hints, is stored or not.
+    /// Handles the store's result for the local copy or a local hint.
     pub(crate) fn on_stored(&mut self, turn: &mut EventContext<'_>, id: Handle, part: u8, is_stored: bool) {
         if part == OWN_COPY {
             assert!(self.is_own_open, "the own copy ends once");
@@ -294,7 +298,7 @@ impl Copies {
         }
     }
 
-    /// A deliberate bug: this node counts once more, in the owner's place.
+    /// A deliberate bug: this node counts a second time, in the replica's place.
     fn count_own_hint(&mut self, slot: usize) {
         let owner = self.owners[slot];
         if !self.tally.was_asked(owner) {
@@ -303,7 +307,7 @@ impl Copies {
         self.tally.answer(owner, Keeping::Durable);
     }
 
-    /// A node keeps its copy, or has refused to.
+    /// Handles a node's acknowledgement or refusal of its copy.
     pub(crate) fn on_outcome(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -313,7 +317,7 @@ impl Copies {
         is_durable: bool,
     ) {
         match self.strictness {
-            // This node took its own copy by those routes, whatever it has heard since.
+            // This node stored its own copy under those routes, even if its routes have changed since.
             Strictness::Seated(same) if mark == same || node == turn.common.node => self.tally.confirm(node),
             Strictness::Fixed(only) if mark != only => self.tally.discount(node),
             Strictness::None | Strictness::Seated(_) | Strictness::Fixed(_) => {}
@@ -334,7 +338,7 @@ impl Copies {
         }
     }
 
-    /// The slot's owner keeps the write, and goes by other routes.
+    /// Asks a replica that stored the write under other routes whether it serves the partition.
     fn ask_if_serving(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) {
         self.asked_us[slot] = turn.now.steady_us;
         if turn.routes.is_up(self.owners[slot]) {
@@ -344,19 +348,19 @@ impl Copies {
         }
     }
 
-    /// A node has said that it has a seat, at a time when it had the write.
+    /// A node has confirmed that it serves the partition, at a time when it had the write.
     pub(crate) fn on_serving(&mut self, node: NodeId) {
         self.tally.confirm(node);
     }
 
-    /// What a node was sent may be lost: others are asked when the request's time comes, which is now. With `is_up` it is there
-    /// nevertheless. True when that changes something.
+    /// A message to `node` may be lost; the caller fires the request's timer, which asks other nodes. `is_up`: the node
+    /// is still up. Returns true if the tally changed.
     pub(crate) fn on_unreachable(&mut self, node: NodeId, is_up: bool) -> bool {
         let news = if is_up { self.tally.lose(node) } else { self.tally.answer(node, Keeping::Failed) };
         news.is_some()
     }
 
-    /// Sends copies again that were lost some time ago and that no node keeps, and asks owners again that knew of no seat then.
+    /// Resends overdue lost copies that no node stores, and asks unconfirmed replicas again whether they serve.
     pub(crate) fn send_again(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         for slot in 0..self.owners.len() {
             let owner = self.owners[slot];
@@ -373,13 +377,13 @@ impl Copies {
         }
     }
 
-    /// When the node that was asked for a slot last has had time to answer.
+    /// When the slot's latest request times out.
     fn due_us(&self, turn: &EventContext<'_>, slot: usize) -> u64 {
         self.asked_us[slot] + turn.common.limits.reroute_after_us + carrying_us(self.object.len())
     }
 
-    /// Asks another node for every slot that no node keeps and whose answer is late. In a hurry a hint takes the place of an
-    /// answer that may still come.
+    /// Asks another node for every unstored slot whose reply is overdue. With `hurries`, a local hint replaces a reply
+    /// that may still come.
     pub(crate) fn reroute(&mut self, turn: &mut EventContext<'_>, id: Handle, hurries: bool) {
         for slot in 0..self.owners.len() {
             if self.tally.is_kept(slot) || self.own_hints >> slot & 1 == 1 {
@@ -400,7 +404,7 @@ impl Copies {
         }
     }
 
-    /// When a slot has to be looked at again: as long as one is waited for, or, with `sends_again`, to be asked for again.
+    /// When a slot next needs attention: while its reply is pending or, with `sends_again`, a resend is.
     pub(crate) fn next_reroute_us(&self, turn: &EventContext<'_>, sends_again: bool) -> Option<u64> {
         let soon_us = turn.now.steady_us + 1;
         let next_us = |(slot, state): (usize, SlotState)| {
@@ -409,7 +413,7 @@ impl Copies {
             let can_ask = state.is_unconfirmed || (is_lost && turn.routes.is_up(self.owners[slot]));
             let can_reroute = is_waiting && !self.tally.is_closed(slot) && self.own_hints >> slot & 1 == 0;
             if can_reroute || (sends_again && can_ask) {
-                // Timers pass late, so another answer may come between the time that is due and its timer.
+                // Timers fire late, so another reply may arrive between the due time and its timer.
                 return Some(due_us.max(soon_us));
             }
             // Once no node is left to ask, only the deadline changes anything.
@@ -419,10 +423,10 @@ impl Copies {
         (0..self.owners.len()).zip(self.tally.states()).filter_map(next_us).min()
     }
 
-    /// The deadline has passed: this node keeps a hint for every owner of which no copy is known.
+    /// At the deadline, stores a local hint for every replica with no known copy.
     pub(crate) fn give_hints(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         for slot in 0..self.owners.len() {
-            // Its own copy may still arrive.
+            // The local copy may still be stored.
             if self.owners[slot] != turn.common.node || !self.is_own_open {
                 self.hint_here(turn, id, slot);
             }
@@ -433,7 +437,7 @@ impl Copies {
         );
     }
 
-    /// Where the write stands.
+    /// Whether the write quorum is met, pending or impossible.
     pub(crate) fn verdict(&self) -> Verdict {
         self.tally.verdict()
     }
@@ -443,12 +447,12 @@ impl Copies {
         !self.is_storing() && self.are_all_cared_for()
     }
 
-    /// Whether every owner's copy is kept, by the owner or for it, or is known to be missing.
+    /// Whether every replica's copy is stored, by the replica or as a hint, or is known to be missing.
     fn are_all_cared_for(&self) -> bool {
         self.tally.states().enumerate().all(|(slot, state)| state.is_kept || self.own_hints >> slot & 1 == 1)
     }
 
-    /// Whether the end of something that was asked of this node's store is not known.
+    /// Whether a write to the local store is in flight.
     pub(crate) fn is_storing(&self) -> bool {
         self.is_own_open || self.open_hints != 0
     }
@@ -465,7 +469,8 @@ impl Copies {
         turn.write_message(self.partition, id.request(), &write)
     }
 
-    /// Key and object within a message: the store gets what the others get, which may be without ends.
+    /// The key and object within a message. The local store gets the same bytes as the peers, possibly without purge
+    /// times.
     fn spans(&self, message: &Span) -> (Span, Span) {
         let key = message.start + WRITE_KEY_AT as u32;
         let object = key + self.key.len() as u32;
@@ -476,8 +481,8 @@ impl Copies {
     }
 }
 
-/// Which owners count for PW, one bit each: those that have everything. Where they are fewer than PW, all do: what owners lost cannot keep
-/// others from writing.
+/// The replicas that count for PW, one bit each: the complete ones. If those are fewer than PW, all count, so that
+/// replicas that lost their data do not block writes.
 fn counted_owners(turn: &EventContext<'_>, partition: u16, (owners, pw): (usize, u8)) -> u32 {
     let all = (1 << owners) - 1;
     let whole = turn.routes.standing(partition).whole & all;

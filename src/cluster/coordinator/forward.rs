@@ -1,19 +1,20 @@
-//! A client's command on its way to an owner, which coordinates it.
+//! Forwards a client's command to a replica, which coordinates it (Dynamo, section 4.5).
 //!
-//! The command goes to the first owner that answers, in the order of the preference list. So one connection's commands for a key
-//! go to one owner, in their order.
+//! The command goes to the first responsive replica of the preference list. So one connection's commands for a key
+//! reach one replica, in order.
 //!
-//! When that owner does not answer, a read goes to the next one. A write does not: the owner may have carried it out, and a
-//! blind write that is carried out again later would replace what was written meanwhile. The client is told that the outcome is
-//! not known (rule S8). A write goes to the next owner only when the first says that it has not carried it out and never will.
+//! On a timeout, a read goes to the next replica. A write does not: the replica may have executed it, and a blind write
+//! that is executed again later would overwrite newer writes. The client gets an in-doubt error (rule S8). A write goes
+//! to the next replica only if the first replies that it has not executed it and never will.
 //!
-//! A client may call a write with a context repeatable. Such a write replaces what the client has seen and nothing else,
-//! whenever it is carried out. It goes to the next owner when the first is gone or has had its share of the time. All owners
-//! that are left, and this node behind them, have equal shares. At worst the write stands beside itself. An answer of an earlier
-//! owner counts until the client's time is over. When no owner answers in time, the node waits for a late answer.
+//! A client may mark a write with a context as repeatable. Such a write replaces only what the client has seen,
+//! whenever it is executed. It goes to the next replica when the first is unreachable or has used its share of the
+//! time. The remaining replicas, and this node after them, get equal shares. At worst the write becomes its own
+//! sibling. An earlier replica's reply counts until the client's deadline. If no replica replies in time, the node
+//! waits for a late reply.
 //!
-//! Invariant: of all owners that a write was sent to, all but the last have said that they did not carry it out, unless it is
-//! repeatable; a client whose write may have been carried out is not told that nothing was done.
+//! Invariant: unless a write is repeatable, every replica that it was sent to, except the last, has replied that it did
+//! not execute it. A write that may have been executed is never reported as refused.
 
 use annulus_object::{Dot, Write};
 use smallvec::SmallVec;
@@ -33,47 +34,47 @@ use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarried
 
 pub(crate) mod once;
 
-/// What is to be done next.
+/// The next step of a forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// An answer is waited for.
+    /// Wait for a reply.
     Wait,
-    /// The same owner is to be asked once more, under a new number: its refusal may come twice.
+    /// Ask the same replica again, under a new request id, because its refusal may arrive twice.
     Again,
-    /// The client has its answer.
+    /// The client has its reply.
     Done,
-    /// No owner is left: this node has to coordinate the command itself.
+    /// No replica is left: this node must coordinate the command itself.
     Coordinate,
 }
 
-/// One command.
+/// One forwarded command.
 #[derive(Debug, Default)]
 pub(crate) struct Forward {
     /// When [`Forward::on_time`] is next due.
     pub(crate) wake_us: u64,
-    /// Bytes that the request counts for.
+    /// Bytes charged to the request.
     pub(crate) bytes: usize,
     origin: Origin,
     is_put: bool,
     saved: SavedWrite,
     own_last: Option<Dot>,
-    /// Of [`RetryBudget::writes`](crate::data_plane::retry_budget::Patience::writes), when the client asked.
+    /// The value of `RetryBudget::writes` when the command arrived.
     writes: u32,
     quorum: Quorum,
     deadline_us: u64,
-    /// When the owner that is asked now has had its time.
+    /// When the current replica's share of the time ends.
     ends_us: u64,
     context: Vec<u8>,
     current: Option<NodeId>,
     has_retried: bool,
     repetition: Repetition,
-    /// An owner was given up only because it was silent.
+    /// A replica was abandoned only because it timed out, so it may still reply.
     may_be_answered: bool,
     tried: SmallVec<[NodeId; 4]>,
 }
 
 impl Forward {
-    /// Takes a write on.
+    /// Initializes the forward for a write.
     pub(crate) fn begin_put(&mut self, command: &PutCommand<'_>) {
         self.is_put = true;
         self.saved.save(&command.write);
@@ -82,7 +83,7 @@ impl Forward {
         self.repetition = command.repetition;
     }
 
-    /// Takes a read on.
+    /// Initializes the forward for a read.
     pub(crate) fn begin_get(&mut self, command: &GetCommand<'_>) {
         self.is_put = false;
         let write = WriteRef {
@@ -110,7 +111,6 @@ impl Forward {
         self.tried.clear();
     }
 
-    /// Whether it is a write.
     pub(crate) fn is_put(&self) -> bool {
         self.is_put
     }
@@ -134,12 +134,12 @@ impl Forward {
         GetCommand { origin, key: self.key(), own_last: self.own_last, quorum, deadline_us, writes: self.writes }
     }
 
-    /// The command stands before whatever the client sends from now on.
+    /// Records the key's write count, so that `is_overtaken` detects later writes.
     pub(crate) fn note_writes(&mut self, turn: &EventContext<'_>) {
         self.writes = turn.common.retry_budget.writes(self.key().hash);
     }
 
-    /// Whether a client of this core has written the key since: perhaps the same one, behind this command.
+    /// Whether a client of this core has written the key since; possibly the same client, later in its pipeline.
     pub(crate) fn is_overtaken(&self, turn: &EventContext<'_>) -> bool {
         turn.common.retry_budget.writes(self.key().hash) != self.writes
     }
@@ -148,7 +148,7 @@ impl Forward {
         self.saved.borrowed().key
     }
 
-    /// Sends it to the next owner that answers.
+    /// Sends the command to the next responsive replica.
     pub(crate) fn send_on(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         let Some((owner, share_us)) = self.next_owner(turn) else { return self.end_of_list(turn) };
         assert!(owner != turn.common.node, "a command is passed to another node");
@@ -166,27 +166,27 @@ impl Forward {
         Next::Wait
     }
 
-    /// The owner that is asked next, and its share of the time that is left.
+    /// The next replica to ask, and its share of the remaining time.
     fn next_owner(&self, turn: &EventContext<'_>) -> Option<(NodeId, u64)> {
         let list = turn.preference_list(self.key().partition, self.quorum.n);
         let is_left =
             |owner: &NodeId| *owner != turn.common.node && turn.routes.is_up(*owner) && !self.tried.contains(owner);
         let left: SmallVec<[NodeId; 4]> = list.owners.iter().copied().filter(is_left).collect();
         let time_us = self.deadline_us.saturating_sub(turn.now.steady_us);
-        // What cannot be asked of another does not find out whether a node that was silent answers again.
+        // A command that cannot be retried elsewhere is not used to probe a node that timed out.
         let is_sure = |owner: &&NodeId| self.may_be_repeated() || !turn.is_doubted(**owner);
         let usable = || left.iter().filter(|owner| turn.is_usable(**owner));
         if let Some(owner) = usable().find(is_sure).or_else(|| usable().next()) {
             return Some((*owner, time_us / (left.len() as u64 + 1)));
         }
-        // Where none answers in time, one that answers late is better than one that does not, and asking more than two makes a
-        // slow link slower.
+        // If all have timed out, prefer a slow replica to a silent one. Asking more than two would make a slow link
+        // slower.
         let owner = left.iter().find(|owner| turn.is_slow(**owner)).or(left.first())?;
         let is_second = self.repetition == Repetition::Suspected;
         Some((*owner, if is_second { time_us } else { time_us / 2 }))
     }
 
-    /// All owners were asked, or none answers.
+    /// All replicas were asked, or none is up.
     fn end_of_list(&mut self, turn: &EventContext<'_>) -> Next {
         if self.may_be_answered && !Copies::is_likely(turn, self.key().partition, self.quorum) {
             (self.ends_us, self.wake_us) = (self.deadline_us, self.deadline_us);
@@ -195,12 +195,12 @@ impl Forward {
         Next::Coordinate
     }
 
-    /// Whether an owner that may have carried it out may be followed by another.
+    /// Whether the command may go to another replica although one may have executed it.
     fn may_be_repeated(&self) -> bool {
         !self.is_put || self.repetition != Repetition::Forbidden || mutated(Mutation::BlindPutRetried)
     }
 
-    /// Whether it is worth while to ask another owner.
+    /// Whether enough time is left to ask another replica.
     fn has_time_left(&self, turn: &EventContext<'_>) -> bool {
         turn.now.steady_us + 2 * turn.common.limits.reroute_after_us <= self.deadline_us
     }
@@ -233,12 +233,12 @@ impl Forward {
         turn.send(owner, write.key.partition, &span);
     }
 
-    /// Sends it to the same owner once more.
+    /// Resends the command to the same replica.
     pub(crate) fn send_again(&self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) {
         self.send(turn, id, self.current.expect("an owner was asked"), number);
     }
 
-    /// What an owner has made of it.
+    /// Handles a replica's reply.
     pub(crate) fn on_outcome(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -247,7 +247,7 @@ impl Forward {
         outcome: &ForwardOutcome<'_>,
         number: &mut u64,
     ) -> Next {
-        // An owner that was asked before and did not answer in time may have served the command after all.
+        // An earlier replica that timed out may have served the command after all.
         let is_enough = |reach| reach != Reach::Fewer;
         let is_served = match *outcome {
             ForwardOutcome::Written { .. } | ForwardOutcome::WrittenBeside { .. } => true,
@@ -265,7 +265,7 @@ impl Forward {
             ForwardOutcome::WrittenBeside { dot, context, newest } => {
                 turn.answer_written_beside(asker, dot, context, newest)
             }
-            // Others may reach more nodes; at the end this node waits for them.
+            // Another replica may reach more nodes. If none does, this node coordinates the read and waits for them.
             ForwardOutcome::Found { reach, .. }
                 if !is_enough(reach) && self.has_time_left(turn) && !self.is_overtaken(turn) =>
             {
@@ -281,7 +281,7 @@ impl Forward {
                 return self.on_unreachable(turn, id, number);
             }
             ForwardOutcome::Failed(failure) => self.fail(turn, failure),
-            // The reply has told the owner's time: what is sent now carries a deadline that it understands.
+            // The reply carried the replica's clock, so the retry's deadline will be valid there.
             ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired) if !self.has_retried => {
                 self.has_retried = true;
                 return Next::Again;
@@ -294,8 +294,8 @@ impl Forward {
         Next::Done
     }
 
-    /// Whether what an owner has refused is worth another try: that one is cut off from the others; or it has too much to do, or
-    /// did not get to a write in time, and the client could not be told that nothing was done.
+    /// Whether a replica's failure is worth a retry elsewhere: the replica is cut off from the others, or it is busy
+    /// and an earlier replica may have executed the write, so the client cannot be given a definite refusal.
     fn may_be_served_elsewhere(&self, turn: &EventContext<'_>, failure: Failure) -> bool {
         let is_meant = match failure {
             Failure::NoReplicas => true,
@@ -306,12 +306,12 @@ impl Forward {
         is_meant && self.has_time_left(turn) && (self.is_put || !self.is_overtaken(turn))
     }
 
-    /// A node will not answer: true when that is the one.
+    /// Whether `node` is the replica whose reply is awaited.
     pub(crate) fn is_waiting_for(&self, node: NodeId) -> bool {
         self.current == Some(node)
     }
 
-    /// The owner that was asked is gone, or does not know what became of it.
+    /// The current replica is unreachable, or reports the outcome as in doubt.
     pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         if !self.may_be_repeated() {
             self.fail(turn, Failure::InDoubt);
@@ -333,13 +333,13 @@ impl Forward {
         turn.answer_failed((self.origin, self.key().partition), self.repetition.refusal(failure));
     }
 
-    /// Its time has come.
+    /// Handles the forward's timer.
     pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         if turn.now.steady_us >= self.deadline_us {
             self.fail(turn, if self.is_put { Failure::InDoubt } else { Failure::ReadTimeout });
             return Next::Done;
         }
-        // The commands that come now go elsewhere; this one too, once it may.
+        // New commands avoid this replica. This one moves on too, once that is allowed.
         self.current.into_iter().for_each(|owner| turn.avoid(owner));
         self.wake_us = self.ends_us;
         let waits = self.is_put && turn.now.steady_us < self.ends_us && !mutated(Mutation::BlindPutRetried);
@@ -350,7 +350,7 @@ impl Forward {
         self.on_unreachable(turn, id, number)
     }
 
-    /// The end: large buffers go back.
+    /// Frees large buffers when the command ends.
     pub(crate) fn shrink(&mut self, keep: usize) {
         self.saved.shrink(keep);
     }

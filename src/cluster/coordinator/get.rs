@@ -1,25 +1,26 @@
-//! The coordinator of one read.
+//! The coordinator of one quorum read (Dynamo, section 4.5). Unlike Dynamo, it asks other replicas for versions, not
+//! values.
 //!
-//! The coordinator reads its own copy in full and asks other owners for their versions, which costs them no disk. As long as
-//! all versions agree, the own copy is the answer, byte for byte. Where versions differ, the coordinator fetches the objects that
-//! have more and merges them before it answers the client (rule S3). Afterwards it repairs owners that lack something.
+//! The coordinator reads its local copy in full. A version read costs the other replicas no disk access. If all
+//! versions agree, the local copy is the result, byte for byte. Otherwise the coordinator fetches the objects that have
+//! more, and merges them before it replies (rule S3). Then it repairs the stale replicas.
 //!
-//! While all owners answer in time, the coordinator asks only as many of them as R needs ([`Asked::Enough`]): each further one
-//! would cost a message both ways and tell nothing new. It asks the rest as soon as one of the first is late, fails or tells of
-//! other versions.
+//! While all replicas reply in time, the coordinator asks only as many as R needs ([`Asked::Enough`]): each further one
+//! would cost two messages and add nothing. It asks the rest as soon as one of the first is late, fails or reports
+//! different versions.
 //!
-//! The most common reads begin without any of this, in `requests/bundles.rs`. They come here only where the owner that they ask has
-//! something else, or is late.
+//! Most reads take the fast path in `requests/digest_reads.rs`. They continue here only if the replica asked has
+//! different versions or is late.
 //!
-//! When fewer answer than the client asked for, the read begins anew after a while, as long as the client waits: clients that are
-//! told to send a read again also send what they wrote behind it. It does not once a client of this core has written the key: that
-//! write may be one behind the read.
+//! If too few nodes reply, the coordinator retries the read until the deadline, because a client that retries a read
+//! also resends the writes pipelined behind it. Retries stop once a client of this core has written the key: that write
+//! may follow the read in its pipeline.
 //!
-//! An owner that does not answer is not replaced. A fallback may have newer versions, as hints, so the coordinator asks it; that
-//! a fallback knows nothing proves nothing. When fewer owners than R answer until the deadline, the client gets what is known, marked
-//! as possibly stale. PR is never relaxed.
+//! A fallback never replaces a silent replica. The coordinator asks it because its hints may be newer, but its "not
+//! found" proves nothing. If fewer than R replicas reply by the deadline, the client gets what is known, marked as
+//! possibly stale. PR is never relaxed.
 //!
-//! Invariant: the answer includes everything that any node that counts has told; it is given once.
+//! Invariant: the client gets one reply, which includes every version reported by a node that counts.
 
 use annulus_object::Dot;
 use smallvec::SmallVec;
@@ -41,37 +42,37 @@ use crate::data_plane::versions::VersionsView;
 use crate::placement::route::PartitionState;
 use crate::replica::counts_as_owner;
 
-/// How far a read is.
+/// The state of a read.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Nothing to do, or nothing any more.
+    /// Not started, or finished.
     #[default]
     Done,
-    /// Behind a write of the same key that is not stamped yet.
+    /// Queued behind a write of the same key that has no dot yet.
     Queued,
-    /// Under way; perhaps answered.
+    /// In flight; the client may have its reply already.
     Reading,
-    /// Too few nodes have answered: it begins anew soon.
+    /// Too few nodes have replied: waiting to retry.
     Waiting,
 }
 
-/// Which of the other owners were asked for their versions.
+/// Which other replicas were asked for their versions.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Asked {
-    /// None: the own copy is enough for R.
+    /// None: the local copy satisfies R.
     #[default]
     Nobody,
     /// As many as R and PR need.
     Enough,
-    /// All, and fallbacks in place of those that do not answer.
+    /// All, plus fallbacks for the unresponsive ones.
     All,
 }
 
-/// For so long a core's reads prefer the same owners. Longer than a turn of a busy core: all that it asks in one turn then goes
-/// to few nodes, in few sends. Short enough that every owner gets its share of the load.
+/// How long a core's reads prefer the same replicas. Longer than a busy event-loop iteration, so that its requests go
+/// to few nodes in few sends. Short enough to spread the load over all replicas.
 const PREFERENCE_US: u64 = 1 << 10;
 
-/// A client's read, as it comes.
+/// A client's read request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GetCommand<'a> {
     pub(crate) origin: Origin,
@@ -79,28 +80,28 @@ pub(crate) struct GetCommand<'a> {
     pub(crate) own_last: Option<Dot>,
     pub(crate) quorum: Quorum,
     pub(crate) deadline_us: u64,
-    /// Of [`RetryBudget::writes`](crate::data_plane::retry_budget::Patience::writes), when the client asked.
+    /// The value of `RetryBudget::writes` when the command arrived.
     pub(crate) writes: u32,
 }
 
-/// When a read began, and by which routes.
+/// The start time of a read, and the routes at that time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Begun {
     at_us: u64,
     mark: Fingerprint,
     owners: u8,
-    /// Nobody but owners may have anything.
+    /// Only the replicas can have data of the partition.
     are_all: bool,
 }
 
 impl Begun {
-    /// Now.
+    /// Captures the current time and routes.
     pub(crate) fn new(turn: &EventContext<'_>, owners: &[NodeId], standing: &PartitionState) -> Self {
         let owners = u8::try_from(owners.len()).expect("a key has few owners");
         Self { at_us: turn.now.steady_us, mark: standing.mark, owners, are_all: !standing.is_elsewhere }
     }
 
-    /// Until when the owners that are asked first are the only ones.
+    /// The time at which the read is also sent to the remaining replicas.
     pub(crate) fn hesitates_us(&self, limits: &Limits) -> u64 {
         self.at_us + limits.ask_all_after_us.min(limits.reroute_after_us)
     }
@@ -118,39 +119,39 @@ pub(crate) struct Get {
     key: Vec<u8>,
     own_last: Option<Dot>,
     quorum: Quorum,
-    /// When the client gives up.
+    /// The client's deadline.
     pub(crate) deadline_us: u64,
-    /// What the read counts owners by: see [`crate::placement::route::PartitionState`].
+    /// The routes fingerprint under which the read counts replicas: see [`crate::placement::route::PartitionState`].
     ring: Fingerprint,
-    /// Whether this node is an owner, and whether what it knows counts as an owner's word.
+    /// Whether this node is a replica, and whether it counts as a complete one.
     is_owner: bool,
     counts: bool,
     tally: ReadTally,
     resolver: ReadResolver,
-    /// Whether something was read, or there is nothing to read.
+    /// Whether an object was read, or there is nothing to read.
     has_object: bool,
-    /// The store has just said that it cannot give the own object at once.
+    /// The store has just reported that the local object needs a disk read.
     pub(crate) is_cold: bool,
-    /// Reads of this node's homes that are under way, and what they gave so far; nothing once one could not tell.
+    /// The number of local reads in flight, and their merged result; `None` once one has failed.
     loads: u8,
     own: Option<Vec<u8>>,
     asked: Asked,
-    /// From when on all owners are asked, if those that were asked first have not answered.
+    /// When all replicas are asked, if the first ones have not replied.
     all_us: u64,
-    /// From when on silent nodes are not waited for, and whether that is so.
+    /// When silent nodes time out, and whether they have.
     late_us: u64,
     is_late: bool,
     is_answered: bool,
-    /// How long it waits for more nodes next.
+    /// The next retry delay.
     retry_us: u64,
     /// See [`GetCommand::writes`].
     writes: u32,
-    /// Whether it counts as one that waits for nodes.
+    /// Whether the read is charged to the retry budget.
     pub(crate) is_counted: bool,
 }
 
 impl Get {
-    /// Takes the read on.
+    /// Initializes the read.
     pub(crate) fn begin(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
         let key = command.key;
         self.origin = command.origin;
@@ -169,13 +170,13 @@ impl Get {
         (self.phase, self.wake_us) = (Phase::Queued, self.deadline_us);
     }
 
-    /// The read's turn has come.
+    /// Starts or retries the read.
     pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         assert!(self.phase != Phase::Reading, "a read starts when it waits");
         assert!(self.loads == 0 && !self.is_answered, "nothing of it is under way");
         self.phase = Phase::Reading;
         (self.has_object, self.asked, self.is_late) = (false, Asked::Nobody, false);
-        // What is so old and not here was replaced or deleted: nobody is asked for it.
+        // A write below the GC horizon that is not here was replaced or deleted, so no replica is asked for it.
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
         let list = turn.preference_list(self.partition, self.quorum.n);
         let node = turn.common.node;
@@ -189,7 +190,7 @@ impl Get {
             }
             return;
         }
-        // While the read stood in line the ring may have changed.
+        // The ring may have changed while the read was queued.
         self.start_counting(turn, Begun::new(turn, list.owners, &turn.routes.standing(self.partition)));
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
         turn.common.held.look_up(&*turn.store, &key);
@@ -232,7 +233,8 @@ impl Get {
         self.tally.ask(turn.common.node, self.is_owner);
     }
 
-    /// The read has begun in a bundle: this node was a whole owner, had this object, and has asked `peer`.
+    /// Continues a read that began in a digest batch: this node was a complete replica, had `object`, and has asked
+    /// `peer`.
     pub(crate) fn resume(&mut self, turn: &EventContext<'_>, (peer, begun): (NodeId, Begun), object: &[u8]) {
         assert!(self.phase == Phase::Done, "a free place holds no read that is under way");
         (self.phase, self.asked) = (Phase::Reading, if begun.owners > 2 { Asked::Enough } else { Asked::All });
@@ -245,7 +247,7 @@ impl Get {
         self.wake_us = self.deadline_us.min(begun.hesitates_us(&turn.common.limits));
     }
 
-    /// A node has answered the question that a bundle had about the `own` object. True when the read is due at once.
+    /// Handles the digest reply about the `own` object. Returns true if the read's timer should fire now.
     pub(crate) fn on_telling(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -267,8 +269,8 @@ impl Get {
         false
     }
 
-    /// Asks so many other owners for their versions: those that were not late lately, if there is a choice. All of them while one
-    /// is silent.
+    /// Asks `wanted` other replicas for their versions, preferring those that were not late recently. Asks all of them
+    /// if one is unresponsive.
     fn ask_enough(&mut self, turn: &mut EventContext<'_>, id: Handle, wanted: usize) {
         let list = turn.preference_list(self.partition, self.quorum.n);
         let node = turn.common.node;
@@ -287,14 +289,14 @@ impl Get {
         }
     }
 
-    /// Asks all other owners for their versions that were not asked yet, and fallbacks in place of those that are down.
+    /// Asks the remaining replicas for their versions, and fallbacks in place of those that are down.
     fn ask_all(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         self.asked = Asked::All;
         let list = turn.preference_list(self.partition, self.quorum.n);
         let node = turn.common.node;
         let read = Message::VersionRead { hash: self.hash, key: &self.key };
         let message = turn.write_message(self.partition, id.request(), &read);
-        // A node that became an owner after the read started may lack the key: it counts as a fallback (rule S11).
+        // A node that became a replica after the read started may lack the key: it counts as a fallback (rule S11).
         let are_owners = turn.routes.standing(self.partition).mark == self.ring;
         let mut missing = 0;
         for &owner in list.owners.iter().filter(|owner| **owner != node) {
@@ -324,7 +326,7 @@ impl Get {
         }
     }
 
-    /// Another node has told its versions.
+    /// Handles another node's versions.
     pub(crate) fn on_versions(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -342,13 +344,13 @@ impl Get {
         }
         self.resolver.see(from, versions);
         if self.asked == Asked::Enough && self.resolver.is_disputed() {
-            // The answer does not wait for the rest. They are asked so that those that lack something are repaired.
+            // The reply does not wait for the remaining replicas. They are asked only for read repair.
             self.ask_all(turn, id);
         }
         self.proceed(turn, id);
     }
 
-    /// One of this node's homes was read.
+    /// Handles the result of a local read.
     pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         assert!(self.loads > 0, "a read of the store ends once");
         self.loads -= 1;
@@ -367,14 +369,14 @@ impl Get {
             }
             self.own.as_ref().is_some_and(|own| self.resolver.see_object(node, own))
         };
-        // While the disk was read, this node may have handed its copy over.
+        // This node may have handed off the partition during the disk read.
         let is_seen = is_seen && (!self.counts || counts_as_owner(turn, self.partition));
         self.tally.answer(node, if is_seen { Knowing::Found } else { Knowing::Failed }, self.counts);
         self.has_object = true;
         self.proceed(turn, id);
     }
 
-    /// Another node has given its object.
+    /// Handles an object fetched from another node.
     pub(crate) fn on_object(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -394,13 +396,13 @@ impl Get {
         self.proceed(turn, id);
     }
 
-    /// A node cannot give what it told of.
+    /// Discounts a node that cannot deliver the versions it reported.
     fn lose(&mut self, node: NodeId) {
         self.tally.withdraw(node);
         self.resolver.lose(node);
     }
 
-    /// A node will not answer; true when that changes something, at once.
+    /// A node will not reply. Returns true if the read's timer should fire now.
     pub(crate) fn on_unreachable(&mut self, node: NodeId) -> bool {
         if self.phase != Phase::Reading {
             return false;
@@ -413,7 +415,7 @@ impl Get {
         was_waiting || was_fetched
     }
 
-    /// Its time has come, or a node is gone.
+    /// Handles the read's timer, which also fires when a node becomes unreachable.
     pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if self.phase == Phase::Done {
             return;
@@ -438,20 +440,20 @@ impl Get {
         self.proceed(turn, id);
     }
 
-    /// One of the few that were asked takes longer than usual, or is gone: the others are asked as well.
+    /// Asks the remaining replicas, because one of the first is slower than usual or unreachable.
     fn on_hesitation(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let node = turn.common.node;
         let late: Nodes = self.tally.waiting().filter(|late| *late != node).collect();
         if turn.now.steady_us >= self.all_us {
             late.iter().for_each(|late| turn.note_late(*late));
         }
-        // A read that waits only for the own disk needs no other node.
+        // A read that waits only for the local disk needs no other node.
         if !late.is_empty() || self.tally.verdict() == Verdict::Impossible {
             self.ask_all(turn, id);
         }
     }
 
-    /// Some have been silent for long: fallbacks may know more, and the own disk is not waited for.
+    /// Handles a timeout: asks fallbacks, which may have hints, and stops waiting for the local disk.
     fn on_late(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         self.is_late = true;
         self.wake_us = self.deadline_us;
@@ -468,7 +470,7 @@ impl Get {
         }
     }
 
-    /// Reads the object elsewhere while the own disk does not tell.
+    /// Hedged read: fetches the object from another node while the local disk is slow.
     fn hedge(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if let Some(other) = self.resolver.instead_of(turn.common.node) {
             self.fetch(turn, id, other);
@@ -481,16 +483,16 @@ impl Get {
         turn.send(node, self.partition, &message);
     }
 
-    /// Does what can be done with what is known now.
+    /// Advances the read as far as the replies so far allow.
     fn proceed(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if !self.has_object {
-            // The own disk is late, and another node has answered since.
+            // The local disk is late, and another node may have replied since.
             if self.is_late {
                 self.hedge(turn, id);
             }
             return;
         }
-        // What is missing is waited for.
+        // Wait for the objects that are still missing.
         if let Some(nodes) = self.resolver.missing(turn.common.node) {
             turn.common.counters.merged_reads += u64::from(!nodes.is_empty());
             nodes.into_iter().for_each(|node| self.fetch(turn, id, node));
@@ -519,10 +521,10 @@ impl Get {
         }
     }
 
-    /// Lets the read wait until more nodes may answer, if there is time for that.
+    /// Schedules a retry if time and the retry budget allow. Returns true if the read now waits.
     fn begins_anew(&mut self, turn: &EventContext<'_>) -> bool {
         let at_us = turn.now.steady_us + self.retry_us;
-        // A node that passed a read on asks another owner. A read of the own disk that has not ended belongs to this attempt.
+        // A forwarding node retries with another replica itself. A local read in flight belongs to this attempt.
         let may = !self.origin.is_forward() && self.loads == 0 && at_us < self.deadline_us && !self.is_overtaken(turn);
         if may && (self.is_counted || turn.common.retry_budget.has_room(&turn.common.limits, 0)) {
             (self.phase, self.wake_us, self.retry_us) = (Phase::Waiting, at_us, next_retry_us(self.retry_us));
@@ -530,7 +532,7 @@ impl Get {
         self.phase == Phase::Waiting
     }
 
-    /// More nodes may answer now, or other ones: whether it waits for such. Then it asks at once, and soon again.
+    /// Resets the backoff, because other nodes may reply now. Returns true if the read waits and should retry at once.
     pub(crate) fn hurry(&mut self) -> bool {
         if self.phase == Phase::Waiting {
             self.retry_us = NODES_RETRY_US;
@@ -538,12 +540,12 @@ impl Get {
         self.phase == Phase::Waiting
     }
 
-    /// Whether what is read from now on may be what the same client has written after it asked.
+    /// Whether a retry might see a write that the same client sent after this read.
     fn is_overtaken(&self, turn: &EventContext<'_>) -> bool {
         turn.common.retry_budget.writes(self.hash) != self.writes
     }
 
-    /// Whether the client's own last write is in it.
+    /// Whether the result covers the client's own last write (read-your-writes).
     fn has_own(&self) -> bool {
         self.own_last.is_none_or(|own| self.resolver.covers(own)) || mutated(Mutation::ReadIgnoresOwnLast)
     }
@@ -555,7 +557,7 @@ impl Get {
         turn.answer_found((self.origin, self.partition), &self.resolver.answer(turn.routes), reach);
     }
 
-    /// Not enough have answered, and no more will.
+    /// Replies with what is known, or fails: too few nodes have replied, and no more will.
     fn answer_what_is_known(&mut self, turn: &mut EventContext<'_>) {
         assert!(!self.is_answered && self.has_object, "a client is answered once, with what was read");
         let is_anything_known = self.tally.counted().1 > 0;
@@ -595,9 +597,9 @@ impl Get {
         turn.answer_failed((self.origin, self.partition), failure);
     }
 
-    /// Owners that lack some of the answer get it.
+    /// Read repair: sends the result to stale replicas.
     fn repair(&mut self, turn: &mut EventContext<'_>) {
-        // Those too whose word does not count yet, because they have lost their disk.
+        // This includes partial replicas, which do not count yet because they have lost their disk.
         let owners = turn.preference_list(self.partition, self.quorum.n).owners;
         let stale = self.resolver.stale(self.tally.told().filter(|node| owners.contains(node)));
         if !stale.is_empty() {
@@ -606,14 +608,14 @@ impl Get {
         }
     }
 
-    /// The end: large buffers go back.
+    /// Frees large buffers when the read ends.
     pub(crate) fn shrink(&mut self, keep: usize) {
         self.resolver.shrink(keep);
         self.own.iter_mut().for_each(|own| shrink(own, keep));
     }
 }
 
-/// The other owner that a read asks where one is enough; `None` while one of them is silent.
+/// The other replica to ask when one is enough; `None` while any of them is unresponsive.
 pub(crate) fn first_to_ask(turn: &EventContext<'_>, owners: &[NodeId]) -> Option<NodeId> {
     let others = || owners.iter().copied().filter(|owner| *owner != turn.common.node);
     others().all(|owner| answers(turn, owner)).then(|| others().min_by_key(|owner| rank(turn, *owner)))?
@@ -623,7 +625,7 @@ fn answers(turn: &EventContext<'_>, owner: NodeId) -> bool {
     turn.is_usable(owner) && !turn.is_doubted(owner)
 }
 
-/// The place of an owner among those that a read may ask, the lowest first: late ones last, and else another one in each period.
+/// Sort key for the replicas that a read may ask, lowest first: late ones last, the others shuffled in each period.
 fn rank(turn: &EventContext<'_>, owner: NodeId) -> (bool, u64) {
     let mixed = (owner.raw() ^ (turn.now.steady_us / PREFERENCE_US)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (turn.was_late(owner), mixed.rotate_left(32).wrapping_mul(0xbf58_476d_1ce4_e5b9))

@@ -1,15 +1,16 @@
-//! Commands that wait for an earlier write of their key to be stamped.
+//! Per-key queues of commands that wait until an earlier write of their key has its dot.
 //!
-//! Most writes are stamped when they come. A plain delete asks other owners first, and a write beside siblings reads their
-//! values. Until then all later commands for the key wait in line, so that a client's commands take effect in their order.
+//! Most writes get their dot on arrival. But a plain delete first asks other replicas, and a write with surviving
+//! siblings first reads their values. Meanwhile later commands for the key queue up, so that a client's commands take
+//! effect in order.
 //!
-//! The store shows a stamped write from the next event on. So a line moves up by one write an event, never by two: the second
-//! stamp would not see the first (rule S2).
+//! A write is visible in the store from the next event on. So a queue advances by at most one write per event: a second
+//! write would not see the first (rule S2).
 //!
-//! The Paxos rounds of a key wait for each other in lines of their own. So there may be as many lines as commands, and every command looks whether
-//! its key has one.
+//! The Paxos rounds of a key have a separate queue. There may be as many queues as commands, and every command checks
+//! whether its key has one.
 //!
-//! Invariant: at most one write of a key is on its way to its stamp; the commands behind it go on in the order of arrival.
+//! Invariant: at most one write per key is preparing its dot; the commands behind it run in order of arrival.
 
 use std::collections::VecDeque;
 
@@ -17,15 +18,15 @@ use annulus_object::KeyMap;
 
 use crate::base::slab::Handle;
 
-/// The lines of a core, by their keys' hashes.
+/// The queues of a core, by key hash.
 #[derive(Debug, Default)]
 pub(crate) struct KeyQueue {
     keys: KeyMap<Row>,
-    /// Keys whose line moves up with the next event.
+    /// Keys whose queue advances with the next event.
     moving: VecDeque<u128>,
 }
 
-/// The line of one key.
+/// The queue of one key.
 #[derive(Debug, Default)]
 struct Row {
     ahead: Option<Handle>,
@@ -45,20 +46,20 @@ impl KeyQueue {
         self.keys.get(&hash).is_some_and(Row::is_taken)
     }
 
-    /// A write is on its way, if it was not before.
+    /// Makes a write the head of its key's queue, unless it is already.
     pub(crate) fn enter(&mut self, hash: u128, write: Handle) {
         let row = self.keys.entry(hash).or_default();
         debug_assert!(!row.waiting.contains(&write), "nobody waits for itself");
         assert!(*row.ahead.get_or_insert(write) == write, "one write of a key at a time");
     }
 
-    /// The Paxos round that is ahead goes on under a new number.
+    /// Replaces the handle of the Paxos round at the head.
     pub(crate) fn pass(&mut self, hash: u128, claim: Handle, renewed: Handle) {
         let ahead = self.keys.get_mut(&hash).and_then(|row| row.ahead.replace(renewed));
         assert!(ahead == Some(claim), "a claim holds its key");
     }
 
-    /// The write of the key that is on its way, or its claim.
+    /// The write or Paxos round at the head of the key's queue.
     pub(crate) fn ahead(&self, hash: u128) -> Option<Handle> {
         self.keys.get(&hash)?.ahead
     }
@@ -68,14 +69,14 @@ impl KeyQueue {
         self.keys.get(&hash).is_some_and(|row| !row.waiting.is_empty())
     }
 
-    /// A command waits.
+    /// Appends a command to its key's queue.
     pub(crate) fn wait(&mut self, hash: u128, command: Handle) {
         let row = self.keys.entry(hash).or_default();
         assert!(row.is_taken(), "a command waits for somebody, or it would wait for ever");
         row.waiting.push_back(command);
     }
 
-    /// A write is stamped, or a command has ended.
+    /// Removes a write that has its dot, or a command that has ended.
     pub(crate) fn leave(&mut self, hash: u128, command: Handle) {
         let Some(row) = self.keys.get_mut(&hash) else { return };
         if row.ahead == Some(command) {
@@ -89,7 +90,7 @@ impl KeyQueue {
         self.forget_idle(hash);
     }
 
-    /// Nothing more of the key before the next event, unless a write is on its way, which is then waited for.
+    /// Blocks the key until the next event. If a write is at the head, that write blocks it instead.
     pub(crate) fn hold(&mut self, hash: u128) {
         let row = self.keys.entry(hash).or_default();
         if !row.is_taken() {
@@ -98,12 +99,12 @@ impl KeyQueue {
         }
     }
 
-    /// How many lines are to move up: those of earlier events come first.
+    /// The number of queues due to advance, oldest first.
     pub(crate) fn moving(&self) -> usize {
         self.moving.len()
     }
 
-    /// The key of the line that is to move up first.
+    /// Takes the key of the next queue to advance.
     pub(crate) fn take_moving(&mut self) -> Option<u128> {
         let hash = self.moving.pop_front()?;
         self.keys.get_mut(&hash).expect("a line that moves is there").is_moving = false;
@@ -111,7 +112,7 @@ impl KeyQueue {
         Some(hash)
     }
 
-    /// The command that goes on next.
+    /// Takes the key's next waiting command.
     pub(crate) fn next(&mut self, hash: u128) -> Option<Handle> {
         let command = self.keys.get_mut(&hash)?.waiting.pop_front();
         self.forget_idle(hash);
@@ -124,12 +125,12 @@ impl KeyQueue {
         }
     }
 
-    /// Whether some command waits or is waited for.
+    /// Whether any queue holds a command.
     pub(crate) fn has_commands(&self) -> bool {
         self.keys.values().any(|row| row.ahead.is_some() || !row.waiting.is_empty())
     }
 
-    /// Whether nothing waits and nothing is waited for.
+    /// Whether there are no queues.
     pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }

@@ -1,18 +1,18 @@
-//! The coordinator of one write.
+//! The coordinator of one quorum write (Dynamo, section 4.5).
 //!
 //! ```text
 //! queued ──▶ gathering ──▶ loading ──▶ copying ──▶ done
-//!            a plain delete   values that   stamped and sent; goes on after the answer
-//!            asks R owners    stay beside   until every copy is kept or the deadline
-//!            (rule S7)        it (S3)
+//!            a plain delete   values of     has its dot and is sent; continues after the reply
+//!            asks R replicas  surviving     until every copy is stored, or the deadline
+//!            (rule S7)        siblings (S3)
 //!                      └─▶ waiting for an actor (rule S1) ─┘
 //! ```
 //!
-//! A plain write goes straight to copying. Nothing is stamped before `copying`, and nothing is asked of the store twice; what
-//! is looked up then includes every write that was carried out meanwhile (rule S2).
+//! A plain write goes straight to `copying`. No dot is assigned before that phase, and nothing is requested from the
+//! store twice. The lookup at that point includes every write that was executed meanwhile (rule S2).
 //!
-//! Invariant: the client is answered once. `NoReplicas` and all other refusals are said only while nothing was sent; from the
-//! first copy on it is `Written` or `InDoubt` (rule S14).
+//! Invariant: the client gets one reply. `NoReplicas` and all other refusals are possible only while nothing was sent;
+//! from the first copy on, the reply is `Written` or `InDoubt` (rule S14).
 
 use annulus_object::{Context, Dot, Object, ObjectView};
 use smallvec::SmallVec;
@@ -31,31 +31,31 @@ use crate::data_plane::versions::VersionsView;
 use crate::paxos::acceptor::Grant;
 use crate::replica::counts_as_owner;
 
-/// How often it is tried again to stamp, in microseconds.
+/// The retry interval for assigning a dot, in microseconds.
 const STAMP_RETRY_US: u64 = 10_000;
-/// When it is first looked whether more nodes answer now, in microseconds; each further time is twice as long, up to the most.
+/// The first retry delay when too few nodes respond, in microseconds. It doubles up to `NODES_RETRY_US_MAX`.
 pub(crate) const NODES_RETRY_US: u64 = 25_000;
 const NODES_RETRY_US_MAX: u64 = 1_000_000;
 
-/// How far a write is.
+/// The state of a write.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Nothing to do, or nothing any more.
+    /// Not started, or finished.
     #[default]
     Done,
-    /// Behind an earlier write of the same key that is not stamped yet.
+    /// Queued behind an earlier write of the same key that has no dot yet.
     Queued,
-    /// Asks other owners what they have.
+    /// Reading the other replicas' versions.
     Gathering,
-    /// Reads values that stay.
+    /// Reading the values of surviving siblings.
     Loading,
-    /// Waits until this node may stamp, or until as many nodes answer as the write needs.
+    /// Waiting until this node may assign a dot, or until enough nodes respond.
     Waiting,
-    /// Stamped and sent.
+    /// The write has its dot and was sent.
     Copying,
 }
 
-/// A client's write, as it comes.
+/// A client's write request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PutCommand<'a> {
     pub(crate) origin: Origin,
@@ -65,20 +65,20 @@ pub(crate) struct PutCommand<'a> {
     pub(crate) repetition: Repetition,
 }
 
-/// Whether several owners may carry a write out.
+/// Whether more than one replica may execute a write.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repetition {
-    /// No.
+    /// At most one may.
     #[default]
     Forbidden,
-    /// Yes.
+    /// Several may.
     Allowed,
-    /// One that was asked before may have.
+    /// Several may, and an earlier one possibly has.
     Suspected,
 }
 
 impl Repetition {
-    /// What the client is told when nothing is carried out now.
+    /// The error for a refused attempt: `InDoubt` if an earlier attempt may have been executed.
     pub(crate) fn refusal(self, failure: Failure) -> Failure {
         if self == Self::Suspected && !mutated(Mutation::SuspectedPutRefused) { Failure::InDoubt } else { failure }
     }
@@ -94,15 +94,15 @@ pub(crate) struct Put {
     partition: u16,
     pub(crate) hash: u128,
     quorum: Quorum,
-    /// When the client gives up.
+    /// The client's deadline.
     pub(crate) deadline_us: u64,
-    /// Bytes that the request counts for.
+    /// Bytes charged to the request.
     pub(crate) bytes: usize,
     saved: SavedWrite,
-    /// What other owners have seen.
+    /// The merged contexts of the other replicas.
     seen: Context,
     gathered: ReadTally,
-    /// What was read of this node's homes, and how many reads are under way.
+    /// The merged result of the local reads, and the number still in flight.
     loaded: Vec<u8>,
     loads: u8,
     copies: Copies,
@@ -113,28 +113,28 @@ pub(crate) struct Put {
     beside: Option<Dot>,
     is_answered: bool,
     repetition: Repetition,
-    /// What it waits for: also what the client is told when that does not come.
+    /// Why the write waits. This also selects the error on a timeout.
     lacks: Lack,
-    /// How long it waits for more nodes next.
+    /// The next retry delay.
     retry_us: u64,
-    /// Whether it counts as one that waits for nodes.
+    /// Whether the write is charged to the retry budget.
     pub(crate) is_counted: bool,
-    /// The claim that it was made for, if any.
+    /// The Paxos ballot, if this write is an accept.
     pub(crate) grant: Option<Grant>,
 }
 
 /// Why a write waits.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Lack {
-    /// This node cannot stamp.
+    /// This node cannot assign a dot.
     #[default]
     Actor,
-    /// Too few nodes answer.
+    /// Too few nodes respond.
     Nodes,
 }
 
 impl Put {
-    /// Takes the write on.
+    /// Initializes the write.
     pub(crate) fn begin(&mut self, turn: &mut EventContext<'_>, command: &PutCommand<'_>) {
         let key = command.write.key;
         self.origin = command.origin;
@@ -157,7 +157,7 @@ impl Put {
         (self.phase, self.wake_us) = (Phase::Queued, self.deadline_us);
     }
 
-    /// The write's turn has come; with `fresh` it needs no copy of the command.
+    /// Starts or retries the write. With `fresh`, the command need not be copied.
     pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle, fresh: Option<&WriteRef<'_>>) {
         let write = fresh.copied().unwrap_or_else(|| self.saved.borrowed());
         let is_plain_delete =
@@ -174,7 +174,7 @@ impl Put {
         matches!(self.phase, Phase::Queued | Phase::Gathering | Phase::Loading | Phase::Waiting)
     }
 
-    /// Asks the other owners what they have, so that the delete replaces it (rule S7).
+    /// Reads the other replicas' versions, so that the delete replaces them (rule S7).
     fn gather(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         self.phase = Phase::Gathering;
         let pr = if mutated(Mutation::DeleteReadsAnybody) { 0 } else { self.quorum.pr };
@@ -196,7 +196,7 @@ impl Put {
             self.gathered.ask(owner, true);
             turn.send(owner, self.partition, &message);
         }
-        // Fallbacks may have what the missing owners were meant to get.
+        // Fallbacks may have hints for the missing replicas.
         let missing = list.owners.iter().filter(|owner| !self.gathered.was_asked(**owner)).count();
         let is_usable = |node: &NodeId| *node != turn.common.node && turn.is_usable(*node);
         let fallbacks: SmallVec<[NodeId; 4]> = list.fallbacks().filter(is_usable).take(missing).collect();
@@ -208,7 +208,7 @@ impl Put {
         self.on_gathered(turn, id);
     }
 
-    /// What another owner has.
+    /// Handles another node's versions.
     pub(crate) fn on_versions(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -216,7 +216,7 @@ impl Put {
         (from, mark): (NodeId, Fingerprint),
         (is_owner, versions): (bool, VersionsView<'_>),
     ) {
-        // An answer that has not seen the write is a late one of a delete's gathering.
+        // A reply that does not cover the write is a late one from a delete's gathering phase.
         if self.stamped.is_some_and(|stamped| is_owner && versions.context().covers(stamped.dot)) {
             self.copies.on_serving(from);
             return self.settle(turn, id);
@@ -241,10 +241,10 @@ impl Put {
         }
     }
 
-    /// Stamps and sends, if nothing is in the way.
+    /// Assigns the dot and sends the copies, if possible.
     fn stamp(&mut self, turn: &mut EventContext<'_>, id: Handle, fresh: Option<&WriteRef<'_>>) {
         if turn.now.steady_us >= self.deadline_us && !mutated(Mutation::StampAfterDeadline) {
-            // A node that was stopped for a while must not write what its client has given up (rule S8).
+            // A node that was paused must not execute a write after the client's deadline (rule S8).
             self.refuse(turn, Failure::Busy);
             return;
         }
@@ -261,7 +261,7 @@ impl Put {
         let loaded = (!self.loaded.is_empty()).then(|| ObjectView::check(&self.loaded).expect("checked when loaded"));
         let write = fresh.copied().unwrap_or_else(|| self.saved.borrowed());
         assert!(self.stamped.is_none() && !self.is_answered, "a write is stamped once, and before its answer");
-        // As the ring is now: a fallback stamps by stricter rules (rule S4).
+        // Use the current ring: a fallback assigns dots under stricter rules (rule S4).
         let is_owner = turn.preference_list(self.partition, self.quorum.n).owners.contains(&turn.common.node);
         let ballot = self.grant.map(|grant| grant.ballot);
         match compose(turn, &write, (&self.seen, loaded), (is_owner, ballot), &mut self.copies.object) {
@@ -279,8 +279,8 @@ impl Put {
                 }
                 match obstacle {
                     Obstacle::NeedValues => self.load(turn, id),
-                    // The node that passed the write on finds another owner sooner than this node gets an actor. What was claimed is
-                    // read again.
+                    // A forwarding node finds another replica sooner than this node gets a new actor. A Paxos round
+                    // reads again.
                     _ if self.origin.is_forward() || self.grant.is_some() => {
                         self.refuse(turn, Failure::NotCoordinating)
                     }
@@ -293,8 +293,8 @@ impl Put {
         }
     }
 
-    /// Too few nodes answer. Clients send again by themselves what they are told to, and then it may be carried out twice: so this
-    /// node tries again for them, as long as they wait. The node that passed a write on finds another owner sooner.
+    /// Waits for more nodes to respond. A client that retries on an error may get its write executed twice, so this
+    /// node retries for it until the deadline. A forwarded write is refused: its sender finds another replica sooner.
     fn await_nodes(&mut self, turn: &mut EventContext<'_>, fresh: Option<&WriteRef<'_>>) {
         let may_wait = self.is_counted || turn.common.retry_budget.has_room(&turn.common.limits, self.bytes);
         if self.origin.is_forward() || self.grant.is_some() || !may_wait || turn.now.steady_us >= self.deadline_us {
@@ -304,14 +304,14 @@ impl Put {
         if let Some(write) = fresh {
             self.saved.save(write);
         }
-        // What stays beside the write may be something else by then.
+        // The surviving siblings may have changed by then.
         self.loaded.clear();
         (self.phase, self.lacks) = (Phase::Waiting, Lack::Nodes);
         self.wake_us = self.deadline_us.min(turn.now.steady_us + self.retry_us);
         self.retry_us = next_retry_us(self.retry_us);
     }
 
-    /// Reads what stays beside the write.
+    /// Reads the surviving siblings.
     fn load(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         (self.phase, self.wake_us) = (Phase::Loading, self.deadline_us);
         self.loaded.clear();
@@ -322,19 +322,19 @@ impl Put {
         homes.into_iter().for_each(|home| turn.load(id.token(0), home, &key));
     }
 
-    /// One of this node's homes was read.
+    /// Handles the result of a local read.
     pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         assert!(self.phase == Phase::Loading && self.loads > 0, "reads end while they are waited for");
         self.loads -= 1;
         if !object.is_some_and(|object| merge_into(&mut self.loaded, object)) {
-            // Without the values that stay the write cannot be sent; nothing was.
+            // The write cannot be sent without the surviving siblings. Nothing was sent yet.
             self.refuse(turn, Failure::NotCoordinating);
         } else if self.loads == 0 {
             self.stamp(turn, id, None);
         }
     }
 
-    /// This node's own copy, or a hint that it keeps, is stored or not.
+    /// Handles the store's result for the local copy or a local hint.
     pub(crate) fn on_stored(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -346,7 +346,8 @@ impl Put {
         assert!(self.phase == Phase::Copying, "a write does not end before its own copy has");
         let is_stored = result.is_ok();
         if part == OWN_COPY && !is_stored && self.grant.is_none() && !mutated(Mutation::SameActorAfterFailedAppend) {
-            // Others have the write, and this node forgets it: its next stamp would seem to have seen it (rule S1).
+            // Other replicas have the write, but this node loses it: the actor's next dot would wrongly cover it (rule
+            // S1).
             turn.common.dots.retire(stamped.dot.actor, turn.effects);
         }
         self.copies.on_stored(turn, id, part, is_stored);
@@ -378,7 +379,7 @@ impl Put {
         self.settle(turn, id);
     }
 
-    /// A node will not answer what it was sent; true when that changes something, at once. With `is_up` it is there.
+    /// A node will not reply; with `is_up` it is still up. Returns true if the write's timer should fire now.
     pub(crate) fn on_unreachable(&mut self, node: NodeId, is_up: bool) -> bool {
         match self.phase {
             Phase::Gathering => self.gathered.answer(node, Knowing::Failed, true),
@@ -387,12 +388,12 @@ impl Put {
         }
     }
 
-    /// Whether it waits until more nodes answer.
+    /// Whether the write waits for more nodes to respond.
     pub(crate) fn awaits_nodes(&self) -> bool {
         self.phase == Phase::Waiting && self.lacks == Lack::Nodes
     }
 
-    /// More nodes may answer now, or other ones: whether it waits for such. Then it asks at once, and soon again.
+    /// Resets the backoff, because other nodes may reply now. Returns true if the write waits and should retry at once.
     pub(crate) fn hurry(&mut self) -> bool {
         if self.awaits_nodes() {
             self.retry_us = NODES_RETRY_US;
@@ -400,13 +401,14 @@ impl Put {
         self.awaits_nodes()
     }
 
-    /// It waits no longer for more nodes.
+    /// Stops waiting for more nodes, and refuses the write.
     pub(crate) fn give_up(&mut self, turn: &mut EventContext<'_>) {
         assert!(self.awaits_nodes(), "what is under way is not given up");
         self.refuse(turn, Failure::NoReplicas);
     }
 
-    /// Its time has come, or a node is gone. Where it is crowded, what was answered does not wait for copies that are late.
+    /// Handles the write's timer, which also fires when a node becomes unreachable. With `is_crowded`, an acknowledged
+    /// write does not wait for late copies.
     pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle, is_crowded: bool) {
         let is_over = turn.now.steady_us >= self.deadline_us;
         match self.phase {
@@ -417,13 +419,13 @@ impl Put {
             Phase::Queued | Phase::Loading if is_over => self.refuse(turn, Failure::Busy),
             Phase::Gathering => self.on_gathered(turn, id),
             Phase::Waiting if !self.awaits_nodes() && mutated(Mutation::DeleteForgetsOwn) => self.stamp(turn, id, None),
-            // A plain delete asks once more what there is: this node may have given the partition away since.
+            // A plain delete reads the versions again: this node may have handed off the partition since.
             Phase::Waiting => self.start(turn, id, None),
             Phase::Queued | Phase::Loading => {}
             Phase::Copying => {
                 if !is_over {
                     self.copies.reroute(turn, id, is_crowded && self.is_answered);
-                    // Of what was answered the hints that stand in for owners are enough.
+                    // Once the client has its reply, hints are enough.
                     if !self.is_answered {
                         self.copies.send_again(turn, id);
                     }
@@ -433,11 +435,12 @@ impl Put {
         }
     }
 
-    /// Answers when it is time to, and ends when nothing is left to do.
+    /// Replies once the outcome is decided, and ends the write when nothing is left to do.
     fn settle(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let is_over = turn.now.steady_us >= self.deadline_us;
         if is_over {
-            // Whichever comes first at the deadline, a last answer or the time itself: no owner is left without a hint.
+            // At the deadline either a last reply or the timer may come first. Neither may leave a replica without a
+            // hint.
             self.copies.give_hints(turn, id);
         }
         let asker = (self.origin, self.partition);
@@ -489,7 +492,7 @@ impl Put {
         }
     }
 
-    /// Nothing was sent.
+    /// Fails a write of which nothing was sent.
     fn refuse(&mut self, turn: &mut EventContext<'_>, failure: Failure) {
         assert!(self.stamped.is_none() && !self.is_answered, "what was sent is not refused");
         assert!(failure != Failure::InDoubt, "nothing was sent");
@@ -498,7 +501,7 @@ impl Put {
         turn.answer_failed((self.origin, self.partition), self.repetition.refusal(failure));
     }
 
-    /// The end: large buffers go back.
+    /// Frees large buffers when the write ends.
     pub(crate) fn shrink(&mut self, keep: usize) {
         self.saved.shrink(keep);
         shrink(&mut self.loaded, keep);
@@ -506,7 +509,7 @@ impl Put {
     }
 }
 
-/// How long a command waits for more nodes after it has waited so long for nothing.
+/// The next retry delay: exponential backoff with a cap.
 pub(crate) fn next_retry_us(retry_us: u64) -> u64 {
     (2 * retry_us).min(NODES_RETRY_US_MAX)
 }

@@ -1,7 +1,8 @@
-//! Repairs owners that a read found stale: each gets the merged object, and no request waits for that.
+//! Read repair (Dynamo, section 5): sends the merged object to replicas that a read found stale. No request waits for
+//! it.
 //!
-//! The rate is bounded. Above it, owners stay as they are until an exchange finds them. Fallbacks are never repaired: what they
-//! keep is a hint for an owner.
+//! Repairs are rate-limited; those above the limit are left to anti-entropy. Fallbacks are never repaired: they store
+//! only hints.
 //!
 //! Invariant: a repair carries the merge of objects that nodes really had, never single versions (rule S3).
 
@@ -15,12 +16,12 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::Message;
 use crate::gc::purged_versions::{Left, without_purged};
 
-/// Sends the object to owners that lack some of it, this node among them.
+/// Sends the object to the stale replicas, which may include this node.
 pub(crate) fn repair(turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8], stale: impl Iterator<Item = NodeId>) {
     send(turn, key, object, stale, |turn| turn.common.repairs.take(turn.now));
 }
 
-/// The same beyond the rate, for a claim that waits for it.
+/// Like `repair`, but exempt from the rate limit, for a Paxos round that waits for it.
 pub(crate) fn repair_now(
     turn: &mut EventContext<'_>,
     key: &Key<'_>,
@@ -43,7 +44,7 @@ fn send(
     }
     debug_assert!(ObjectView::check(object).is_ok(), "a repair carries a whole object (rule S3)");
     if ObjectView::checked_before(object).siblings().next().is_none() {
-        // Each node has let go of what the others still have. What is left of it goes by itself.
+        // Each node has discarded the versions that the others still have. The leftovers disappear without a repair.
         return;
     }
     let mut message = None;

@@ -1,7 +1,8 @@
-//! What a read has learned: which nodes have which versions of the key, and the merge of the objects that were read so far.
+//! Reconciles the replies of a read: tracks which nodes have which versions, and merges the objects read so far.
 //!
-//! While all nodes have the versions that this node had when the read began, comparing bytes is enough. Versions are decoded only
-//! where they differ. Whether they have seen the same beside their siblings does not matter: one of them may have forgotten more.
+//! While all nodes have the versions that this node had when the read began, comparing bytes is enough. Versions are
+//! decoded only where they differ. Equal siblings count as equal even if the contexts differ: one node may have pruned
+//! more of its context.
 //!
 //! Invariant: `have` holds the versions of `object`, which is the merge of what nodes really had.
 
@@ -18,7 +19,7 @@ use crate::data_plane::versions::{Versions, VersionsView, encode_of_object};
 use crate::placement::route::Routes;
 use crate::replica::revival::{has_rewrite, without_revived};
 
-/// Nodes of one key; seldom more.
+/// The nodes involved with one key; seldom more than fit inline.
 pub(crate) type Nodes = SmallVec<[NodeId; 8]>;
 
 /// A node whose versions are not those that this node had when the read began.
@@ -29,15 +30,15 @@ struct Witness {
     is_fetched: bool,
 }
 
-/// What is known.
+/// The versions and objects that one read has collected.
 #[derive(Debug, Default)]
 pub(crate) struct ReadResolver {
-    /// Encoded versions that this node had at the start, and the nodes that have just these.
+    /// The encoded local versions at the start, and the nodes that have exactly these.
     reference: Vec<u8>,
     same: Nodes,
     is_same_fetched: bool,
     others: SmallVec<[Witness; 2]>,
-    /// What was read and fetched so far, merged; its encoded versions.
+    /// The merge of all objects read so far, and its encoded versions.
     object: Vec<u8>,
     have: Vec<u8>,
     /// The client's last write. A node that has seen it is asked for its object, also if it has the same siblings: a
@@ -48,7 +49,7 @@ pub(crate) struct ReadResolver {
 }
 
 impl ReadResolver {
-    /// Begins with what this node's store says of the key.
+    /// Starts from the key's local versions.
     pub(crate) fn start(&mut self, versions: &Versions, own_last: Option<Dot>) {
         self.own_last = own_last;
         self.reference.clear();
@@ -60,7 +61,7 @@ impl ReadResolver {
         self.look_at_object();
     }
 
-    /// Begins with this node's own object, which was read earlier.
+    /// Starts from the local object, which was read earlier.
     pub(crate) fn start_with(&mut self, node: NodeId, object: &[u8], own_last: Option<Dot>) {
         self.start(&Versions::default(), own_last);
         self.object.extend_from_slice(object);
@@ -74,7 +75,7 @@ impl ReadResolver {
         &self.object
     }
 
-    /// The same for a client: without the rewrites of a value that one of the nodes has deleted (rule S17).
+    /// The merged object for a client: without the rewrites of a value that one of the nodes has deleted (rule S17).
     pub(crate) fn answer(&self, routes: &dyn Routes) -> Cow<'_, [u8]> {
         let mut object = Cow::Borrowed(self.object());
         if !self.is_unanimous() && has_rewrite(&object) && routes.knows_conflicts() {
@@ -86,17 +87,17 @@ impl ReadResolver {
         object
     }
 
-    /// Whether what was read so far has seen the dot.
+    /// Whether the merged object's context covers the dot.
     pub(crate) fn covers(&self, dot: Dot) -> bool {
         covers(&self.have, dot)
     }
 
-    /// Whether this node had seen it when the read began.
+    /// Whether the local context covered the dot when the read began.
     pub(crate) fn began_with(&self, dot: Dot) -> bool {
         covers(&self.reference, dot)
     }
 
-    /// Whether a node that has told its versions had seen it.
+    /// Whether the context that `node` reported covers the dot.
     pub(crate) fn was_seen_by(&self, node: NodeId, dot: Dot) -> bool {
         match self.others.iter().find(|witness| witness.node == node) {
             Some(witness) => witness.versions.context.covers(dot),
@@ -104,7 +105,7 @@ impl ReadResolver {
         }
     }
 
-    /// A node has told its versions.
+    /// Records a node's versions.
     pub(crate) fn see(&mut self, node: NodeId, versions: VersionsView<'_>) {
         let known = self.others.iter().position(|witness| witness.node == node);
         let adds_own = || self.own_last.is_some_and(|own| versions.context().covers(own) && !self.began_with(own));
@@ -136,8 +137,9 @@ impl ReadResolver {
         }
     }
 
-    /// A node that has told its versions has answered the question for its object. False when it cannot give what it told of. An owner may
-    /// have less, because versions end. Another node may have handed its copy over meanwhile, and what is left says nothing.
+    /// Merges an object fetched from a node. Returns false if the node cannot deliver the versions it reported. A
+    /// replica may have fewer, because versions are purged. Any other node may have handed off its copy, so a remainder
+    /// proves nothing.
     pub(crate) fn see_fetched(&mut self, node: NodeId, (is_owner, object): (bool, Option<&[u8]>)) -> bool {
         object.is_some_and(|object| (is_owner || self.has_what_was_told(node, object)) && self.see_object(node, object))
     }
@@ -151,7 +153,7 @@ impl ReadResolver {
         }
     }
 
-    /// A node has given an object, empty where it has none; false when it does not decode.
+    /// Records and merges a node's object, empty if it has none. Returns false if it does not decode.
     pub(crate) fn see_object(&mut self, node: NodeId, object: &[u8]) -> bool {
         if mutated(Mutation::ReadDoesNotMerge) {
             self.object.clear();
@@ -164,7 +166,7 @@ impl ReadResolver {
         is_valid && self.add(object)
     }
 
-    /// Takes this node's own object, which `read` appends if it can be had at once; false where it cannot.
+    /// Takes the local object, which `read` appends if no disk read is needed. Returns false otherwise.
     pub(crate) fn see_own(&mut self, node: NodeId, read: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
         assert!(self.object.is_empty(), "what was read before would be lost");
         if !read(&mut self.object) {
@@ -198,7 +200,7 @@ impl ReadResolver {
         }
     }
 
-    /// Whether a node has told of other versions than this node had when the read began.
+    /// Whether a node has reported versions that differ from the local ones at the start.
     pub(crate) fn is_disputed(&self) -> bool {
         !self.others.is_empty()
     }
@@ -207,7 +209,8 @@ impl ReadResolver {
         self.others.is_empty() && self.have == self.reference
     }
 
-    /// The nodes that have more than was read so far and are to be asked for it now; `None` when nothing is missing.
+    /// The nodes to fetch from now, because they have versions that the merged object lacks; `None` if nothing is
+    /// missing.
     pub(crate) fn missing(&mut self, own: NodeId) -> Option<Nodes> {
         if self.is_unanimous() {
             return None;
@@ -228,7 +231,7 @@ impl ReadResolver {
         {
             return None;
         }
-        // What is asked of one need not be asked of another.
+        // Fetch each version from one node only.
         let mut coming = have.clone();
         let asked = self.others.iter().filter(|witness| witness.is_fetched);
         asked.for_each(|witness| coming.merge(&witness.versions));
@@ -250,7 +253,8 @@ impl ReadResolver {
         Some(fetched)
     }
 
-    /// A node to be asked for its object while the own disk does not tell; `None` while one is asked, or none has told.
+    /// A node for a hedged read while the local disk is slow; `None` if a fetch was sent already, or no node has
+    /// replied.
     pub(crate) fn instead_of(&mut self, own: NodeId) -> Option<NodeId> {
         if self.is_same_fetched || self.others.iter().any(|witness| witness.is_fetched) {
             return None;
@@ -270,14 +274,14 @@ impl ReadResolver {
             || (self.is_same_fetched && self.same.contains(&node))
     }
 
-    /// A node cannot give what it told of.
+    /// Discards a node that cannot deliver the versions it reported.
     pub(crate) fn lose(&mut self, node: NodeId) {
         self.same.retain(|same| *same != node);
         self.others.retain(|witness| witness.node != node);
         self.is_same_fetched = false;
     }
 
-    /// Nodes that told of something that did not come do not count any more: these.
+    /// Discards and returns the nodes whose reported versions never arrived.
     pub(crate) fn lose_missing(&mut self) -> Nodes {
         let have = versions_of(&self.have);
         let is_missing = |versions: &Versions| !have.is_unchanged_by(versions);
@@ -290,7 +294,7 @@ impl ReadResolver {
         missing
     }
 
-    /// Those of the nodes that lack something of the object; none as long as something is missing from it.
+    /// Those of `nodes` that lack part of the merged object; none while that object is itself incomplete.
     pub(crate) fn stale(&self, nodes: impl Iterator<Item = NodeId>) -> Nodes {
         if self.object.is_empty() || self.is_unanimous() {
             return Nodes::new();
@@ -307,7 +311,7 @@ impl ReadResolver {
         nodes.filter(is_stale).collect()
     }
 
-    /// The end: large buffers go back.
+    /// Frees large buffers when the read ends.
     pub(crate) fn shrink(&mut self, keep: usize) {
         shrink(&mut self.object, keep);
     }

@@ -1,13 +1,13 @@
-//! The commands that a core has under way: puts, gets and forwards, their deadlines, and the order within a key.
+//! A core's commands in flight: puts, gets and forwards, their timers, and their order per key.
 //!
-//! A command of a client is coordinated here when this node is one of the key's owners and can stamp, else passed to an owner
-//! that answers; when there is none, it is coordinated here nevertheless, as a fallback. A command that another node passed
-//! on is coordinated as an owner, or not at all.
+//! A client's command is coordinated here if this node is a replica of the key and can assign dots. Otherwise it is
+//! forwarded to a responsive replica; if there is none, this node coordinates it as a fallback. A forwarded command is
+//! coordinated only by a replica.
 //!
-//! A write that waits until more nodes answer holds up nobody: it waits only until another command for its key comes.
+//! A write that waits for more nodes blocks no other command: it fails as soon as another command for its key arrives.
 //!
-//! Invariant: a command is in one slab, from its arrival until its answer was given and nothing of it is under way. Of the
-//! commands of one key that come back from other owners in one event, at most one is stamped in it.
+//! Invariant: a command is in one slab from its arrival until it has replied and has nothing in flight. Among the
+//! forwards of one key that fall back to this node in one event, at most one gets its dot in that event.
 
 use crate::base::ids::{Fingerprint, NodeId};
 use crate::base::limits::Limits;
@@ -43,7 +43,7 @@ pub(crate) struct Requests {
     forwards: Slab<Forward>,
     forward_timers: Timers,
     queue: KeyQueue,
-    /// Of the last write that was passed on.
+    /// The sequence number of the last forwarded write.
     number: u64,
 }
 
@@ -65,18 +65,18 @@ impl Requests {
         }
     }
 
-    /// Commands under way.
+    /// The number of commands in flight.
     pub(crate) fn len(&self) -> usize {
         self.puts.len() + self.gets.len() + self.bundles.reads + self.proposers.len() + self.forwards.len()
     }
 
-    /// Whether one more command with so many bytes may be taken on.
+    /// Whether there is capacity for one more command of this size.
     pub(crate) fn has_room(&self, turn: &EventContext<'_>, bytes: usize) -> bool {
         let limits = &turn.common.limits;
         self.len() < limits.requests_max && turn.common.request_bytes + bytes <= limits.request_bytes_max
     }
 
-    /// Whether this node coordinates such a write as an owner now.
+    /// Whether this node can coordinate the write as a replica now.
     pub(crate) fn is_put_coordinator(turn: &mut EventContext<'_>, command: &PutCommand<'_>) -> bool {
         let partition = command.write.key.partition;
         let is_owner = turn.preference_list(partition, command.quorum.n).owners.contains(&turn.common.node);
@@ -87,7 +87,7 @@ impl Requests {
         is_owner && takes && common.dots.is_possible(turn.store, unix_ms, partition, turn.effects)
     }
 
-    /// Whether so many commands are under way that those which were answered have to end early.
+    /// Whether so many commands are in flight that acknowledged writes must end early.
     fn is_crowded(&self, turn: &EventContext<'_>) -> bool {
         let limits = &turn.common.limits;
         self.len() * 2 > limits.requests_max || turn.common.request_bytes * 2 > limits.request_bytes_max
@@ -120,7 +120,7 @@ impl Requests {
         }
     }
 
-    /// Passes a command to an owner.
+    /// Forwards a command to a replica.
     fn pass_on(&mut self, turn: &mut EventContext<'_>, hash: u128, begin: impl FnOnce(&mut Forward)) {
         self.bundles.send_before_write(turn, hash);
         self.make_way(turn, hash);
@@ -182,7 +182,7 @@ impl Requests {
         self.after_get(turn, id);
     }
 
-    /// Another command for the key has come: what waits for more nodes waits no longer.
+    /// Fails the key's write that waits for more nodes, if any, because another command for the key has arrived.
     fn make_way(&mut self, turn: &mut EventContext<'_>, hash: u128) {
         let Some(id) = self.queue.ahead(hash) else { return };
         let put = self.puts.get(id).expect("it is on its way");
@@ -192,12 +192,12 @@ impl Requests {
         }
     }
 
-    /// Lines of keys that move up with this event: what earlier ones have written is carried out.
+    /// The number of key queues that advance with this event: the writes of earlier events are visible by now.
     pub(crate) fn lines(&self) -> usize {
         self.queue.moving()
     }
 
-    /// The first so many lines move up, each by one write at most.
+    /// Advances the first `lines` key queues, each by at most one write.
     pub(crate) fn move_up(&mut self, turn: &mut EventContext<'_>, lines: usize) {
         for _ in 0..lines {
             let hash = self.queue.take_moving().expect("counted just now");
@@ -251,7 +251,7 @@ impl Requests {
             self.put_timers.clear(id.slot());
             self.puts.release(id);
         } else if put.wake_us == u64::MAX {
-            // Its deadline has passed, and only the own store is waited for.
+            // The deadline has passed, and only the local store is still awaited.
             assert!(!put.is_unstamped(), "a write that was not stamped has a deadline");
             self.put_timers.clear(id.slot());
         } else {
@@ -277,7 +277,7 @@ impl Requests {
         }
     }
 
-    /// Something that the store was asked for on behalf of a write has ended.
+    /// Handles the store's result for a write.
     pub(crate) fn on_stored(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -290,7 +290,7 @@ impl Requests {
         }
     }
 
-    /// A read of the store has ended.
+    /// Handles the result of a local read.
     pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         if id.kind == Kind::Put {
             if let Some(put) = self.puts.get(id) {
@@ -308,7 +308,7 @@ impl Requests {
         }
     }
 
-    /// A replica has answered a write.
+    /// Handles a replica's reply to a write.
     pub(crate) fn on_outcome(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -325,7 +325,7 @@ impl Requests {
         }
     }
 
-    /// A node has told its versions.
+    /// Handles a node's versions.
     pub(crate) fn on_versions(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -350,7 +350,7 @@ impl Requests {
         }
     }
 
-    /// A node has given its object.
+    /// Handles an object fetched from a node.
     pub(crate) fn on_object(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -371,7 +371,7 @@ impl Requests {
         }
     }
 
-    /// A node will not answer: whatever waits for it is due at once.
+    /// Wakes all commands that wait for a node that will not reply.
     pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         let is_up = turn.routes.is_up(node);
         self.lose_digest_batches_of(turn, node);
@@ -396,7 +396,7 @@ impl Requests {
         }
     }
 
-    /// A node answers again, or other nodes count than before: whatever waits for more nodes is due at once.
+    /// Wakes all commands that wait for more nodes, because a node is up again or the routes have changed.
     pub(crate) fn hurry(&mut self) {
         for slot in 0..self.puts.slots() {
             if self.puts.at(slot).and_then(|id| self.puts.get(id)).is_some_and(Put::hurry) {
@@ -411,8 +411,8 @@ impl Requests {
         self.wake_proposers(Proposer::hurry);
     }
 
-    /// A node that is there was not sent what a command wanted of it. A copy of a write is sent again when its time comes; a
-    /// read, or a command that was to be passed on, goes to another node at once.
+    /// Handles a command's message that could not be sent to a live node. A write's copy is resent on its timer; a read
+    /// or a forward goes to another node at once.
     pub(crate) fn on_unsent(&mut self, turn: &mut EventContext<'_>, id: Handle, node: NodeId) {
         match id.kind {
             Kind::Put => {
@@ -439,7 +439,7 @@ impl Requests {
         }
     }
 
-    /// Whatever is due, until enough was written for one event.
+    /// Fires the due timers, until the effects reach the byte limit for one event.
     pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>) {
         let Now { steady_us, .. } = turn.now;
         let has_room = |turn: &EventContext<'_>| turn.effects.byte_count() < turn.common.limits.turn_bytes_max;
@@ -488,7 +488,7 @@ impl Requests {
         );
     }
 
-    /// An owner has dealt with a command that was passed to it.
+    /// Handles a replica's reply to a forwarded command.
     pub(crate) fn on_forward_outcome(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -505,7 +505,7 @@ impl Requests {
         }
     }
 
-    /// Waits on, or ends what is over.
+    /// Sets a forward's timer, or ends it.
     fn after_forward(&mut self, turn: &mut EventContext<'_>, mut id: Handle, next: Next) {
         if next == Next::Again {
             id = self.forwards.renew(id);
@@ -528,8 +528,8 @@ impl Requests {
         self.forwards.release(id);
     }
 
-    /// The same for one of many that go on in one event. It may have stamped a write of the key already: the next one has to
-    /// see what that has stored, which shows from the next event on (rule S2).
+    /// Like `after_forward`, for one of many forwards that continue in one event. The event may have assigned a dot for
+    /// the key already. The next write must see that one, which is visible only from the next event on (rule S2).
     fn after_forward_of_many(&mut self, turn: &mut EventContext<'_>, id: Handle, next: Next) {
         if next == Next::Coordinate
             && !mutated(Mutation::ReturnedPutsStampedAtOnce)
@@ -540,9 +540,9 @@ impl Requests {
         self.after_forward(turn, id, next);
     }
 
-    /// No owner is left that could be asked.
+    /// Coordinates a forward locally, because no replica is left to ask.
     fn coordinate_as_fallback(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        // Taken out, since what it becomes is in another slab.
+        // Moved out, because the new request goes into another slab.
         let forward = std::mem::take(self.forwards.get(id).expect("it is under way"));
         if forward.is_put() {
             let command = forward.put_command();
@@ -550,7 +550,7 @@ impl Requests {
             let list = turn.preference_list(partition, command.quorum.n);
             let node = turn.common.node;
             let may_keep = list.owners.contains(&node) || list.fallbacks().any(|fallback| fallback == node);
-            // One that waited here would replace what the same client has written behind it (rule S9).
+            // A write that waited here would overwrite the same client's later write (rule S9).
             let may_wait = !forward.is_overtaken(turn) || Copies::is_possible(turn, partition, command.quorum);
             if !may_wait {
                 turn.answer_failed((command.origin, partition), command.repetition.refusal(Failure::NoReplicas));

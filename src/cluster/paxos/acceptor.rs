@@ -1,30 +1,33 @@
-//! Claims: how a command becomes the only one that changes a key, without a leader.
+//! The CASPaxos acceptor (Rystsov 2018). Unlike the paper's, it keeps promises in memory only, and stores accepted
+//! values as ordinary versions of the key.
 //!
-//! A lock or a counter has to change what really was there. Its coordinator is one of the *guards* of the key, which are the owners that
-//! have everything. It stamps a dot, the *ballot*, and asks the guards for a promise:
+//! A lock or a counter needs an atomic read-modify-write. A key's *acceptors* are its complete replicas, and the
+//! proposer is one of them. It assigns a dot, the *ballot*, and asks the acceptors for a promise:
 //!
 //! ```text
-//! coordinator ── claim, ballot ──▶ guards     a guard that has promised no newer ballot promises this one, and tells its versions
-//!             ◀── versions ─────              from most guards: what was written last is among them
-//!             the command runs
-//!             ── write ───────────▶ owners    its clock is the ballot's; a guard that has promised a newer one meanwhile refuses it
-//!             ◀── stored ──────               by most guards: it is carried out
+//! proposer ── prepare, ballot ──▶ acceptors   each promises, unless it has promised a higher ballot, and reports its versions
+//!          ◀── versions ───────               from a majority: they include the latest write
+//!          the command runs
+//!          ── accept (write) ───▶ replicas    its clock is the ballot's; an acceptor that promised a higher one refuses it
+//!          ◀── stored ─────────               by a majority: the write is committed
 //! ```
 //!
-//! Why two cannot succeed side by side: of the guards that promise the newer ballot one has the older write, and tells of it, or it refuses
-//! that write from then on. Whoever promises and whoever stores have to know the same guards, and since when each of them has everything:
-//! the mark of the partition says so ([`crate::placement::route::PartitionState::mark`]). So the guards may change in between. Hints, and owners that are
-//! being filled, get the write and never count.
+//! Two concurrent rounds cannot both succeed: some acceptor that promises the higher ballot either has the older write
+//! and reports it, or refuses that write from then on. Both phases must agree on the acceptors, and on when each became
+//! complete. The partition's fingerprint ([`crate::placement::route::PartitionState::mark`]) checks that, so the
+//! acceptors may safely change at any time. Fallbacks and bootstrapping replicas get the write but never count.
 //!
-//! A write that ended in doubt may lie on one guard that the next claim does not hear. It must not come back beside that claim's write. So
-//! all claimed writes have one actor ([`Actor::CLAIMS`]), and merging keeps only the one with the newest ballot. A clock is promised to one
-//! coordinator only, so no two writes of a key have one dot.
+//! An in-doubt write may be on one acceptor that the next round does not hear from. It must not resurface as a sibling
+//! of that round's write. So all Paxos writes share one actor ([`Actor::CLAIMS`]), and a merge keeps only the highest
+//! ballot. A clock value is promised to one proposer only, so no two writes of a key share a dot.
 //!
-//! Promises are in memory only, and a start forgets them. So a promise counts only once the store's clock will be above its ballot after
-//! every start ([`crate::data_plane::store::Store::keep_clock`]), and after a start nothing is promised below that clock. Each log write keeps the
-//! clock for a while ahead: only a claim on an idle core waits for the disk.
+//! A restart loses the promises. So a promise counts only once the store guarantees that its clock will exceed the
+//! ballot after any restart ([`crate::data_plane::store::Store::keep_clock`]), and a restarted acceptor promises
+//! nothing below that clock. Each write to the write-ahead log persists the clock some way ahead, so only a round on an
+//! idle core waits for the disk.
 //!
-//! Invariant: whoever has told of a promise for a key promises no older ballot, and takes no older claimed write of it; over starts too.
+//! Invariant: an acceptor that has sent a promise for a key neither promises nor accepts a lower ballot for it, even
+//! after a restart.
 
 use annulus_object::{Actor, Clock, Dot, KeyMap, ObjectView};
 
@@ -38,17 +41,18 @@ use crate::data_plane::store::Store;
 use crate::placement::route::Routes;
 use crate::replica::counts_as_owner;
 
-/// Promises of one half of the memory; of older ones only the newest ballot of all is known.
+/// Promises per generation; there are two. Of evicted promises only the highest ballot is remembered.
 const KEPT_MAX: usize = 1 << 14;
-/// After a start ballots begin so far ahead of the wall clock, in milliseconds. That protects promises of a store that keeps no clock.
+/// After a restart, ballots begin this many milliseconds ahead of the wall clock. That protects the promises of a store
+/// that persists no clock.
 const AHEAD_MS: u64 = 250;
 
-/// How many of `n` copies are most of them.
+/// The size of a majority of `n` replicas.
 pub(crate) fn majority_of(n: u8) -> u8 {
     n / 2 + 1 - u8::from(mutated(Mutation::PromisesOfFewer))
 }
 
-/// The guards of a key that answer, this node among them.
+/// The acceptors of a key that are up, including this node if it is one.
 pub(crate) fn acceptors(turn: &EventContext<'_>, partition: PartitionId, n: u8) -> Nodes {
     acceptors_by(turn.routes, turn.common.node, partition, n)
 }
@@ -60,26 +64,27 @@ fn acceptors_by(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8)
     owners.filter(|(seat, owner)| whole >> seat & 1 == 1 && answers(*owner)).map(|(_, owner)| owner).collect()
 }
 
-/// Whether as many guards answer as have to promise a key of `n` copies.
+/// Whether a majority of the `n` replicas of a key are acceptors and up.
 #[must_use]
 pub fn are_enough(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> bool {
     acceptors_by(routes, own, partition, n).len() >= usize::from(majority_of(n))
 }
 
-/// How many acceptors must promise a key for a request: a majority, and as many as its read and its write need. One that
-/// has not promised may refuse the write, which would then be in doubt.
+/// How many acceptors must promise a key for a request: a majority, and as many as its read and its write need. An
+/// acceptor that has not promised may refuse the write, which would then be in doubt.
 pub(crate) fn promises_needed(Quorum { n, r, pr, w, pw, .. }: Quorum) -> u8 {
     majority_of(n).max(r).max(pr).max(w).max(pw)
 }
 
-/// Whether as many acceptors answer as must promise a key for a request with this quorum.
+/// Whether enough acceptors are up to promise a key for a request with this quorum.
 #[must_use]
 pub fn can_prepare(routes: &dyn Routes, own: NodeId, partition: PartitionId, quorum: Quorum) -> bool {
     acceptors_by(routes, own, partition, quorum.n).len() >= usize::from(promises_needed(quorum))
 }
 
-/// Whether a read that R owners have answered shows that a majority of acceptors answers, whatever this node has heard of
-/// them. Partial replicas are no acceptors, and they count for R only when all owners answer and no other node has data.
+/// Whether replies from R replicas to a read prove that a majority of acceptors is reachable, regardless of the failure
+/// detector. Partial replicas are not acceptors, and they count for R only when all replicas reply and no other node
+/// has data.
 #[must_use]
 pub fn read_reaches_acceptors(routes: &dyn Routes, partition: PartitionId, quorum: Quorum) -> bool {
     let (needed, standing) = (promises_needed(quorum), routes.standing(partition));
@@ -89,29 +94,29 @@ pub fn read_reaches_acceptors(routes: &dyn Routes, partition: PartitionId, quoru
     routes.knows_claims() && quorum.r >= needed && (complete >= usize::from(needed) || !may_count_partial)
 }
 
-/// Whether a checked object, empty where there is none, has a version that was written under a claim.
+/// Whether a checked object, empty where there is none, has a version written by a Paxos round.
 #[must_use]
 pub fn has_claimed(object: &[u8]) -> bool {
     !object.is_empty()
         && ObjectView::checked_before(object).siblings().any(|sibling| sibling.dot.actor == Actor::CLAIMS)
 }
 
-/// Whether this node is a guard of a partition, for somebody who goes by the guards of this mark.
+/// Whether this node is an acceptor of a partition, for a proposer whose routes have the fingerprint `mark`.
 pub(crate) fn is_acceptor(turn: &mut EventContext<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
     let is_same = turn.routes.standing(partition).mark == mark || mutated(Mutation::PromisesToOtherGuards);
     is_same && turn.takes(partition) && counts_as_owner(turn, partition)
 }
 
-/// What a write needs that was made for a claim.
+/// The result of a successful prepare phase, needed for the accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Grant {
     pub(crate) ballot: Dot,
-    /// By what the guards counted that promised it.
+    /// The routes fingerprint under which the acceptors promised.
     pub(crate) mark: Fingerprint,
 }
 
 impl Grant {
-    /// Whether nothing has come in between, and so many guards answer.
+    /// Whether this node's promise and the routes still hold, and `needed` acceptors are up.
     pub(crate) fn holds(
         &self,
         turn: &mut EventContext<'_>,
@@ -124,7 +129,7 @@ impl Grant {
     }
 }
 
-/// What a core remembers of one key.
+/// The acceptor state of one key.
 #[derive(Debug, Clone, Copy)]
 struct Promise {
     ballot: Dot,
@@ -132,18 +137,18 @@ struct Promise {
     committed: Clock,
 }
 
-/// What one core has promised.
+/// The promises of one core.
 #[derive(Debug, Default)]
 pub(crate) struct Acceptor {
     newer: KeyMap<Promise>,
     older: KeyMap<Promise>,
-    /// At or below this everything may have been promised to others.
+    /// Any ballot at or below this clock may have been promised to another proposer.
     forgotten: Option<Clock>,
 }
 
 impl Acceptor {
-    /// The clock up to which everything may have been promised. The first call fixes it: earlier lives have promised
-    /// nothing above it, and the later it comes, the further ballots are pushed ahead of the wall clock.
+    /// The clock up to which any ballot may have been promised. The first call fixes it: earlier runs have promised
+    /// nothing above it. The later that call, the further ballots are pushed ahead of the wall clock.
     pub(crate) fn begin(&mut self, store: &dyn Store, unix_ms: u64) -> Clock {
         *self.forgotten.get_or_insert_with(|| {
             let ahead = Clock::from_unix_ms((unix_ms + AHEAD_MS).min(CLOCK_LAST.unix_ms()), 0);
@@ -174,15 +179,15 @@ impl Acceptor {
         self.newer.get(&hash).or_else(|| self.older.get(&hash)).copied()
     }
 
-    /// Promises a key to a ballot, in memory. Otherwise says above which clock a ballot has to be.
+    /// Promises a key to a ballot, in memory. On rejection, returns the clock that a ballot must exceed.
     pub(crate) fn give(&mut self, (store, unix_ms): (&dyn Store, u64), hash: u128, ballot: Dot) -> Result<(), Clock> {
         let (forgotten, before) = (self.begin(store, unix_ms), self.of(hash));
         let known = before.map(|promise| promise.ballot);
-        // A promise that is known is the key's newest, whatever was forgotten of other keys since.
+        // A remembered promise is the key's highest, whatever was evicted for other keys since.
         if known.is_none() && ballot.clock <= forgotten {
             return Err(forgotten);
         }
-        // Whoever writes at a clock was promised it by most guards.
+        // An accept (`Actor::CLAIMS`) is no rival: a majority has promised its clock to its proposer.
         let is_rival =
             |known: &Dot| known.clock == ballot.clock && ![known.actor, Actor::CLAIMS].contains(&ballot.actor);
         if let Some(known) =

@@ -1,19 +1,21 @@
-//! The coordinator of one claim: a read that makes its client the only one to change the key. `promises` says why.
+//! The CASPaxos proposer (Rystsov 2018): runs one round's prepare phase, which also reads the key. `acceptor` explains
+//! the protocol.
 //!
 //! ```text
-//! queued ──▶ asking ──▶ held ──▶ done     the client has what was read; its write takes the claim over
+//! queued ──▶ asking ──▶ held ──▶ done     the client has the value; its write takes over the ballot
 //!             │  ▲
 //!             ▼  │
-//!            waiting                      too few guards promise, or one has promised a newer ballot
+//!            waiting                      too few acceptors promise, or one has promised a higher ballot
 //! ```
 //!
-//! Until the write nothing is sent but questions, so a claim may begin anew, or be given up, at any time. Commands that claim a key wait for
-//! each other. Plain commands do not wait for Paxos rounds, so a slow acceptor delays no plain write.
+//! No new value is sent before the accept, so a round may be restarted or abandoned at any time until then. The rounds
+//! of a key wait for each other. Plain commands do not wait for Paxos rounds, so a slow acceptor delays no plain write.
 //!
-//! Two coordinators of one key hinder each other. So all pass their claims to the first guard that answers, and then the write too: it goes
-//! through that guard, which stamps it. Meanwhile the claim keeps its place in this node's line.
+//! Dueling proposers would preempt each other. So every node forwards its rounds to the first responsive acceptor, and
+//! then the write too, which gets its dot there. Meanwhile the round keeps its place in this node's queue.
 //!
-//! Invariant: what is answered includes everything that most guards had when they promised, and all of that is older than the ballot.
+//! Invariant: the result includes everything that a majority of acceptors had when they promised, and all of that is
+//! older than the ballot.
 
 use annulus_object::{Actor, Clock, Dot, ObjectView, SiblingRef};
 use smallvec::SmallVec;
@@ -34,34 +36,35 @@ use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarried
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::acceptor::{Grant, acceptors, is_acceptor};
 
-/// So many ballots are tried at once; then it waits a while.
+/// The number of ballots tried back to back before the round backs off.
 const TRIES_MAX: u8 = 8;
-/// The guard that coordinates a claim is silent after so many times the wait for one answer: it asks others, and may have a line.
+/// A forwarded round times out after this multiple of the timeout for one reply: its proposer asks other nodes, and may
+/// have a queue.
 const SILENT_AFTER: u64 = 3;
-/// How long it waits for this node itself.
+/// The retry delay while the round waits for this node's store or clock.
 const STORE_RETRY_US: u64 = 2_000;
 
-/// How far a claim is.
+/// The state of a round.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Nothing to do, or nothing any more.
+    /// Not started, or finished.
     #[default]
     Done,
     /// Behind another round of the key.
     Queued,
-    /// To be started under a new number: answers to the old one come too late.
+    /// To be restarted under a new request id, so that replies to the old one are ignored.
     Again,
-    /// The guards were asked.
+    /// The prepare was sent.
     Asking,
-    /// Begins anew soon.
+    /// Backing off before a retry.
     Waiting,
-    /// The client decides what to write.
+    /// Prepared: the client decides what to write.
     Held,
-    /// Another guard writes it.
+    /// The write was forwarded to the acceptor that proposes it.
     Writing,
 }
 
-/// One claim.
+/// One CASPaxos round.
 #[derive(Debug, Default)]
 pub(crate) struct Proposer {
     pub(crate) phase: Phase,
@@ -69,10 +72,11 @@ pub(crate) struct Proposer {
     pub(crate) wake_us: u64,
     pub(crate) hash: u128,
     origin: Origin,
-    /// The guard that coordinates it, if that is another node; and those that have refused to.
+    /// The acceptor that the round was forwarded to, if any, and those that have refused to propose it.
     through: Option<NodeId>,
     refused_by: Nodes,
-    /// It has given up a guard that was silent. It does so once: over a slow network every guard seems silent.
+    /// The round has abandoned a silent acceptor. It does so only once: over a slow network every acceptor seems
+    /// silent.
     has_turned_away: bool,
     /// The client will write a tombstone or nothing, which a full disk still takes.
     deletes: bool,
@@ -82,35 +86,35 @@ pub(crate) struct Proposer {
     key: Vec<u8>,
     own_last: Option<Dot>,
     quorum: Quorum,
-    /// When the client gives up.
+    /// The client's deadline.
     deadline_us: u64,
-    /// When a guard that has not answered is late.
+    /// When a silent acceptor times out.
     late_us: u64,
     ballot: Option<Dot>,
     /// The ballot has to be above this.
     above: Clock,
-    /// By what the guards count.
+    /// The routes fingerprint that defines the acceptors.
     mark: Fingerprint,
-    /// Guards that have promised, and those that have not answered.
+    /// The acceptors that have promised, and those that have not replied.
     promised: Nodes,
     waiting: Nodes,
     resolver: ReadResolver,
-    /// Whether this node's own copy is among the evidence; if not, so many reads of it are under way, and this is what they gave, or
-    /// nothing once one could not tell.
+    /// Whether the resolver has the local copy. If not: the number of local reads in flight, and their merged result,
+    /// which is `None` once one has failed.
     has_object: bool,
     loads: u8,
     own: Option<Vec<u8>>,
     tries: u8,
-    /// How long it waits next.
+    /// The next retry delay.
     retry_us: u64,
-    /// It waits until this node may stamp and promise: see [`crate::paxos::acceptor`].
+    /// The round waits until this node may assign a ballot and promise it: see [`crate::paxos::acceptor`].
     awaits_store: bool,
-    /// Whether it counts as one that waits for nodes.
+    /// Whether the round is charged to the retry budget.
     pub(crate) is_counted: bool,
 }
 
 impl Proposer {
-    /// Takes the claim on. With the quorum come as many guards as have to promise.
+    /// Initializes the round. The quorum's `pr` is the number of promises needed.
     pub(crate) fn begin(&mut self, command: &GetCommand<'_>, deletes: bool) {
         let key = command.key;
         (self.deletes, self.is_last_resort) = (deletes, deletes && command.origin.is_forward());
@@ -128,13 +132,13 @@ impl Proposer {
         (self.phase, self.wake_us) = (Phase::Queued, self.deadline_us);
     }
 
-    /// Asks the guards for their promises and versions, or has the first of them do it.
+    /// Sends the prepare to the acceptors, or forwards the round to the first of them.
     pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let is_new = matches!(self.phase, Phase::Done | Phase::Queued | Phase::Again);
         assert!(is_new, "a claim starts when it waits");
         let node = turn.common.node;
         if turn.common.awaits_clocks && !self.origin.is_forward() {
-            // By a wrong clock the command would take a lock that has not expired.
+            // With a wrong clock, the command could take a lock that has not expired.
             self.wait();
             self.awaits_store = true;
             return;
@@ -153,7 +157,7 @@ impl Proposer {
         (self.has_object, self.loads) = (false, 0);
         self.promised.clear();
         self.waiting.clear();
-        // What is so old and not here was replaced or deleted: nobody is asked for it.
+        // A write below the GC horizon that is not here was replaced or deleted, so no replica is asked for it.
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
         let is_able = is_acceptor(turn, self.partition, self.mark) && self.has_disk(turn);
         if !is_able && self.origin.is_forward() {
@@ -170,7 +174,7 @@ impl Proposer {
             self.awaits_store = true;
             return;
         };
-        // The own disk works while the others are asked.
+        // The local disk persists the clock while the other acceptors are asked.
         (self.phase, self.awaits_store) = (Phase::Asking, !turn.store.keep_clock(ballot.clock));
         self.resolver.start(&turn.common.held.versions, self.own_last);
         self.promised.push(node);
@@ -192,7 +196,7 @@ impl Proposer {
         if self.is_last_resort { turn.store.takes_promises() } else { turn.store.takes_writes() }
     }
 
-    /// The first guard that answers, in an order on which all nodes agree, but for those that have refused.
+    /// The first responsive acceptor that has not refused, in an order on which all nodes agree.
     fn first_acceptor(&self, turn: &EventContext<'_>) -> Option<NodeId> {
         let acceptors = acceptors(turn, self.partition, self.quorum.n);
         let is_able = |acceptor: &NodeId| *acceptor != turn.common.node || self.has_disk(turn);
@@ -221,7 +225,7 @@ impl Proposer {
         self.wake_us = self.deadline_us.min(self.late_us);
     }
 
-    /// The guard that coordinates it has answered.
+    /// Handles the reply of the acceptor that the round was forwarded to.
     pub(crate) fn on_outcome(&mut self, turn: &mut EventContext<'_>, from: NodeId, outcome: &ForwardOutcome<'_>) {
         if self.through != Some(from) || !self.waiting.contains(&from) {
             turn.common.counters.late_replies += 1;
@@ -234,7 +238,7 @@ impl Proposer {
                 turn.answer_found(asker, object, reach);
                 self.hold(turn);
             }
-            // The reply has told that guard's time: what is sent now carries a deadline that it understands.
+            // The reply carried that acceptor's clock, so the retry's deadline will be valid there.
             (Phase::Asking, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired)) => self.begin_anew(Clock::ZERO),
             (Phase::Asking, ForwardOutcome::NotCarriedOut(_)) => {
                 self.refused_by.push(from);
@@ -254,7 +258,7 @@ impl Proposer {
         }
     }
 
-    /// A ballot that this node promises itself, above all that it knows of the key.
+    /// Assigns a ballot above every local version of the key, and promises it locally.
     fn stamp(&mut self, turn: &mut EventContext<'_>) -> Option<Dot> {
         let lost_by = turn.routes.standing(self.partition).lost_by;
         let common = &mut *turn.common;
@@ -271,7 +275,7 @@ impl Proposer {
         None
     }
 
-    /// Reads what this node has.
+    /// Reads the local copy.
     fn read_own(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let node = turn.common.node;
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
@@ -294,12 +298,13 @@ impl Proposer {
         &self.key
     }
 
-    /// So many guards have to promise.
+    /// The number of promises needed.
     fn needed(&self) -> usize {
         usize::from(self.quorum.pr)
     }
 
-    /// A guard has promised and told its versions; or it is none, as it sees things.
+    /// Handles a reply to the prepare: the node's versions, with a promise unless it does not consider itself an
+    /// acceptor.
     pub(crate) fn on_versions(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -324,7 +329,7 @@ impl Proposer {
         self.phase == Phase::Asking && self.waiting.len() < before
     }
 
-    /// A guard has promised a newer ballot.
+    /// Handles a rejected prepare: the acceptor has promised a higher ballot.
     pub(crate) fn on_ahead(&mut self, turn: &mut EventContext<'_>, from: NodeId, clock: Clock) {
         if self.is_answered_by(from) {
             turn.common.counters.claims_again += 1;
@@ -332,14 +337,14 @@ impl Proposer {
         }
     }
 
-    /// Begins with a newer ballot: at once, as long as that may be enough.
+    /// Retries with a higher ballot: at once for `TRIES_MAX` tries, then after a backoff.
     fn begin_anew(&mut self, above: Clock) {
         self.above = self.above.max(above);
         self.tries += 1;
         if self.tries < TRIES_MAX { self.phase = Phase::Again } else { self.wait() }
     }
 
-    /// One of this node's homes was read.
+    /// Handles the result of a local read.
     pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         assert!(self.loads > 0, "a read of the store ends once");
         self.loads -= 1;
@@ -355,7 +360,7 @@ impl Proposer {
         if self.has_object { self.proceed(turn, id) } else { self.fail(turn, Failure::NotCoordinating) }
     }
 
-    /// Another node has given its object.
+    /// Handles an object fetched from another node.
     pub(crate) fn on_object(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -373,13 +378,13 @@ impl Proposer {
         self.proceed(turn, id);
     }
 
-    /// A node cannot give what it told of.
+    /// Discounts a node that cannot deliver the versions it reported.
     fn lose(&mut self, node: NodeId) {
         self.promised.retain(|promised| *promised != node);
         self.resolver.lose(node);
     }
 
-    /// A node will not answer; true when that changes something, at once.
+    /// A node will not reply. Returns true if the round's timer should fire now.
     pub(crate) fn on_unreachable(&mut self, node: NodeId) -> bool {
         let was_written = self.phase == Phase::Writing && self.waiting.contains(&node);
         let was_waiting = self.is_answered_by(node) || was_written;
@@ -390,12 +395,12 @@ impl Proposer {
         was_waiting || was_fetched
     }
 
-    /// Whether this node's own promise does not count yet, because a start would forget it.
+    /// Whether this node's own promise does not count yet, because a restart would lose it.
     pub(crate) fn awaits_clock(&self) -> bool {
         self.phase == Phase::Asking && self.awaits_store
     }
 
-    /// Does what can be done with what is known now.
+    /// Advances the round as far as the replies so far allow.
     fn proceed(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if let Some(acceptor) = self.through.filter(|_| self.phase == Phase::Asking) {
             if self.waiting.is_empty() {
@@ -409,7 +414,7 @@ impl Proposer {
         if self.awaits_clock() {
             self.awaits_store = !turn.store.keep_clock(self.ballot.expect("the guards were asked").clock);
             if self.awaits_store && !turn.store.takes_promises() {
-                // Another guard may take it on.
+                // Another acceptor may be able to propose it.
                 return self.begin_anew(Clock::ZERO);
             }
         }
@@ -444,8 +449,8 @@ impl Proposer {
     /// Whether every later round will find the state that this one has read, or one that follows from it. If not, the
     /// client writes the state again before it relies on it.
     ///
-    /// Copies on a majority do not prove that of a Paxos write: repair stores it without asking for promises, so a
-    /// write with a higher ballot that has not seen it may still replace it. Only its coordinator knows.
+    /// Copies on a majority do not prove that for a Paxos write: repair stores it without checking promises, so a write
+    /// with a higher ballot that has not seen it may still replace it. Only its proposer knows.
     fn is_committed(&self, turn: &EventContext<'_>) -> bool {
         let (object, floor) = (self.resolver.object(), turn.store.floor(self.partition));
         let is_committed = |sibling: SiblingRef<'_>| match sibling.dot.actor {
@@ -461,10 +466,10 @@ impl Proposer {
         self.promised.iter().filter(|node| self.resolver.was_seen_by(**node, dot)).count() >= self.needed()
     }
 
-    /// Sends plain values that fewer than most guards have to the others; false if there are none.
+    /// Repairs a plain (non-Paxos) value that is not on a majority of acceptors. Returns false if there is none.
     ///
-    /// The claim's write replaces such a value. If that write ends in doubt, a later claim may miss both and replace the write in turn. The
-    /// value would then be gone, and no client would have seen it.
+    /// The round's write replaces such a value. If that write ends in doubt, a later round may miss both and replace
+    /// the write in turn. The value would then be gone, and no client would have seen it.
     fn spread_plain_values(&self, turn: &mut EventContext<'_>) -> bool {
         let (object, floor) = (self.resolver.object(), turn.store.floor(self.partition));
         let is_rare = |value: &SiblingRef<'_>| {
@@ -489,7 +494,7 @@ impl Proposer {
         (self.phase, self.wake_us) = (Phase::Held, turn.now.steady_us + turn.common.limits.claim_us);
     }
 
-    /// More guards may answer in a while, or other ones.
+    /// Backs off until more or other acceptors may respond.
     fn wait(&mut self) {
         (self.phase, self.awaits_store) = (Phase::Waiting, false);
         self.refused_by.clear();
@@ -497,7 +502,7 @@ impl Proposer {
         self.wake_us = 0;
     }
 
-    /// When it begins anew: to be set when it has begun to wait.
+    /// Sets the retry time of a round that has just begun to wait.
     pub(crate) fn schedule(&mut self, turn: &EventContext<'_>) {
         if self.phase == Phase::Waiting && self.wake_us == 0 {
             self.tries = 0;
@@ -507,18 +512,18 @@ impl Proposer {
         }
     }
 
-    /// Whether it waits until more acceptors answer.
+    /// Whether the round waits for more acceptors to respond.
     pub(crate) fn awaits_nodes(&self) -> bool {
         self.phase == Phase::Waiting && !self.awaits_store
     }
 
-    /// Too many commands wait for nodes.
+    /// Fails the round, because the retry budget is exhausted.
     pub(crate) fn give_up(&mut self, turn: &mut EventContext<'_>) {
         assert!(self.awaits_nodes(), "what goes on is not given up");
         self.fail(turn, Failure::NoReplicas);
     }
 
-    /// More guards may answer now, or other ones: whether it waits for such.
+    /// Resets the backoff, because other acceptors may reply now. Returns true if the round waits.
     pub(crate) fn hurry(&mut self) -> bool {
         if self.phase == Phase::Waiting {
             self.retry_us = NODES_RETRY_US;
@@ -526,7 +531,7 @@ impl Proposer {
         self.phase == Phase::Waiting
     }
 
-    /// Its time has come, or a node is gone.
+    /// Handles the round's timer, which also fires when a node becomes unreachable.
     pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let now_us = turn.now.steady_us;
         match self.phase {
@@ -540,7 +545,8 @@ impl Proposer {
                 self.fail(turn, Failure::InDoubt)
             }
             Phase::Writing => {}
-            // Also in the line: each core has one claim of a key, so only silent guards make the wait that long.
+            // This includes a queued round: each core has one round per key, so only silent acceptors make it wait that
+            // long.
             _ if now_us >= self.deadline_us => self.fail(turn, Failure::NoReplicas),
             Phase::Queued => {}
             Phase::Waiting => self.phase = Phase::Again,
@@ -560,7 +566,7 @@ impl Proposer {
         }
     }
 
-    /// Whether it is the claim of this client, or of this core of another node.
+    /// Whether the round belongs to this client, or to this core of another node.
     pub(crate) fn is_of(&self, requester: Origin) -> bool {
         match (self.origin, requester) {
             (Origin::Client(own), Origin::Client(other)) => own == other,
@@ -571,7 +577,8 @@ impl Proposer {
         }
     }
 
-    /// What the client's write needs: the claim ends with it. `None` where the write goes through another guard.
+    /// Ends the round and returns the ballot for the client's write; `None` if the round was forwarded to another
+    /// acceptor.
     pub(crate) fn hand_over(&mut self) -> Option<Grant> {
         assert!(self.phase == Phase::Held, "only what was promised is written");
         if self.through.is_some() {
@@ -581,7 +588,8 @@ impl Proposer {
         Some(Grant { ballot: self.ballot.expect("it was promised"), mark: self.mark })
     }
 
-    /// Sends the write through the guard that holds the claim, once: that may have carried it out when it does not answer.
+    /// Forwards the write to the acceptor that holds the round. It is never resent: a silent acceptor may have executed
+    /// it.
     pub(crate) fn write_through(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -614,7 +622,7 @@ impl Proposer {
         turn.send(acceptor, self.partition, &message);
     }
 
-    /// The client writes nothing, or the node that passed the claim on waits for it no longer.
+    /// Ends the round because the client writes nothing, or the forwarding node has abandoned it.
     pub(crate) fn release(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if self.phase == Phase::Held {
             self.phase = Phase::Done;
@@ -631,21 +639,21 @@ impl Proposer {
         }
     }
 
-    /// Nothing was written.
+    /// Ends the round with an error.
     fn fail(&mut self, turn: &mut EventContext<'_>, failure: Failure) {
         assert!(self.phase != Phase::Held, "a client is answered once");
         self.phase = Phase::Done;
         turn.answer_failed((self.origin, self.partition), failure);
     }
 
-    /// The end: large buffers go back.
+    /// Frees large buffers when the round ends.
     pub(crate) fn shrink(&mut self, keep: usize) {
         self.resolver.shrink(keep);
         self.own.iter_mut().for_each(|own| shrink(own, keep));
     }
 }
 
-/// A deadline of this core on the hybrid clock, as other nodes understand it.
+/// Converts a steady-clock deadline to the hybrid clock, for other nodes.
 fn deadline_ms(turn: &mut EventContext<'_>, deadline_us: u64) -> u64 {
     turn.common.clock.read(turn.now) + deadline_us.saturating_sub(turn.now.steady_us) / 1000
 }

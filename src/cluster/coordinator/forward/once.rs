@@ -1,15 +1,14 @@
-//! Commands of other nodes' clients that have come already: a network that delivers one twice does not have it carried out
-//! twice (rule S8).
+//! At-most-once execution of forwarded writes: detects messages that the network duplicates (rule S8).
 //!
-//! The numbers of a core's forwards ascend. Of each core that forwards here the newest number is remembered, and which of
-//! those shortly before it have come; what is older still is taken for one that has.
+//! Each core numbers its forwards in ascending order. The receiver keeps a sliding window per sender: the highest
+//! number, and a bitmap of those just below it. A number below the window counts as a duplicate.
 //!
-//! Invariant: [`Once::is_new`] says so of a number of a session once.
+//! Invariant: [`Once::is_new`] returns true at most once for each number of a session.
 
 use crate::base::ids::Session;
 
 const WORDS: usize = 16;
-/// How far behind the newest a number may come and still be told from its double.
+/// How far below the highest number a new one can still be told from a duplicate.
 const WINDOW: u64 = WORDS as u64 * 64;
 
 #[derive(Debug)]
@@ -20,7 +19,7 @@ struct Window {
     used: u64,
 }
 
-/// What has come.
+/// The windows of all senders.
 #[derive(Debug)]
 pub(crate) struct Once {
     /// Sorted by session.
@@ -30,12 +29,12 @@ pub(crate) struct Once {
 }
 
 impl Once {
-    /// Remembers so many cores; beyond, the one that was not heard of for longest is forgotten.
+    /// Tracks up to `max` sending cores, and evicts the least recently used.
     pub(crate) fn new(max: usize) -> Self {
         Self { windows: Vec::new(), max, uses: 0 }
     }
 
-    /// Whether the number comes for the first time.
+    /// Records a number. Returns true if it is not a duplicate.
     pub(crate) fn is_new(&mut self, session: Session, number: u64) -> bool {
         self.uses += 1;
         assert!(self.windows.len() <= self.max, "so many cores are remembered");

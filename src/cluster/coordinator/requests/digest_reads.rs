@@ -1,15 +1,17 @@
-//! The short way of a read: this node is a whole owner, has the object in memory, and needs the word of one other owner at most.
+//! Batched digest reads, the fast path of a read: this node is a complete replica, has the object in memory, and needs
+//! at most one other replica to confirm it. The digest is the object's only dot, not a hash of its value.
 //!
-//! Nearly all reads are such, and nearly always the other owner has the same. So no [`Get`](crate::coordinator::get::Get) is made for them. Those of a
-//! turn that ask the same core share one *bundle*: one message each way, one timer, and one buffer for their keys and objects.
+//! Nearly all reads qualify, and the other replica nearly always agrees, so they need no
+//! [`Get`](crate::coordinator::get::Get). The reads of one event-loop iteration that ask the same core share a *batch*:
+//! one message each way, one timer, and one buffer for their keys and objects.
 //!
 //! ```text
-//! read ──▶ own object ──▶ bundle ──▶ "the same" ──▶ answer
-//!                            └─▶ anything else, or no answer in time ──▶ a `Get`, as it would stand had it asked by itself
+//! read ──▶ local object ──▶ batch ──▶ "same" ──▶ reply
+//!                             └─▶ any other reply, or a timeout ──▶ a `Get`, in the state it would have reached alone
 //! ```
 //!
-//! Invariant: a read is answered from its bundle or by its `Get`, never by both. Its question leaves before a later write of its key,
-//! and its object is read once: so it does not see what its client has written behind it.
+//! Invariant: either the batch or the `Get` replies to a read, never both. The digest request is sent before any later
+//! write of its key, and the object is read once, so a read never sees its client's later writes.
 
 use std::ops::Range;
 
@@ -30,18 +32,18 @@ use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{DigestReplies, DigestReply, DigestRequest, DigestRequests, Message, QUESTIONS_MAX};
 use crate::data_plane::store::Targets;
 
-/// A bundle leaves once its keys and objects have so many bytes.
+/// A batch is sent once its keys and objects reach this size.
 const BYTES_MAX: usize = 64 << 10;
-/// Memory that a bundle keeps for the next one: enough for a full one of short values.
+/// The buffer capacity that a batch retains for reuse: enough for a full batch of short values.
 const KEEP_BYTES: usize = 32 << 10;
 
-/// The bundles of a core.
+/// The digest batches of a core.
 pub(super) struct DigestReads {
     all: Slab<DigestBatch>,
     timers: Timers,
-    /// Those that have not left, and the core of the node that each is for.
+    /// The unsent batches, each with its destination node and core.
     open: SmallVec<[(NodeId, u16, Handle); 4]>,
-    /// Reads in them that have no `Get`.
+    /// The number of batched reads that have no `Get`.
     pub(super) reads: usize,
     /// Scratch.
     object: Vec<u8>,
@@ -56,17 +58,17 @@ struct DigestBatch {
     /// Each read's object, and its key.
     bytes: Vec<u8>,
     questions: Vec<u8>,
-    /// The answer is late, and all reads have their `Get`s. It is still passed on to these.
+    /// The reply is late, and every read has its `Get`. A late reply is still passed to them.
     is_late: bool,
 }
 
-/// One of them.
+/// One read of a batch.
 #[derive(Debug)]
 struct Read {
     origin: Origin,
     partition: PartitionId,
     hash: u128,
-    /// Of the bundle's bytes.
+    /// A range of the batch's `bytes`.
     object: Range<usize>,
     key_end: usize,
     own_last: Option<Dot>,
@@ -77,12 +79,12 @@ struct Read {
     get: Option<Handle>,
 }
 
-/// Why a read does not take the short way.
+/// Why a read cannot take the fast path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SlowPath {
-    /// The own object has to be read from the disk.
+    /// The local object needs a disk read.
     IsCold,
-    /// Siblings, hints, more owners to hear, or owners that are away.
+    /// There are siblings or hints, more replicas must reply, or a replica is unresponsive.
     IsUnusual,
 }
 
@@ -98,7 +100,8 @@ impl DigestReads {
         }
     }
 
-    /// Takes a read on, or answers it, if it can go the short way. No write of its key is waiting for its stamp.
+    /// Batches a read, or replies at once, if it qualifies for the fast path. No write of its key may be waiting for
+    /// its dot.
     pub(super) fn begin(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
         let (key, node) = (&command.key, turn.common.node);
         let owners = turn.preference_list(key.partition, command.quorum.n).owners;
@@ -153,7 +156,8 @@ impl DigestReads {
         Ok(())
     }
 
-    /// The place of the open bundle for the core of a node that has a partition; `None` where the node takes none, or there is no room.
+    /// The index of the open batch for the peer's core that has the partition; `None` if the peer takes no digest
+    /// reads, or there is no capacity.
     fn open_for(&mut self, turn: &EventContext<'_>, peer: NodeId, partition: PartitionId) -> Option<usize> {
         let core = turn.routes.core_for_digests(peer, partition)?;
         self.open.iter().position(|open| (open.0, open.1) == (peer, core)).or_else(|| {
@@ -170,12 +174,13 @@ impl DigestReads {
         !self.open.is_empty()
     }
 
-    /// No more reads come for now.
+    /// Sends all open batches.
     pub(super) fn send_all(&mut self, turn: &mut EventContext<'_>) {
         (0..self.open.len()).rev().for_each(|at| self.send(turn, at));
     }
 
-    /// A key is about to be written: questions about it leave first. A claim needs no such care, since its write follows in a later turn.
+    /// Sends the open batches that read a key about to be written. A Paxos prepare need not call this: its write
+    /// follows in a later event-loop iteration.
     pub(super) fn send_before_write(&mut self, turn: &mut EventContext<'_>, hash: u128) {
         for at in (0..self.open.len()).rev() {
             let reads = &self.all.get(self.open[at].2).expect("it is open").reads;
@@ -209,13 +214,13 @@ impl DigestReads {
     }
 }
 
-/// Appends this node's object of a key, and gives its only dot; `None` where nothing is known of the key.
+/// Appends the key's local object, and returns its only dot; `None` if the key is unknown.
 fn read_own(turn: &mut EventContext<'_>, command: &GetCommand<'_>, out: &mut Vec<u8>) -> Result<Option<Dot>, SlowPath> {
     let (key, start) = (&command.key, out.len());
     if !turn.store.object_at_once(Home::Owned(key.partition), key, out) {
         return Err(SlowPath::IsCold);
     }
-    // What is so old and not here was replaced or deleted.
+    // A write below the GC horizon that is not here was replaced or deleted.
     let own_last = command.own_last.filter(|own| own.clock > turn.store.floor(key.partition));
     if out.len() == start {
         turn.common.held.look_up(&*turn.store, key);
@@ -237,12 +242,12 @@ impl Requests {
         self.bundles.has_open()
     }
 
-    /// No more reads come for now.
+    /// Sends all open batches.
     pub(crate) fn send_digest_batches(&mut self, turn: &mut EventContext<'_>) {
         self.bundles.send_all(turn);
     }
 
-    /// A node has answered a bundle.
+    /// Handles the reply to a batch.
     pub(crate) fn on_digest_reply(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -262,7 +267,7 @@ impl Requests {
         self.end_digest_batch(turn, id, tellings.iter());
     }
 
-    /// A bundle did not leave.
+    /// Moves the reads of a lost or unsent batch to the slow path.
     pub(super) fn lose_digest_batch(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if self.bundles.all.get(id).is_some() {
             self.bundles.open.retain(|open| open.2 != id);
@@ -270,7 +275,7 @@ impl Requests {
         }
     }
 
-    /// A node will not answer what it was sent.
+    /// Treats all batches for an unreachable node as lost.
     pub(super) fn lose_digest_batches_of(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         for slot in 0..self.bundles.all.slots() {
             let Some(id) = self.bundles.all.at(slot) else { continue };
@@ -306,7 +311,7 @@ impl Requests {
         self.bundles.release(id);
     }
 
-    /// The reads of bundles whose answers are late go on by themselves.
+    /// Moves the reads of overdue batches to the slow path.
     pub(super) fn digest_batches_on_time(&mut self, turn: &mut EventContext<'_>) {
         while let Some(slot) = self.bundles.timers.pop_due(turn.now.steady_us) {
             let id = self.bundles.all.at(slot).expect("a deadline is of a bundle under way");
@@ -327,7 +332,7 @@ impl Requests {
         }
     }
 
-    /// A read goes on as one that has asked `peer` by itself.
+    /// Turns a batched read into a `Get` that has already asked `peer`.
     fn make_get(&mut self, turn: &mut EventContext<'_>, (read, peer): (&Read, NodeId), bytes: &[u8]) -> Option<Handle> {
         let Read { origin, partition, hash, own_last, quorum, deadline_us, writes, .. } = *read;
         self.bundles.reads -= 1;

@@ -1,6 +1,7 @@
-//! Paxos rounds (`Proposer`) among a core's commands. The rounds of a key wait for each other in a line of their own, which plain commands pass.
+//! Schedules a core's CASPaxos rounds (`Proposer`). The rounds of a key have their own queue, which plain commands
+//! bypass.
 //!
-//! Invariant: a round that has its promises is ahead of its line, until its write is stamped or it ends.
+//! Invariant: a round that has its promises is the head of its queue until its write has its dot or the round ends.
 
 use annulus_object::Clock;
 
@@ -14,7 +15,7 @@ use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::ForwardOutcome;
 use crate::paxos::proposer::{Phase, Proposer};
 
-/// The name of the line of a key's rounds. Plain commands use the hash itself.
+/// The queue key for a key's rounds. Plain commands use the hash itself.
 fn queue_of(hash: u128) -> u128 {
     !hash
 }
@@ -27,7 +28,7 @@ impl Requests {
         let Some(id) = id else { return turn.answer_failed(asker, Failure::Busy) };
         let hash = command.key.hash;
         if command.origin.is_forward() {
-            // That core has one claim of a key at a time: it has given the other one up.
+            // The sending core runs one round per key at a time, so it has abandoned its previous one.
             self.on_release(turn, command.origin, hash);
         }
         let proposer = self.proposers.get(id).expect("claimed just now");
@@ -42,7 +43,7 @@ impl Requests {
         self.after_round(turn, id);
     }
 
-    /// The client writes what it has claimed.
+    /// Starts the accept phase with the client's write.
     pub(crate) fn on_accept(&mut self, turn: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
         let (hash, asker) = (command.write.key.hash, (command.origin, command.write.key.partition));
         let proposer = self.head_of_queue(hash, requester);
@@ -59,7 +60,7 @@ impl Requests {
         turn.common.retry_budget.note_write(hash);
         let proposer = self.proposers.get(round_id).expect("it is held");
         let Some(grant) = proposer.hand_over() else {
-            // What is answered to the claim is no answer to the write.
+            // Use a new request id, so that a reply to the prepare is not taken for a reply to the write.
             let id = self.renew_round(round_id);
             self.number += 1;
             let proposer = self.proposers.get(id).expect("it is held");
@@ -85,7 +86,7 @@ impl Requests {
         self.after_put(turn, id);
     }
 
-    /// The client leaves a key as it is.
+    /// Ends the requester's round without a write.
     pub(crate) fn on_release(&mut self, turn: &mut EventContext<'_>, requester: Origin, hash: u128) {
         if let Some(id) = self.head_of_queue(hash, requester) {
             self.proposers.get(id).expect("it is ahead").release(turn, id);
@@ -98,7 +99,7 @@ impl Requests {
         self.proposers.get(id).is_some_and(|proposer| proposer.is_of(requester)).then_some(id)
     }
 
-    /// The guard that coordinates a claim has answered.
+    /// Handles the reply of the acceptor that a round was forwarded to.
     pub(crate) fn on_round_outcome(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -115,7 +116,7 @@ impl Requests {
         }
     }
 
-    /// A guard has promised the key to a newer ballot.
+    /// Handles a rejected prepare: the acceptor has promised a higher ballot.
     pub(crate) fn on_ahead(&mut self, turn: &mut EventContext<'_>, id: Handle, from: NodeId, clock: Clock) {
         match self.proposers.get(id) {
             Some(proposer) => {
@@ -126,7 +127,7 @@ impl Requests {
         }
     }
 
-    /// Sets a claim's next deadline, lets it begin anew, or ends it.
+    /// Sets a round's timer, restarts the round, or ends it.
     pub(super) fn after_round(&mut self, turn: &mut EventContext<'_>, mut id: Handle) {
         while self.proposers.get(id).is_some_and(|proposer| proposer.phase == Phase::Again) {
             id = self.renew_round(id);
@@ -152,7 +153,7 @@ impl Requests {
         self.proposer_timers.set(id.slot(), proposer.wake_us);
     }
 
-    /// The claim under a new number, in the same place of its line.
+    /// Gives a round a new handle, and keeps its place in the queue.
     fn renew_round(&mut self, id: Handle) -> Handle {
         let renewed = self.proposers.renew(id);
         let queue = queue_of(self.proposers.get(renewed).expect("it is under way").hash);
@@ -175,7 +176,7 @@ impl Requests {
         self.proposers.iter().any(|proposer| is_meant(proposer.key()))
     }
 
-    /// Claims that are due.
+    /// Fires the due timers of rounds.
     pub(super) fn rounds_on_time(&mut self, turn: &mut EventContext<'_>) {
         while turn.effects.byte_count() < turn.common.limits.turn_bytes_max
             && let Some(slot) = self.proposer_timers.pop_due(turn.now.steady_us)
@@ -186,14 +187,14 @@ impl Requests {
         }
     }
 
-    /// Claims that wait for the store's clock are due at once.
+    /// Wakes the rounds that wait for the store to persist its clock.
     pub(crate) fn resume_promises(&mut self) {
         if self.proposers.len() > 0 {
             self.wake_proposers(|proposer| proposer.awaits_clock());
         }
     }
 
-    /// A node will not answer, or others answer again: claims that this changes are due at once.
+    /// Wakes the rounds for which `is_due` returns true.
     pub(super) fn wake_proposers(&mut self, is_due: impl Fn(&mut Proposer) -> bool) {
         for slot in 0..self.proposers.slots() {
             if self.proposers.at(slot).and_then(|id| self.proposers.get(id)).is_some_and(&is_due) {
