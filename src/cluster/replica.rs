@@ -1,10 +1,12 @@
-//! What a replica does for coordinators on other nodes: it keeps objects, tells versions and sends objects.
+//! The replica side of reads, writes and Paxos rounds: stores objects, and returns versions and objects to remote
+//! coordinators.
 //!
-//! A replica answers a write when the store says that it is as durable as the key's durability promises, never before. While the
-//! store works, the replica remembers which node asked. A write that comes twice is merged twice, which changes nothing, and
-//! answered twice, which counts once.
+//! A replica acknowledges a write only once the store reports it as durable as the key's durability level requires.
+//! Meanwhile it remembers the requester. A duplicate write is merged again, which changes nothing, and acknowledged
+//! again, which counts once.
 //!
-//! Invariant: this node keeps a hint only where its answer will count, and says so only once it has it.
+//! Invariant: this node stores a hint only if its acknowledgement will count, and acknowledges it only once it is
+//! stored.
 
 pub(crate) mod hinted_handoff;
 pub(crate) mod revival;
@@ -27,7 +29,7 @@ use crate::gc::purged_versions::{Left, without_purged};
 use crate::paxos::acceptor::is_acceptor;
 use crate::replica::revival::{has_rewrite, without_revived};
 
-/// An operation of the store that a coordinator waits for.
+/// A store operation that a coordinator waits for.
 #[derive(Debug, Default)]
 struct Operation {
     from: Option<NodeId>,
@@ -35,12 +37,12 @@ struct Operation {
     is_stable: bool,
     /// The newest version here that the write does not cover.
     beside: Option<Dot>,
-    /// Reads of an object that are under way; what they gave so far, `None` once one could not tell.
+    /// The number of local reads in flight, and their merged result; `None` once one has failed.
     loads: u8,
     object: Option<Vec<u8>>,
 }
 
-/// A promise that is told when the store has kept its clock: see [`crate::paxos::acceptor`].
+/// A Paxos promise that is sent once the store has persisted its clock: see [`crate::paxos::acceptor`].
 struct UnsentPromise {
     to: NodeId,
     asked: Header,
@@ -70,7 +72,7 @@ impl Replica {
         }
     }
 
-    /// Operations under way.
+    /// The number of operations in flight.
     pub(crate) fn len(&self) -> usize {
         self.operations.len() + self.unsent_promises.len()
     }
@@ -80,7 +82,8 @@ impl Replica {
         self.len() < turn.common.limits.replica_operations_max
     }
 
-    /// A coordinator wants an object kept, for this node or for `target`; with `is_claimed` only if nothing newer was promised.
+    /// Stores a coordinator's write, as a replica or as a hint for `target`. With `is_claimed` it is a Paxos accept,
+    /// which is refused if a higher ballot was promised.
     pub(crate) fn on_write(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -104,7 +107,7 @@ impl Replica {
         self.encoded = rest;
     }
 
-    /// The part of an object that this node stores as an owner. `rest` is scratch.
+    /// The part of an object that this node stores as a replica. `rest` is scratch.
     fn admit<'a>(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -187,7 +190,7 @@ impl Replica {
         store(turn, handle, home, key, object);
     }
 
-    /// A merge would leave more siblings than a client may make.
+    /// Whether a merge would exceed the sibling limit.
     fn is_above_cap(&mut self, turn: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> bool {
         self.held.look_up(&*turn.store, key);
         let mut merged = Versions::default();
@@ -196,7 +199,7 @@ impl Replica {
         merged.siblings.len() > turn.common.limits.siblings_max
     }
 
-    /// Why not, if not.
+    /// The reason to refuse a write, if there is one.
     fn refusal(
         &self,
         turn: &mut EventContext<'_>,
@@ -219,7 +222,7 @@ impl Replica {
         }
     }
 
-    /// Another node repairs this node's copy, and waits for no answer.
+    /// Stores a repair from another node. No reply is sent.
     pub(crate) fn on_repair(&mut self, turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
         let mut rest = std::mem::take(&mut self.encoded);
         let (Left::Object(object) | Left::Others(object)) = self.admit(turn, key, object, &mut rest);
@@ -231,7 +234,7 @@ impl Replica {
         self.encoded = rest;
     }
 
-    /// A coordinator asks which versions are here. Answered from memory, at once.
+    /// Replies with a key's local versions, at once and from memory.
     pub(crate) fn on_version_read(&mut self, turn: &mut EventContext<'_>, from: NodeId, asked: &Header, key: &Key<'_>) {
         self.held.look_up(&*turn.store, key);
         if mutated(Mutation::DeletedAsAbsent) && self.held.versions.siblings.iter().all(|version| version.deletes) {
@@ -243,7 +246,7 @@ impl Replica {
         turn.reply(from, asked, &Message::VersionReply { is_owner, versions: &self.encoded });
     }
 
-    /// A coordinator asks of many keys whether this node has the same. Answered from memory, at once.
+    /// Replies to a batched digest read, at once and from memory.
     pub(crate) fn on_digest_read(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -286,7 +289,7 @@ impl Replica {
         DigestReply::Versions { is_owner, mark: turn.routes.standing(partition).mark, versions }
     }
 
-    /// A coordinator wants a key promised to a ballot, and asks which versions are here.
+    /// Handles a Paxos prepare: promises the ballot, and replies with the local versions.
     pub(crate) fn on_prepare(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -318,7 +321,8 @@ impl Replica {
         }
     }
 
-    /// Tells the promises whose clock is kept by now. Where the store writes no more, the others are told as none.
+    /// Sends the promises whose clock has been persisted. If the store can no longer write, the rest are sent as
+    /// replies without a promise.
     pub(crate) fn send_promises(&mut self, turn: &mut EventContext<'_>) {
         self.unsent_promises.retain(|UnsentPromise { to, asked, clock, versions }| {
             let is_kept = turn.store.keep_clock(*clock);
@@ -331,13 +335,13 @@ impl Replica {
         });
     }
 
-    /// A coordinator asks for all of a key.
+    /// Replies with a key's whole object.
     pub(crate) fn on_object_read(&mut self, turn: &mut EventContext<'_>, from: NodeId, asked: &Header, key: &Key<'_>) {
         self.held.look_up(&*turn.store, key);
         let homes: SmallVec<[Home; 2]> = self.held.homes.clone();
         let handle = if homes.is_empty() || !self.has_room(turn) { None } else { self.operations.claim() };
         let Some(handle) = handle else {
-            // Nothing here, or too much to do: then nothing is known.
+            // Either the key is absent (an empty object), or the replica is overloaded (`None`).
             let object = homes.is_empty().then_some(&[][..]);
             let is_owner = counts_as_owner(turn, key.partition);
             turn.reply(from, asked, &Message::ObjectReply { is_owner, object });
@@ -350,7 +354,7 @@ impl Replica {
         homes.into_iter().for_each(|home| turn.load(handle.token(0), home, key));
     }
 
-    /// A write that a coordinator asked for has ended.
+    /// Replies to the coordinator once the store has finished a write.
     pub(crate) fn on_stored(&mut self, turn: &mut EventContext<'_>, handle: Handle, result: Result<(), StoreFailure>) {
         let Some(operation) = self.operations.get(handle) else { return };
         let is_durable = operation.is_stable;
@@ -364,7 +368,7 @@ impl Replica {
         self.operations.release(handle);
     }
 
-    /// A read that a coordinator asked for has ended, or one of several.
+    /// Handles the result of a local read, and replies after the last one.
     pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, handle: Handle, object: Option<&[u8]>) {
         let keep = turn.common.limits.buffer_keep_bytes;
         let Some(operation) = self.operations.get(handle) else { return };
@@ -386,25 +390,25 @@ impl Replica {
     }
 }
 
-/// Whether a claimed write may be taken: nothing newer was promised, and its coordinator counts on the same guards.
+/// Whether a Paxos accept may be stored: no higher ballot was promised, and the proposer agrees on the acceptors.
 fn is_promised(turn: &mut EventContext<'_>, asked: &Header, key: &Key<'_>, object: &[u8]) -> bool {
     let Some(newest) = ObjectView::checked_before(object).latest() else { return false };
     is_acceptor(turn, key.partition, asked.fingerprint)
         && turn.common.promises.give((&*turn.store, turn.now.unix_ms), key.hash, newest.dot).is_ok()
 }
 
-/// Whether a hint may be taken: others may have been told that there is none so old.
+/// Whether a hint is new enough to be stored: it must be above the hint watermark that peers may have been sent.
 pub(crate) fn is_young(turn: &EventContext<'_>, object: &[u8]) -> bool {
     let newest = ObjectView::checked_before(object).latest();
     newest.is_none_or(|newest| turn.store.takes_hint(newest.dot)) || mutated(Mutation::OldHintTaken)
 }
 
-/// Whether this node is an owner as it knows it, of the largest replication class.
+/// Whether this node is a serving replica by its own routes, at the largest replication factor.
 pub(crate) fn is_owner(turn: &EventContext<'_>, partition: u16) -> bool {
     turn.routes.owners(partition).contains(&turn.common.node)
 }
 
-/// The same, and what this node tells of the partition counts as an owner's word.
+/// Whether this node is a complete serving replica, whose reply counts as a replica's in a read quorum.
 pub(crate) fn counts_as_owner(turn: &mut EventContext<'_>, partition: u16) -> bool {
     if turn.is_complete_replica(partition, turn.common.node) && !turn.common.rebalancer.is_released(partition) {
         return true;

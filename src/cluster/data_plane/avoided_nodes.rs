@@ -1,27 +1,28 @@
-//! Nodes that did not answer this core in time. For a while no request waits for them.
+//! A per-core circuit breaker: for a while, no request waits for a node that has timed out.
 //!
-//! After that while one request tries the node. All others go on avoiding it until that request is answered in time. So a node
-//! that stays silent delays one request in a while, and not all that come before its silence is noticed again. A request that
-//! could not be tried again elsewhere never tries such a node.
+//! After that period one request probes the node. All others keep avoiding it until the probe gets a timely reply. So a
+//! node that stays silent delays one request per period, not all those sent before the next timeout. A request that
+//! cannot be retried elsewhere is never the probe.
 //!
-//! Nodes that were only late stand in a list of their own. Requests wait for them, but a read that has a choice asks others
+//! Nodes that were merely late are in a separate list. Requests wait for them, but a read that has a choice asks others
 //! first.
 //!
-//! Invariant: a node is in either list once at most. An answer in time, or the news that it is up, takes a silent node out.
+//! Invariant: a node is in each list at most once. A timely reply to the probe, or the news that it is up, ends its
+//! avoidance.
 
 use smallvec::SmallVec;
 
 use crate::base::ids::{NodeId, RequestId};
 use crate::base::limits::Limits;
 
-/// Nodes that are avoided at a time; the first of more is not avoided any longer.
+/// The most nodes avoided at once; beyond that the oldest entry is evicted.
 const NODES_MAX: usize = 64;
 
-/// See the module.
+/// The nodes that have recently timed out or been late.
 #[derive(Debug, Default)]
 pub(crate) struct AvoidedNodes {
     silent: SmallVec<[AvoidedNode; 4]>,
-    /// Nodes that were late, and until when that counts.
+    /// Nodes that were late, and when each entry expires.
     late: SmallVec<[(NodeId, u64); 4]>,
 }
 
@@ -29,14 +30,14 @@ pub(crate) struct AvoidedNodes {
 struct AvoidedNode {
     node: NodeId,
     until_us: u64,
-    /// The request that tries it.
+    /// The request that probes the node.
     trial: Option<RequestId>,
-    /// When it last answered anything: too late, but it is there.
+    /// When the node last replied to anything, even too late.
     heard_us: Option<u64>,
 }
 
 impl AvoidedNodes {
-    /// No request waits for this node for a while.
+    /// Starts to avoid a node.
     pub(crate) fn add(&mut self, node: NodeId, now_us: u64, limits: &Limits) {
         let heard_us = self.silent.iter().find(|silent| silent.node == node).and_then(|silent| silent.heard_us);
         self.remove(node);
@@ -46,7 +47,7 @@ impl AvoidedNodes {
         self.silent.push(AvoidedNode { node, until_us: now_us + limits.avoid_us, trial: None, heard_us });
     }
 
-    /// It is up.
+    /// Stops avoiding a node that is up.
     pub(crate) fn remove(&mut self, node: NodeId) {
         self.silent.retain(|silent| silent.node != node);
     }
@@ -64,33 +65,33 @@ impl AvoidedNodes {
         self.late.iter().any(|(late, until_us)| *late == node && now_us < *until_us)
     }
 
-    /// Whether a request does not wait for the node.
+    /// Whether requests should not wait for the node.
     pub(crate) fn is_avoided(&self, node: NodeId, now_us: u64) -> bool {
         self.silent.iter().any(|silent| silent.node == node && now_us < silent.until_us)
     }
 
-    /// Whether it is not known yet that a node answers again which did not.
+    /// Whether the node has timed out and is not yet known to have recovered.
     pub(crate) fn is_doubted(&self, node: NodeId, now_us: u64, limits: &Limits) -> bool {
-        // Where no request comes that could try the node, it is not doubted for ever.
+        // The doubt expires even if no request comes to probe the node.
         let last_us = |silent: &AvoidedNode| silent.until_us + limits.doubt_us;
         self.silent.iter().any(|silent| silent.node == node && now_us < last_us(silent))
     }
 
-    /// Whether the node answers, though too late to be waited for: it, or the way to it, is slow.
+    /// Whether the node replies, but only after the timeout: it or its link is slow.
     pub(crate) fn is_slow(&self, node: NodeId, now_us: u64, limits: &Limits) -> bool {
         let was_heard = |silent: &AvoidedNode| silent.heard_us.is_some_and(|at_us| now_us < at_us + limits.avoid_us);
         self.silent.iter().any(|silent| silent.node == node && was_heard(silent))
     }
 
-    /// A request waits for a node that is not avoided now: if it was, this one tries it.
+    /// Notes that a request waits for a node. If the node's avoidance period is over, this request becomes the probe.
     pub(crate) fn on_asked(&mut self, node: NodeId, request: RequestId, now_us: u64, limits: &Limits) {
         if let Some(silent) = self.silent.iter_mut().find(|silent| silent.node == node && silent.until_us <= now_us) {
-            // Its silence shows before that, and then the node is avoided anew.
+            // The probe times out before then, and the node is avoided again.
             (silent.trial, silent.until_us) = (Some(request), now_us + 2 * limits.reroute_after_us);
         }
     }
 
-    /// A node has answered a request.
+    /// Notes a node's reply to a request.
     pub(crate) fn on_answer(&mut self, node: NodeId, request: RequestId, now_us: u64) {
         let is_trial = |silent: &AvoidedNode| silent.trial == Some(request) && now_us < silent.until_us;
         self.silent.retain(|silent| silent.node != node || !is_trial(silent));

@@ -1,11 +1,12 @@
-//! Which actor may stamp: one that may have forgotten a stamp never stamps again (rules S1 and S4).
+//! Assigns the dots of dotted version vectors (Preguiça et al. 2010). An actor that may have lost one of its writes
+//! never assigns a dot again (rules S1 and S4).
 //!
-//! A context holds one clock per actor. So a new stamp of an actor says that its writer has seen all that this actor stamped for
-//! the key before. That is false once this node has forgotten one of these writes: an own write that its store did not keep, or
-//! a hint that it stamped as a fallback and has handed over, or a whole partition that it gave up. Then the actor is retired, and
-//! the node asks for a new incarnation. Until the store stamps with that, nothing is stamped.
+//! A context holds one clock per actor. So a new dot implies that its writer has seen all earlier writes of that actor
+//! to the key. That is false once this node has lost one of them: a write that its store failed to keep, a hint that it
+//! coordinated as a fallback and has handed off, or a whole partition that it gave up. Then the actor is retired and
+//! the node requests a new incarnation. No dot is assigned until the store uses that.
 //!
-//! Invariant: a dot that [`DotAssigner::stamp`] yields is of an actor that remembers all its dots of that partition.
+//! Invariant: the actor of a dot from [`DotAssigner::stamp`] still knows all its dots in that partition.
 
 use std::collections::BTreeMap;
 
@@ -16,21 +17,22 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::effect::{Effect, Effects};
 use crate::data_plane::store::Store;
 
-/// Why there is no stamp: this node must not stamp now.
+/// This node must not assign a dot now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NotNow;
 
-/// Which actors stamp no more.
+/// Assigns dots, and tracks the retired actors.
 #[derive(Debug)]
 pub(crate) struct DotAssigner {
     node: NodeId,
-    /// The newest actor that must not stamp again, and all before it.
+    /// The newest retired actor; all earlier ones are retired too.
     retired: Option<Actor>,
-    /// Per partition: the newest actor of which a stamp was forgotten.
+    /// Per partition: the newest actor that has dropped one of its own writes.
     forgot: BTreeMap<PartitionId, Actor>,
-    /// An actor of earlier lives: it may have forgotten stamps that it made as a fallback, if an older version ended that life.
+    /// An actor from before the restart. If an older release ended that run, it may have dropped writes that it
+    /// coordinated as a fallback.
     earlier: Option<Actor>,
-    /// The last dot that the store gave.
+    /// The last dot that the store returned.
     last: Option<Dot>,
     /// The last attempt failed.
     is_blocked: bool,
@@ -38,14 +40,14 @@ pub(crate) struct DotAssigner {
 }
 
 impl DotAssigner {
-    /// `earlier`: the actor, if this life goes on with one of an earlier life.
+    /// `earlier` is the actor from before the restart, if this run continues with it.
     pub(crate) fn new(node: NodeId, earlier: Option<Actor>) -> Self {
         assert!(earlier.is_none_or(|actor| actor.node() == node.raw()), "an earlier life was one of this node");
         Self { node, retired: None, forgot: BTreeMap::new(), earlier, last: None, is_blocked: false, needed: 0 }
     }
 
-    /// A new dot above `above`, if this node may stamp for the partition now. `lost_by`: the incarnation that gave the partition up
-    /// last, see [`crate::placement::route::PartitionState`].
+    /// Assigns a dot above `above`, if this node may do so for the partition now. `lost_by` is the incarnation that
+    /// last gave up the partition: see [`crate::placement::route::PartitionState`].
     pub(crate) fn stamp(
         &mut self,
         store: &mut dyn Store,
@@ -75,19 +77,19 @@ impl DotAssigner {
         Ok(dot)
     }
 
-    /// Whether an actor may have forgotten one of its stamps of a partition.
+    /// Whether an actor may have dropped one of its own writes in a partition.
     fn has_forgotten(&self, actor: Actor, partition: PartitionId, lost_by: u16) -> bool {
         self.forgot.get(&partition).is_some_and(|forgetful| actor <= *forgetful)
             || (actor.incarnation() <= lost_by && !mutated(Mutation::ReleasedActorStamps))
     }
 
-    /// Whether an actor has forgotten nothing in this life. Only such an actor may go on after a restart: the next life does not know
-    /// in which partitions something was forgotten, and may own them.
+    /// Whether an actor has dropped none of its writes in this run. Only such an actor may continue after a restart:
+    /// the next run does not know which partitions were affected, and may be a replica of them.
     pub(crate) fn may_keep_actor(&self, actor: Actor) -> bool {
         self.forgot.values().chain(&self.retired).all(|forgetful| *forgetful < actor)
     }
 
-    /// Whether a stamp could be had now. Costs nothing while all is well.
+    /// Whether a dot could be assigned now. Free unless the last attempt failed.
     pub(crate) fn is_possible(
         &mut self,
         store: &mut dyn Store,
@@ -98,7 +100,7 @@ impl DotAssigner {
         !self.is_blocked || self.stamp(store, (unix_ms, Clock::ZERO), (partition, true, 0), effects).is_ok()
     }
 
-    /// This actor never stamps again: a write of its own may be lost here while others have it.
+    /// Retires an actor for good: one of its writes may be lost here while other replicas have it.
     pub(crate) fn retire(&mut self, actor: Actor, effects: &mut Effects) {
         assert!(actor.node() == self.node.raw(), "a node retires its own actors");
         if self.retired.is_none_or(|retired| retired < actor) {
@@ -109,7 +111,7 @@ impl DotAssigner {
         }
     }
 
-    /// A hint with this context is forgotten, and no other copy of it is here.
+    /// Records that a hint with this context is dropped, and that no other local copy of it exists.
     pub(crate) fn forget(&mut self, partition: PartitionId, context: &Context) {
         if mutated(Mutation::FallbackKeepsActor) {
             return;
@@ -121,7 +123,7 @@ impl DotAssigner {
         }
     }
 
-    /// How often a new incarnation was asked for.
+    /// How often a new incarnation was requested.
     pub(crate) fn needed(&self) -> u64 {
         self.needed
     }

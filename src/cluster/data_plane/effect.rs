@@ -1,7 +1,7 @@
-//! Everything that a core wants done, in order.
+//! Effects: the ordered output of a core's data plane.
 //!
-//! Invariant: the driver of the core carries out `Store` and `Load` in their order and before the next event goes in, so that
-//! what the shard looks up then is what it has written (rule S2). Sends may wait.
+//! Invariant: the driver executes `Store` and `Load` in order and before the next event, so that the shard's lookups
+//! see its own writes (rule S2). Sends may be delayed.
 
 use std::ops::Range;
 
@@ -10,53 +10,55 @@ use annulus_object::Dot;
 use crate::base::ids::{ClientToken, Fingerprint, Home, NodeId, PartitionId, StoreToken};
 use crate::rebalance::replica_states::Finding;
 
-/// Bytes of an [`Effects`] list.
+/// A byte range in an [`Effects`] list.
 pub type Span = Range<u32>;
 
-/// What a client is told.
+/// The reply to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The write is kept by as many nodes as asked: its dot, and the key's context after it.
+    /// The write quorum is met.
     Written {
-        /// The write's name.
+        /// The write's dot.
         dot: Dot,
         /// Whether it replaced everything that its coordinator had of the key.
         is_alone: bool,
-        /// The encoded context for the client's next write. Of a write that is alone all that is known of the key. Otherwise
-        /// what the client sent: it has not read what stands beside its write, and an entry for its own dot would cover
-        /// what the same actor stamped before; the dot travels beside it (see [`crate::data_plane::token::Token`]).
+        /// The encoded context for the client's next write. If the write has no siblings, this is the key's whole
+        /// context. Otherwise it is the context that the client sent: the client has not read the siblings, and an
+        /// entry for the new dot would cover that actor's earlier dots. The dot travels separately (see
+        /// [`crate::data_plane::token::Token`]).
         context: Span,
     },
-    /// A blind or Paxos write of a value is kept by as many nodes as asked, but one of them has versions that the write does not replace
-    /// (rule S16). A client that was promised a replacement resolves the conflict before it replies.
+    /// A blind or Paxos write of a value has met its quorum, but one replica has versions that the write does not
+    /// replace (rule S16). A command that guarantees an overwrite resolves the conflict before it replies.
     WrittenBeside {
-        /// The write's name.
+        /// The write's dot.
         dot: Dot,
         /// The encoded context of the write.
         context: Span,
         /// The newest of those versions.
         newest: Dot,
     },
-    /// What is known of a key.
+    /// The result of a read.
     Found {
         /// All siblings and their context.
         object: Span,
-        /// How many have told of it.
+        /// How far the read quorum was met.
         reach: Reach,
     },
-    /// Refused or unknown.
+    /// The command was refused, or its outcome is unknown.
     Failed(Failure),
 }
 
-/// How far a read that is answered has come.
+/// How far a read's quorum was met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// As many owners as R have answered, and what the client wrote last is among it.
+    /// R replicas have replied, and the result covers the client's last write.
     Owners,
-    /// As many nodes, but some of them stand in for owners; or what the client wrote last was not found. It may be stale.
-    /// After a Paxos prepare also: the object is not known to be committed, so the client writes it again if it changes nothing.
+    /// R nodes have replied, but some are fallbacks, or the client's last write was not found. The result may be stale.
+    /// After a Paxos prepare also: the object is not known to be committed, so a client that changes nothing writes it
+    /// again.
     Nodes,
-    /// Fewer nodes than R have answered in time: this is what is known. A command that relies on R must not use it.
+    /// Fewer than R nodes have replied in time. A command that relies on R must not use the result.
     Fewer,
 }
 
@@ -68,49 +70,49 @@ impl Reach {
     }
 }
 
-/// Why a client is not served. Only [`Failure::InDoubt`] may have changed anything.
+/// Why a command failed. Only [`Failure::InDoubt`] may have changed anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// Too few nodes answer for W or R. Nothing was sent to any.
+    /// Too few nodes are reachable for W or R. Nothing was sent.
     #[error("too few nodes answer")]
     NoReplicas,
-    /// Some nodes may have the write, but fewer said so in time than were asked for. It may survive.
+    /// Some nodes may have the write, but too few acknowledged it in time. It may survive.
     #[error("not enough nodes have confirmed the write in time; it may survive")]
     InDoubt,
-    /// A read that too few nodes answered in time.
+    /// Too few nodes replied to a read in time.
     #[error("too few nodes answered the read in time")]
     ReadTimeout,
-    /// The key has as many siblings as a client may make: read it, and write with the context that was read.
+    /// The key has reached the sibling limit: read it, and write with the context that was read.
     #[error("the key has too many siblings: read it and write with its context")]
     TooManySiblings,
-    /// The value, or it and the siblings that would stay beside it, are more bytes than stores take.
+    /// The value, alone or with the surviving siblings, exceeds the size limit.
     #[error("the value is too large, or the siblings that would stay beside it are")]
     TooLarge,
-    /// The core has as much to do as it may.
+    /// The core has too many requests in flight.
     #[error("too many requests in flight")]
     Busy,
-    /// This node cannot stamp now: it waits for an incarnation, or its store takes no writes.
+    /// This node cannot assign a dot now: it waits for an incarnation, or its store takes no writes.
     #[error("this node coordinates no writes now")]
     NotCoordinating,
 }
 
-/// One thing to do.
+/// One action for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// Send these bytes to a peer, at most once.
     Send {
         /// The peer.
         to: NodeId,
-        /// The partition that the message is about: names the peer's core.
+        /// The message's partition, which selects the peer's core.
         partition: u16,
         /// One encoded message.
         message: Span,
     },
     /// Merge an object into the local store; [`crate::data_plane::event::Event::Stored`] follows when it is durable, or has failed.
     Store {
-        /// For the event.
+        /// Returned in the event.
         token: StoreToken,
-        /// As owner or for another.
+        /// As a replica, or as a hint.
         home: Home,
         /// The key's bytes.
         key: Span,
@@ -121,84 +123,85 @@ pub enum Effect {
     },
     /// Read an object of the local store; [`crate::data_plane::event::Event::Loaded`] follows.
     Load {
-        /// For the event.
+        /// Returned in the event.
         token: StoreToken,
-        /// As owner or for another.
+        /// As a replica, or as a hint.
         home: Home,
-        /// The key's bytes; empty where only the name is known: of a hint, or in an exchange.
+        /// The key's bytes; empty if only the name is known, as for a hint or in anti-entropy.
         key: Span,
-        /// Its keyed hash, or the name that [`crate::data_plane::store::Store::hints`] gave, or as much of the hash as
-        /// [`crate::data_plane::store::Store::visit_versions`] told.
+        /// The key's keyed hash, the name from [`crate::data_plane::store::Store::hints`], or the hash prefix from
+        /// [`crate::data_plane::store::Store::visit_versions`].
         hash: u128,
     },
-    /// Forget a hint: the target has it (rule S5, invariant I2). Nothing follows. What the store has of it, as
-    /// [`crate::data_plane::store::Store::versions`] tells when this is carried out, is exactly what was handed over.
+    /// Drop a hint that its target has (rule S5, invariant I2). No event follows. When this is executed, the hint's
+    /// [`crate::data_plane::store::Store::versions`] are exactly those that were handed off.
     Forget {
-        /// Where it is: always a hint.
+        /// Always a hint's home.
         home: Home,
         /// The key's bytes.
         key: Span,
         /// Its keyed hash.
         hash: u128,
-        /// The newest dot that was handed over: what was added since stays.
+        /// The newest dot that was handed off; later additions stay.
         dot: Dot,
     },
-    /// Answer a client, once.
+    /// Reply to a client, once.
     Answer {
         /// The client.
         client: ClientToken,
-        /// What.
+        /// The reply.
         answer: Answer,
     },
-    /// `node` lacks a write, and no node keeps a hint of it: an exchange of the partition has to find it.
+    /// `node` lacks a write, and no node has a hint for it: anti-entropy must repair the partition.
     Dirty {
         /// The key's partition.
         partition: u16,
-        /// An owner.
+        /// The stale replica.
         node: NodeId,
     },
-    /// A core has found out what its node may say to hold of a partition. Whoever keeps that decides on it by what is known then, and
-    /// says by the next routes up to which report it has ([`crate::shard::Shard::follow`]).
+    /// Propose a change to this node's replica state for a partition. The control plane decides by its own current
+    /// state, and passes the last report that it processed along with the next routes
+    /// ([`crate::shard::Shard::follow`]).
     Report {
         /// The partition.
         partition: PartitionId,
-        /// What was found out.
+        /// The core's finding.
         finding: Finding,
-        /// By which routes: [`crate::placement::route::PartitionState::mark`].
+        /// The routes fingerprint under which it was found: [`crate::placement::route::PartitionState::mark`].
         mark: Fingerprint,
-        /// Ascends; one that is repeated has its number again.
+        /// A sequence number; a repeated report keeps its number.
         number: u64,
     },
-    /// Delete everything that this node has of a partition as an owner: others have it, and it is stored that this node has none.
+    /// Delete this node's replica of a partition: other nodes have the data, and the handoff is recorded durably.
     Drop {
         /// The partition.
         partition: PartitionId,
     },
-    /// Read records of a partition as they lie on the disk, one behind the other: about 1 MiB of them, or a single longer one. Only such
-    /// as count now are given, and each as its owner has it. [`crate::data_plane::event::Event::RecordsRead`] follows.
+    /// Read a partition's records in disk order: about 1 MiB, or a single longer record. Only current records are
+    /// returned, each as the replica stores it. [`crate::data_plane::event::Event::RecordsRead`] follows.
     ReadRecords {
-        /// For the event.
+        /// Returned in the event.
         token: StoreToken,
         /// The partition.
         partition: PartitionId,
-        /// 0, or where the last read of this partition said; another may be reading it, too.
+        /// 0, or the position that the previous read returned. Several readers may scan a partition at once.
         from: u64,
     },
-    /// Put another node's records onto this one's disk. Records are not merged: where this node has anything of a key that the record
-    /// does not include, the key is left as it is. [`crate::data_plane::event::Event::RecordsTaken`] follows.
+    /// Write another node's records to the local disk. Records are not merged: a key with local versions that the
+    /// record does not include is left unchanged. [`crate::data_plane::event::Event::RecordsTaken`] follows.
     TakeRecords {
-        /// For the event.
+        /// Returned in the event.
         token: StoreToken,
         /// The partition.
         partition: PartitionId,
-        /// As another node's store has read them. Nobody has checked them.
+        /// The records as the other node's store read them; not yet validated.
         records: Span,
     },
-    /// This node must take a new durable incarnation before it stamps again (rule S1).
+    /// This node must take a new durable incarnation before it assigns another dot (rule S1).
     NeedIncarnation,
 }
 
-/// A reusable list of effects and the bytes that they speak of.
+/// A reusable list of effects, and the bytes that they refer to.
 #[derive(Debug, Default)]
 pub struct Effects {
     list: Vec<Effect>,
@@ -206,7 +209,7 @@ pub struct Effects {
 }
 
 impl Effects {
-    /// What is to be done, in order.
+    /// The effects, in order.
     #[must_use]
     pub fn list(&self) -> &[Effect] {
         &self.list
@@ -219,13 +222,13 @@ impl Effects {
         self.bytes.get(start..end).expect("a span is of the list that it came with")
     }
 
-    /// Forgets everything; keeps the memory.
+    /// Empties the list, and keeps its capacity.
     pub fn clear(&mut self) {
         self.list.clear();
         self.bytes.clear();
     }
 
-    /// Bytes that all effects speak of.
+    /// The total size of the bytes that the effects refer to.
     #[must_use]
     pub fn byte_count(&self) -> usize {
         self.bytes.len()

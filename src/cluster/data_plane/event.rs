@@ -1,6 +1,6 @@
-//! Everything that a core is told.
+//! Events: the input of a core's data plane.
 //!
-//! Invariant: an event borrows what it speaks of; whatever has to outlive it, the shard copies into a buffer that it reuses.
+//! Invariant: an event borrows its data. The shard copies anything that must outlive the event into a reusable buffer.
 
 use annulus_object::{Context, Dot, Write};
 
@@ -11,66 +11,67 @@ use crate::base::ids::{ClientToken, Home, NodeId, StoreToken};
 /// The time of an event.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Now {
-    /// Wall clock in Unix milliseconds: for stamps and expiry only. It may jump.
+    /// Wall clock in Unix milliseconds: for dots and expiry only. It may jump.
     pub unix_ms: u64,
     /// Steady clock in microseconds from an arbitrary start: for deadlines.
     pub steady_us: u64,
 }
 
-/// How many nodes have to answer. `0` in `pr`, `pw` and `dw` asks for nothing more than R and W do.
+/// The quorum sizes of a request: Dynamo's N, R and W, and Riak's PR, PW and DW. `0` in `pr`, `pw` or `dw` adds no
+/// requirement.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Quorum {
-    /// Copies of an object.
+    /// The replication factor.
     pub n: u8,
-    /// Answers that a read waits for.
+    /// Replies that a read waits for.
     pub r: u8,
     /// Nodes that have a write before it is acknowledged.
     pub w: u8,
-    /// Owners among the R.
+    /// Primary replicas (not fallbacks) among the R.
     pub pr: u8,
-    /// Owners among the W.
+    /// Primary replicas (not fallbacks) among the W.
     pub pw: u8,
     /// Nodes of the W that have it on stable storage.
     pub dw: u8,
 }
 
-/// What a client wants written.
+/// A client's write.
 #[derive(Debug, Clone, Copy)]
 pub struct Put<'a> {
-    /// Who gets the answer.
+    /// The client that gets the reply.
     pub client: ClientToken,
     /// The key.
     pub key: Key<'a>,
-    /// What it shall be.
+    /// The key's new value, or a delete.
     pub write: Write<'a>,
-    /// What the client had seen; `None` is a blind write, which replaces what the coordinator has.
+    /// The client's causal context; `None` is a blind write, which replaces all versions that the coordinator has.
     pub context: Option<&'a Context>,
-    /// Of a blind write the dot that the same connection wrote to this key last (rule S9), of one with a context the own dot
-    /// that came with that ([`crate::data_plane::token::Token::own`]), and nothing else: it counts as seen.
+    /// A dot that counts as seen. For a blind write, the same connection's last write to this key (rule S9). For a
+    /// write with a context, only the dot that came with that context ([`crate::data_plane::token::Token::own`]).
     pub own_last: Option<Dot>,
-    /// What [`crate::data_plane::effect::Answer::Written`] said of `own_last`: nothing stood beside it, so whatever its actor stamped
-    /// before it was replaced, and all of that counts as seen too.
+    /// Whether [`crate::data_plane::effect::Answer::Written`] reported that `own_last` had no siblings. Then it
+    /// replaced all earlier dots of its actor, and those count as seen too.
     pub own_is_alone: bool,
-    /// Whether more than one owner may carry it out, when the first does not say what became of it: at worst the value stands
-    /// beside itself. Only of a write with a context (asserted): a blind one would replace what was written meanwhile (rule S8).
-    /// A delete with a context always is.
+    /// Whether another replica may execute the write when the first one's outcome is unknown: at worst the value
+    /// becomes its own sibling. Requires a context (asserted): a repeated blind write would overwrite newer writes
+    /// (rule S8). A delete with a context is always repeatable.
     pub is_repeatable: bool,
-    /// Answers to wait for.
+    /// The quorum sizes.
     pub quorum: Quorum,
-    /// On the steady clock; after it the client is told that the outcome is not known.
+    /// On the steady clock. After it the client is told that the outcome is unknown.
     pub deadline_us: u64,
 }
 
-/// What a client wants to read.
+/// A client's read.
 #[derive(Debug, Clone, Copy)]
 pub struct Get<'a> {
-    /// Who gets the answer.
+    /// The client that gets the reply.
     pub client: ClientToken,
     /// The key.
     pub key: Key<'a>,
-    /// The dot that the same connection wrote to this key last: an answer that lacks it is not its own write.
+    /// The same connection's last write to this key. The result should cover it (read-your-writes).
     pub own_last: Option<Dot>,
-    /// Answers to wait for.
+    /// The quorum sizes.
     pub quorum: Quorum,
     /// On the steady clock.
     pub deadline_us: u64,
@@ -81,61 +82,63 @@ pub struct Get<'a> {
 pub enum StoreFailure {
     /// The disk is full, or memory, or the store takes no writes: it was not stored.
     Refused,
-    /// It may or may not be stored. Whoever stamped it takes a new incarnation before the next stamp (rule S1).
+    /// The write may or may not be stored. Its coordinator takes a new incarnation before it assigns another dot (rule
+    /// S1).
     Unknown,
 }
 
-/// Everything that a core is told.
+/// One input of a core's data plane.
 #[derive(Debug, Clone, Copy)]
 pub enum Event<'a> {
     /// A client writes.
     Put(Put<'a>),
     /// A client reads.
     Get(Get<'a>),
-    /// A client reads what it is about to change, and nobody else shall change that in between: see `promises`. The answer is that of a
-    /// read; [`Event::ClaimedPut`] or [`Event::Release`] follows soon.
+    /// CASPaxos prepare: a client reads a key that it is about to change atomically; see `paxos::acceptor`. The reply
+    /// is that of a read. [`Event::ClaimedPut`] or [`Event::Release`] follows soon.
     Claim(Get<'a>),
-    /// The same for a client that will write a tombstone or nothing. It is served also when all acceptors' disks are full.
+    /// A prepare by a client that will write a tombstone or nothing. It is served even when all acceptors' disks are
+    /// full.
     PrepareToDelete(Get<'a>),
-    /// The client writes what it has claimed, with the context that it was given. Where the claim does not hold any more, the answer is
-    /// [`crate::data_plane::effect::Failure::NotCoordinating`], and nothing was sent.
+    /// CASPaxos accept: the client writes with the context that the prepare returned. If the promises no longer hold,
+    /// the reply is [`crate::data_plane::effect::Failure::NotCoordinating`], and nothing was sent.
     ClaimedPut {
-        /// Who was answered.
+        /// The client token of the prepare.
         claim: ClientToken,
         /// The write.
         put: Put<'a>,
     },
-    /// The client leaves what it has claimed as it is.
+    /// The client ends its Paxos round without a write.
     Release {
-        /// Who was answered.
+        /// The client token of the prepare.
         claim: ClientToken,
         /// The key's keyed hash.
         hash: u128,
     },
-    /// Bytes from a peer, as they came; checked when they are decoded.
+    /// Raw bytes from a peer; they are validated when decoded.
     Message {
-        /// Of whom the connection is.
+        /// The peer at the other end of the connection.
         from: NodeId,
         /// One message.
         bytes: &'a [u8],
     },
-    /// Messages to a peer surely did not leave, or will not be answered: the connection is gone, or none comes about.
+    /// Messages to a peer were not sent, or will get no reply: the connection is lost or cannot be established.
     Unreachable {
         /// The peer.
         peer: NodeId,
     },
-    /// One message surely did not leave: as much waits for its receiver as may. That one is there nevertheless.
+    /// One message was definitely not sent, because the peer's send queue is full. The peer is still up.
     Unsent {
         /// The receiver.
         to: NodeId,
-        /// As [`crate::data_plane::effect::Effect::Send`] had it.
+        /// The message from [`crate::data_plane::effect::Effect::Send`].
         message: &'a [u8],
     },
     /// A write that [`crate::data_plane::effect::Effect::Store`] asked for has ended.
     Stored {
         /// From the effect.
         token: StoreToken,
-        /// Whether it is stored as durably as the store promises.
+        /// Whether the write is stored, with the durability that the store guarantees.
         result: Result<(), StoreFailure>,
     },
     /// A read that [`crate::data_plane::effect::Effect::Load`] asked for has ended.
@@ -146,40 +149,40 @@ pub enum Event<'a> {
         home: Home,
         /// The key's bytes, from the record where the effect had none; empty where there is no object.
         key: &'a [u8],
-        /// The keyed hash of these bytes: of a hint that was known by its name only now. As in the effect where there are none.
+        /// The keyed hash of `key`, which for a hint is first known here. If `key` is empty, the hash from the effect.
         hash: u128,
-        /// The encoded object; empty where there is none; `None` when the disk did not tell.
+        /// The encoded object; empty where there is none; `None` if the disk read failed.
         object: Option<&'a [u8]>,
     },
     /// A read that [`crate::data_plane::effect::Effect::ReadRecords`] asked for has ended.
     RecordsRead {
         /// From the effect.
         token: StoreToken,
-        /// What another store takes; `None` when the disk did not tell, or the place is none any more.
+        /// The records, for another store; `None` if the disk read failed, or the position is no longer valid.
         records: Option<&'a [u8]>,
-        /// Where the next read goes on, never 0; `None` at the end.
+        /// The position of the next read, never 0; `None` at the end.
         next: Option<u64>,
     },
-    /// What [`crate::data_plane::effect::Effect::TakeRecords`] asked for has ended.
+    /// A write that [`crate::data_plane::effect::Effect::TakeRecords`] asked for has ended.
     RecordsTaken {
         /// From the effect.
         token: StoreToken,
-        /// Whether everything that was lacking is on stable storage and in the trees. Else there was no room, or the records were damaged;
-        /// some of them may be there.
+        /// Whether all missing records are on stable storage and in the Merkle trees. If false, there was no space or
+        /// the records were damaged; some may be stored.
         is_taken: bool,
     },
-    /// The store has kept a newer clock since [`crate::data_plane::store::Store::keep_clock`] said no.
+    /// The store has persisted a newer clock since [`crate::data_plane::store::Store::keep_clock`] returned false.
     ClockKept,
-    /// No more events come for now: the questions that reads have gathered leave. Needed only while
-    /// [`crate::shard::Shard::gathers_questions`] says so.
+    /// The event-loop iteration ends: the batched digest reads are sent. Needed only while
+    /// [`crate::shard::Shard::gathers_questions`] returns true.
     TurnEnds,
     /// Time has passed; about every 10 ms.
     Tick,
-    /// A member answers again, or does not any more, as far as the failure detector can tell.
+    /// The failure detector reports a member as up or down.
     Liveness {
         /// The member.
         node: NodeId,
-        /// Whether it answers.
+        /// Whether it is up.
         up: bool,
     },
 }

@@ -1,7 +1,7 @@
-//! What every part of the shard works with while one event is handled: the time, the store, the ring, the list of effects, and
-//! what the requests of a core share.
+//! The context for handling one event: the time, the store, the routes, the effect list, and the state that a core's
+//! requests share.
 //!
-//! Invariant: a node that is avoided is still sent what it owns; it is only not waited for.
+//! Invariant: an avoided replica is still sent its writes; requests only do not wait for it.
 
 use annulus_object::{Dot, ObjectView};
 
@@ -25,7 +25,7 @@ use crate::paxos::acceptor::Acceptor;
 use crate::placement::route::{PreferenceList, Routes};
 use crate::rebalance::handoff::Rebalancer;
 
-/// What the requests of a core share.
+/// The state that a core's requests share.
 #[derive(Debug)]
 pub(crate) struct Common {
     pub(crate) node: NodeId,
@@ -34,32 +34,33 @@ pub(crate) struct Common {
     pub(crate) counters: Counters,
     pub(crate) dots: DotAssigner,
     pub(crate) promises: Acceptor,
-    /// The core has just begun, and most members have not told it the time yet.
+    /// The core has just started, and a majority of members have not reported their clocks yet.
     pub(crate) awaits_clocks: bool,
-    /// Guards that have left a claim unanswered, until they are heard again. Claims do not go by `silent`: a guard that is only slow would
-    /// lose some nodes' claims and keep others, and two coordinators of a key put each other's writes in doubt.
+    /// Acceptors that have left a forwarded round unanswered, until they are heard from again. Rounds do not use
+    /// `silent`: an acceptor that is merely slow would lose some nodes' rounds and keep others', and two proposers of a
+    /// key put each other's writes in doubt.
     pub(crate) silent_acceptors: Nodes,
     pub(crate) repairs: Budget,
     pub(crate) clock: HybridTime,
-    /// Nodes that did not answer.
+    /// Nodes that have timed out.
     pub(crate) silent: AvoidedNodes,
-    /// Bytes that requests under way hold.
+    /// Bytes held by requests in flight.
     pub(crate) request_bytes: usize,
-    /// Of these requests, those that wait until more nodes answer.
+    /// The budget for requests that wait for more nodes.
     pub(crate) retry_budget: RetryBudget,
-    /// Owners that are known to lack something.
+    /// Replicas that are known to be stale.
     pub(crate) dirty: DirtyPairs,
-    /// Partitions that this node is to have all of, or none.
+    /// Partition bootstrap and handoff.
     pub(crate) rebalancer: Rebalancer,
-    /// Records that come to the disk in batches.
+    /// Batches of records that are being written to the disk.
     pub(crate) taking: Taking,
-    /// What is remembered of exchanges.
+    /// Anti-entropy statistics.
     pub(crate) pair_facts: PairFacts,
     /// Scratch.
     pub(crate) held: LocalVersions,
 }
 
-/// One event's work.
+/// Everything that a handler needs during one event.
 pub(crate) struct EventContext<'a> {
     pub(crate) now: Now,
     pub(crate) store: &'a mut dyn Store,
@@ -68,12 +69,12 @@ pub(crate) struct EventContext<'a> {
     pub(crate) common: &'a mut Common,
 }
 
-/// What waits for a command's end.
+/// The requester that gets a command's reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// A client of this node.
     Client(ClientToken),
-    /// A node that passed on what its client asked.
+    /// A node that forwarded its client's command.
     Forward { from: NodeId, session: Session, request: RequestId },
 }
 
@@ -95,7 +96,7 @@ impl<'a> EventContext<'a> {
         PreferenceList::new(self.routes, partition, n)
     }
 
-    /// Whether a read goes on with partial replicas, because an owner is down and this node is to serve all the same.
+    /// Whether reads count partial replicas, because a replica is down and this node is configured to serve anyway.
     pub(crate) fn trusts_partial(&self, partition: u16) -> bool {
         self.common.limits.serves_cut_off
             && !self.routes.owners(partition).iter().all(|owner| self.routes.is_up(*owner))
@@ -106,17 +107,17 @@ impl<'a> EventContext<'a> {
         node == self.common.node || (self.routes.is_up(node) && !self.is_avoided(node))
     }
 
-    /// Whether a node did not answer a short while ago.
+    /// Whether a node has timed out recently.
     pub(crate) fn is_avoided(&self, node: NodeId) -> bool {
         self.common.silent.is_avoided(node, self.now.steady_us)
     }
 
-    /// Whether a node did not answer, and it is not known yet that it does again.
+    /// Whether a node has timed out and is not yet known to have recovered.
     pub(crate) fn is_doubted(&self, node: NodeId) -> bool {
         self.common.silent.is_doubted(node, self.now.steady_us, &self.common.limits)
     }
 
-    /// Whether a node answers, but late.
+    /// Whether a node replies, but late.
     pub(crate) fn is_slow(&self, node: NodeId) -> bool {
         self.common.silent.is_slow(node, self.now.steady_us, &self.common.limits)
     }
@@ -131,7 +132,7 @@ impl<'a> EventContext<'a> {
         self.common.silent.note_late(node, self.now.steady_us, &self.common.limits);
     }
 
-    /// A request waits for a node, as long as it is not silent.
+    /// Notes that a request waits for a node, and may serve as its probe.
     pub(crate) fn wait_for(&mut self, node: NodeId, request: RequestId) {
         self.common.silent.on_asked(node, request, self.now.steady_us, &self.common.limits);
     }
@@ -141,8 +142,8 @@ impl<'a> EventContext<'a> {
         self.common.silent.add(node, self.now.steady_us, &self.common.limits);
     }
 
-    /// An owner lacks a write, and no node keeps a hint of it: the exchange with that owner comes before others. If this node is
-    /// the one that lacks the write, any other owner may have it.
+    /// Gives priority to anti-entropy with a replica that lacks a write for which no hint exists. If this node is that
+    /// replica, it compares with all the others.
     pub(crate) fn note_dirty(&mut self, partition: PartitionId, node: NodeId) {
         let own = self.common.node;
         let is_meant = |owner: &NodeId| *owner != own && (node == own || *owner == node);
@@ -152,13 +153,13 @@ impl<'a> EventContext<'a> {
         }
     }
 
-    /// This node begins to compare a partition with another owner as soon as it may.
+    /// Schedules an anti-entropy exchange with another replica as soon as possible.
     pub(crate) fn compare_soon(&mut self, partition: PartitionId, node: NodeId) {
         let has_room = self.common.dirty.note_at_once(&self.common.limits, self.now, (partition, node));
         self.common.counters.dirty_dropped += u64::from(!has_room);
     }
 
-    /// Lets the keeper of partitions do something that takes a turn.
+    /// Runs `run` with both the rebalancer and this context borrowed mutably.
     pub(crate) fn with_custody<T>(&mut self, run: impl FnOnce(&mut Rebalancer, &mut Self) -> T) -> T {
         let mut rebalancer = std::mem::take(&mut self.common.rebalancer);
         let result = run(&mut rebalancer, self);
@@ -166,18 +167,18 @@ impl<'a> EventContext<'a> {
         result
     }
 
-    /// Whether this node has some of a partition as an owner has it, or shall.
+    /// Whether this node is a serving replica or a non-serving holder of a partition.
     pub(crate) fn is_holder(&self, partition: PartitionId) -> bool {
         let node = self.common.node;
         self.routes.owners(partition).contains(&node) || self.routes.guests(partition).contains(&node)
     }
 
-    /// Whether a node is an owner that has all of a partition, as far as this one knows.
+    /// Whether a node is a complete serving replica of a partition, by this node's routes.
     pub(crate) fn is_complete_replica(&self, partition: PartitionId, node: NodeId) -> bool {
         self.routes.is_complete_replica(partition, node)
     }
 
-    /// Whether a node has some of a partition or shall, as far as this one knows.
+    /// Whether a node holds, may hold or is to hold data of a partition, by this node's routes.
     pub(crate) fn concerns(&self, partition: PartitionId, node: NodeId) -> bool {
         let routes = self.routes;
         let lists =
@@ -185,12 +186,12 @@ impl<'a> EventContext<'a> {
         lists.iter().any(|nodes| nodes.contains(&node))
     }
 
-    /// Whether this node takes what owners are sent.
+    /// Whether this node accepts replica writes for a partition.
     pub(crate) fn takes(&self, partition: PartitionId) -> bool {
         self.is_holder(partition) && !self.common.rebalancer.is_closed(partition)
     }
 
-    /// Remembers something of comparing a partition with another node.
+    /// Updates the anti-entropy statistics of a partition and peer.
     pub(crate) fn note_pair(&mut self, pair: (PartitionId, NodeId), note: impl FnOnce(&mut PairFact)) {
         if self.store.partition_from(pair.0) != Some(pair.0) {
             return;
@@ -198,7 +199,7 @@ impl<'a> EventContext<'a> {
         self.common.pair_facts.note(pair, self.routes, note);
     }
 
-    /// Writes a message of this core's own; it may be sent to several.
+    /// Encodes a message under this core's session. It may be sent to several nodes.
     pub(crate) fn write_message(&mut self, partition: PartitionId, request: RequestId, message: &Message<'_>) -> Span {
         self.encode(partition, self.common.session, request, message)
     }
@@ -218,7 +219,7 @@ impl<'a> EventContext<'a> {
         span
     }
 
-    /// Sends a message that was written.
+    /// Sends an encoded message.
     pub(crate) fn send(&mut self, to: NodeId, partition: PartitionId, message: &Span) {
         assert!(to != self.common.node, "this node's own copy does not travel: it would count twice");
         if message.len() > self.common.limits.message_bytes_max {
@@ -228,7 +229,7 @@ impl<'a> EventContext<'a> {
         self.effects.push(Effect::Send { to, partition, message: message.clone() });
     }
 
-    /// Answers what another core asked.
+    /// Replies to another core's request.
     pub(crate) fn reply(&mut self, to: NodeId, asked: &Header, message: &Message<'_>) {
         let span = self.encode(asked.partition, asked.session, asked.request, message);
         self.send(to, asked.partition, &span);
@@ -247,13 +248,13 @@ impl<'a> EventContext<'a> {
         self.effects.push(Effect::Store { token, home, key, hash, object });
     }
 
-    /// Reads an object of this node.
+    /// Reads a local object.
     pub(crate) fn load(&mut self, token: StoreToken, home: Home, key: &Key<'_>) {
         let span = self.effects.write(|out| out.extend_from_slice(key.bytes));
         self.effects.push(Effect::Load { token, home, key: span, hash: key.hash });
     }
 
-    /// A write is kept as asked.
+    /// Replies that a write has met its quorum.
     pub(crate) fn answer_written(
         &mut self,
         (origin, partition): (Origin, PartitionId),
@@ -273,7 +274,7 @@ impl<'a> EventContext<'a> {
         }
     }
 
-    /// A blind or Paxos write is kept as asked, beside versions of which `newest` is the newest.
+    /// Replies that a blind or Paxos write has met its quorum, but has concurrent versions, the newest being `newest`.
     pub(crate) fn answer_written_beside(
         &mut self,
         (origin, partition): (Origin, PartitionId),
@@ -293,7 +294,7 @@ impl<'a> EventContext<'a> {
         }
     }
 
-    /// A key was read.
+    /// Replies with the result of a read.
     pub(crate) fn answer_found(&mut self, (origin, partition): (Origin, PartitionId), object: &[u8], reach: Reach) {
         debug_assert!(object.is_empty() || ObjectView::check(object).is_ok(), "a client gets a whole object");
         self.common.counters.stale_possible += u64::from(reach.is_stale_possible());
@@ -309,7 +310,7 @@ impl<'a> EventContext<'a> {
         }
     }
 
-    /// A command was refused, or its end is not known.
+    /// Replies that a command was refused, or that its outcome is unknown.
     pub(crate) fn answer_failed(&mut self, (origin, partition): (Origin, PartitionId), failure: Failure) {
         let is_wrong = mutated(Mutation::InDoubtAsNoReplicas) && failure == Failure::InDoubt;
         let failure = if is_wrong { Failure::NoReplicas } else { failure };
@@ -333,7 +334,7 @@ impl<'a> EventContext<'a> {
         }
     }
 
-    /// Tells the node that passed a command on.
+    /// Replies to the node that forwarded a command.
     pub(crate) fn answer_forward(&mut self, origin: Origin, partition: PartitionId, outcome: ForwardOutcome<'_>) {
         let Origin::Forward { from, session, request } = origin else {
             unreachable!("clients of this node get effects");
@@ -343,16 +344,16 @@ impl<'a> EventContext<'a> {
     }
 }
 
-/// The hybrid clock of this core: never behind its wall clock, nor behind any node that it has heard of, and always moving.
-/// For deadlines only; stamps have their own.
+/// This core's hybrid clock: never behind its wall clock or any peer's clock that it has seen, and always advancing.
+/// Used only for deadlines; dots have their own clock.
 ///
-/// What is told are whole milliseconds, and nodes' milliseconds begin at different moments. Kept in milliseconds, two clocks
-/// that talk would drive each other on, by up to one with every message; kept in microseconds none passes the one most ahead.
+/// Messages carry whole milliseconds, which begin at different moments on each node. With millisecond state, two clocks
+/// would push each other forward by up to 1 ms per message. With microsecond state, none passes the leading clock.
 #[derive(Debug, Default)]
 pub(crate) struct HybridTime {
-    /// How far the wall clock that is most ahead is ahead of this node's steady clock.
+    /// The offset from this node's steady clock to the leading wall clock.
     ahead_us: u64,
-    /// What was read last.
+    /// The last value read.
     last_ms: u64,
 }
 

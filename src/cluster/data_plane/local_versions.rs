@@ -1,7 +1,7 @@
-//! What this node has of a key, wherever it keeps it: as an owner, and as hints for others.
+//! All local versions of a key: this node's replica merged with its hints for other nodes.
 //!
-//! Stamps, reads and replies look at all of it: a fallback that ignored its own hints would issue a dot whose actor seems to
-//! have seen what only the hints hold (rule S4), and an owner may still have hints from before it became one.
+//! Dot assignment, reads and replies use all of them. A fallback that ignored its hints would assign a dot that wrongly
+//! covers versions which only the hints hold (rule S4), and a replica may still have hints from before it became one.
 //!
 //! Invariant: `homes` hold among them every sibling of `versions`.
 
@@ -12,12 +12,12 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::event::Key;
 use crate::data_plane::store::{Store, Targets, Versions};
 
-/// What was found; reused from key to key.
+/// The result of a lookup; reused from key to key.
 #[derive(Debug, Default)]
 pub(crate) struct LocalVersions {
-    /// Of all homes together.
+    /// The merged versions of all homes.
     pub(crate) versions: Versions,
-    /// Where the objects are that have these versions.
+    /// The homes of the objects that have these versions.
     pub(crate) homes: SmallVec<[Home; 2]>,
     one: Versions,
     targets: Targets,

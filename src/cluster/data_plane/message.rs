@@ -1,23 +1,23 @@
-//! What cores of different nodes say to each other.
+//! The wire format of data-plane messages between cores of different nodes.
 //!
-//! A message is a fixed header, a body that its kind lays out, a key, and a rest. All numbers are little endian. Whatever
-//! carries messages frames and checksums them, and never delivers one to a later life of the receiver than that which it was
-//! sent to.
+//! A message is a fixed header, a body that depends on its kind, a key, and a trailing payload (the rest). All numbers
+//! are little endian. The transport frames and checksums messages, and never delivers one to a later run of the
+//! receiver than it was sent to.
 //!
 //! ```text
-//!  0  version u8 │ kind u8 │ partition u16 │ bytes of the whole u32
-//!  8  session of who asks u64
+//!  0  version u8 │ kind u8 │ partition u16 │ total length u32
+//!  8  the requester's session u64
 //! 16  request u64                             a reply repeats both
 //! 24  fingerprint of the sender's ring u64
 //! 32  the sender's hybrid clock, in Unix milliseconds u64
-//! 40  bytes of the key u16 │ flags u8 │ detail u8
+//! 40  key length u16 │ flags u8 │ detail u8
 //! 44  body │ key │ rest
 //! ```
 //!
 //! Bytes from a peer are [`Unverified`] until [`Unverified::check`] has looked at all of them.
 //!
-//! Invariant: what was checked needs no second check: objects, versions and contexts in it decode, and no clock in it is beyond
-//! [`crate::base::limits::CLOCK_LAST`].
+//! Invariant: a checked message needs no second check: its objects, versions and contexts decode, and no clock in it is
+//! beyond [`crate::base::limits::CLOCK_LAST`].
 
 use annulus_object::{Clock, DecodeError, Dot, ObjectView, SiblingRef, Write, encode_object};
 
@@ -49,52 +49,55 @@ pub fn partition_of(message: &[u8]) -> Option<PartitionId> {
     Some(PartitionId::from_le_bytes(bytes.try_into().expect("two bytes")))
 }
 
-/// Who asked for an encoded message of this node's own, and by which name; `None` where it is too short for that.
+/// The session and request id of an outgoing encoded message; `None` if it is too short.
 pub(crate) fn asked_by(message: &[u8]) -> Option<(Session, RequestId)> {
     let number = |at: usize| Some(u64::from_le_bytes(message.get(at..at + 8)?.try_into().expect("eight bytes")));
     Some((Session(number(8)?), RequestId(number(16)?)))
 }
 
-/// Whether an encoded message of this node's own is a repair that nothing waits for: one of a read, or a write's copy for a guest.
+/// Whether an outgoing encoded message is a repair that no request waits for: a read repair, or a write's copy for a
+/// non-serving holder.
 #[must_use]
 pub fn may_wait(message: &[u8]) -> bool {
     message.get(1) == Some(&kind::REPAIR) && asked_by(message).is_some_and(|(_, request)| request == RequestId::NONE)
 }
 
-/// What every message begins with.
+/// The header of every message.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Header {
-    /// The partition that it is about; names the core on either side.
+    /// The message's partition, which selects the core on either side.
     pub partition: PartitionId,
-    /// The life of the core that asks, or asked.
+    /// The session of the requesting core.
     pub session: Session,
-    /// Its name for the request.
+    /// The requester's id for the request.
     pub request: RequestId,
-    /// The sender's ring.
+    /// The fingerprint of the sender's routes for the partition.
     pub fingerprint: Fingerprint,
     /// The sender's hybrid clock when it sent this, in Unix milliseconds.
     pub sent_ms: u64,
 }
 
-/// One message; what it borrows is checked where it came from [`Unverified::check`].
+/// One message. Its borrowed bytes are validated if it came from [`Unverified::check`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// Keep this: as owner, or for `target`.
+    /// Store an object, as a replica or as a hint for `target`.
     Write {
-        /// For whom, when not for the receiver itself.
+        /// The hint's target; `None` if the receiver is the replica.
         target: Option<NodeId>,
         /// The key's keyed hash.
         hash: u128,
-        /// Microseconds for which an answer is of use.
+        /// Microseconds for which a reply is useful.
         remaining_us: u64,
         /// The key.
         key: &'a [u8],
         /// The encoded object: all siblings and the context (rule S3).
         object: &'a [u8],
-        /// Only if no newer ballot was promised: see `promises`. Since version 5.
+        /// The write is a Paxos accept, to be refused if a higher ballot was promised: see `paxos::acceptor`. Since
+        /// version 5.
         is_claimed: bool,
     },
-    /// Keep this as owner; nobody waits for an answer. One that an exchange sends names a request, one of a read none.
+    /// Store an object as a replica, without a reply. An anti-entropy repair carries a request id; a read repair does
+    /// not.
     Repair {
         /// The key's keyed hash.
         hash: u128,
@@ -103,9 +106,9 @@ pub enum Message<'a> {
         /// The encoded object.
         object: &'a [u8],
     },
-    /// The end of a [`Message::Write`].
+    /// The reply to a [`Message::Write`].
     WriteReply(WriteOutcome),
-    /// Which versions of a key are there?
+    /// Request a key's versions.
     VersionRead {
         /// The key's keyed hash.
         hash: u128,
@@ -114,16 +117,17 @@ pub enum Message<'a> {
     },
     /// The versions, without values.
     VersionReply {
-        /// Whether the sender's ring names it an owner.
+        /// Whether the sender is a complete serving replica. In reply to a prepare: whether it has promised.
         is_owner: bool,
         /// Encoded [`crate::data_plane::store::Versions`].
         versions: &'a [u8],
     },
-    /// Have you just these versions of these keys? The header names the partition of the first. Since version 6.
+    /// A batched digest read: has the receiver exactly these versions? The header names the first key's partition.
+    /// Since version 6.
     BundleRead(DigestRequests<'a>),
-    /// The answer to each.
+    /// The replies to a batched digest read.
     BundleReply(DigestReplies<'a>),
-    /// All of a key, values included.
+    /// Request a key's whole object, values included.
     ObjectRead {
         /// The key's keyed hash.
         hash: u128,
@@ -132,44 +136,44 @@ pub enum Message<'a> {
     },
     /// The object.
     ObjectReply {
-        /// Whether the sender's ring names it an owner.
+        /// Whether the sender is a complete serving replica.
         is_owner: bool,
-        /// Encoded, empty where there is none; `None` when the disk did not tell.
+        /// Encoded, empty where there is none; `None` if it could not be read.
         object: Option<&'a [u8]>,
     },
-    /// A client's write, for an owner to coordinate.
+    /// A client's write, for a replica to coordinate.
     ForwardPut(ForwardPut<'a>),
-    /// A client's read, for an owner to coordinate.
+    /// A client's read, for a replica to coordinate.
     ForwardGet {
         /// The key's keyed hash.
         hash: u128,
         /// The key.
         key: &'a [u8],
-        /// Answers to wait for.
+        /// The quorum sizes.
         quorum: Quorum,
         /// On the hybrid clock, in Unix milliseconds.
         deadline_ms: u64,
         /// See [`crate::data_plane::event::Get::own_last`].
         own_last: Option<Dot>,
-        /// Claim the key as well: see `promises`. Since version 5.
+        /// Run the read as a Paxos prepare: see `paxos::acceptor`. Since version 5.
         claims: bool,
-        /// Propose also with a full disk: the round deletes, and all acceptors have refused it. Since version 7.
+        /// Propose even with a full disk: the round deletes, and all acceptors have refused it. Since version 7.
         is_last_resort: bool,
     },
-    /// What became of a forwarded command.
+    /// The reply to a forwarded command.
     ForwardReply(ForwardOutcome<'a>),
-    /// Two owners compare what they have.
+    /// A message of anti-entropy or partition handoff.
     Exchange(ExchangeMessage<'a>),
-    /// Up to which clock have you no hints?
+    /// Request the hint watermark: the clock up to which the receiver has no hints.
     LowRead,
-    /// Up to this one; see [`crate::data_plane::store::Store::low`].
+    /// The hint watermark; see [`crate::data_plane::store::Store::low`].
     LowReply {
-        /// The clock.
+        /// The watermark.
         low: Clock,
-        /// What the sender recognises those nodes by that may keep hints.
+        /// The sender's fingerprint of the set of nodes that may store hints.
         keepers: u64,
     },
-    /// Promise a key to a ballot, and tell its versions: see `promises`. Since version 5.
+    /// Paxos prepare: promise a key to a ballot, and report its versions. See `paxos::acceptor`. Since version 5.
     Claim {
         /// The ballot.
         ballot: Dot,
@@ -178,19 +182,19 @@ pub enum Message<'a> {
         /// The key.
         key: &'a [u8],
     },
-    /// The sender writes nothing for the claim that the receiver holds for it. Since version 5.
+    /// End the Paxos round that the receiver runs for the sender, without a write. Since version 5.
     Release {
         /// The key's keyed hash.
         hash: u128,
     },
-    /// It is promised to a newer one.
+    /// Rejects a prepare: the key is promised to a higher ballot.
     Ahead {
         /// A ballot has to be above this clock.
         clock: Clock,
     },
-    /// What time is it?
+    /// Request the receiver's wall clock.
     ClockRead,
-    /// The wall clock of whoever answers.
+    /// The sender's wall clock.
     ClockReply {
         /// In Unix milliseconds.
         unix_ms: u64,
@@ -198,8 +202,8 @@ pub enum Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// The message for members that do not know yet that versions end, such as one that went back to an older program: to them
-    /// they never do. Nor do they know the newest refusal. `rest` is scratch.
+    /// Downgrades the message for members that do not support purge times, such as one rolled back to an older release:
+    /// they never purge. They do not know `Refusal::Floor` either. `rest` is scratch.
     #[must_use]
     pub fn without_ends(self, rest: &'a mut Vec<u8>) -> Self {
         match self {
@@ -213,7 +217,7 @@ impl<'a> Message<'a> {
             Self::ForwardReply(ForwardOutcome::Found { reach, object }) => {
                 Self::ForwardReply(ForwardOutcome::Found { reach, object: strip_ends(object, rest) })
             }
-            // Another one takes it, or it is tried again.
+            // On `Busy`, the sender picks another node or retries.
             Self::WriteReply(WriteOutcome::Refused(Refusal::Floor)) => {
                 Self::WriteReply(WriteOutcome::Refused(Refusal::Busy))
             }
@@ -229,16 +233,16 @@ fn strip_ends<'a>(object: &'a [u8], rest: &'a mut Vec<u8>) -> &'a [u8] {
     rest
 }
 
-/// A client's write on its way to an owner (rule S8).
+/// A client's write, forwarded to a replica (rule S8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ForwardPut<'a> {
-    /// Ascends from one forward of the sending core to its next: the receiver carries out each once at most.
+    /// The sending core's sequence number: the receiver executes each forward at most once.
     pub number: u64,
     /// The key's keyed hash.
     pub hash: u128,
     /// The key.
     pub key: &'a [u8],
-    /// What the key shall be.
+    /// The key's new value, or a delete.
     pub write: Write<'a>,
     /// The encoded context; `None` is a blind write.
     pub context: Option<&'a [u8]>,
@@ -246,66 +250,66 @@ pub struct ForwardPut<'a> {
     pub own_last: Option<Dot>,
     /// See [`crate::data_plane::event::Put::own_is_alone`].
     pub own_is_alone: bool,
-    /// Answers to wait for.
+    /// The quorum sizes.
     pub quorum: Quorum,
-    /// On the hybrid clock, in Unix milliseconds; after it the write is not carried out any more.
+    /// On the hybrid clock, in Unix milliseconds. The write is not executed after it.
     pub deadline_ms: u64,
-    /// It is made for the claim that the receiver holds for the sender. Since version 5.
+    /// The write is the accept of the Paxos round that the receiver runs for the sender. Since version 5.
     pub is_claimed: bool,
 }
 
-/// The end of a write at a replica.
+/// The result of a write at a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// Kept, as durably as the key's durability promises.
+    /// Stored, as durably as the key's durability level requires.
     Stored {
         /// On stable storage.
         is_durable: bool,
     },
-    /// Kept beside versions that the write does not cover (rule S16). Since version 7.
+    /// Stored beside versions that the write does not cover (rule S16). Since version 7.
     StoredBeside {
         /// On stable storage.
         is_durable: bool,
         /// The newest of those versions.
         newest: Dot,
     },
-    /// Not kept, or not known to be.
+    /// Not stored, or not known to be.
     Refused(Refusal),
 }
 
-/// Why a replica did not keep a write. Whoever asked finds another node for the copy.
+/// Why a replica did not store a write. The coordinator finds another node for the copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// The store did not take it, or cannot tell.
+    /// The store refused the write, or its outcome is unknown.
     Store,
-    /// It keeps as many hints for that target as it may.
+    /// The node has reached its hint limit for that target.
     Hints,
-    /// Its ring is another, and does not name it an owner.
+    /// By its own routes, the node is not a replica.
     NotOwner,
-    /// It has as much to do as it may.
+    /// The node has too many operations in flight.
     Busy,
-    /// The write is older than everything that it still takes: what it would keep was replaced or deleted for good, or is a hint of which
-    /// others were told that there is none. Since version 3.
+    /// The write is below the GC horizon, so it was replaced or deleted for good, or it is a hint below the hint
+    /// watermark. Since version 3.
     Floor,
-    /// The key is promised to a newer ballot, or this node is no guard of it. Since version 5.
+    /// The key is promised to a higher ballot, or the node is not one of its acceptors. Since version 5.
     Promised,
 }
 
-/// What became of a forwarded command.
+/// The result of a forwarded command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ForwardOutcome<'a> {
     /// See [`crate::data_plane::effect::Answer::Written`].
     Written {
-        /// The write's name.
+        /// The write's dot.
         dot: Dot,
-        /// Whether nothing stands beside it.
+        /// Whether the write has no siblings.
         is_alone: bool,
         /// The encoded context for the client's next write.
         context: &'a [u8],
     },
     /// See [`crate::data_plane::effect::Answer::WrittenBeside`]. Since version 7.
     WrittenBeside {
-        /// The write's name.
+        /// The write's dot.
         dot: Dot,
         /// The encoded context for the client's next write.
         context: &'a [u8],
@@ -314,21 +318,21 @@ pub enum ForwardOutcome<'a> {
     },
     /// See [`crate::data_plane::effect::Answer::Found`].
     Found {
-        /// How many have told of it.
+        /// How far the read quorum was met.
         reach: Reach,
         /// The encoded object; empty where there is none.
         object: &'a [u8],
     },
-    /// The client is told so.
+    /// An error for the client.
     Failed(Failure),
-    /// Not carried out, and never will be: another node may be asked.
+    /// Not executed, and never will be: another node may be asked.
     NotCarriedOut(NotCarriedOut),
 }
 
-/// Why a node that was asked to coordinate a command surely has not.
+/// Why a node has definitely not executed a forwarded command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotCarriedOut {
-    /// Its ring is another, and does not name it an owner.
+    /// By its own routes, the node is not a replica.
     NotOwner,
     /// It waits for an incarnation, or its store takes no writes.
     NotCoordinating,
@@ -407,12 +411,12 @@ mod flag {
     pub(super) const IS_PREPARE: u8 = 32;
     pub(super) const IS_LAST_RESORT: u8 = 64;
     pub(super) const IS_ALONE: u8 = 1;
-    /// Of the nodes that have told of a read some stand in for owners, or they are fewer than R. Never both.
+    /// A read's replies include fallbacks, or are fewer than R. Never both.
     pub(super) const REACH_NODES: u8 = 1;
     pub(super) const REACH_FEWER: u8 = 2;
 }
 
-/// Numbers of the detail, the same on both ways.
+/// The wire numbering of the detail byte, shared by encoder and decoder.
 const REFUSALS: [Refusal; 6] =
     [Refusal::Store, Refusal::Hints, Refusal::NotOwner, Refusal::Busy, Refusal::Floor, Refusal::Promised];
 const FAILURES: [Failure; 7] = [
@@ -426,7 +430,7 @@ const FAILURES: [Failure; 7] = [
 ];
 const NOT_CARRIED_OUT: [NotCarriedOut; 3] =
     [NotCarriedOut::NotOwner, NotCarriedOut::NotCoordinating, NotCarriedOut::Expired];
-/// The detail of a forward's reply: what it is, failures from `FAILED` on, the rest from `NOT` on.
+/// The detail byte of a forward's reply: failures are numbered from `FAILED`, `NotCarriedOut` reasons from `NOT`.
 mod outcome {
     pub(super) const WRITTEN: u8 = 1;
     pub(super) const FOUND: u8 = 2;

@@ -1,17 +1,17 @@
-//! Counts answers: arithmetic over the nodes that were asked and what they said.
+//! Counts replies for R and W (Dynamo, sections 4.5 and 4.6), and for PR, PW and DW as in Riak.
 //!
-//! A write has N slots, one per owner. A slot is kept by its owner, or by a fallback that has a hint for that owner. It counts
-//! once even when both have it, because the hint will be handed to that owner (invariant I2). A node is asked for one slot only,
-//! so that W counts machines.
+//! A write has N slots, one per replica. A slot is stored by its replica, or by a fallback with a hint for that
+//! replica. It counts once even if both have it, because the hint will be handed off to that replica (invariant I2). A
+//! node is asked for one slot only, so that W counts machines.
 //!
-//! PW counts owners that have everything, as PR does. Nodes may differ about who an owner is, for as long as the news travel. So both
-//! count a node only where it knows of its seat itself.
+//! PW and PR count only complete replicas. Nodes may disagree on the replicas until gossip converges, so both count a
+//! node only if it knows itself that it serves the partition.
 //!
-//! A read counts owners, and those fallbacks that have something. That a fallback knows nothing proves nothing. A partial replica
-//! counts only once all owners have answered: it may have copied an old value, and lost the write that replaced it. Its "absent" also
-//! needs that nobody else has any data: then no other node could know more.
+//! A read counts replicas, and those fallbacks that have the key: a fallback's "absent" proves nothing. A partial
+//! replica counts only once all replicas have replied: it may have copied an old value, and lost the write that
+//! replaced it. Its "absent" also requires that only the replicas have data of the partition.
 //!
-//! Invariant: once a verdict is `Met` it stays so for a write; `Impossible` means that no answer that may still come changes it.
+//! Invariant: a write's `Met` verdict is final; `Impossible` means that no outstanding reply can change the verdict.
 
 use smallvec::SmallVec;
 
@@ -19,29 +19,29 @@ use crate::base::ids::{Fingerprint, NodeId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::event::Quorum;
 
-/// Where a request stands.
+/// Whether a request has its quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// More answers are needed and may come.
+    /// More replies are needed and may come.
     Pending,
-    /// Enough answers.
+    /// The quorum is met.
     Met,
-    /// Whatever may still come is not enough.
+    /// The outstanding replies cannot meet the quorum.
     Impossible,
 }
 
-/// What a node that was asked to keep a write has said.
+/// A node's reply to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keeping {
-    /// Nothing yet.
+    /// No reply yet.
     Waiting,
-    /// Nothing, and what it was sent may be lost: it is to be asked again.
+    /// No reply, and the write may be lost: it is to be resent.
     Lost,
-    /// It has not, or will not be heard of.
+    /// Not stored, or the node will not reply.
     Failed,
-    /// It keeps it, as durably as the key's durability promises.
+    /// Stored, as durably as the key's durability level requires.
     Stored,
-    /// It keeps it on stable storage.
+    /// Stored on stable storage.
     Durable,
 }
 
@@ -53,21 +53,21 @@ struct Keeper {
     keeping: Keeping,
 }
 
-/// Which nodes keep a write.
+/// Counts the acknowledgements of a write.
 #[derive(Debug, Default)]
 pub struct WriteTally {
     slots: u8,
     need: (u8, u8, u8),
     keepers: SmallVec<[Keeper; 8]>,
-    /// Slots that no further node will be asked to keep.
+    /// Slots for which no further node will be asked.
     closed: u32,
-    /// Slots whose owners count for PW.
+    /// Slots whose replicas count for PW.
     counted: u32,
-    /// Of these, such as count only once they have shown that they know of their seats.
+    /// Those of `counted` that count only once they confirm that they serve the partition.
     unconfirmed: u32,
 }
 
-/// What has become of the slots so far: one bit per slot.
+/// The state of all slots, one bit per slot.
 #[derive(Debug, Default, Clone, Copy)]
 struct Slots {
     kept: u32,
@@ -75,13 +75,13 @@ struct Slots {
     durable: u32,
     waiting: u32,
     owner_waiting: u32,
-    /// What may be asked for again: all of owners.
+    /// Slots whose write may be resent; only replicas get resends.
     lost: u32,
-    /// Their owners keep them, and would count for PW if they knew of their seats.
+    /// Slots stored by a replica that would count for PW if it confirmed that it serves.
     unconfirmed: u32,
 }
 
-/// What has become of one slot: see the methods of [`WriteTally`] with the same names.
+/// The state of one slot: see the methods of [`WriteTally`] with the same names.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SlotState {
     pub(crate) is_kept: bool,
@@ -91,7 +91,7 @@ pub(crate) struct SlotState {
 }
 
 impl WriteTally {
-    /// Begins to count for a write with `slots` owners; keeps the memory.
+    /// Resets the tally for a write with `slots` replicas; keeps the memory.
     pub fn start(&mut self, slots: usize, quorum: Quorum) {
         assert!(slots > 0 && slots <= crate::base::limits::COPIES_MAX, "a write has a bounded number of copies");
         self.slots = slots as u8;
@@ -100,38 +100,39 @@ impl WriteTally {
         (self.closed, self.counted, self.unconfirmed) = (0, self.all(), 0);
     }
 
-    /// Only the owners of these slots count for PW, one bit each.
+    /// Only the replicas of these slots count for PW, one bit each.
     pub fn count_owners(&mut self, counted: u32) {
         self.counted = counted;
     }
 
-    /// This node does not count for PW, whatever it says.
+    /// Excludes a node from PW, whatever it replies.
     pub fn discount(&mut self, node: NodeId) {
         self.counted &= !self.owned_by(node);
     }
 
-    /// No owner counts for PW before [`WriteTally::confirm`].
+    /// No replica counts for PW before [`WriteTally::confirm`].
     pub(crate) fn await_confirmations(&mut self) {
         self.unconfirmed = self.counted;
     }
 
-    /// This node knows of its seat.
+    /// Records that a node knows that it serves the partition.
     pub(crate) fn confirm(&mut self, node: NodeId) {
         self.unconfirmed &= !self.owned_by(node);
     }
 
-    /// Whether the slot's owner keeps the write, and has yet to show that it knows of its seat.
+    /// Whether the slot's replica has stored the write, but has not confirmed that it serves the partition.
     pub(crate) fn is_unconfirmed(&self, slot: usize) -> bool {
         self.unconfirmed != 0 && self.look().unconfirmed >> slot & 1 == 1
     }
 
-    /// The slot for which a node was asked as its owner, as a bit.
+    /// The slot for which a node was asked as the replica, as a bit.
     fn owned_by(&self, node: NodeId) -> u32 {
         let owned = self.keepers.iter().filter(|keeper| keeper.node == node && keeper.is_owner);
         owned.fold(0, |slots, keeper| slots | 1 << keeper.slot)
     }
 
-    /// A node is asked to keep the write, as the slot's owner or for it. A node is asked once (asserted).
+    /// Records that a node is asked to store the write, as the slot's replica or as a fallback. A node is asked once
+    /// (asserted).
     pub fn ask(&mut self, node: NodeId, slot: usize, is_owner: bool) {
         assert!(!self.was_asked(node), "a node counts once");
         assert!(slot < usize::from(self.slots), "a slot is one of the owners");
@@ -144,8 +145,8 @@ impl WriteTally {
         self.keepers.iter().any(|keeper| keeper.node == node)
     }
 
-    /// What a node has said; the slot for which it was asked, if that is news. A late success undoes a failure, never the
-    /// other way round.
+    /// Records a node's reply, and returns its slot if the state changed. A late success overrides a failure, never the
+    /// reverse.
     pub fn answer(&mut self, node: NodeId, keeping: Keeping) -> Option<usize> {
         let keeper = self.keepers.iter_mut().find(|keeper| keeper.node == node)?;
         if mutated(Mutation::CountTwice) && keeper.keeping == keeping {
@@ -166,33 +167,33 @@ impl WriteTally {
         })
     }
 
-    /// Whether what the slot's owner was sent may be lost, and it has not answered nevertheless.
+    /// Whether the write to the slot's replica may be lost, and no reply has come.
     #[must_use]
     pub fn is_lost(&self, slot: usize) -> bool {
         self.look().lost >> slot & 1 == 1
     }
 
-    /// The slot's owner is asked again, after what it was sent may have been lost.
+    /// Records that a possibly lost write is resent to the slot's replica.
     pub fn ask_again(&mut self, slot: usize) {
         assert!(!self.is_kept(slot), "who has its copy is not sent another");
         let is_lost = |keeper: &&mut Keeper| usize::from(keeper.slot) == slot && keeper.keeping == Keeping::Lost;
         self.keepers.iter_mut().filter(is_lost).for_each(|keeper| keeper.keeping = Keeping::Waiting);
     }
 
-    /// What a node was sent may be lost: an owner may be asked again, anybody else has failed. The slot for which it was asked,
-    /// if that is news.
+    /// Records that the write to a node may be lost: a replica may be asked again, a fallback has failed. Returns the
+    /// node's slot if the state changed.
     pub fn lose(&mut self, node: NodeId) -> Option<usize> {
         let is_owner = self.keepers.iter().any(|keeper| keeper.node == node && keeper.is_owner);
         self.answer(node, if is_owner { Keeping::Lost } else { Keeping::Failed })
     }
 
-    /// No further node will be asked to keep this slot.
+    /// Records that no further node will be asked for this slot.
     pub fn close(&mut self, slot: usize) {
         assert!(slot < usize::from(self.slots), "a slot is one of the owners");
         self.closed |= 1 << slot;
     }
 
-    /// Whether no further node will be asked to keep this slot.
+    /// Whether no further node will be asked for this slot.
     pub(crate) fn is_closed(&self, slot: usize) -> bool {
         self.closed >> slot & 1 == 1
     }
@@ -203,13 +204,13 @@ impl WriteTally {
         self.look().kept >> slot & 1 == 1
     }
 
-    /// Whether an answer for the slot may still come.
+    /// Whether a reply for the slot may still come.
     #[must_use]
     pub fn is_waiting(&self, slot: usize) -> bool {
         self.look().waiting >> slot & 1 == 1
     }
 
-    /// All slots in their order, from one look at the answers.
+    /// The states of all slots, in order, from one pass over the replies.
     pub(crate) fn states(&self) -> impl Iterator<Item = SlotState> {
         let Slots { kept, lost, waiting, unconfirmed, .. } = self.look();
         (0..self.slots).map(move |slot| {
@@ -219,19 +220,19 @@ impl WriteTally {
         })
     }
 
-    /// The nodes that have not answered, with their slots.
+    /// The nodes that have not replied, with their slots.
     pub fn waiting(&self) -> impl Iterator<Item = (NodeId, usize)> {
         let waiting = self.keepers.iter().filter(|keeper| keeper.keeping == Keeping::Waiting);
         waiting.map(|keeper| (keeper.node, usize::from(keeper.slot)))
     }
 
-    /// Whether every slot is kept.
+    /// Whether every slot is stored.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.look().kept == self.all()
     }
 
-    /// Where the write stands.
+    /// Whether the write has its quorum.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let slots = self.look();
@@ -248,7 +249,7 @@ impl WriteTally {
                 && owned.count_ones() >= u32::from(pw)
                 && durable.count_ones() >= u32::from(dw)
         };
-        // A kept slot is not given to others; one that is neither kept nor closed may be.
+        // Only a slot that is neither stored nor closed may still go to another node.
         let open = self.all() & !self.closed & !slots.kept;
         let hope = slots.waiting | slots.lost | open;
         let owners_hope = slots.owner_waiting | slots.lost | slots.unconfirmed;
@@ -292,16 +293,16 @@ impl WriteTally {
     }
 }
 
-/// What a node that was asked for a key has said.
+/// A node's reply to a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Knowing {
-    /// Nothing yet.
+    /// No reply yet.
     Waiting,
-    /// It cannot tell, or will not be heard of.
+    /// The read failed there, or the node will not reply.
     Failed,
-    /// It knows the key, be it as deleted.
+    /// The node has the key, possibly as a tombstone.
     Found,
-    /// It never heard of it.
+    /// The node has no record of the key.
     Absent,
 }
 
@@ -309,26 +310,26 @@ pub enum Knowing {
 struct Witness {
     node: NodeId,
     is_owner: bool,
-    /// What it tells counts as an owner's word.
+    /// The node's reply counts as a complete replica's.
     counts: bool,
     knowing: Knowing,
 }
 
-/// Which nodes know a key.
+/// Counts the replies to a read.
 #[derive(Debug, Default)]
 pub struct ReadTally {
     owners: usize,
-    /// Nobody but owners may have anything, by these routes.
+    /// Set if only the replicas can have data, under the routes with this fingerprint.
     are_all: Option<Fingerprint>,
     need: (u8, u8),
-    /// A partial replica that has the key counts before all owners have answered.
+    /// A partial replica that has the key counts before all replicas have replied.
     pub(crate) trusts_partial: bool,
     witnesses: SmallVec<[Witness; 8]>,
 }
 
 impl ReadTally {
-    /// Begins to count for a read of a key with so many `owners`; keeps the memory.
-    /// With `are_all`, nobody else may know the key, by the routes of this mark.
+    /// Resets the tally for a read of a key with `owners` replicas; keeps the memory. With `are_all`, no other node can
+    /// have the key under the routes with the fingerprint `mark`.
     pub fn start(&mut self, (owners, are_all, mark): (usize, bool, Fingerprint), r: u8, pr: u8) {
         assert!(owners <= crate::base::limits::COPIES_MAX, "a key has a bounded number of owners");
         let fewer = u8::from(mutated(Mutation::ReadAnswersEarly));
@@ -339,7 +340,7 @@ impl ReadTally {
         self.witnesses.clear();
     }
 
-    /// A node is asked; once (asserted).
+    /// Records that a node is asked. A node is asked once (asserted).
     pub fn ask(&mut self, node: NodeId, is_owner: bool) {
         assert!(!self.was_asked(node), "a node counts once");
         self.witnesses.push(Witness { node, is_owner, counts: is_owner, knowing: Knowing::Waiting });
@@ -353,7 +354,8 @@ impl ReadTally {
         self.witnesses.iter().any(|witness| witness.node == node)
     }
 
-    /// What a node has said, and whether it says that this is an owner's word; false when it was not asked, or had answered.
+    /// Records a node's reply, and whether it calls itself a complete replica. Returns false if it was not asked, or
+    /// had replied already.
     pub fn answer(&mut self, node: NodeId, knowing: Knowing, counts: bool) -> bool {
         let Some(witness) = self.witnesses.iter_mut().find(|witness| witness.node == node) else { return false };
         let was_open = matches!(witness.knowing, Knowing::Waiting | Knowing::Failed);
@@ -364,50 +366,50 @@ impl ReadTally {
         was_open
     }
 
-    /// A node that does not count goes by routes of this mark. Where they are others, it may have handed over what it had, to nodes
-    /// that are not asked.
+    /// Records the routes fingerprint of a node that does not count. If that differs, the node may have handed off its
+    /// data to nodes that are not asked.
     pub fn see_routes(&mut self, mark: Fingerprint) {
         let is_same = self.are_all == Some(mark) || mutated(Mutation::AbsentWithoutWitness);
         self.are_all = self.are_all.filter(|_| is_same);
     }
 
-    /// A node that had answered cannot give what it spoke of.
+    /// Discounts a node that cannot deliver the versions it reported.
     pub fn withdraw(&mut self, node: NodeId) {
         self.witnesses.iter_mut().filter(|witness| witness.node == node).for_each(|witness| {
             witness.knowing = Knowing::Failed;
         });
     }
 
-    /// Whether the node has not answered.
+    /// Whether the node's reply is outstanding.
     #[must_use]
     pub fn is_waiting_for(&self, node: NodeId) -> bool {
         self.waiting().any(|waiting| waiting == node)
     }
 
-    /// The nodes that have not answered.
+    /// The nodes that have not replied.
     pub fn waiting(&self) -> impl Iterator<Item = NodeId> {
         let waiting = self.witnesses.iter().filter(|witness| witness.knowing == Knowing::Waiting);
         waiting.map(|witness| witness.node)
     }
 
-    /// The nodes that have answered, whatever they hold themselves for.
+    /// The nodes that have replied, whether or not they count.
     pub fn told(&self) -> impl Iterator<Item = NodeId> {
         self.witnesses.iter().filter(|witness| witness.has_answered()).map(|witness| witness.node)
     }
 
-    /// Whether every node that was asked has answered or failed.
+    /// Whether every node that was asked has replied or failed.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.waiting().next().is_none()
     }
 
-    /// How many owners, and how many nodes altogether, have said something that counts.
+    /// The numbers of replicas, and of all nodes, whose replies count.
     #[must_use]
     pub fn counted(&self) -> (usize, usize) {
         self.count(Witness::has_answered)
     }
 
-    /// The same, where those have answered that `has_answered` says.
+    /// Like `counted`, assuming replies from the nodes that `has_answered` selects.
     fn count(&self, has_answered: impl Fn(&Witness) -> bool) -> (usize, usize) {
         let answered = || self.witnesses.iter().filter(|witness| has_answered(witness));
         let have_all_told = answered().filter(|witness| witness.is_owner).count() == self.owners;
@@ -421,7 +423,7 @@ impl ReadTally {
         (owners, owners + others)
     }
 
-    /// Where the read stands if no further node is asked.
+    /// Whether the read has, or can get, its quorum without asking further nodes.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let is_enough =
@@ -435,13 +437,13 @@ impl ReadTally {
         }
     }
 
-    /// Whether as many owners have answered as R and PR ask for.
+    /// Whether enough replicas have replied for both R and PR.
     #[must_use]
     pub fn has_owners(&self) -> bool {
         self.counted().0 >= usize::from(self.need.0.max(self.need.1))
     }
 
-    /// Whether as many owners have answered as PR asks for.
+    /// Whether enough replicas have replied for PR.
     #[must_use]
     pub fn has_primaries(&self) -> bool {
         self.counted().0 >= usize::from(self.need.1)

@@ -1,20 +1,20 @@
-//! Commands that wait until more nodes answer: how many there may be, and what ends their waiting early.
+//! The retry budget: limits the commands that wait for more nodes, and detects when a read must stop retrying.
 //!
-//! A command that waits keeps its place, and the place of its reply. So few may, and small ones: who asks for what can be served now
-//! finds room all the same.
+//! A waiting command holds its request slot and its reply slot. So only a few small ones may wait, which leaves
+//! capacity for commands that can be served now.
 //!
-//! A client's commands take effect in their order, though a read that waits begins anew later than a write behind it. So such a read
-//! does not begin anew once a client of this core has written the key. It is enough to know that for many keys together: then a read
-//! waits less long than it could.
+//! A client's commands take effect in order, but a retried read could run after a write pipelined behind it. So a read
+//! is not retried once a client of this core has written the key. Writes are counted per group of keys; a collision
+//! only ends the retries early.
 //!
-//! Invariant: what waits is counted once, until it goes on or ends.
+//! Invariant: a waiting command is counted once, until it continues or ends.
 
 use crate::base::limits::Limits;
 
 /// Groups of keys whose writes are counted together.
 const GROUPS: usize = 16 << 10;
 
-/// See the module.
+/// The waiting commands of a core, and its write counters.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
     commands: usize,
@@ -34,7 +34,7 @@ impl RetryBudget {
         self.commands < limits.waiting_max && self.bytes + bytes <= limits.waiting_bytes_max
     }
 
-    /// A command that was counted, or was not, waits now, or does not.
+    /// Charges or refunds a command when it starts or stops waiting.
     pub(crate) fn count(&mut self, was_counted: &mut bool, waits: bool, bytes: usize) {
         match (std::mem::replace(was_counted, waits), waits) {
             (false, true) => (self.commands, self.bytes) = (self.commands + 1, self.bytes + bytes),
@@ -52,13 +52,13 @@ impl RetryBudget {
         *writes = writes.wrapping_add(1);
     }
 
-    /// As long as this stays the same, no client of this core has written the key.
+    /// A counter that stays the same as long as no client of this core writes the key.
     pub(crate) fn writes(&self, hash: u128) -> u32 {
         self.writes[group(hash)]
     }
 }
 
-/// The last bits: the first ones decide which core has a key.
+/// Uses the low bits, because the high bits select the key's core.
 fn group(hash: u128) -> usize {
     hash as usize % GROUPS
 }

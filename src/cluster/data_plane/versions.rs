@@ -1,5 +1,5 @@
-//! What is known of an object without its values: which versions live, and everything that was seen. Small enough to be looked
-//! up and sent for every read.
+//! An object's dotted version vector (Preguiça et al. 2010) without its values: the live siblings and the causal
+//! context. Small enough to be looked up and sent for every read.
 //!
 //! The same lattice as [`annulus_object::Object`]: per dot *unseen < live < dead*.
 //!
@@ -7,19 +7,19 @@
 //! encoded:  context │ count u32 │ count × (clock u64 │ actor u64 │ flags u8: 1 = deletes)
 //! ```
 //!
-//! Invariant: siblings ascend and are covered by the context; the encoding of equal versions is equal.
+//! Invariant: siblings ascend and are covered by the context; equal versions have equal encodings.
 
 use annulus_object::{Actor, Clock, Context, ContextView, DecodeError, Dot, ObjectView, Version};
 use smallvec::SmallVec;
 
 const SIBLING_BYTES: usize = 8 + 8 + 1;
 
-/// What is known of an object without its values.
+/// An object's siblings and context, without values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Versions {
-    /// The siblings, ascending by dot. When they end is known of this node's own only.
+    /// The siblings, ascending by dot. Purge times are known only for local versions.
     pub siblings: SmallVec<[Version; 2]>,
-    /// Everything that was seen; covers the siblings.
+    /// The causal context; covers the siblings.
     pub context: Context,
 }
 
@@ -30,20 +30,20 @@ impl Versions {
         self.siblings.is_empty() && self.context.is_empty()
     }
 
-    /// Knows nothing any more; keeps the memory.
+    /// Removes all siblings and the context; keeps the memory.
     pub fn clear(&mut self) {
         self.siblings.clear();
         self.context.clear();
     }
 
-    /// Becomes what is known of an object.
+    /// Replaces the contents by an object's versions.
     pub fn copy_from_object(&mut self, object: ObjectView<'_>) {
         self.siblings.clear();
         self.siblings.extend(object.siblings().map(|sibling| Version::of(&sibling)));
         self.context = object.context().to_context();
     }
 
-    /// The only sibling, where that is all that was ever seen, and whether it deletes.
+    /// The only sibling, if its dot is the whole context, and whether it is a tombstone.
     pub(crate) fn lone(&self) -> Option<(Dot, bool)> {
         let [Version { dot, deletes, .. }] = *self.siblings.as_slice() else { return None };
         let is_all = self.context.floor() == Clock::ZERO && *self.context.entries() == [(dot.actor, dot.clock)];
@@ -64,8 +64,9 @@ impl Versions {
             && self.siblings.iter().all(|own| other.has_sibling(own.dot) || !other.context.covers(own.dot))
     }
 
-    /// Whether merging `other` into this would leave its siblings as they are. Then nothing that counts is missing here: whoever has a
-    /// version has all that its writer had seen, except for what has ended and what all owners have forgotten.
+    /// Whether merging `other` into this would leave its siblings unchanged. Then nothing relevant is missing here: a
+    /// node that has a version also has all that its writer had seen, except for what was purged or what all replicas
+    /// have pruned.
     #[must_use]
     pub fn is_unchanged_by(&self, other: &Versions) -> bool {
         let is_known = |dot: Dot| self.has_sibling(dot) || self.context.covers(dot);
@@ -74,7 +75,7 @@ impl Versions {
             && self.siblings.iter().all(|version| is_left(version.dot))
     }
 
-    /// Joins the two.
+    /// Merges `other` into this (the lattice join).
     pub fn merge(&mut self, other: &Versions) {
         debug_assert!(other.siblings.iter().all(|version| other.context.covers(version.dot)), "what lives was seen");
         self.siblings.retain(|own| other.has_sibling(own.dot) || !other.context.covers(own.dot));
@@ -102,7 +103,7 @@ impl Versions {
     }
 }
 
-/// Appends the encoding of what is known of an object.
+/// Appends the encoding of an object's versions.
 pub fn encode_of_object(object: ObjectView<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(object.context().bytes());
     encode_siblings(object.siblings().map(|sibling| Version::of(&sibling)), out);
@@ -163,13 +164,13 @@ impl<'a> VersionsView<'a> {
         self.bytes
     }
 
-    /// Everything that was seen.
+    /// The causal context.
     #[must_use]
     pub fn context(self) -> ContextView<'a> {
         self.context
     }
 
-    /// The same siblings, of which there are some.
+    /// Whether both have the same siblings, and at least one.
     pub(crate) fn has_siblings_of(self, other: VersionsView<'_>) -> bool {
         self.siblings() == other.siblings() && !self.siblings().is_empty()
     }
@@ -178,14 +179,14 @@ impl<'a> VersionsView<'a> {
         self.bytes[self.context.bytes().len() + 4..].as_chunks().0
     }
 
-    /// Whether there is one sibling, which is all that was seen.
+    /// Whether there is a single sibling whose dot is the whole context.
     pub(crate) fn is_lone(self) -> bool {
         let [sibling] = self.siblings() else { return false };
         let dot = read_sibling(sibling).expect("siblings were checked").dot;
         self.context.floor() == Clock::ZERO && self.context.entries().eq([(dot.actor, dot.clock)])
     }
 
-    /// The versions as a value, into memory that is there.
+    /// Decodes into `versions`, reusing its memory.
     pub fn copy_to(self, versions: &mut Versions) {
         versions.siblings.clear();
         versions

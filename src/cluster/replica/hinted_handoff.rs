@@ -1,19 +1,19 @@
-//! Hinted handoff: this node keeps writes for owners that do not answer, hands them over when they answer again, and then
-//! forgets them.
+//! Hinted handoff (Dynamo, section 4.6): this node stores writes for unreachable replicas, delivers them when those are
+//! back, and then drops them.
 //!
-//! A hint goes to its target. If the target has nothing of the partition any more, the hint goes to all that shall own it: it is not
-//! known which of them replaced the target, and one that counted for the write already would make one copy of two
-//! (invariant I2).
+//! A hint goes to its target. If that node no longer holds the partition, the hint goes to all replicas that the ring
+//! names: it is unknown which of them replaced the target, and choosing one that already counted for the write would
+//! collapse two copies into one (invariant I2).
 //!
-//! A hint is forgotten when every receiver has acknowledged it and the hint is still exactly what was handed over. It is never
-//! forgotten because of its age, or because an exchange found nothing (rule S5). What was added to it meanwhile goes with the
-//! next pass. Only a hint whose record is damaged is dropped without being handed over.
+//! A hint is dropped when every receiver has acknowledged it and it is unchanged since it was sent. It is never dropped
+//! because of its age, or because anti-entropy found no difference (rule S5). Versions added meanwhile go with the next
+//! pass. Only a hint whose record is damaged is dropped undelivered.
 //!
-//! Hints of a target are handed over in the order of their hashes, several at a time: one more after each that arrived, only one
-//! after a failure. After a failure comes a pause, which doubles.
+//! A target's hints are sent in hash order, within a window that grows by one per acknowledgement and resets to one on
+//! a failure. Failures also cause exponential backoff.
 //!
-//! Invariant: a forgotten hint is on every node that it was handed to, and if it was stamped here, its actor stamps no more
-//! for the partition (rule S4).
+//! Invariant: a dropped hint is on every node that it was sent to. If its dot was assigned here, that actor assigns no
+//! more dots in the partition (rule S4).
 
 use smallvec::SmallVec;
 
@@ -31,14 +31,14 @@ use crate::data_plane::store::{HintCursor, Versions};
 use crate::gc::purged_versions::{Left, without_purged};
 use annulus_object::ObjectView;
 
-/// The token's part that means this node's own copy, where it is one of the owners.
+/// The part of a store token that denotes the local copy, if this node is one of the receivers.
 const OWN_COPY: u8 = 1;
-/// Targets that hints are handed to at a time, with all that may be under way to each.
+/// The number of targets that can have a full window in flight at once.
 const TARGETS_AT_ONCE: usize = 4;
-/// Hints looked at in one pass of a target that is down, for those that can go to others.
+/// The most hints examined at a time for a target that is down, in search of hints that can go to other nodes.
 const LOOKS_MAX: usize = 256;
 
-/// How far the hints of one target are.
+/// The replay state of one target.
 #[derive(Debug)]
 struct Replay {
     target: NodeId,
@@ -47,7 +47,7 @@ struct Replay {
     has_failed: bool,
     in_flight: usize,
     window: usize,
-    /// Bytes of the largest hint that was read lately.
+    /// The size of the largest hint read recently.
     largest: usize,
     pause_us: u64,
     not_before_us: u64,
@@ -56,10 +56,10 @@ struct Replay {
 }
 
 impl Replay {
-    /// Nothing goes to the target for a while, longer each time.
+    /// Backs off exponentially from the target.
     fn pause(&mut self, turn: &EventContext<'_>) {
         self.window = 1;
-        // All that fail together are one failure.
+        // Hints that fail together count as one failure.
         if turn.now.steady_us >= self.not_before_us {
             self.not_before_us = turn.now.steady_us + self.pause_us;
             self.pause_us = (self.pause_us * 2).min(turn.common.limits.hint_backoff_us.1);
@@ -67,7 +67,7 @@ impl Replay {
     }
 }
 
-/// One hint on its way.
+/// One hint in flight.
 #[derive(Debug, Default)]
 struct Handover {
     target: Option<NodeId>,
@@ -79,7 +79,7 @@ struct Handover {
     is_rerouted: bool,
 }
 
-/// All hints of a core that are handed over.
+/// The hinted handoff of one core.
 pub(crate) struct Hints {
     /// Sorted by target.
     replays: Vec<Replay>,
@@ -102,17 +102,17 @@ impl Hints {
         }
     }
 
-    /// Hints on their way.
+    /// The number of hints in flight.
     pub(crate) fn len(&self) -> usize {
         self.handovers.len()
     }
 
-    /// Of each target: hints handed over and forgotten, and attempts that failed.
+    /// Per target: the numbers of hints delivered and dropped, and of failed attempts.
     pub(crate) fn targets(&self) -> impl Iterator<Item = (NodeId, u64, u64)> {
         self.replays.iter().map(|replay| (replay.target, replay.handed_over, replay.failures))
     }
 
-    /// Time has passed: hints that were not acknowledged count as not handed over, and new passes begin.
+    /// Fails the hints that have timed out, and starts new passes.
     pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         while let Some(slot) = self.timers.pop_due(turn.now.steady_us) {
             if let Some(handle) = self.handovers.at(slot) {
@@ -128,7 +128,7 @@ impl Hints {
         assert!(in_flight == self.handovers.len(), "a target that seems busy for ever would never get its hints");
     }
 
-    /// Finds the targets, and begins a new pass of those whose last one has ended.
+    /// Discovers targets, and starts a new pass for those whose last one has ended.
     fn scan(&mut self, turn: &mut EventContext<'_>) {
         let replays = &mut self.replays;
         replays.retain(|replay| replay.in_flight > 0 || turn.store.hint_count(replay.target) > 0);
@@ -163,7 +163,7 @@ impl Hints {
         }
     }
 
-    /// A node answers again.
+    /// Resets the backoff for a node that is up again.
     pub(crate) fn on_up(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         if let Ok(index) = self.replays.binary_search_by_key(&node, |replay| replay.target) {
             let replay = &mut self.replays[index];
@@ -172,7 +172,7 @@ impl Hints {
         self.next_scan_us = 0;
     }
 
-    /// Hands over the next hints of a target, as many as may be under way.
+    /// Sends a target's next hints, as far as its window allows.
     fn go_on(&mut self, turn: &mut EventContext<'_>, index: usize) {
         let mut looks = LOOKS_MAX;
         if mutated(Mutation::HintNeverReplayed) {
@@ -217,7 +217,7 @@ impl Hints {
         }
     }
 
-    /// Begins to hand a hint over, if its nodes answer; false when nothing more may be under way.
+    /// Starts to deliver a hint, if its receivers are responsive. Returns false if no more hints may be in flight.
     fn start(&mut self, turn: &mut EventContext<'_>, index: usize, partition: PartitionId, hash: u128) -> bool {
         let target = self.replays[index].target;
         if receivers(turn, partition, target).is_none() {
@@ -239,7 +239,8 @@ impl Hints {
         true
     }
 
-    /// A hint was read: until now it was known by its name, from here on by its key's hash.
+    /// Sends a hint that was read. Until now it was identified by the store's name for it; from here on, by its key's
+    /// hash.
     pub(crate) fn on_loaded(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -258,7 +259,7 @@ impl Hints {
             return;
         };
         if object.is_empty() {
-            // Forgotten meanwhile.
+            // The hint was dropped meanwhile.
             self.end(turn, handle);
             return;
         }
@@ -307,13 +308,13 @@ impl Hints {
         }
     }
 
-    /// This node is one of the owners, and has stored its copy or not.
+    /// Handles the store's result, if this node is one of the receivers.
     pub(crate) fn on_stored(&mut self, turn: &mut EventContext<'_>, handle: Handle, result: Result<(), StoreFailure>) {
         let node = turn.common.node;
         self.on_receipt(turn, handle, node, result.is_ok());
     }
 
-    /// An owner has stored a hint, or refused it.
+    /// Handles a replica's acknowledgement or refusal of a hint.
     pub(crate) fn on_outcome(
         &mut self,
         turn: &mut EventContext<'_>,
@@ -321,7 +322,7 @@ impl Hints {
         from: NodeId,
         outcome: WriteOutcome,
     ) {
-        // What has been replaced or deleted for good the receiver need not have.
+        // The receiver does not need a version below its GC horizon: that was replaced or deleted for good.
         let is_over = matches!(
             outcome,
             WriteOutcome::Stored { .. } | WriteOutcome::StoredBeside { .. } | WriteOutcome::Refused(Refusal::Floor)
@@ -352,7 +353,7 @@ impl Hints {
         }
     }
 
-    /// All receivers have the hint. It is forgotten if it is still what was handed over.
+    /// Drops a hint that all receivers have acknowledged, unless it has changed since it was sent.
     fn forget(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let handover = self.handovers.get(handle).expect("it has just been acknowledged");
         assert!(
@@ -384,7 +385,7 @@ impl Hints {
         turn.effects.push(Effect::Forget { home, key: span, hash, dot });
     }
 
-    /// A node will not answer.
+    /// Fails the hints that wait for an unreachable node.
     pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         for slot in 0..self.handovers.slots() {
             let Some(handle) = self.handovers.at(slot) else { continue };
@@ -395,7 +396,7 @@ impl Hints {
         }
     }
 
-    /// Not handed over: again in another pass, after a pause.
+    /// Ends a failed delivery. A later pass retries it, after a backoff.
     fn fail(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         turn.common.counters.hint_failures += 1;
         let handover = self.handovers.get(handle).expect("it is under way");
@@ -437,7 +438,8 @@ fn drop_if_damaged(turn: &mut EventContext<'_>, target: NodeId, name: &Key<'_>) 
     turn.effects.push(Effect::Forget { home, key, hash: name.hash, dot: newest.dot });
 }
 
-/// The nodes that get a hint, all at once, and whether they are others than its target; `None` while one of them does not answer.
+/// The nodes that get a hint, all at once, and whether they replace its target; `None` while any of them is
+/// unresponsive.
 fn receivers(turn: &EventContext<'_>, partition: PartitionId, target: NodeId) -> Option<(SmallVec<[NodeId; 4]>, bool)> {
     let (owners, heirs) = (turn.routes.owners(partition), turn.routes.heirs(partition));
     if mutated(Mutation::HintToAnyOwner) {

@@ -1,4 +1,4 @@
-//! From bytes that nobody has vouched for to a message.
+//! Decodes and validates untrusted bytes as a message.
 
 use annulus_object::{Actor, Clock, ContextView, Dot, ObjectView, Write};
 
@@ -18,23 +18,23 @@ pub struct Unverified<'a> {
     bytes: &'a [u8],
 }
 
-/// What every kind is read from.
+/// The input from which each kind of message is decoded.
 struct Parts<'a> {
     flags: u8,
     detail: u8,
     key_bytes: usize,
-    /// Of the body, then the key, then the rest.
+    /// Reads the body, then the key, then the rest.
     reader: Reader<'a>,
 }
 
 impl<'a> Unverified<'a> {
-    /// Nothing is looked at yet.
+    /// Wraps the bytes without examining them.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self { bytes }
     }
 
-    /// The partition and the key's hash of a message that seems to need the store. Nothing is checked: this is only for warming caches.
+    /// The partition and key hash of a message that seems to need the store. Unchecked: only for prefetching.
     #[must_use]
     pub fn likely_key(self) -> Option<(u16, u128)> {
         let (header, body) = self.bytes.split_first_chunk::<HEADER_BYTES>()?;
@@ -46,26 +46,26 @@ impl<'a> Unverified<'a> {
         Some((u16::from_le_bytes([header[2], header[3]]), u128::from_le_bytes(*hash)))
     }
 
-    /// The same of all keys of a message that seems to be a bundle, whose versions are asked for.
+    /// The partitions and key hashes of a message that seems to be a batched digest read. Only for prefetching.
     #[must_use]
     pub fn likely_bundle(self) -> Option<impl Iterator<Item = (u16, u128)> + Clone> {
         let (header, body) = self.bytes.split_first_chunk::<HEADER_BYTES>()?;
         (header[1] == kind::DIGEST_READ).then(|| digests::likely_keys(body))
     }
 
-    /// Whether a message seems to need no more of its key than the versions. As [`Unverified::likely_key`], this is only for warming.
+    /// Whether a message seems to need only its key's versions. Like [`Unverified::likely_key`], only for prefetching.
     #[must_use]
     pub fn likely_asks_for_versions(self) -> bool {
         matches!(self.bytes.get(1), Some(&(kind::VERSION_READ | kind::PREPARE)))
     }
 
-    /// Whether a message seems to need its key's stored value. A write replaces that unread. This is only for warming.
+    /// Whether a message seems to need its key's stored value; a write replaces that unread. Only for prefetching.
     #[must_use]
     pub fn likely_reads_value(self) -> bool {
         self.bytes.get(1) == Some(&kind::FORWARD_GET)
     }
 
-    /// Whether a message seems to be a Paxos prepare or accept. This is only for warming.
+    /// Whether a message seems to be a Paxos prepare or accept. Only for prefetching.
     #[must_use]
     pub fn likely_paxos(self) -> bool {
         match *self.bytes {
@@ -75,7 +75,7 @@ impl<'a> Unverified<'a> {
         }
     }
 
-    /// The message, if that is what the bytes are, whole and no longer than `bytes_max`. Nothing is allocated.
+    /// Decodes the bytes as exactly one valid message of at most `bytes_max` bytes. Does not allocate.
     pub fn check(self, bytes_max: usize) -> Result<(Header, Message<'a>), MessageError> {
         let mut reader = Reader { rest: self.bytes };
         let version = reader.u8()?;
@@ -101,7 +101,7 @@ impl<'a> Unverified<'a> {
         assert!(reader.rest.len() + HEADER_BYTES == self.bytes.len(), "the header is as long as it is drawn");
         let mut parts = Parts { flags, detail, key_bytes, reader };
         let message = parts.message(kind)?;
-        // Whatever a kind does not use is zero and empty: then equal messages have equal bytes.
+        // Unused fields must be zero or empty, so that equal messages have equal bytes.
         if parts.flags != 0 || parts.detail != 0 || parts.key_bytes != 0 {
             return Err(MessageError::Field);
         }
@@ -279,7 +279,7 @@ impl<'a> Parts<'a> {
         Ok(Message::ForwardReply(reply))
     }
 
-    /// Whether a flag is set; it is used up.
+    /// Returns whether a flag is set, and clears it.
     fn flag(&mut self, flag: u8) -> bool {
         let is_set = self.flags & flag != 0;
         self.flags &= !flag;
@@ -309,7 +309,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Whether stamps above this clock are possible.
+/// Rejects a clock so high that no dot could be assigned above it.
 pub(super) fn check_clock(clock: Clock) -> Result<(), MessageError> {
     if clock <= CLOCK_LAST { Ok(()) } else { Err(MessageError::Clock) }
 }
@@ -318,7 +318,7 @@ fn numbered<T: Copy>(all: &[T], number: u8) -> Result<T, MessageError> {
     all.get(usize::from(number)).copied().ok_or(MessageError::Field)
 }
 
-/// A checked walk.
+/// A bounds-checked reader.
 pub(super) struct Reader<'a> {
     pub(super) rest: &'a [u8],
 }
@@ -330,7 +330,7 @@ impl<'a> Reader<'a> {
         Ok(head)
     }
 
-    /// All that is left.
+    /// Takes the remaining bytes.
     fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }

@@ -1,8 +1,9 @@
-//! Many reads' questions in one message, and their answers in another. Since version 6.
+//! The wire format of batched digest reads: many requests in one message, and their replies in another. Since
+//! version 6.
 //!
 //! ```text
-//! a question   partition u16 │ hash u128 │ dot 16, zeros for none
-//! an answer    0: the same │ 1: cannot tell │ 2, or 3 from an owner: mark u64 │ bytes of the versions u32 │ versions
+//! request   partition u16 │ hash u128 │ dot 16, zeros for none
+//! reply     0: same │ 1: unknown │ 2, or 3 from a complete replica: fingerprint u64 │ length of the versions u32 │ versions
 //! ```
 //!
 //! Invariant: a list that was checked has between one and [`QUESTIONS_MAX`] entries, and all of them decode.
@@ -15,7 +16,7 @@ use super::encode::put_dot;
 use crate::base::ids::{Fingerprint, PartitionId};
 use crate::data_plane::versions::VersionsView;
 
-/// Questions of a bundle. More would save little, and hold either core for longer than a turn should take.
+/// The most requests in a batch. More would save little, and make either core's event-loop iteration too long.
 pub const QUESTIONS_MAX: usize = 64;
 const QUESTION_BYTES: usize = 2 + 16 + 16;
 
@@ -26,31 +27,31 @@ mod tag {
     pub(super) const OF_OWNER: u8 = 3;
 }
 
-/// Have you just this version of a key?
+/// Asks whether the receiver has exactly this version of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DigestRequest {
     /// The key's partition.
     pub partition: PartitionId,
     /// Its keyed hash.
     pub hash: u128,
-    /// The only sibling that the asker has; `None` where it knows nothing of the key.
+    /// The requester's only sibling; `None` if the key is unknown there.
     pub dot: Option<Dot>,
 }
 
-/// The answer to a [`DigestRequest`].
+/// The reply to a [`DigestRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DigestReply<'a> {
-    /// Yes, and that is the word of an owner that has all of the partition.
+    /// The sender is a complete replica, and has exactly that version.
     Same,
-    /// The core that was asked does not have the partition: its node has another number of cores than the asker knows.
+    /// The core asked does not have the partition: the requester has a stale core count for its node.
     Unknown,
-    /// What a [`super::Message::VersionReply`] would tell.
+    /// The content of a [`super::Message::VersionReply`].
     Versions {
-        /// Whether it is an owner's word.
+        /// Whether the sender is a complete serving replica.
         is_owner: bool,
-        /// Of the sender's routes of that partition.
+        /// The fingerprint of the sender's routes for the partition.
         mark: Fingerprint,
-        /// What the sender has.
+        /// The sender's versions.
         versions: VersionsView<'a>,
     },
 }
@@ -59,7 +60,7 @@ pub enum DigestReply<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DigestRequests<'a>(pub(super) &'a [u8]);
 
-/// Encoded [`DigestReply`]s, in the order of the questions.
+/// Encoded [`DigestReply`]s, in the order of the requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DigestReplies<'a>(pub(super) &'a [u8]);
 
@@ -106,7 +107,7 @@ impl<'a> DigestReply<'a> {
 }
 
 impl<'a> DigestRequests<'a> {
-    /// Of what [`DigestRequest::write`] has appended.
+    /// Wraps the output of [`DigestRequest::write`].
     pub(crate) fn written(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -115,14 +116,14 @@ impl<'a> DigestRequests<'a> {
         check_all(bytes, DigestRequest::read).map(|()| Self(bytes))
     }
 
-    /// All of them.
+    /// Iterates over the requests.
     pub fn iter(self) -> impl Iterator<Item = DigestRequest> + 'a {
         read_all(self.0, DigestRequest::read)
     }
 }
 
 impl<'a> DigestReplies<'a> {
-    /// Of what [`DigestReply::write`] has appended.
+    /// Wraps the output of [`DigestReply::write`].
     pub(crate) fn written(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -131,13 +132,13 @@ impl<'a> DigestReplies<'a> {
         check_all(bytes, DigestReply::read).map(|()| Self(bytes))
     }
 
-    /// All of them.
+    /// Iterates over the replies.
     pub fn iter(self) -> impl Iterator<Item = DigestReply<'a>> {
         read_all(self.0, DigestReply::read)
     }
 }
 
-/// The partitions and hashes in bytes that seem to be questions. Nothing is checked.
+/// The partitions and hashes in bytes that seem to be digest requests. Nothing is checked.
 pub(super) fn likely_keys(bytes: &[u8]) -> impl Iterator<Item = (PartitionId, u128)> + Clone {
     bytes.as_chunks::<QUESTION_BYTES>().0.iter().take(QUESTIONS_MAX).filter_map(|question| {
         let (partition, rest) = question.split_first_chunk()?;

@@ -1,9 +1,9 @@
-//! From a message to bytes.
+//! Encodes messages.
 //!
 //! Bodies, between header and key:
 //!
 //! ```text
-//! write           hash u128 │ target u64, 0 = the receiver │ remaining u64      rest: object; flags: claimed
+//! write           hash u128 │ target u64, 0 = the receiver │ remaining u64      rest: object; flags: accept
 //! repair          hash u128                                                     rest: object
 //! version read, object read   hash u128                                         no rest
 //! write reply     nothing; flags: durable; detail: 0, or a refusal from 1 on
@@ -15,15 +15,15 @@
 //! forward reply   written: dot 16; else nothing                                 rest: context or object
 //! clock read      nothing                                                       no rest
 //! clock reply     wall clock u64                                                no rest
-//! low read        nothing                                                       no rest
-//! low reply       clock u64 │ mark of the keepers u64                           no rest
-//! claim           hash u128 │ ballot 16                                         no rest
+//! hint watermark read    nothing                                                no rest
+//! hint watermark reply   clock u64 │ fingerprint of the hint holders u64        no rest
+//! prepare         hash u128 │ ballot 16                                         no rest
 //! ahead           clock u64                                                     no rest
 //! release         hash u128                                                     no rest
-//! bundle read, bundle reply   nothing                                           rest: see `batch.rs`
+//! digest read, digest reply   nothing                                           rest: see `digests.rs`
 //! ```
 //!
-//! Those of exchanges are in `exchange.rs`.
+//! The bodies of anti-entropy messages are in `exchange.rs`.
 
 use annulus_object::Dot;
 

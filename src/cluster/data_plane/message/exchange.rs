@@ -1,26 +1,26 @@
-//! What two owners of a partition say to each other while they compare what they have.
+//! The wire format of Merkle-tree anti-entropy (Dynamo, section 4.7), bootstrap and partition handoff.
 //!
 //! ```text
-//! root read    cut u64 │ root u128 │ floor u64, if flagged
+//! root read    cutoff epoch u64 │ root u128 │ GC horizon u64, if flagged
 //! equal        nothing
 //! differs      nothing; detail: bits of the leaves
-//! refused      epoch u64; detail: why, from 1 on
-//! sums read    cut u64 │ bits of the parents u8; detail: bits of the level    rest: nodes, u32 each, ascending
+//! refused      epoch u64; detail: reason, from 1 on
+//! sums read    cutoff u64 │ bits of the parents u8; detail: bits of the level rest: nodes, u32 each, ascending
 //! sums         nothing                                                        rest: sums, u64 each
 //! keys read    from u64 │ to u64
 //! keys         next u64; flags: next                                          rest: hash u64 │ u8 │ form u8 │ versions
 //! wanted       nothing                                                        rest: hash u64 │ u8, ascending
 //! records read from u64 │ has u64
-//! records      next u64; flags: next                                          rest: what only stores can read
-//! gone         floor u64                                                      rest: as of keys
+//! records      next u64; flags: next                                          rest: records in the store's format
+//! gone         GC horizon u64                                                 rest: as in keys
 //!
-//! versions     form 0: bytes u32 │ all of it; form 1: clock u64 │ actor u64, a lone sibling that is all that was seen; form 2:
-//!              the same of one that deletes
+//! versions     form 0: length u32 │ full encoding; form 1: clock u64 │ actor u64, a single sibling whose dot is the
+//!              whole context; form 2: the same for a tombstone
 //! ```
 //!
-//! Nearly every key is of form 1, and keys are most of what is said when much differs: it halves that.
+//! Nearly every key has form 1. Key lists dominate the traffic when replicas differ widely, and this form halves them.
 //!
-//! Invariant: what was checked is in its ranges and its order; see [`crate::data_plane::message`].
+//! Invariant: in a checked message all values are in range and all lists in order; see [`crate::data_plane::message`].
 
 use annulus_object::{Actor, Clock, Dot, Version};
 
@@ -42,7 +42,7 @@ const OFFER: u8 = 20;
 const PROMISE: u8 = 21;
 const RECORDS_READ: u8 = 22;
 const RECORDS: u8 = 23;
-// 24 to 27 are not of exchanges.
+// Kinds 24 to 27 are not exchange messages.
 const GONE: u8 = 28;
 
 /// Forms of a key's versions.
@@ -56,114 +56,119 @@ const HAS_NEXT: u8 = 1;
 const HAS_FLOOR: u8 = 1;
 /// The only flag of [`ExchangeMessage::Differs`].
 const IS_LEVEL: u8 = 1;
-/// A level has at most so many nodes below each of the one asked before.
+/// One request descends at most this many levels of the binary tree.
 pub(crate) const STEP_BITS: u32 = 6;
-/// Bits of a key's hash that are not told: stores need not know them.
+/// The low bits of a key's hash that are not sent: stores need not know them.
 const UNTOLD_BITS: u32 = 56;
 
-/// See the module. Hashes are the upper 72 bits of a key's keyed hash, zeros follow; ranges of keys are of the upper 64.
+/// A message of an anti-entropy exchange or a handoff. Hashes are the upper 72 bits of a key's keyed hash, padded with
+/// zeros; key ranges use the upper 64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExchangeMessage<'a> {
-    /// Is your tree the same at this cut?
+    /// Compare Merkle roots at a cutoff epoch.
     RootRead {
-        /// The last epoch that counts.
+        /// The cutoff: the last epoch that counts.
         cut: u64,
-        /// Of the asker's tree at the cut.
+        /// The requester's Merkle root at the cutoff.
         root: u128,
-        /// Deletes up to here are in no tree of the asker's; see [`crate::data_plane::store::Store::floor`]. Since version 3.
+        /// The requester's GC horizon: its trees omit tombstones up to this clock. See
+        /// [`crate::data_plane::store::Store::floor`]. Since version 3.
         floor: Clock,
     },
-    /// It is.
+    /// The roots are equal.
     Equal,
-    /// It is not.
+    /// The roots differ.
     Differs {
         /// The sender's tree has 2^this leaves.
         leaf_bits: u8,
-        /// Its floor is the asker's. Since version 3.
+        /// Whether both have the same GC horizon. Since version 3.
         is_level: bool,
     },
-    /// The sender cannot be compared with.
+    /// The sender refuses the exchange.
     Refused {
-        /// Why not.
+        /// The reason.
         why: ExchangeRefusal,
-        /// Its own epoch.
+        /// The sender's epoch.
         epoch: u64,
     },
-    /// Which sums has the level of 2^`bits` nodes, below these nodes of the level of 2^`parent_bits`?
+    /// Request the hash sums of the level with 2^`bits` nodes, below the given nodes of the level with 2^`parent_bits`.
     SumsRead {
-        /// The last epoch that counts.
+        /// The cutoff: the last epoch that counts.
         cut: u64,
-        /// See above.
+        /// The depth of the parent nodes.
         parent_bits: u8,
-        /// See above; at most 6 more.
+        /// The depth of the requested level; at most `parent_bits` + 6.
         bits: u8,
-        /// The nodes, ascending.
+        /// The parent nodes, ascending.
         nodes: NodeList<'a>,
     },
-    /// These, node by node.
+    /// The requested sums, node by node.
     Sums(SumList<'a>),
-    /// Which versions have keys of this range?
+    /// Request the versions of the keys in a hash range.
     KeysRead {
-        /// The first upper 64 bits of a hash.
+        /// The start of the range, as the upper 64 bits of a hash.
         from: u64,
-        /// The last.
+        /// The end of the range, inclusive.
         to: u64,
     },
-    /// These, in the order of the hashes.
+    /// The requested keys, in hash order.
     Keys {
-        /// More of the range is from here on.
+        /// The position at which the range continues.
         next: Option<u64>,
         /// The keys.
         keys: KeyList<'a>,
     },
-    /// Send these objects, if you have them: the sender lacks some of them.
+    /// Request these objects, if the receiver has them: the sender lacks some of their versions.
     Wanted(HashList<'a>),
-    /// The sender would give up what it has of the partition: get all of it, and promise to keep it. Since version 2.
+    /// Offer a partition handoff: the receiver is to fetch all of the sender's data and acknowledge it. Since
+    /// version 2.
     Offer {
-        /// Ascends from one offer of the sending core to the next.
+        /// The sending core's sequence number for offers.
         round: u64,
     },
-    /// The sender has everything that the receiver had when it made its offer, and keeps it. Since version 2.
+    /// Acknowledge a handoff: the sender has, and will keep, all that the receiver had at its offer. Not a Paxos
+    /// promise. Since version 2.
     Promise {
-        /// Of the offer.
+        /// The offer's sequence number.
         round: u64,
     },
-    /// Which records has the receiver's disk from this place on? Since version 2.
+    /// Request the receiver's disk records from a position on, for a bootstrap. Since version 2.
     RecordsRead {
-        /// 0 at first, then where the last answer said. Only the receiver's store knows what a place means.
+        /// 0 at first, then the position from the last reply. Only the receiver's store interprets it.
         from: u64,
-        /// How many keys of the partition the sender has: whoever has most of them gets the rest key by key.
+        /// The sender's key count in the partition. A node that has most keys gets the rest key by key.
         has: u64,
     },
-    /// These: one batch. Since version 2.
+    /// One batch of the requested records. Since version 2.
     Records {
-        /// More are from this place on, which is never 0.
+        /// The position of the next batch; never 0.
         next: Option<u64>,
         /// As the sender's store has read them; the receiver's store checks them.
         records: &'a [u8],
     },
-    /// This is left of keys of which the receiver has more. What that one has up to the sender's floor, and the sender has not, was replaced
-    /// or deleted, or has expired. Since version 3.
+    /// The sender's remaining versions of keys for which the receiver has more. A version up to the sender's GC horizon
+    /// that only the receiver has was replaced or deleted, or has expired. Since version 3.
     Gone {
-        /// The sender's floor.
+        /// The sender's GC horizon.
         floor: Clock,
-        /// What is left there.
+        /// The sender's remaining versions.
         keys: KeyList<'a>,
     },
 }
 
-/// Why a node does not compare.
+/// Why a node refuses an exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExchangeRefusal {
-    /// It has nothing of the partition. Of version 1: its ring is another, or names one of the two no owner.
+    /// It does not hold the partition. In version 1: its ring differs, or one of the two nodes is not a replica in it.
     Ring,
-    /// Its clock has not come to the cut.
+    /// Its clock has not reached the cutoff epoch.
     Behind,
     /// Its tree has fewer leaves by now.
     Leaves,
-    /// It gives no records: who asks has most keys, its disk does not tell, or too many ask. Since version 2.
+    /// It sends no records: the requester has most keys, the disk read failed, or too many nodes ask. Since version 2.
     Records,
-    /// Its floor is higher. It compares the two itself, so that the other gets that floor. Since version 3.
+    /// Its GC horizon is higher. It starts the exchange itself, so that the requester adopts that horizon. Since
+    /// version 3.
     Floor,
 }
 
@@ -175,12 +180,12 @@ const REFUSALS: [ExchangeRefusal; 5] = [
     ExchangeRefusal::Floor,
 ];
 
-/// Checked numbers of nodes of a tree's level, ascending.
+/// Checked node indexes of one Merkle-tree level, ascending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeList<'a>(&'a [u8]);
 
 impl<'a> NodeList<'a> {
-    /// What [`write_nodes`] has written.
+    /// Wraps the output of [`write_nodes`].
     pub(crate) const fn written(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -217,7 +222,7 @@ impl<'a> SumList<'a> {
 pub struct HashList<'a>(&'a [u8]);
 
 impl<'a> HashList<'a> {
-    /// What [`write_hash`] has written, in ascending order.
+    /// Wraps the output of [`write_hash`], in ascending order.
     pub(crate) const fn written(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -228,7 +233,7 @@ impl<'a> HashList<'a> {
     }
 }
 
-/// Appends the part of a hash that is told.
+/// Appends the upper 72 bits of a hash.
 pub(crate) fn write_hash(hash: u128, out: &mut Vec<u8>) {
     out.extend_from_slice(&((hash >> 64) as u64).to_le_bytes());
     out.push((hash >> UNTOLD_BITS) as u8);
@@ -239,17 +244,17 @@ fn read_hash(bytes: &[u8; 9]) -> u128 {
     u128::from(high) << 64 | u128::from(bytes[8]) << UNTOLD_BITS
 }
 
-/// What is told of a key's versions.
+/// A key's versions as sent in a key list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ToldVersions<'a> {
-    /// One sibling, which is all that was seen, and whether it deletes.
+    /// A single sibling whose dot is the whole context, and whether it is a tombstone.
     Lone(Dot, bool),
     /// Anything else.
     Full(VersionsView<'a>),
 }
 
 impl ToldVersions<'_> {
-    /// The versions as a value, into memory that is there.
+    /// Decodes into `versions`, reusing its memory.
     pub fn copy_to(self, versions: &mut Versions) {
         match self {
             Self::Full(view) => view.copy_to(versions),
@@ -267,7 +272,7 @@ impl ToldVersions<'_> {
 pub struct KeyList<'a>(&'a [u8]);
 
 impl<'a> KeyList<'a> {
-    /// What [`write_key`] has written, in the order of the hashes.
+    /// Wraps the output of [`write_key`], in hash order.
     pub(crate) const fn written(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -325,7 +330,7 @@ fn read_key<'a>(rest: &mut CheckedBytes<'a>) -> Option<Result<(u128, ToldVersion
 }
 
 impl<'a> ExchangeMessage<'a> {
-    /// Whether this comes by itself, and is no answer that a request waits for.
+    /// Whether the message is unsolicited, rather than a reply that a request waits for.
     pub(crate) const fn is_question(&self) -> bool {
         let is_of_trees = matches!(self, Self::RootRead { .. } | Self::SumsRead { .. } | Self::KeysRead { .. });
         is_of_trees
@@ -398,7 +403,7 @@ impl<'a> ExchangeMessage<'a> {
         }
     }
 
-    /// From what a message has behind its header; `None` for a kind of something else.
+    /// Decodes the bytes after the header; `None` if the kind is not an exchange message.
     pub(super) fn decode(
         kind: u8,
         (flags, detail): (u8, u8),
@@ -412,7 +417,7 @@ impl<'a> ExchangeMessage<'a> {
         Some(message.and_then(|message| {
             let message = message.ok_or(MessageError::Truncated)?;
             let has_all = message.rest().len() == body.rest().len();
-            // What a kind does not use is zero, and nothing is left over.
+            // Unused fields must be zero, and no bytes may be left over.
             if message.head() != (kind, flags, detail) {
                 Err(MessageError::Field)
             } else if has_all {
@@ -481,7 +486,7 @@ fn read<'a>(
         RECORDS_READ => body.u64().zip(body.u64()).map(|(from, has)| ExchangeMessage::RecordsRead { from, has }),
         RECORDS => match body.u64() {
             Some(next) => match check_next(next, flags)? {
-                // Whoever went on there would begin anew, for ever.
+                // Continuing at 0 would restart the transfer forever.
                 Some(0) => return Err(MessageError::Field),
                 next => Some(ExchangeMessage::Records { next, records: body.rest() }),
             },

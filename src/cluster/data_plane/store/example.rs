@@ -1,4 +1,4 @@
-//! A store for tests of what only stamps.
+//! A store for tests that only assign dots.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -8,7 +8,7 @@ use super::{HintCursor, Store, Targets, Versions};
 use crate::base::ids::{Home, NodeId, PartitionId};
 use crate::data_plane::event::Key;
 
-/// A store that keeps nothing, and stamps as this actor above this clock.
+/// Stores nothing, and assigns dots of this actor above this clock.
 pub(crate) struct Stamps(pub(crate) Actor, pub(crate) u64);
 
 impl Store for Stamps {
