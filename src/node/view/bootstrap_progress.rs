@@ -1,13 +1,7 @@
-//! Tracks across threads which of this node's replicas may be partial (rule S11), because the node lost data or was
-//! assigned the partition recently. Until bootstrap or catch-up ends, a key's absence here proves nothing.
+//! Whether this node has a partial replica (rule S11), as a flag that boot and the control plane set for other threads.
 //!
-//! ```text
-//!  boot: the last run lost data ──▶ in progress for every partition, before the cores start
-//!  control plane: a partition is newly assigned ──▶ begin ──▶ view with that assignment ──▶ cores
-//!  cores: all replicas complete ──▶ control plane ──▶ stored ──▶ finished
-//! ```
-//!
-//! Invariant: a core that sees a view also sees which replicas are partial in that view.
+//! The cores take each replica's state from their routes instead. The methods for single partitions serve programs that were
+//! written against version 0.1.0.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
