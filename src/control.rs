@@ -1,4 +1,5 @@
-//! The thread that drives a node's control plane ([`annulus_cluster::control_plane::node::ControlNode`]): its clock, its datagrams, its disk.
+//! The thread that drives a node's control plane ([`annulus_cluster::control_plane::node::ControlNode`]) and does its
+//! I/O: clock, datagrams and disk.
 //!
 //! ```text
 //!  datagrams ──▶ socket ─┐                      ┌─▶ datagrams
@@ -6,13 +7,13 @@
 //!  clock, names ─────────┘                      └─▶ core 0: messages for others' control planes
 //! ```
 //!
-//! It works in turns: everything that has happened goes in, then the map is stored if it is another one, then whatever came of
-//! that leaves. A turn takes so many events and no more, so that what it holds is bounded.
+//! Each event-loop iteration (`turn`) feeds in the pending events, persists the map if it has changed, then sends the
+//! output. An iteration takes a limited number of events, which bounds its memory.
 //!
-//! What it is not: what decides. Who is a member, who answers and who owns what is the protocol's; here is only what a node
-//! wants of its own accord, when it founds a cluster or is told its zone (`joiner`).
+//! The protocol, not this thread, decides membership, liveness and placement. This module adds only the changes that a
+//! node requests for itself, when it founds a cluster or has a configured zone (`joiner`).
 //!
-//! Invariant: what the map says is stored before anything says it to others: datagrams, messages, cores, operators.
+//! Invariant: the map is persisted before it is exposed in datagrams or messages, or to cores or operators.
 
 mod deliver;
 mod flushall;
@@ -77,53 +78,53 @@ pub use {
     names::{Answer, Wanted},
 };
 
-/// The longest sleep: what nobody wakes the thread for is looked at then.
+/// The longest sleep. Conditions that do not wake the thread are polled at this interval.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
-/// Between two tries to store the map, and to tell a core what its inbox had no room for.
+/// The retry intervals for persisting the map, and for sending to a core whose inbox was full.
 const STORE_RETRY: Duration = Duration::from_secs(1);
 const TELL_RETRY: Duration = Duration::from_millis(5);
 
-/// What the control plane starts with.
+/// The inputs for starting the control plane.
 pub struct ControlSetup {
     /// The node, which has the sending end of `inbox`.
     pub node: Arc<Node>,
-    /// What datagrams are signed with.
+    /// The secrets that sign datagrams.
     pub secrets: ClusterSecrets,
     /// `node.meta`; its generation was raised and stored for this start.
     pub meta: SharedMeta,
-    /// Bound where peers send datagrams.
+    /// The socket on which peers' datagrams arrive.
     pub socket: UdpSocket,
     /// Where others reach that socket.
     pub address: SocketAddr,
-    /// What cores tell it.
+    /// Events from the cores.
     pub inbox: ControlInbox,
-    /// The map that was stored.
+    /// The persisted membership map.
     pub map: Membership,
-    /// Sizes and paces.
+    /// Size limits and timeouts.
     pub limits: ControlLimits,
-    /// Called once when the node cannot go on as a member: it is to end.
+    /// Called once when the node cannot continue as a member and must stop.
     pub on_fatal: Box<dyn Fn(Fatal) + Send>,
 }
 
-/// Why a node cannot go on.
+/// Why a node must stop.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {
-    /// An operator had it forgotten.
+    /// The cluster has forgotten this node.
     #[error(
         "this node has left its cluster or was removed from it, and the cluster has forgotten it: it can never be a member again \
          under its node id. Start it with an empty directory to have it join as a new node"
     )]
     Forgotten,
-    /// Another process has its number.
+    /// Another process has this node's id.
     #[error(
         "another process is this node, too: the members hear node {0} at another address. Was this data directory copied? \
          Keep one of both, and start the other with an empty directory"
     )]
     Twice(NodeId),
-    /// It came as a new node, and was a member before it lost its disk: see `former`.
+    /// The node started with a new id, but was this member before it lost its disk: see `former`.
     #[error("this node was member {0} of the cluster before it lost its disk: it restarts under that node id")]
     Returns(NodeId),
-    /// It needs another incarnation, and can store none.
+    /// The node needs a new incarnation and cannot persist one.
     #[error("this node needs a new incarnation and cannot store one: {0}")]
     Incarnation(String),
 }
@@ -136,9 +137,9 @@ pub struct ControlThread {
 }
 
 impl ControlThread {
-    /// Tells the others that the node ends, and waits until they were told, two seconds at most.
+    /// Announces the node's shutdown to its peers, and waits up to two seconds for that to finish.
     pub fn leave(self) {
-        // Where it is full, the thread finds out by the node's phase.
+        // If the inbox is full, the thread learns of the shutdown from the node's phase.
         let _ = self.sender.send(ToControl::Leave);
         if self.thread.join().is_err() {
             tracing::error!("the control plane's thread panicked");
@@ -146,7 +147,7 @@ impl ControlThread {
     }
 }
 
-/// Starts the thread. The view of the stored map is published when this returns. Errors: the kernel's.
+/// Starts the thread. The view of the persisted map is published by the time this returns. Fails on OS errors.
 pub fn start(setup: ControlSetup) -> io::Result<ControlThread> {
     let ControlSetup { node, secrets, meta, socket, address, inbox, map, limits, on_fatal } = setup;
     let sender = node.control.clone().expect("a node with a control plane has its sender");
@@ -169,7 +170,7 @@ pub struct ControlStart {
     pub on_fatal: Box<dyn Fn(Fatal) + Send>,
 }
 
-/// A node's control plane without a thread. It is public for the simulator, which calls its turns itself.
+/// A node's control plane without a thread. It is public for the simulator, which runs the iterations itself.
 #[doc(hidden)]
 pub struct Control<H> {
     node: Arc<Node>,
@@ -185,27 +186,27 @@ pub struct Control<H> {
     counts: ControlCounts,
     id_conflict: IdConflict,
     former: Former,
-    /// What this node held at the last look, in short.
+    /// This node's replica summary at the last check.
     summary: ReplicaSummary,
     gathering: Gathering,
     reports: Reports,
     operations: Operations,
     flushing: Flushing,
     on_fatal: Box<dyn Fn(Fatal) + Send>,
-    /// This node was introduced to a cluster, and has begun without its map.
+    /// A seed introduced this node to a cluster, and the node started without that cluster's map.
     is_newcomer: bool,
     is_leaving: bool,
-    /// Everybody who could be told that the node goes was told, or it cannot go on.
+    /// The shutdown has been announced, or a fatal error has occurred.
     is_over: bool,
 }
 
 impl<H: Host> Control<H> {
-    /// Publishes the view of the stored map and runs the first turn. Errors: the host has no random bytes.
+    /// Publishes the view of the persisted map and runs the first iteration. Fails if the host has no random bytes.
     pub fn start(start: ControlStart, host: H) -> io::Result<Self> {
         let mut control = Self::new(start, host)?;
         control.publish();
         control.joiner.ask_names(&mut control.host);
-        // A cluster of one owns everything when this returns.
+        // A single-node cluster serves all partitions by the time this returns.
         control.turn();
         Ok(control)
     }
@@ -264,7 +265,7 @@ impl<H: Host> Control<H> {
         })
     }
 
-    /// The time until the next turn is due, if no datagram arrives and the inbox is not rung.
+    /// The time until the next iteration is due, if no datagram arrives and the inbox is not rung.
     pub fn sleep_at_most(&self) -> Duration {
         let now_us = self.now().steady_us;
         let due_us = [
@@ -283,12 +284,13 @@ impl<H: Host> Control<H> {
         self.is_over
     }
 
-    /// Whether the inbox was rung since the last turn. Only for an inbox of [`crate::node::shared::control_inbox::polled_channel`].
+    /// Whether the inbox was rung since the last iteration. Only for an inbox of
+    /// [`crate::node::shared::control_inbox::polled_channel`].
     pub fn is_rung(&self) -> bool {
         self.inbox.is_rung()
     }
 
-    /// The machine below it.
+    /// The interface to the machine.
     pub fn host(&mut self) -> &mut H {
         &mut self.host
     }
@@ -301,11 +303,11 @@ impl<H: Host> Control<H> {
         self.node.phase() == Phase::Draining
     }
 
-    /// Publishes the view of now, and rings the cores.
+    /// Publishes the current view and wakes the cores.
     fn publish(&mut self) {
         let number = self.node.view.get().number + 1;
         let routes = Arc::clone(self.routing.table(self.control.holdings()));
-        // After the loss of its disk a node may hear of its own role first. It must not serve as a cluster of one.
+        // After losing its disk, a node may learn its own role first. It must not serve as a single-node cluster.
         let knows_only_itself = self.is_newcomer && self.control.map().stamps().all(|(node, _)| node == self.own);
         if knows_only_itself && !routes.owners(0).is_empty() {
             return;
@@ -315,12 +317,12 @@ impl<H: Host> Control<H> {
         let mut view = ClusterView::of(number, self.own, self.control.map(), routes, self.routing.ring(), address);
         let now = self.now();
         for member in view.members.iter_mut().filter(|member| !self.control.is_heard(member.node)) {
-            // One that has just fallen silent is noted with the next tick.
+            // A member that has just gone down is recorded only at the next tick.
             let since_us = self.control.silent_since_us(member.node).unwrap_or(now.steady_us);
             let silent_ms = now.steady_us.saturating_sub(since_us) / 1000;
             member.silent_since_ms = Some(now.unix_ms.saturating_sub(silent_ms));
         }
-        // Whom requests avoid for a moment has its data all the same.
+        // A member that requests avoid for a moment still has its data, so it counts.
         let partitions = self.routing.ring().partitions();
         view.safety = Safety::of_routes(&*view.routes, partitions, |node| self.control.is_heard(node));
         view.health = self.reports.health.clone();
@@ -359,12 +361,12 @@ impl Control<SystemHost> {
         }
     }
 
-    /// Sleeps until something happens.
+    /// Sleeps until a datagram arrives, the inbox is rung or a timer is due.
     fn wait(&self) {
         let timeout = Timespec::try_from(self.sleep_at_most()).expect("half a second");
         let mut sources =
             [PollFd::new(&self.host.socket, PollFlags::IN), PollFd::from_borrowed_fd(self.inbox.bell(), PollFlags::IN)];
-        // Interrupted, or not: the turn looks.
+        // Ignore interruptions: the next iteration checks all sources anyway.
         let _ = poll(&mut sources, Some(&timeout));
     }
 }

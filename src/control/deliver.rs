@@ -1,7 +1,7 @@
-//! The end of a turn: the map is stored, then what has come about leaves.
+//! The end of an event-loop iteration: persists the map, then sends the buffered output.
 //!
-//! Invariant: nothing that depends on the map leaves before it is stored. What cores are told waits until they have room; only
-//! messages to other nodes do not, which are said to be unreachable then.
+//! Invariant: no output that depends on the map is sent before the map is persisted. An event for a core waits until
+//! its inbox has room. A message for another node does not wait: its recipient is reported as unreachable instead.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -12,28 +12,28 @@ use super::{Control, Host, STORE_RETRY, TELL_RETRY};
 use crate::node_meta;
 use crate::peers::core_inbox::CoreEvent;
 
-/// What waits for the end of the turn.
+/// The output that is buffered until the end of the iteration.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     datagrams: Vec<(SocketAddr, Vec<u8>)>,
     messages: Vec<(NodeId, Option<SocketAddr>, Vec<u8>)>,
-    /// By core; some of it from earlier turns.
+    /// Events with their target cores, including those left from earlier iterations.
     told: VecDeque<(u16, CoreEvent)>,
     unreachable: Vec<NodeId>,
     is_map_stored: bool,
-    /// Who holds what may be something else than was stored.
+    /// The replica states may differ from the persisted ones.
     are_holdings_new: bool,
-    /// As they were stored last.
+    /// The replica states as last persisted.
     holdings: Vec<u8>,
     is_view_old: bool,
-    /// `node.meta` says that there are others.
+    /// `node.meta` records that the cluster has other members.
     has_others: bool,
-    /// Nothing is stored before that.
+    /// The earliest time to retry a failed write.
     store_from_us: u64,
 }
 
 impl Outgoing {
-    /// Nothing yet. `has_others`: the stored map names other nodes.
+    /// Creates empty buffers. `has_others`: the persisted map lists other nodes.
     pub(super) fn new(has_others: bool) -> Self {
         Self {
             datagrams: Vec::new(),
@@ -61,12 +61,12 @@ impl Outgoing {
         self.told.push_back((core, event));
     }
 
-    /// The map is another one: it has to be stored, and the view with it.
+    /// The map has changed: it must be persisted, and the view published again.
     pub(super) fn map_changed(&mut self) {
         (self.is_map_stored, self.is_view_old) = (false, true);
     }
 
-    /// Who holds what is something else: it has to be stored, and the view with it.
+    /// The replica states have changed: they must be persisted, and the view published again.
     pub(super) fn holdings_changed(&mut self) {
         (self.are_holdings_new, self.is_view_old) = (true, true);
     }
@@ -75,27 +75,27 @@ impl Outgoing {
         self.is_view_old = true;
     }
 
-    /// Everybody can see the view of now.
+    /// The published view is up to date.
     pub(super) fn view_is_new(&mut self) {
         self.is_view_old = false;
     }
 
-    /// Whether others were ever members.
+    /// Whether the cluster has ever had other members.
     pub(super) fn has_others(&self) -> bool {
         self.has_others
     }
 
-    /// What cores have not been told yet.
+    /// The number of events not yet delivered to cores.
     pub(super) fn answers(&self) -> usize {
         self.told.len()
     }
 
-    /// Whom messages did not even leave for.
+    /// Takes the peers whose messages could not be sent.
     pub(super) fn take_unreachable(&mut self) -> Vec<NodeId> {
         std::mem::take(&mut self.unreachable)
     }
 
-    /// When a turn is due for what waits here.
+    /// When the pending output needs another iteration.
     pub(super) fn next_due_us(&self, now_us: u64) -> Option<u64> {
         let retry_us = |wait: std::time::Duration| u64::try_from(wait.as_micros()).expect("a short while");
         let store_us = (!self.is_map_stored || self.are_holdings_new).then_some(self.store_from_us);
@@ -106,10 +106,11 @@ impl Outgoing {
 }
 
 impl<H: Host> Control<H> {
-    /// See the module.
+    /// Persists the changes, then publishes the view and sends the output.
     pub(super) fn deliver(&mut self) {
         if !self.store() {
-            // A datagram may be lost, and a message that does not leave is asked for again. Nobody is told what is not stored.
+            // State that is not persisted must not be sent. Dropping is safe: datagrams may be lost, and messages are
+            // requested again.
             self.outgoing.datagrams.clear();
             let lost = std::mem::take(&mut self.outgoing.messages);
             self.outgoing.unreachable.extend(lost.into_iter().map(|(to, ..)| to));
@@ -122,7 +123,7 @@ impl<H: Host> Control<H> {
         self.tell_cores();
     }
 
-    /// Stores the map if it has changed; false while that fails.
+    /// Persists the map and the replica states if they have changed. Returns false while that fails.
     fn store(&mut self) -> bool {
         if self.outgoing.is_map_stored && !self.outgoing.are_holdings_new {
             return true;
@@ -154,7 +155,7 @@ impl<H: Host> Control<H> {
         self.store_others().map_err(|error| error.to_string())
     }
 
-    /// Stores who holds what, if that is something else than before.
+    /// Persists the replica states if they have changed.
     fn store_holdings(&mut self) -> Result<(), String> {
         let mut bytes = Vec::new();
         self.control.holdings().encode(&mut bytes);
@@ -167,7 +168,8 @@ impl<H: Host> Control<H> {
         Ok(())
     }
 
-    /// Once there are others, this node is never alone again: also where the map gets lost.
+    /// Records in `node.meta` that there are other members, so that this node never acts alone again, even if the map
+    /// is lost.
     fn store_others(&mut self) -> Result<(), node_meta::MetaError> {
         let own = self.own;
         if self.outgoing.has_others || self.control.map().stamps().all(|(node, _)| node == own) {
@@ -195,7 +197,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// Tells cores what waits for them, in order for each; what a core has no room for waits on.
+    /// Delivers the pending events to the cores, in order for each core. Events for a full inbox stay queued.
     fn tell_cores(&mut self) {
         let mut full = Vec::new();
         for _ in 0..self.outgoing.told.len() {

@@ -1,14 +1,15 @@
-//! FLUSHALL: this node's part in those of others, and those that its own clients want ([`annulus_cluster::control_plane::flushall`]).
+//! Drives FLUSHALL ([`annulus_cluster::control_plane::flushall`]): follows those that other nodes lead, and leads those
+//! of this node's clients.
 //!
 //! ```text
-//!  map: a question, or what is dead ──▶ view ──▶ cores ──▶ Flushes ──▶ stored in node.meta ──▶ map: heard, gone
-//!  client ──▶ a question of our own ──▶ all have heard it ──▶ it is dead ──▶ gone everywhere ──▶ OK
+//!  map: a proposal or a commit ──▶ view ──▶ cores ──▶ Flushes ──▶ stored in node.meta ──▶ map: heard, gone
+//!  client ──▶ propose a cutoff ──▶ all acknowledge ──▶ commit ──▶ deleted everywhere ──▶ OK
 //! ```
 //!
-//! Clients that come while one is under way are answered together by the next one: it has to begin after they have asked. If one of them
-//! wants everything deleted, those who want database 0 alone have that, too.
+//! Requests that arrive during a FLUSHALL are batched into the next one, because it must start after they arrived. If
+//! one of them asks to delete everything, that also serves those that ask only for database 0.
 //!
-//! Invariant: this node says to have heard a question only once a start would stamp above it, too.
+//! Invariant: this node acknowledges a proposal only once it would assign dots above the cutoff even after a restart.
 
 use std::collections::VecDeque;
 
@@ -24,47 +25,48 @@ use super::{Control, Host};
 use crate::node::shared::admin_request::Fulfilled;
 use crate::node_meta;
 
-/// So long all members together may take: many times what they need while they run, and less than clients wait.
+/// The timeout of a FLUSHALL: many times what live members need, and less than clients wait.
 const TIMEOUT_US: u64 = 4_000_000;
-/// So long another node's question may take before this one's goes first.
+/// How long this node yields to another node's proposal before it overrides it.
 const YIELDS_US: u64 = 1_000_000;
-/// No clock is followed that is so far ahead of most others.
+/// A cutoff may be at most this far ahead of the median of the members' clocks.
 const AHEAD_MS_MAX: u64 = 60_000;
 
-/// One that is under way.
+/// The FLUSHALL that this node is leading.
 #[derive(Debug)]
 struct Led {
     askers: Vec<Asker>,
-    /// None of them wants other databases than 0 deleted.
+    /// All of its clients ask to delete only database 0.
     only_alone: bool,
     leading: Leading,
-    /// Another node asks, until then at most.
+    /// Another node's proposal to which this one yields, and the deadline for that.
     yields: Option<(Stamp, u64)>,
     until_us: u64,
 }
 
-/// See the module.
+/// The FLUSHALL in progress, and the requests waiting for the next.
 #[derive(Debug, Default)]
 pub(super) struct Flushing {
     led: Option<Led>,
-    /// Each, and whether it wants nothing deleted if there are keys of other databases than 0.
+    /// Each request with its `only_alone` flag.
     waiting: VecDeque<(Asker, bool)>,
 }
 
 impl Flushing {
-    /// How many clients wait.
+    /// The number of waiting clients.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len() + self.led.as_ref().map_or(0, |led| led.askers.len())
     }
 
-    /// A client wants everything deleted, or with `only_alone` nothing if there are keys of other databases than 0.
+    /// Queues a request to delete everything or, with `only_alone`, nothing if there are keys in databases other
+    /// than 0.
     pub(super) fn want(&mut self, asker: Asker, only_alone: bool) {
         self.waiting.push_back((asker, only_alone));
     }
 }
 
 impl<H: Host> Control<H> {
-    /// Goes on by what the members say, and the cores of this node have done.
+    /// Advances by the members' published states and the progress of this node's cores.
     pub(super) fn go_on_flushing(&mut self) {
         let before = self.control.map().get(self.own).map_or(Flush::default(), |entry| entry.flush());
         let mut flush = before;
@@ -75,7 +77,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// Says what the cores have heard, and let go of.
+    /// Publishes the proposal that the cores have acknowledged, and the deletion that they have completed.
     fn follow_flushes(&mut self, flush: &mut Flush) {
         let cores = self.node.flushes.of_node();
         let newest = question(self.control.map().flushes());
@@ -92,7 +94,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// Goes on with what clients of this node want.
+    /// Starts or advances the FLUSHALL that this node's clients requested.
     fn lead_flush(&mut self, flush: &mut Flush) {
         if self.is_leaving {
             return self.give_up_flushes();
@@ -138,7 +140,7 @@ impl<H: Host> Control<H> {
             Going::Waits(node) => Some(node),
             Going::Says => None,
         };
-        // Until it is decided, nobody has to wait for who does not answer.
+        // Before the commit, fail at once rather than wait for an unreachable member.
         let is_vain = |node: &NodeId| !led.leading.is_decided() && !self.control.is_up(*node);
         let is_late = now_us >= led.until_us;
         if let Some(node) = late.filter(|node| is_late || is_vain(node)) {
@@ -148,7 +150,7 @@ impl<H: Host> Control<H> {
         self.flushing.led = Some(led);
     }
 
-    /// This node stops. Its clients are answered now, because the control plane may end before the next turn.
+    /// Fails all requests at shutdown. Replies now, because the control plane may end before the next iteration.
     fn give_up_flushes(&mut self) {
         for (asker, _) in std::mem::take(&mut self.flushing.waiting) {
             self.answer(asker, Err(Refusal::FlushUnheard(self.own)));
@@ -172,7 +174,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// The latest clock that everybody may follow.
+    /// The latest acceptable cutoff.
     fn latest(&self) -> Clock {
         let map = self.control.map();
         let of_most_ms = self.node.skews.of_most_ms(|node| map.get(node).is_some());

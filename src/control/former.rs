@@ -1,11 +1,12 @@
-//! Who a node was, when that was not known as it started: its disk was replaced, and whoever it asked was loading itself, or still
-//! took the process that had ended for a living one. So it came as a new node, and now the map names a member at its very place.
+//! Recovers a node's former id if that failed at startup. The node's disk was replaced, and the peer that it asked was
+//! still loading, or still considered the old process alive. So the node started with a new id, and now finds a member
+//! with its own address in the map.
 //!
-//! It owns nothing and nobody counts on it, so it can be that member again. It takes the old number, has its present one forgotten,
-//! ends, and begins anew, to be filled like every node that lost its disk.
+//! The new node is not a replica of anything, so it can become that member again. It takes the old id, has its current
+//! one forgotten, restarts, and bootstraps like any node that lost its disk.
 //!
-//! Invariant: only a node that nobody ever gave a role gives up its number, and only for that of a member that has been silent
-//! for [`SILENCE_US`] while others were heard.
+//! Invariant: only a node that was never given a role gives up its id, and only for that of a member that has been
+//! unreachable for [`SILENCE_US`] while others were reachable.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Entry, Membership, Role};
@@ -14,20 +15,20 @@ use annulus_cluster::control_plane::node::{MapChange, NodeEvent};
 use super::{Control, Fatal, Host};
 use crate::node_meta::{self, NodeMeta};
 
-/// Who lives is heard sooner after the first other member was.
+/// Any live member is heard within this time after the first one.
 const SILENCE_US: u64 = 5_000_000;
 
-/// See the module.
+/// The state of the search for a former id.
 #[derive(Debug, Default)]
 pub(super) struct Former {
-    /// The member at this node's place, and since when it is silent.
+    /// The member with this node's address, and since when it has been unreachable.
     silent: Option<(NodeId, u64)>,
-    /// Why this node has itself forgotten, if it does.
+    /// Set if this node has itself forgotten in order to take its former id.
     pub(super) returns: Option<Fatal>,
 }
 
 impl Former {
-    /// The member that this node was, and the greatest incarnation that it had.
+    /// The member that this node used to be, and its greatest incarnation.
     fn find(
         &mut self,
         now_us: u64,
@@ -45,21 +46,23 @@ impl Former {
     }
 }
 
-/// The member at the place of `own` that nobody hears, and its greatest incarnation; `None` while no other one is heard either.
+/// The unreachable member with the address of `own`, and its greatest incarnation; `None` while no other member is
+/// reachable either.
 fn silent_here(own: NodeId, map: &Membership, is_up: impl Fn(NodeId) -> bool) -> Option<(NodeId, u16)> {
     let own_entry = map.get(own).filter(|entry| entry.role_at().is_none())?;
     let here = &own_entry.announced()?.peers;
     let is_here = |entry: &Entry| entry.announced().is_some_and(|announced| announced.peers == *here);
     let members = || map.iter().filter(|(_, entry)| entry.role() == Role::Active);
     let (node, entry) = members().find(|(node, entry)| is_here(entry) && !is_up(*node))?;
-    // Who has used every incarnation stays a new node.
+    // If all incarnations are used up, the node keeps its new id.
     let incarnation = entry.incarnation_most().max(own_entry.incarnation_most());
     let can_return = incarnation < u16::MAX && members().any(|(node, _)| is_up(node));
     can_return.then_some((node, incarnation))
 }
 
 impl<H: Host> Control<H> {
-    /// Gives this node's number up if it was a member under another one; false if it was not, or that is not sure yet.
+    /// Gives up this node's id if it was a member under another one. Returns false if it was not, or that is not
+    /// certain yet.
     pub(super) fn maybe_return(&mut self, now_us: u64) -> bool {
         let (own, control) = (self.own, &self.control);
         let Some((node, incarnation)) = self.former.find(now_us, own, control.map(), |node| control.is_up(node)) else {
@@ -68,7 +71,7 @@ impl<H: Host> Control<H> {
         let returns = |meta: &mut NodeMeta| {
             meta.return_as(node.raw(), incarnation, 0).expect("who has used every incarnation is not found");
         };
-        // First: whoever starts under a number that was forgotten has to end.
+        // Persist the old id first: a process that starts under a forgotten id must stop.
         if let Err(error) = node_meta::save(&self.meta, returns) {
             tracing::error!(%error, %node, "this node cannot store its former node id");
             self.former = Former::default();

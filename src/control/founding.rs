@@ -1,41 +1,41 @@
-//! Founding: so many nodes with empty directories become a cluster once they see each other.
+//! Founding: N nodes with empty directories form a cluster once they see each other.
 //!
-//! Every founder says so in its announcement, and makes itself Active when it sees as many founders as are wanted, itself one of
-//! the chosen: those that are Active already, then those with the smallest numbers. It goes on saying so until it sees that many
-//! Active members, so that whoever saw the others later still counts it.
+//! Every founder announces N. It makes itself Active when it sees N founders and is among the chosen N: first those
+//! that are already Active, then those with the lowest node ids. It keeps announcing N until it sees N Active members,
+//! so that slower founders still count it.
 //!
 //! ```text
 //!  founder, Joining ──▶ sees N founders ──▶ Active ──▶ sees N Active ──▶ founds no more
 //!        └─▶ sees that it is done without it ──▶ stays Joining, founds no more
 //! ```
 //!
-//! Nobody owns anything before a founder sees it done: the first ring has all of them.
+//! A founder assigns no partitions until it sees the founding complete, so the first ring has all founders.
 //!
-//! There is no vote: founders that see different ones at one moment may become one more than N. They are members as good as
-//! any.
+//! There is no consensus: if founders see different sets at the same moment, one more than N may become Active. All of
+//! them are regular members.
 //!
-//! Invariant: a node that does not found never makes itself Active here.
+//! Invariant: only a founder makes itself Active here.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Entry, Membership, Role};
 
-/// What a founder is to do now.
+/// A founder's next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FoundingStep {
-    /// Wait: so many founders were seen, this one included.
+    /// Wait for more founders.
     Wait {
-        /// How many.
+        /// The number of founders seen, this one included.
         seen: u8,
     },
     /// Make itself Active.
     Join,
-    /// The cluster stands, and this node is one of it.
+    /// The cluster is founded with this node.
     Done,
-    /// The cluster stands without this node, which stays Joining.
+    /// The cluster is founded without this node, which stays Joining.
     Late,
 }
 
-/// What the founder `own` is to do, who wants as many as `wanted`. `is_up` tells who answers.
+/// The next step of the founder `own`, which expects `wanted` founders. `is_up` returns whether a node is reachable.
 pub(super) fn step(map: &Membership, own: NodeId, wanted: u8, is_up: impl Fn(NodeId) -> bool) -> FoundingStep {
     let role = map.get(own).map_or(Role::Joining, Entry::role);
     if matches!(role, Role::Leaving | Role::Removed) {

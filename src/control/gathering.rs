@@ -1,31 +1,32 @@
-//! News of who holds what wait for each other: cores' reports, and what other nodes say to hold.
+//! Batches updates of replica states: the cores' reports, and the states that other nodes send.
 //!
-//! While partitions move, such news come hundreds of times a second, and each turn that takes one costs a synced file and a new view for
-//! every core. Nothing else waits here: not probes, not operators, and not questions for what this node holds.
+//! During a rebalance, hundreds arrive each second, and each iteration that processes one costs an fsync and a new view
+//! for every core. Nothing else is delayed: not probes, admin requests, or requests for this node's states.
 //!
-//! Invariant: news are bounded in number, keep their order, and wait no longer than [`GATHER_US`].
+//! Invariant: the updates are bounded in number, keep their order, and wait no longer than [`GATHER_US`].
 
 use annulus_cluster::control_plane::control_message::likely_tells_holdings;
 
 use super::ToControl;
 
-/// Between two turns that take news. Requests go to a node that has handed a partition over for about twice as long.
+/// The interval between batches. Requests still go to a node for about twice this long after it has handed off a
+/// partition.
 const GATHER_US: u64 = 250_000;
-/// So many news are taken at once.
+/// A batch of this size is processed at once.
 const NEWS_MAX: usize = 1024;
-/// A longer message is all that a node holds, which is told seldom.
+/// A longer message holds a node's full states, which is rare. It is not batched.
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
-/// See the module.
+/// The pending batch.
 #[derive(Debug, Default)]
 pub(super) struct Gathering {
     news: Vec<ToControl>,
-    /// No news are taken before this time.
+    /// The earliest time of the next batch.
     from_us: u64,
 }
 
 impl Gathering {
-    /// Keeps news of who holds what, and gives anything else back.
+    /// Queues an update of replica states, and returns any other event.
     pub(super) fn keep(&mut self, told: ToControl) -> Option<ToControl> {
         let is_news = match &told {
             ToControl::Report { .. } => true,
@@ -39,13 +40,13 @@ impl Gathering {
         None
     }
 
-    /// When the news that wait are to be taken.
+    /// When the pending batch is due.
     pub(super) fn due_us(&self) -> Option<u64> {
         let is_full = self.news.len() >= NEWS_MAX;
         (!self.news.is_empty()).then_some(if is_full { 0 } else { self.from_us })
     }
 
-    /// All news, if they are due. The first after a quiet time are due at once.
+    /// Takes the batch if it is due. The first update after an idle period is due at once.
     pub(super) fn take(&mut self, now_us: u64) -> Vec<ToControl> {
         if self.due_us().is_none_or(|due_us| now_us < due_us) {
             return Vec::new();
@@ -54,7 +55,7 @@ impl Gathering {
         std::mem::take(&mut self.news)
     }
 
-    /// News that wait are due now.
+    /// Makes the pending batch due now.
     pub(super) fn hurry(&mut self) {
         self.from_us = 0;
     }

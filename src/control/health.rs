@@ -1,10 +1,12 @@
-//! Health reports: once a second each member tells every other one what works at its node.
+//! Health reports: once a second, each member sends its condition to every other member.
 //!
-//! A report takes the TCP links of the data plane, so its arrival shows more than gossip over UDP can. It also carries the
-//! watermarks of `rollback`. Members below protocol version 7 send none, and count while requests reach them.
+//! Reports use the TCP links of the data plane, so their arrival proves more than gossip over UDP can. They also carry
+//! the watermarks of `rollback`. Members below protocol version 7 send none, and count as healthy while requests reach
+//! them.
 //!
 //! Invariant: no request goes to a member until both nodes have checked each other's watermarks, and this node knows of
-//! every FLUSHALL that the member has reported. A restored node would otherwise serve flushed keys until gossip reaches it.
+//! every FLUSHALL that the member has reported. A restored node would otherwise serve flushed keys until gossip reaches
+//! it.
 
 mod report;
 
@@ -27,32 +29,32 @@ use crate::config::WhenCutOff;
 use crate::node::view::health::{Fault, Health};
 use report::{Condition, Report};
 
-/// Between two reports in a small cluster, and for each member of a large one: a node sends 100 a second at most.
+/// The report interval in a small cluster, and its share per member in a large one: a node sends at most 100 a second.
 const PERIOD_US: u64 = 1_000_000;
 const PERIOD_PER_MEMBER_US: u64 = 10_000;
 /// A member is unresponsive after this many periods without a report.
 const PERIODS_MISSED_MAX: u64 = 5;
-/// The wall clock has jumped when it moves this far against the steady one.
+/// The wall clock has jumped when it moves this far against the monotonic one.
 const CLOCK_JUMP_MS: u64 = 1_000;
 
-/// A member that gossip hears.
+/// A member that is live in the failure detector.
 #[derive(Debug, Default)]
 struct Peer {
-    /// When its last report came; before the first, when gossip first heard it.
+    /// When its last report arrived; before the first, when it was first seen live.
     reported_us: u64,
     condition: Option<Condition>,
-    /// This node's mark as that member has told it last.
+    /// This node's watermark as that member last reported it.
     told: Watermark,
     /// The last FLUSHALL that it has reported.
     flushed: Clock,
-    /// Both nodes have checked each other since requests last avoided it.
+    /// Both nodes have checked each other's watermarks since the member was last unreachable.
     is_checked: bool,
     /// Its generation and address in gossip. One of them changes when another process takes over.
     process: Option<(u32, SocketAddr)>,
     /// The routes have it as up.
     is_routed: bool,
     is_report_due: bool,
-    /// Its present process has sent a report, so it reads one, even if the map still has its older version.
+    /// Its current process has sent a report, so it accepts reports, even if the map still has its older version.
     has_reported: bool,
 }
 
@@ -61,22 +63,22 @@ struct Peer {
 pub(super) struct Reports {
     peers: BTreeMap<NodeId, Peer>,
     marks: Watermarks,
-    /// The newest own mark on stable storage, and the one on its way there.
+    /// This node's newest persisted watermark, and the one being written.
     stored: Watermark,
     storing: Option<Watermark>,
     next_us: u64,
-    /// The wall clock less the steady one, at the last period.
+    /// The wall clock minus the monotonic clock, at the last period.
     clock_offset_ms: Option<u64>,
-    /// As it was reported last.
+    /// This node's condition as last reported.
     own: Condition,
-    /// The members for which this node had hints a period ago. A hint that is handed over sooner is no fault.
-    /// `None` until the cores have counted the hints that they have found at the start, which may be old.
+    /// The members for which this node had hints a period ago. A hint that is delivered sooner is not a fault. `None`
+    /// until the cores have counted the hints found at startup, which may be old.
     had_hints_for: Option<Vec<NodeId>>,
     pub(super) health: Health,
 }
 
 impl Reports {
-    /// Goes on with the stored marks. A node that `is_refilling` bootstraps anyway, whatever it has lost.
+    /// Resumes from the persisted watermarks. A node that `is_refilling` bootstraps anyway, whatever it has lost.
     pub(super) fn new(host: &mut impl Host, is_refilling: bool) -> Self {
         let mut marks = host.read_watermarks().and_then(|bytes| Watermarks::decode(&bytes)).unwrap_or_default();
         let (stored, unix_ms) = (marks.own(), host.now().unix_ms);
@@ -99,7 +101,7 @@ impl Reports {
 }
 
 impl<H: Host> Control<H> {
-    /// A member's report has come.
+    /// Handles a member's report.
     pub(super) fn on_health_report(&mut self, from: NodeId, bytes: &[u8]) {
         let Some(report) = Report::read(bytes).filter(|_| from != self.own) else { return };
         if !self.reports.marks.includes(report.seen) && !mutated(Mutation::RollbackUnnoticed) {
@@ -111,7 +113,7 @@ impl<H: Host> Control<H> {
         let now_us = self.now().steady_us;
         let Reports { peers, marks, .. } = &mut self.reports;
         let (peer, seen) = (peers.entry(from).or_default(), marks.members.entry(from).or_default());
-        // Otherwise it has restarted or gone back in time. It knows which of the two, once it hears of `seen`.
+        // Otherwise the member has restarted or was rolled back. It can tell which once it receives `seen`.
         let passes = report.own.follows(*seen) || report.checked == *seen;
         // Members begin new runs without a restart too, which must not interrupt requests.
         peer.is_checked = passes || peer.is_checked && report.own.has_later_run(*seen);
@@ -123,7 +125,7 @@ impl<H: Host> Control<H> {
         (peer.reported_us, peer.told, peer.condition) = (now_us, report.seen, Some(report.condition));
     }
 
-    /// Requests may reach a member again, or not any more. It may have gone back in time meanwhile.
+    /// Handles a change of a member's reachability. The member may have been rolled back while unreachable.
     pub(super) fn on_liveness(&mut self, node: NodeId, is_up: bool) {
         let now_us = self.now().steady_us;
         let peer = self.reports.peers.entry(node).or_insert(Peer { reported_us: now_us, ..Peer::default() });
@@ -134,7 +136,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// Stores the marks, sends the reports that are due, and brings routes and health up to date.
+    /// Persists the watermarks, sends the reports that are due, and updates routes and health.
     pub(super) fn go_on_reporting(&mut self) {
         self.route_to_checked_members();
         let now_us = self.now().steady_us;
@@ -143,7 +145,7 @@ impl<H: Host> Control<H> {
             self.reports.next_us = now_us + self.reports.period_us();
             self.store_marks();
         }
-        // The new mark leaves as soon as it is stored. A disk that hangs must not keep the reports back.
+        // Send the new watermark as soon as it is persisted. A hanging disk must not delay the reports.
         let is_stored = self.take_stored_mark();
         let own = self.own_condition(is_time);
         let is_due = is_stored || is_time && self.reports.storing != Some(self.reports.marks.own());
@@ -195,7 +197,7 @@ impl<H: Host> Control<H> {
         }
         marks.advance();
         if storing.is_none() {
-            // An older build does not keep its marks, so this node's would be out of date after the upgrade.
+            // An older build does not maintain its watermarks, so this node's record would be stale after the upgrade.
             let version = |node| Some(map.get(node)?.announced()?.version);
             let is_older = |node| version(node).is_some_and(|version| version < HEALTH_SINCE_VERSION);
             marks.members.retain(|node, _| !map.is_forgotten(*node) && !is_older(*node));
@@ -204,7 +206,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// True when a write of the marks has ended, well or not.
+    /// Returns true if a write of the watermarks has ended, successfully or not.
     fn take_stored_mark(&mut self) -> bool {
         let Some(result) = self.host.watermarks_written() else { return false };
         let mark = self.reports.storing.take().expect("only a write that has begun ends");
@@ -239,7 +241,7 @@ impl<H: Host> Control<H> {
             |node| reports.peers.get(&node).is_some_and(|peer| peer.is_routed) && reports.health.answers(node);
         let members =
             self.control.map().iter().filter(|(node, entry)| *node != self.own && entry.role() == Role::Active);
-        // Members that are avoided for a moment would else cause a flood of reports.
+        // Add members only once a period, or briefly avoided ones would cause a flood of reports.
         let unreached = match is_new_period {
             true => members.map(|(node, _)| node).filter(|node| !is_reached(*node)).collect(),
             false => reports.own.unreached.iter().copied().filter(|node| !is_reached(*node)).collect(),
@@ -293,7 +295,7 @@ impl<H: Host> Control<H> {
         let reached: BTreeSet<NodeId> = reports.peers.keys().copied().filter(answers).chain([self.own]).collect();
         let mut links =
             conditions.iter().flat_map(|(from, condition)| condition.unreached.iter().map(|to| (*from, *to)));
-        // A member that only this node misses still serves clients, who need the members that it reaches.
+        // A member that only this node cannot reach still serves clients, which depend on the members that it reaches.
         let is_reached_by_another =
             |node| conditions.iter().any(|(from, condition)| *from != self.own && !condition.unreached.contains(node));
         let mut unresponsive = health.faults.iter().filter(|(_, fault)| **fault == Fault::Unresponsive);
@@ -305,7 +307,7 @@ impl<H: Host> Control<H> {
         health
     }
 
-    /// Whether as many members are reached as the default quorums need.
+    /// Whether enough members are reachable for the default quorums.
     fn can_serve(&self, reached: &BTreeSet<NodeId>) -> bool {
         let config = &self.node.config;
         let quorums = config.quorums.capped(self.routing.ring().copies());

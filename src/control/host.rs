@@ -1,6 +1,8 @@
-//! The control plane's interface to its machine: clock, randomness, datagrams, name resolution, files and the cores' inboxes.
+//! The control plane's interface to its machine: clock, randomness, datagrams, name resolution, files and the cores'
+//! inboxes.
 //!
-//! The server uses `SystemHost`. The simulator supplies its own [`Host`], and so runs the same control plane under virtual time.
+//! The server uses `SystemHost`. The simulator supplies its own [`Host`], and so runs the same control plane under
+//! virtual time.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -22,7 +24,7 @@ use crate::peers::core_inbox::CoreEvent;
 
 /// The machine below a control plane. Only the file operations may block.
 pub trait Host {
-    /// The wall clock and the steady clock.
+    /// The wall clock and the monotonic clock.
     fn now(&self) -> Now;
     /// A seed for the protocol's random numbers.
     fn random_seed(&mut self) -> io::Result<u64>;
@@ -53,11 +55,11 @@ pub trait Host {
     fn write_holdings(&mut self, encoded: &[u8]) -> io::Result<()>;
     /// The stored watermarks, if there are any that can be read.
     fn read_watermarks(&mut self) -> Option<Vec<u8>>;
-    /// Begins to store the encoded watermarks durably. Only one write is under way at a time.
+    /// Begins to store the encoded watermarks durably. Only one write is in flight at a time.
     fn write_watermarks(&mut self, encoded: Vec<u8>);
     /// The result of that write, once it has ended.
     fn watermarks_written(&mut self) -> Option<io::Result<()>>;
-    /// Whether a core that should serve has stopped turning.
+    /// Whether the event loop of a core that should be serving is stuck.
     fn has_hanging_core(&self) -> bool;
     /// Queues an event for a core and wakes it. Returns the event when the core's inbox is full.
     fn tell_core(&mut self, core: u16, event: CoreEvent) -> Result<(), CoreEvent>;

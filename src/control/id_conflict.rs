@@ -1,26 +1,27 @@
-//! Noticing that another process has this node's number: its data directory was copied, or it was given one that was in use.
+//! Detects another process with this node's id: the data directory was copied, or the node was given an id that is in
+//! use.
 //!
-//! Members ignore a second process while they hear the first ([`Twin`]). In a network partition each side may hear another one.
-//! Afterwards, members hear only the one with the greater generation. The other one is told again and again that it is dead, however often it
-//! comes back in another session; it takes a greater generation, is heard, and finds that the map has an announcement of this
-//! node that it never made. So does the first one after that, and so on: which happens to nobody who is alone, but once after
-//! its disk was lost or put back.
+//! Members ignore a second process while they hear the first ([`Twin`]). In a network partition each side may hear a
+//! different one. Afterwards, members accept only the one with the greater generation. The other is declared dead in
+//! every new session, so it takes a greater generation, is accepted, and finds an announcement of this node that it
+//! never made. Then the first process does the same, and so on. A node without a duplicate finds such an announcement
+//! only once, after its disk was lost or rolled back.
 //!
-//! Invariant: a node that nobody else claims to be never gives up, however bad the network is.
+//! Invariant: a node without a duplicate never stops itself, however bad the network is.
 
 use annulus_cluster::control_plane::failure_detector::Twin;
 
-/// Told so often within so long that it is dead, a node takes another generation.
+/// A node that is declared dead this often within `DEATHS_US` takes a new generation.
 const DEATHS_MAX: usize = 4;
 const DEATHS_US: u64 = 8_000_000;
-/// So many announcements of this node by somebody else within so long are too many.
+/// More foreign announcements of this node than this within `ANNOUNCEMENTS_US` indicate a duplicate.
 const ANNOUNCEMENTS_MAX: usize = 2;
 const ANNOUNCEMENTS_US: u64 = 600_000_000;
 
-/// See the module.
+/// The recent evidence of a duplicate.
 #[derive(Debug)]
 pub(super) struct IdConflict {
-    /// Generation and session at the last look.
+    /// The generation and session at the last check.
     life: (u32, u16),
     deaths_us: Vec<u64>,
     announcements_us: Vec<u64>,
@@ -28,7 +29,7 @@ pub(super) struct IdConflict {
 }
 
 impl IdConflict {
-    /// A node of that generation begins.
+    /// Starts with the node's current generation.
     pub(super) fn new(generation: u32) -> Self {
         Self { life: (generation, 0), deaths_us: Vec::new(), announcements_us: Vec::new(), twin: None }
     }
@@ -38,8 +39,8 @@ impl IdConflict {
         twin.filter(|twin| self.twin.replace(*twin) != Some(*twin))
     }
 
-    /// Looks at the generation and session under which this node is heard. True when it is to take another
-    /// generation, because another session does not help.
+    /// Records this node's current generation and session. Returns true if it needs a new generation, because new
+    /// sessions do not help.
     pub(super) fn is_deaf(&mut self, now_us: u64, life: (u32, u16)) -> bool {
         if life.0 != self.life.0 {
             self.deaths_us.clear();
@@ -55,7 +56,7 @@ impl IdConflict {
         is_deaf
     }
 
-    /// Somebody else has announced this node. True when that is too often for a disk that was put back.
+    /// Records a foreign announcement of this node. Returns true if there are too many for a disk rollback to explain.
     pub(super) fn is_announced_too_often(&mut self, now_us: u64) -> bool {
         self.announcements_us.retain(|at_us| now_us - at_us < ANNOUNCEMENTS_US);
         self.announcements_us.push(now_us);

@@ -1,6 +1,7 @@
-//! What a node wants of its own accord: to be found by its seeds, to be in its zone, to found a cluster, or to be one alone.
+//! The steps that a node takes on its own: contacting its seeds, setting its zone, and founding a cluster, with others
+//! or alone.
 //!
-//! Invariant: a node asks for its own role only as a founder, or as the first and only node that its map ever knew.
+//! Invariant: a node sets its own role only as a founder, or as the first and only node that its map has ever had.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,18 +18,18 @@ use super::{Control, Host};
 use crate::config::{ClusterConfig, Config, Seed};
 use crate::node_meta;
 
-/// So long names of seeds are waited for before the node looks for the cluster without them.
+/// How long the node waits for the seeds' names to resolve before it looks for the cluster without them.
 const SEEDS_TIMEOUT_US: u64 = 3_000_000;
-/// A member that hears others looks its seeds up so often: they may lead to members that it has lost.
+/// The interval at which a connected member resolves its seeds again: they may lead to members that it has lost.
 const SEEDS_AGAIN_US: u64 = 30_000_000;
-/// So long a founder tries to hear every address of a seed's name that has more of them than there are founders.
+/// How long a founder tries to reach every address of a seed's name that has more addresses than there are founders.
 const SURVEY_US: u64 = 30_000_000;
-/// The time between a founder's long zone and its join.
+/// The delay between a founder's write of a long zone name and its join.
 const ZONE_SPREAD_US: u64 = 2_000_000;
-/// Between two lines of the log about a node that waits.
+/// The interval between log lines of a waiting founder.
 const LINE_US: u64 = 5_000_000;
 
-/// A seed, and where it is.
+/// A seed and its addresses.
 #[derive(Debug)]
 struct SeedLookup {
     seed: Seed,
@@ -43,11 +44,11 @@ impl SeedLookup {
     }
 }
 
-/// See the module.
+/// The state of joining: seeds, resolved names, and the pending zone.
 #[derive(Debug)]
 pub(super) struct Joiner {
     seeds: Vec<SeedLookup>,
-    /// They are others than the control plane knows.
+    /// The seeds' addresses have changed since the control plane last received them.
     are_seeds_new: bool,
     has_joined: bool,
     begun_us: u64,
@@ -60,7 +61,7 @@ pub(super) struct Joiner {
     has_said_joining: bool,
     next_line_us: u64,
     announced: Announced,
-    /// Of members that are reached by a name.
+    /// The resolved addresses of members that announce a host name.
     addresses: BTreeMap<NodeId, SocketAddr>,
     /// `None` unless this node is reached by a name.
     pub(super) own_address: Option<OwnAddress>,
@@ -90,7 +91,7 @@ impl Joiner {
         }
     }
 
-    /// Asks where seeds are that were given by name.
+    /// Starts to resolve the seeds that are host names.
     pub(super) fn ask_names(&self, host: &mut impl Host) {
         for (at, sought) in self.seeds.iter().enumerate().filter(|(_, sought)| sought.literal.is_none()) {
             host.resolve(Wanted::Seed(at), &sought.seed.host, sought.seed.peer_port());
@@ -102,7 +103,7 @@ impl Joiner {
         self.seeds.iter().flat_map(SeedLookup::addresses)
     }
 
-    /// What this node says of itself.
+    /// This node's announcement.
     pub(super) fn announced(&self) -> &Announced {
         &self.announced
     }
@@ -111,12 +112,12 @@ impl Joiner {
         self.announced = announced;
     }
 
-    /// What a member's name was resolved to last.
+    /// The address that a member's name last resolved to.
     pub(super) fn address(&self, node: NodeId) -> Option<SocketAddr> {
         self.addresses.get(&node).copied()
     }
 
-    /// The address at which to look for a member next. The addresses of its name take turns.
+    /// The address at which to look for a member next, round-robin among the addresses of its name.
     fn next_address(&mut self, node: NodeId, mut addresses: Vec<SocketAddr>) -> Option<SocketAddr> {
         addresses.sort_unstable();
         let next = *addresses.iter().find(|address| Some(**address) > self.address(node)).or(addresses.first())?;
@@ -124,14 +125,14 @@ impl Joiner {
         Some(next)
     }
 
-    /// When a turn is due for what is wanted here.
+    /// When joining needs the next iteration.
     pub(super) fn next_due_us(&self) -> Option<u64> {
         (!self.has_joined).then_some(self.begun_us + SEEDS_TIMEOUT_US)
     }
 }
 
 impl<H: Host> Control<H> {
-    /// See the module.
+    /// Performs the steps that are due: own address, seeds, zone, recovery of a former id, and founding.
     pub(super) fn wish(&mut self) {
         let now_us = self.now().steady_us;
         self.follow_own_name(now_us);
@@ -163,7 +164,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// Takes in the results of lookups.
+    /// Processes the results of name lookups.
     pub(super) fn take_names(&mut self) {
         while let Some((wanted, answer)) = self.host.next_resolved() {
             let now_us = self.now().steady_us;
@@ -188,7 +189,8 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// A member that moves to another address without having been missed causes no effect, and the cores must dial the new one.
+    /// Refreshes the view if a member changed its address without going down. That causes no effect, but the cores must
+    /// dial the new address.
     fn follow_members(&mut self) {
         let view = self.node.view.get();
         let mut heard = self.control.detector().members();
@@ -197,7 +199,8 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// Writes the configured zone into the map, if that is allowed now: it moves data like every change of members.
+    /// Writes the configured zone into the map, if the safety checks allow it: like any membership change, it moves
+    /// data.
     fn enter_zone(&mut self) {
         let Some(zone) = self.joiner.zone else { return };
         let change = MapChange::Zone(zone);
@@ -210,7 +213,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// Looks for the cluster where the seeds are.
+    /// Looks for the cluster at the seeds.
     fn seek(&mut self, now_us: u64) {
         let joiner = &mut self.joiner;
         let is_complete = joiner.seeds.iter().all(|sought| sought.addresses().next().is_some());
@@ -223,14 +226,15 @@ impl<H: Host> Control<H> {
         let is_waiting = self.control.detector().member_count() == 0 || self.joiner.announced.founding > 0;
         if now_us >= self.joiner.asked_us + if is_waiting { LOOKUP_EVERY_US } else { SEEDS_AGAIN_US } {
             self.joiner.asked_us = now_us;
-            // A node that hears others knocks seldom, unless its seeds are new.
+            // A connected node rarely sends join requests, unless its seeds are new.
             self.joiner.are_seeds_new |= self.is_surveying(now_us);
             self.joiner.ask_names(&mut self.host);
         }
     }
 
-    /// Whether this founder has yet to hear from an address of a name that stands for many nodes. New nodes that start together find
-    /// each other through that name, and must not found the cluster a second time before they have met its members.
+    /// Whether this founder has yet to hear from an address of a name that stands for many nodes. New nodes that start
+    /// together find each other through that name, and must not found the cluster a second time before they have met
+    /// its members.
     fn is_surveying(&self, now_us: u64) -> bool {
         let (founders, detector) = (usize::from(self.joiner.announced.founding), self.control.detector());
         let is_known = |address: &SocketAddr| {
@@ -252,7 +256,7 @@ impl<H: Host> Control<H> {
         self.joiner.zone_written_us.is_some_and(|written_us| now_us < written_us + ZONE_SPREAD_US)
     }
 
-    /// Goes on with founding.
+    /// Performs the next step of founding.
     fn found(&mut self, now_us: u64, wanted: u8) {
         let own = self.own;
         match founding::step(self.control.map(), own, wanted, |node| self.is_up(node)) {
@@ -276,7 +280,7 @@ impl<H: Host> Control<H> {
     fn end_founding(&mut self, what: &str) {
         let (partitions, copies) = (self.routing.ring().partitions(), self.node.config.quorums.copies);
         let ring = Ring::of(self.control.map(), partitions, copies);
-        // The first ring: nobody has anything that this node lacks.
+        // The first ring: no other node has data that this node lacks.
         let (founding, fingerprint) = (0, ring.fingerprint().0);
         let saved = node_meta::save(&self.meta, |meta| {
             (meta.cluster.founding, meta.cluster.ring) = (founding, fingerprint);

@@ -1,6 +1,6 @@
-//! Finding addresses of names, on a thread of its own: that may take as long as it likes.
+//! Name resolution on a thread of its own, because a lookup may block indefinitely.
 //!
-//! Invariant: what is asked is bounded; what does not fit is not asked, and is asked again by whoever still wants it.
+//! Invariant: the queue of requests is bounded; a request that does not fit is dropped, and the caller retries it.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -10,27 +10,28 @@ use annulus_cluster::base::ids::NodeId;
 
 use crate::node::shared::control_inbox::ControlSender;
 
-/// Questions that wait.
+/// The maximum number of queued requests.
 const ASKED_MAX: usize = 64;
-/// Addresses that are taken of one name.
+/// The maximum number of addresses used of one name.
 const ADDRESSES_MAX: usize = 32;
-/// Between two lookups of a name on which the node waits.
+/// The interval between lookups of a name that the node is waiting for.
 pub(super) const LOOKUP_EVERY_US: u64 = 2_000_000;
-/// Names of machines that start together appear within this time, which is as long as a resolver may cache their absence.
+/// Names of machines that start together appear within this time, which is as long as a resolver may cache their
+/// absence.
 const APPEARS_WITHIN_US: u64 = 60_000_000;
 
-/// Whose address it is.
+/// The purpose of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
-    /// A member's.
+    /// A member's address.
     Node(NodeId),
-    /// Of the seed at that place in the configuration.
+    /// The address of the seed at this index in the configuration.
     Seed(usize),
-    /// This node's.
+    /// This node's address.
     Own,
 }
 
-/// One question.
+/// A lookup request.
 #[derive(Debug)]
 struct Question {
     wanted: Wanted,
@@ -38,16 +39,16 @@ struct Question {
     port: u16,
 }
 
-/// What came of a question: at least one address, or why there is none.
+/// The result of a lookup: at least one address, or an error message.
 pub type Answer = (Wanted, Result<Vec<SocketAddr>, String>);
 
-/// The addresses of a name that is looked up again and again. A lookup that fails leaves the last ones in force.
+/// The addresses of a name that is resolved repeatedly. A failed lookup keeps the previous ones.
 #[derive(Debug)]
 pub(super) struct Lookup {
     /// Ascending.
     addresses: Vec<SocketAddr>,
     is_pending: bool,
-    /// From then on a failure is worth a warning; `None` once it was logged.
+    /// A failure after this time is logged as a warning; `None` once it was logged.
     warn_from_us: Option<u64>,
 }
 
@@ -65,7 +66,7 @@ impl Lookup {
         self.is_pending
     }
 
-    /// Takes the result of a lookup. True when the name has other addresses than before.
+    /// Records the result of a lookup. Returns true if the addresses have changed.
     pub(super) fn on_answer(&mut self, now_us: u64, name: &str, answer: Result<Vec<SocketAddr>, String>) -> bool {
         let is_first = std::mem::take(&mut self.is_pending);
         match answer {
@@ -86,17 +87,17 @@ impl Lookup {
     }
 }
 
-/// The thread that asks; it ends when this is dropped and the last question is answered.
+/// The resolver thread. It ends when this is dropped and the last request is answered.
 #[derive(Debug)]
 pub(super) struct Names {
     asks: SyncSender<Question>,
     answers: Receiver<Answer>,
-    /// A name whose lookups time out must not fill the queue.
+    /// The lookups in flight, so that a name whose lookups time out cannot fill the queue.
     pending: Vec<Wanted>,
 }
 
 impl Names {
-    /// Starts the thread, which rings `control` with every answer. Addresses are of one family, as the socket is.
+    /// Starts the thread, which wakes `control` after every result. Only addresses of the socket's family are returned.
     pub(super) fn start(control: ControlSender, is_ipv4: bool) -> io::Result<Self> {
         let (asks, questions) = sync_channel::<Question>(ASKED_MAX);
         let (answer, answers) = sync_channel(ASKED_MAX);
@@ -111,7 +112,7 @@ impl Names {
         Ok(Self { asks, answers, pending: Vec::new() })
     }
 
-    /// Asks, unless the same question or too many others wait.
+    /// Queues a lookup, unless the same one is in flight or the queue is full.
     pub(super) fn ask(&mut self, wanted: Wanted, host: &str, port: u16) {
         if !self.pending.contains(&wanted)
             && self.asks.try_send(Question { wanted, host: host.to_owned(), port }).is_ok()
@@ -120,18 +121,19 @@ impl Names {
         }
     }
 
-    /// The next answer.
+    /// The next result.
     pub(super) fn next(&mut self) -> Option<Answer> {
         self.answers.try_recv().ok().inspect(|(answered, _)| self.pending.retain(|wanted| wanted != answered))
     }
 }
 
-/// The first address of a name in the wanted family. Errors: there is none, in words. Blocks.
+/// The first address of a name in the requested family, or an error message if there is none. Blocks.
 pub fn resolve(host: &str, port: u16, is_ipv4: bool) -> Result<SocketAddr, String> {
     resolve_all(host, port, is_ipv4).map(|addresses| addresses[0])
 }
 
-/// The addresses of a name in the wanted family, in the resolver's order. Errors: there is none, in words. Blocks.
+/// The addresses of a name in the requested family, in the resolver's order, or an error message if there is none.
+/// Blocks.
 pub(crate) fn resolve_all(host: &str, port: u16, is_ipv4: bool) -> Result<Vec<SocketAddr>, String> {
     let addresses = (host, port).to_socket_addrs().map_err(|error| format!("{host}: {error}"))?;
     let addresses: Vec<_> = addresses.filter(|address| address.is_ipv4() == is_ipv4).take(ADDRESSES_MAX).collect();

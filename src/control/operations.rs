@@ -1,12 +1,13 @@
-//! What operators want of the members: whether it may be done now, and who else knows of it before they are told that it is.
+//! Admin requests that change the membership: checks them, applies them, and replies once other members know of the
+//! change.
 //!
 //! ```text
-//!  wish ──▶ introduced? ──▶ all brakes ──▶ all changes ──▶ others have heard ──┬──────────────▶ answer
-//!                                                                             └─ has left, ──▶ answer
-//!                                                                                is removed
+//!  request ──▶ synchronized? ──▶ safety checks ──▶ all changes ──▶ others know ──┬──────────────▶ reply
+//!                                                                                └─ has left, ──▶ reply
+//!                                                                                   is removed
 //! ```
 //!
-//! Invariant: every wish is answered once; one that a brake refuses has changed nothing.
+//! Invariant: every request gets exactly one reply; a request that a safety check refuses has changed nothing.
 
 use std::collections::VecDeque;
 
@@ -17,21 +18,22 @@ use super::{Control, Host, plan};
 use crate::node::shared::admin_request::{AdminMode, AdminRequest, Fulfilled};
 use crate::peers::core_inbox::CoreEvent;
 
-/// Members say what their map is several times a second, each to a few others. A node that has begun is told everything as soon.
+/// The timeout for a change to spread, and for the initial synchronization. Members send their map digest to a few
+/// others several times a second.
 const TIMEOUT_US: u64 = 4_000_000;
 
-/// Who is to be told what became of an operator's wish.
+/// The destination of the reply to an admin request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Asker {
     pub(super) core: u16,
-    /// Of the wish there.
+    /// Identifies the request on that core.
     pub(super) token: u64,
 }
 
-/// What an answer waits for once changes are made.
+/// A condition that the reply waits for after the changes are made.
 #[derive(Debug, Clone, Copy)]
 enum Until {
-    /// Others have heard of it, or this time has passed.
+    /// Other members know of the change, or this deadline has passed.
     Heard { until_us: u64 },
     /// The node holds nothing any more.
     Left(NodeId),
@@ -39,31 +41,31 @@ enum Until {
     Removed(NodeId),
 }
 
-/// Wishes that wait: for others to hear of them, or for this node to hear of others.
+/// Pending admin requests, waiting for the initial synchronization or for their changes to take effect.
 #[derive(Debug, Default)]
 pub(super) struct Operations {
-    /// Asked for before this node knew what goes on, and until when that is waited for.
+    /// Requests that arrived before the initial synchronization, each with its deadline.
     early: Vec<(Asker, AdminRequest, u64)>,
-    /// What is left to wait for, one after the other.
+    /// Applied requests, each with its remaining conditions in order.
     made: Vec<(Asker, VecDeque<Until>)>,
-    /// Of the change that was made last.
+    /// The result of the last change.
     last: Option<Result<(), Refusal>>,
 }
 
 impl Operations {
-    /// How many answers will come.
+    /// The number of outstanding replies.
     pub(super) fn waiting(&self) -> usize {
         self.early.len() + self.made.len()
     }
 
-    /// The map was changed, or the change refused.
+    /// Records whether the last change was made or refused.
     pub(super) fn on_operated(&mut self, result: Result<(), Refusal>) {
         self.last = Some(result);
     }
 }
 
 impl<H: Host> Control<H> {
-    /// An operator wants something.
+    /// Handles an admin request.
     pub(super) fn operate(&mut self, asker: Asker, wish: AdminRequest) {
         let has_seeds = self.node.config.cluster.as_ref().is_some_and(|cluster| !cluster.seeds.is_empty());
         let knows_others = self.control.map().stamps().any(|(other, _)| other != self.own);
@@ -87,7 +89,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// Whether all of it may be done now.
+    /// Runs the safety checks on the whole request.
     fn may_operate(&self, wish: &AdminRequest) -> Result<(), Refusal> {
         let copies = usize::from(self.node.config.quorums.copies);
         if let AdminMode::AsPlanned(planned) = wish.manner
@@ -104,10 +106,11 @@ impl<H: Host> Control<H> {
         self.control.may_change_all(self.now().steady_us, &wish.changes)
     }
 
-    /// Makes the changes. Who is told that a node has left may stop it, and this one as well, so others have to hear of it first.
+    /// Applies the changes. An operator who learns that a node has left may stop it, and this node too, so the reply
+    /// waits until other members know.
     fn make(&mut self, asker: Asker, wish: &AdminRequest) -> Result<(), Refusal> {
         let mut changes = wish.changes.clone();
-        // While some leave, others own what they had already.
+        // Apply leaves and removals last, so that the replacements are Active by then.
         changes.sort_by_key(|(_, change)| matches!(change, MapChange::Leave | MapChange::Remove));
         let waits = matches!(wish.manner, AdminMode::Waits | AdminMode::AsPlanned(_));
         let mut until = VecDeque::from([Until::Heard { until_us: self.now().steady_us + TIMEOUT_US }]);
@@ -125,12 +128,12 @@ impl<H: Host> Control<H> {
         Ok(())
     }
 
-    /// Goes on with what waited: for news from others, or until they had heard.
+    /// Advances the pending requests.
     pub(super) fn go_on_operating(&mut self) {
         if self.operations.waiting() == 0 {
             return;
         }
-        // Who ends hears no more of others.
+        // A node that is shutting down hears no more from its peers, so all deadlines expire.
         let now_us = if self.is_leaving { u64::MAX } else { self.now().steady_us };
         for (asker, wish, until_us) in std::mem::take(&mut self.operations.early) {
             if self.control.is_introduced() || now_us >= until_us {
@@ -158,7 +161,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// The result, once what is waited for has come about.
+    /// The result of a condition, or `None` while it is pending.
     fn look_at_made(&self, now_us: u64, until: Until) -> Option<Result<(), Refusal>> {
         let ended = match until {
             Until::Heard { until_us } => match self.control.heard() {
@@ -176,7 +179,7 @@ impl<H: Host> Control<H> {
                 Removal::CalledOff => Some(Err(Refusal::Stays(node))),
             },
         };
-        // A node that ends does not see how it goes on.
+        // A node that is shutting down will not see the outcome.
         ended.or_else(|| self.is_leaving.then_some(Err(Refusal::Unheard)))
     }
 

@@ -1,12 +1,13 @@
 //! The address that a node gossips as its own, where `announce-host` or `peer-announce` is a name.
 //!
-//! Other members send datagrams to that address and dial it. The node's own lookup of its name is only a first guess: the name may
-//! not exist yet, be stale, have several addresses, or lead to loopback on this machine alone. Datagrams that arrive are the proof.
+//! Other members send datagrams to that address and dial it. The node's own lookup of its name is only a first guess:
+//! the name may not exist yet, be stale, have several addresses, or lead to loopback on this machine alone. Datagrams
+//! that arrive are the proof.
 //!
 //! 1. An address at which datagrams arrive is kept.
-//! 2. While none arrive, the name is looked up again and again, and the node follows it.
-//! 3. If that address has never worked, or not for a long time, the node takes the one at which another member's join probe has
-//!    reached it. A newcomer, which no member probes, tries its local address in turns.
+//! 2. While none arrive, the name is resolved repeatedly, and the node follows it.
+//! 3. If that address has never worked, or not for a long time, the node takes the one at which another member's join
+//!    request has reached it. A newcomer, which no member probes, alternates with its local address.
 //!
 //! Invariant: the address is never a wildcard.
 
@@ -21,14 +22,14 @@ use super::{Control, Host};
 use crate::config::Config;
 use crate::node::view::announced::announced;
 
-/// A member receives about two datagrams a second. After so long without one, its address is in doubt.
+/// A member receives about two datagrams a second. After this long without one, its address is in doubt.
 const SILENCE_US: u64 = 3_000_000;
-/// An address that has worked is given up when members have reached the node only at another one for so long.
+/// An address that has worked is given up when members have reached the node only at another one for this long.
 const DEAD_US: u64 = 30_000_000;
-/// A newcomer that nobody has reached tries each address for so long.
+/// A newcomer that no member has reached tries each address for this long.
 const TRIAL_US: u64 = 10_000_000;
 
-/// Chooses the own address.
+/// Chooses this node's address.
 #[derive(Debug)]
 pub(crate) struct OwnAddress {
     name: Endpoint,
@@ -36,7 +37,7 @@ pub(crate) struct OwnAddress {
     /// The name is that of `peer-announce`: it leads to a proxy or a NAT, which may be on loopback.
     is_translated: bool,
     lookup: Lookup,
-    /// The name has got its first addresses, which replace the guess of the start even if that works.
+    /// The name has resolved for the first time. Its addresses replace the startup guess even if that works.
     is_first_answer: bool,
     next_lookup_us: u64,
     /// A peer on another machine, and this machine's address on the route to it.
@@ -49,7 +50,7 @@ pub(crate) struct OwnAddress {
 }
 
 impl OwnAddress {
-    /// `None` where the node announces an address and no name.
+    /// Returns `None` if the node announces an IP address rather than a name.
     pub(crate) fn new(config: &Config, now_us: u64) -> Option<Self> {
         let (cluster, name) = (config.cluster.as_ref()?, announced(config, 1, 1).peers);
         name.literal().is_none().then(|| Self {
@@ -121,7 +122,7 @@ impl OwnAddress {
         let is_dead = arrivals.knock.is_some_and(|(_, at_us)| now_us >= at_us + DEAD_US);
         let is_proven = self.proven == Some(current) && addresses.contains(&current) && !is_dead;
         let is_good = works(now_us, arrivals) || is_proven;
-        // The lookup of the start stands until one of the running node succeeds.
+        // The startup lookup stays in force until a later lookup succeeds.
         let is_unjudged =
             addresses.is_empty() && (self.is_translated && self.lookup.is_pending() || self.is_usable(current));
         if std::mem::take(&mut self.is_first_answer) {
@@ -146,7 +147,7 @@ fn works(now_us: u64, arrivals: Arrivals) -> bool {
 }
 
 impl<H: Host> Control<H> {
-    /// Gossips another address as this node's own, if the present one does not work.
+    /// Gossips another address as this node's own, if the current one does not work.
     pub(super) fn follow_own_name(&mut self, now_us: u64) {
         let detector = self.control.detector();
         if self.joiner.own_address.is_none() {

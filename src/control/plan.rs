@@ -1,7 +1,7 @@
-//! What changes of members would mean, before they are made: which partitions would move, and how much that is.
+//! Dry run of membership changes: which replicas would move, and how much data that is.
 //!
-//! Invariant: a plan is made of the map that this node has, and names it by a mark: the same changes are then made only while no member
-//! has been changed since.
+//! Invariant: a plan is computed from this node's map and carries its fingerprint. The plan is applied only if no
+//! member has changed since.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;
@@ -18,7 +18,8 @@ use crate::node::shared::admin_request::Plan;
 use crate::node::telemetry::metrics::Metric;
 
 impl<H: Host> Control<H> {
-    /// What these changes would mean. They may be made: see [`annulus_cluster::control_plane::node::ControlNode::may_change`].
+    /// Computes the plan for changes that have passed
+    /// [`annulus_cluster::control_plane::node::ControlNode::may_change`].
     pub(super) fn plan(&self, changes: &[(NodeId, MapChange)]) -> Result<Plan, TooManyMembers> {
         let (map, ring) = (self.control.map(), self.routing.ring());
         let wanted = u8::try_from(ring.wanted()).expect("it was a byte");
@@ -47,7 +48,7 @@ impl<H: Host> Control<H> {
     }
 }
 
-/// What the changes of operators have made of the members.
+/// A fingerprint of the members and their roles, weights and zones.
 pub(super) fn mark(map: &Membership) -> u64 {
     let mut hasher = SipHasher13::new();
     for (node, entry) in map.iter() {

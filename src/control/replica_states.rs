@@ -1,10 +1,12 @@
-//! What this node holds, as it was stored and as it turns out at a start; and what cores find out of it ([`annulus_cluster::rebalance::replica_states`]).
+//! Loads this node's replica states ([`annulus_cluster::rebalance::replica_states`]) at startup, and logs the progress
+//! of bootstrap and handoff.
 //!
-//! A directory of version 1 has no such file. What it holds then follows from `node.meta`, which names the ring in force: everything
-//! that this ring gives it, unless something may be lacking. What else is on its disk its cores find, and it is handed over. Once there
-//! is a file, `node.meta` names no ring: so a file that got lost is not taken for one that never was.
+//! A version 1 directory has no file of replica states. They are then derived from `node.meta`, which names the ring in
+//! force: the node is a complete replica of all partitions that this ring assigns to it, unless it may have lost data.
+//! The cores find any other data on disk and hand it off. Once the file exists, `node.meta` names no ring, so a lost
+//! file is not mistaken for one that never existed.
 //!
-//! Invariant: what may be lacking is stored here before `node.meta` forgets it.
+//! Invariant: a possible data loss is persisted in the replica states before `node.meta` drops its record of it.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::mutation::{Mutation, mutated};
@@ -18,7 +20,8 @@ use super::{Control, Host};
 use crate::node::Node;
 use crate::node_meta::{self, Loss, SharedMeta};
 
-/// What the node holds by all that it has stored. A seed has introduced a newcomer, whose map has no other member yet.
+/// The replica states according to the node's files. `is_newcomer`: a seed has introduced the node, and its map has no
+/// other member yet.
 pub(super) fn stored(
     host: &mut impl Host,
     node: &Node,
@@ -43,7 +46,8 @@ pub(super) fn stored(
     let (is_known, mut holdings) =
         (known.is_some(), known.unwrap_or_else(|| ReplicaStates::new(own, partitions, wanted)));
     if is_newcomer {
-        // It may hear of its own role before it hears of any other member, and must not take itself for the only replica.
+        // The node may learn its own role before it learns of any other member, and must not consider itself the only
+        // replica.
         holdings.expect_others();
     }
     let is_refilling = meta.lock().expect("a panic ends the process").1.cluster.is_refilling;
@@ -61,13 +65,13 @@ pub(super) fn stored(
     holdings
 }
 
-/// What this node held is not known: it may lack everything, and may have forgotten what it stamped.
+/// Handles lost replica states: the node may lack any data, and may have forgotten which dots it assigned.
 fn lose(node: &Node, meta: &SharedMeta, why: &str) -> Option<ReplicaStates> {
     tracing::error!(why, "this node's replica states are unknown: it bootstraps again");
     let mut guard = meta.lock().expect("a panic ends the process");
     let (file, meta) = &mut *guard;
     meta.note_loss(Loss::Missing);
-    // Where acknowledged data was damaged it has a new one already.
+    // If acknowledged data was damaged, the node already has a new incarnation.
     let is_new = node.replacement_actor().is_some();
     let taken = if is_new { Ok(()) } else { meta.take_incarnation() };
     match taken.and_then(|()| file.save(meta)) {
@@ -79,26 +83,26 @@ fn lose(node: &Node, meta: &SharedMeta, why: &str) -> Option<ReplicaStates> {
 }
 
 impl<H: Host> Control<H> {
-    /// The holdings are stored: `node.meta` need not say any more what may be lacking.
+    /// Clears the ring and the record of possible data loss from `node.meta`, once the replica states are persisted.
     pub(super) fn relieve_meta(&mut self) -> Result<(), node_meta::MetaError> {
         let (node, cluster) = {
             let meta = &self.meta.lock().expect("a panic ends the process").1;
             (meta.node_id, meta.cluster)
         };
-        // Who takes an earlier number back has noted what that one lacks, and ends.
+        // A node that takes back its former id has just recorded that id's data loss, and is about to stop.
         if (!cluster.is_refilling && cluster.ring == 0) || node != self.own.raw() {
             return Ok(());
         }
         node_meta::save(&self.meta, |meta| (meta.cluster.is_refilling, meta.cluster.ring) = (false, 0))
     }
 
-    /// Another ring is in force; `is_first`: of a cluster that was founded this moment.
+    /// Passes the new ring to the control plane. `is_first`: the cluster has just been founded.
     pub(super) fn take_ring(&mut self, is_first: bool) {
         let ring = self.routing.ring().clone();
         self.event(if is_first { NodeEvent::Founded(&ring) } else { NodeEvent::Ring(&ring) });
     }
 
-    /// Says once when this node has all that it owns, and when it has handed over the rest.
+    /// Logs when this node's bootstrap or handoff starts and when it completes.
     pub(super) fn tell_holdings(&mut self) {
         let now = self.control.holdings().summary();
         let before = std::mem::replace(&mut self.summary, now);

@@ -1,9 +1,10 @@
-//! Notices a data directory that went back in time: a VM rollback, a cold copy, an image of a running node.
+//! Detects a data directory that was rolled back: a VM rollback, a cold copy, an image of a running node.
 //!
 //! The method is Active Directory's detection of USN rollbacks. Each start is a new *run*, and each second of it a new
-//! sequence number. A VM that is rolled back with its memory does not start, so a run also ends when a member falls silent or the
-//! clock jumps; else the VM could count up to the lost marks again. A node stores its high-water mark, and then reports it. Every member stores the last mark of each
-//! other member, and tells that member. A node that is told a mark which its own file lacks has lost what it stored since.
+//! sequence number. A VM that is rolled back with its memory does not restart, so a run also ends when a member goes
+//! down or the clock jumps; otherwise the VM could count up to the lost watermarks again. A node persists its
+//! watermark, then reports it. Every member persists the last watermark of each other member and reports it back. A
+//! node that receives a watermark which its own file lacks has lost data.
 //!
 //! ```text
 //! file `watermarks`, little endian, inside the frame of `node::whole_file`
@@ -12,22 +13,22 @@
 //!      to the end, of each member:              node (6), run (8), sequence (8)
 //! ```
 //!
-//! A rollback shows only to a member that was up two seconds after the copy was made.
+//! Only a member that was up two seconds after the copy was made can reveal a rollback.
 //!
-//! Invariant: a mark is on stable storage before it is reported.
+//! Invariant: a watermark is on stable storage before it is reported.
 
 use std::collections::BTreeMap;
 
 use annulus_cluster::base::checked_bytes::{CheckedBytes, write_node};
 use annulus_cluster::base::ids::NodeId;
 
-/// Runs that a node remembers. Older ones count as accounted for.
+/// The number of runs that a node remembers. Older ones count as accounted for.
 const RUNS_MAX: usize = 256;
 
-/// How far a node had come.
+/// A position in a node's history: a run, and a sequence number within it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Watermark {
-    /// When the run began, in Unix milliseconds; above all earlier runs that the directory knows. 0 is no mark.
+    /// When the run began, in Unix milliseconds; above all earlier runs that the directory knows. 0 means no watermark.
     run: u64,
     sequence: u64,
 }
@@ -41,28 +42,28 @@ impl Watermark {
         Some(Self { run: bytes.u64()?, sequence: bytes.u64()? })
     }
 
-    /// Whether this mark is of a later run than another.
+    /// Whether this watermark belongs to a later run than `earlier`.
     pub(super) fn has_later_run(self, earlier: Self) -> bool {
         self.run > earlier.run
     }
 
-    /// Whether a node that reports this mark has certainly kept what it had at an earlier one.
+    /// Whether a node that reports this watermark has certainly kept the data that it had at `earlier`.
     pub(super) fn follows(self, earlier: Self) -> bool {
         earlier.run == 0 || self.run == earlier.run && self.sequence >= earlier.sequence
     }
 }
 
-/// This node's runs, and the last mark of each member.
+/// This node's runs, and the last watermark of each member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Watermarks {
-    /// This node has bootstrapped since these runs, or has forgotten them.
+    /// Runs below this number need no check: the node has bootstrapped since, or no longer remembers them.
     accounted_below: u64,
     runs: Vec<Watermark>,
     pub(super) members: BTreeMap<NodeId, Watermark>,
 }
 
 impl Watermarks {
-    /// The newest own mark.
+    /// This node's newest watermark.
     pub(super) fn own(&self) -> Watermark {
         self.runs.last().copied().unwrap_or_default()
     }
@@ -77,24 +78,25 @@ impl Watermarks {
         }
     }
 
-    /// The process may have been paused and rolled back. Marks that it has not reached yet stay unknown to it.
+    /// Starts a new run, because the process may have been paused and rolled back. It then never reaches the lost
+    /// watermarks.
     pub(super) fn end_run(&mut self, unix_ms: u64) {
         if self.own().sequence > 0 {
             self.begin_run(unix_ms);
         }
     }
 
-    /// A second has passed.
+    /// Increments the sequence number, once a second.
     pub(super) fn advance(&mut self) {
         self.runs.last_mut().expect("a run has begun").sequence += 1;
     }
 
-    /// Whether this directory has everything that the node had at a mark.
+    /// Whether this directory has everything that the node had at a watermark.
     pub(super) fn includes(&self, mark: Watermark) -> bool {
         mark.run == 0 || mark.run < self.accounted_below || self.runs.iter().any(|own| own.follows(mark))
     }
 
-    /// This node bootstraps, which makes up for a mark and for everything before now. A new run begins.
+    /// Records that this node bootstraps, which covers `mark` and everything before now. Starts a new run.
     pub(super) fn account_for(&mut self, mark: Watermark, unix_ms: u64) {
         self.accounted_below = unix_ms.max(mark.run.max(self.own().run).saturating_add(1));
         self.runs.clear();

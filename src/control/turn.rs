@@ -1,6 +1,6 @@
-//! One turn: what has happened goes into the control plane, and what it wants is collected or done.
+//! One event-loop iteration: feeds pending events to the control plane, and performs or buffers its effects.
 //!
-//! Invariant: what a turn takes is bounded; what it leaves makes the next one come at once.
+//! Invariant: an iteration takes a bounded amount of input; leftover input makes the next one start at once.
 
 use std::io::ErrorKind;
 
@@ -19,23 +19,23 @@ use crate::node::telemetry::metrics::Metric;
 use crate::node_meta::{self, Loss};
 use crate::peers::core_inbox::CoreEvent;
 
-/// Datagrams of one turn.
+/// The maximum number of datagrams per iteration.
 const DATAGRAMS_MAX: usize = 256;
-/// What cores have told, of one turn.
+/// The maximum number of events from the cores per iteration.
 const TOLD_MAX: usize = 256;
-/// Wishes of operators that wait for a core to hear what became of them; then no more are taken.
+/// The inbox is not read while this many replies to admin requests are outstanding.
 const ANSWERS_MAX: usize = 1024;
-/// Bytes of a datagram that are read: more than one of ours has.
+/// The size of the receive buffer, larger than any valid datagram.
 const DATAGRAM_BYTES_MAX: usize = 8 << 10;
 
-/// What is to be done about an event's effects once they were looked through.
+/// An action deferred until all effects of an event are processed.
 enum Next {
     Incarnation { above: u16 },
     Generation { above: u32 },
 }
 
 impl<H: Host> Control<H> {
-    /// Takes in everything that has happened, stores what has changed, and sends what follows from it.
+    /// Runs one iteration: processes the pending input, persists the changes, and sends the output.
     pub fn turn(&mut self) {
         self.take_datagrams();
         self.take_told();
@@ -49,7 +49,7 @@ impl<H: Host> Control<H> {
             self.tell_who_is_needed();
             self.event(NodeEvent::Leave);
         }
-        // What cores have not looked at yet may be anything.
+        // Until the cores have counted their hints, assume that there are some.
         let keeps_hints = !self.node.have_cores_looked() || self.node.metrics.sum(Metric::HintsKept) > 0;
         self.event(NodeEvent::Hints(keeps_hints));
         self.event(NodeEvent::Tick);
@@ -87,7 +87,8 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// Whether the view is right in what changes without an effect. A member that requests avoid already has none when it falls silent.
+    /// Whether the view is current in the fields that change without an effect. For example, a member that is already
+    /// avoided causes no effect when it is declared dead.
     fn is_view_true(&self) -> bool {
         let view = self.node.view.get();
         view.held_back == self.control.held_back()
@@ -95,7 +96,8 @@ impl<H: Host> Control<H> {
             && view.members.iter().all(|member| member.silent_since_ms.is_none() == self.control.is_heard(member.node))
     }
 
-    /// This node ends, whoever needs it: nothing is lost by that, but what only it has whole is away until it is back.
+    /// Warns at shutdown if partitions have too few complete replicas without this node. No data is lost, but data that
+    /// only this node has is unavailable until it returns.
     fn tell_who_is_needed(&self) {
         let view = self.node.view.get();
         if view.members.len() > 1 && view.safety.needed.contains(&self.own) {
@@ -115,7 +117,7 @@ impl<H: Host> Control<H> {
                     self.event(NodeEvent::Datagram(&bytes[..length]));
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-                // What an earlier datagram met: nobody listened where it went.
+                // An error caused by an earlier datagram, whose destination was not listening.
                 Err(_) => {}
             }
         }
@@ -138,7 +140,7 @@ impl<H: Host> Control<H> {
 
     fn take_gathered(&mut self) {
         if self.is_draining() {
-            // This node may be the only witness of what another has handed over.
+            // This node may be the only one that knows of another node's handoff.
             self.gathering.hurry();
         }
         for news in self.gathering.take(self.now().steady_us) {
@@ -172,16 +174,16 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// This node has something else to say of itself.
+    /// Changes this node's announcement.
     pub(super) fn announce(&mut self, change: impl FnOnce(&mut Announced)) {
         let mut announced = self.joiner.announced().clone();
         change(&mut announced);
-        // First: what follows may have more to say.
+        // Store it first: handling the event may change the announcement again.
         self.joiner.set_announced(announced.clone());
         self.event(NodeEvent::Announce(&announced));
     }
 
-    /// Something has happened: tells the control plane, and takes what it wants done.
+    /// Passes an event to the control plane and processes its effects.
     pub(super) fn event(&mut self, event: NodeEvent<'_>) {
         if self.is_over {
             return;
@@ -217,7 +219,7 @@ impl<H: Host> Control<H> {
                 self.routing.note_holdings();
                 self.outgoing.holdings_changed();
             }
-            // Founders become members one after the other: nobody owns anything until all are, see `joiner`.
+            // Founders become Active one by one, and no partition is assigned until all are: see `joiner`.
             NodeEffect::RingChanged if self.joiner.announced().founding > 0 => {}
             NodeEffect::Liveness { node, up } => {
                 tracing::info!(%node, up, "a member has gone down or come up");
@@ -264,7 +266,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// The cluster remembers a greater incarnation of this node than it does itself (rule S1).
+    /// Takes a new incarnation, because the cluster remembers a greater one of this node than the node does (rule S1).
     fn take_incarnation(&mut self, above: u16) {
         if self.id_conflict.is_announced_too_often(self.now().steady_us) {
             return self.fail(Fatal::Twice(self.own));
@@ -277,7 +279,8 @@ impl<H: Host> Control<H> {
         self.start_over(above);
     }
 
-    /// This node may have forgotten what it stored and stamped: it takes a greater incarnation, and bootstraps.
+    /// Takes a greater incarnation and bootstraps, because this node may have lost data and forgotten which dots it
+    /// assigned.
     pub(super) fn start_over(&mut self, above: u16) {
         let taken = {
             let mut guard = self.meta.lock().expect("a panic ends the process");
@@ -299,7 +302,7 @@ impl<H: Host> Control<H> {
         self.announce(|announced| announced.incarnation = actor.incarnation());
     }
 
-    /// Nobody hears this node under its generation.
+    /// Takes a greater generation, because peers ignore the current one.
     fn take_generation(&mut self, above: u32) {
         let mut generation = 0;
         let saved = node_meta::save(&self.meta, |meta| {

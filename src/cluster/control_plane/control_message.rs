@@ -1,4 +1,4 @@
-//! What control planes say to each other over the reliable transport: what does not fit a datagram.
+//! Messages between control planes that do not fit a datagram and use the reliable transport.
 //!
 //! ```text
 //! 0  1  format: 1
@@ -8,24 +8,24 @@
 //! 8     the body
 //! ```
 //!
-//! | kind | asks or says | body |
+//! | kind | meaning | body |
 //! |---|---|---|
-//! | 1 AskMembers | who is there? | |
-//! | 2 Members | these are | as the failure detector writes them |
-//! | 3 Compare | my map has these entries: send what I lack, ask for what you lack | node (6), version (8), digest (8) each, ascending |
-//! | 4 Pull | send me these entries | node (6) each, ascending |
-//! | 5 Entries | here they are; flag 1: an answer to Compare, flag 2: the last of an answer | node (6), bytes (4), the entry each |
-//! | 6 Probe, 7 ProbeReply | do you answer? I do | number (8) |
-//! | 8 AskHoldings | what does this node hold? I know what it said up to then | node (6), epoch (8), newest (8) |
-//! | 9 ReplicaStates | it has said this | see [`crate::rebalance::replica_states`] |
-//! | 10 Health | this works at my node | a report of the server's control plane, which takes it out with [`health_report`] |
+//! | 1 AskMembers | request the member list | |
+//! | 2 Members | the member list | as the failure detector encodes it |
+//! | 3 Compare | start a push-pull comparison of maps | node (6), version (8), digest (8) each, ascending |
+//! | 4 Pull | request map entries | node (6) each, ascending |
+//! | 5 Entries | map entries; flag 1: reply to Compare, flag 2: last of a reply | node (6), bytes (4), the entry each |
+//! | 6 Probe, 7 ProbeReply | reachability probe and its reply | number (8) |
+//! | 8 AskHoldings | request a node's newer replica states | node (6), epoch (8), newest (8) |
+//! | 9 Holdings | a node's replica states | see [`crate::rebalance::replica_states`] |
+//! | 10 Health | the sender's health report | opaque here; the server extracts it with [`health_report`] |
 //!
-//! Kinds 8 and 9 are sent to nodes of protocol version 2 and later only, and kind 10 from version 7 on: earlier ones drop the connection on a kind that they do not
-//! know.
+//! Kinds 8 and 9 are sent only to nodes of protocol version 2 or later, and kind 10 from version 7 on: older nodes drop
+//! the connection on an unknown kind.
 //!
-//! Numbers have their lowest byte first. The transport keeps messages whole and knows from whom they are.
+//! Integers are little-endian. The transport frames the messages and identifies their sender.
 //!
-//! Invariant: a [`ControlMessage`] comes from bytes that were checked to their end, so walking its parts cannot fail.
+//! Invariant: a [`ControlMessage`] comes from fully validated bytes, so iterating over its parts cannot fail.
 
 use annulus_object::Clock;
 use bytemuck::{Pod, Zeroable};
@@ -39,7 +39,7 @@ const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = size_of::<Header>();
 const ANSWERS_COMPARE: u16 = 1;
 const IS_LAST: u16 = 2;
-/// In front of each entry.
+/// The node id and length that precede each entry.
 const ENTRY_HEAD_BYTES: usize = 6 + 4;
 
 const ASK_MEMBERS: u8 = 1;
@@ -53,7 +53,7 @@ const ASK_HOLDINGS: u8 = 8;
 const HOLDINGS: u8 = 9;
 const HEALTH: u8 = 10;
 
-/// As it is sent.
+/// The header in wire format.
 #[derive(Debug, Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 struct Header {
@@ -66,60 +66,60 @@ struct Header {
 /// Why a message is dropped, and the connection with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadMessage {
-    /// The sender speaks a format that this build does not know.
+    /// This build does not know the format.
     #[error("unknown format {0}")]
     Format(u8),
-    /// The sender says something that this build does not know.
+    /// This build does not know the message kind.
     #[error("unknown kind {0}")]
     Kind(u8),
-    /// More than any message may have.
+    /// The message exceeds the size limit.
     #[error("too long")]
     TooLong,
-    /// Cut, or no encoder writes it.
+    /// Truncated or invalid.
     #[error("malformed")]
     Malformed,
 }
 
-/// Bytes that nobody has vouched for.
+/// A received message that has not been validated.
 #[derive(Debug, Clone, Copy)]
 pub struct Unchecked<'a>(pub &'a [u8]);
 
-/// One message.
+/// A validated message.
 #[derive(Debug, Clone, Copy)]
 pub enum ControlMessage<'a> {
-    /// Who is there?
+    /// Requests the member list.
     AskMembers,
-    /// What the failure detector wrote; it checks it.
+    /// The encoded member list, which the failure detector validates.
     Members(&'a [u8]),
-    /// What the sender's map has.
+    /// Starts a comparison of maps: lists the version and digest of each of the sender's entries.
     Compare(Stamps<'a>),
-    /// What the sender wants.
+    /// Requests the map entries of these nodes.
     Pull(Nodes<'a>),
-    /// What the receiver asked for, or part of it.
+    /// Map entries that the receiver requested; a reply may span several messages.
     Entries {
-        /// Node and bytes of each.
+        /// The node id and encoding of each entry.
         entries: Entries<'a>,
-        /// To a Compare, not to a Pull.
+        /// Replies to a Compare rather than a Pull.
         answers_compare: bool,
-        /// Nothing more follows on that question.
+        /// This is the last message of the reply.
         is_last: bool,
     },
-    /// Do you answer?
+    /// A reachability probe, with its number.
     Probe(u64),
-    /// I do.
+    /// The reply to the probe with this number.
     ProbeReply(u64),
-    /// What does a node hold?
+    /// Requests a node's replica states.
     AskHoldings {
-        /// Which node.
+        /// The node whose states are requested.
         node: NodeId,
-        /// When what the sender knows of it began, and how far that goes.
+        /// The epoch and the newest clock of the states that the sender already has.
         known: (Clock, Clock),
     },
-    /// What a node has said; [`crate::rebalance::replica_states::UncheckedHoldings`] checks it.
+    /// A node's replica states; [`crate::rebalance::replica_states::UncheckedHoldings`] validates them.
     Holdings(&'a [u8]),
 }
 
-/// Entries that a map has.
+/// The version and digest of each entry of a map.
 #[derive(Debug, Clone, Copy)]
 pub struct Stamps<'a>(&'a [u8]);
 
@@ -131,7 +131,7 @@ impl<'a> Stamps<'a> {
     }
 }
 
-/// Nodes whose entries are wanted.
+/// Nodes whose entries are requested.
 #[derive(Debug, Clone, Copy)]
 pub struct Nodes<'a>(&'a [u8]);
 
@@ -143,7 +143,7 @@ impl<'a> Nodes<'a> {
     }
 }
 
-/// Encoded entries; the map checks each.
+/// Encoded entries; the map validates each.
 #[derive(Debug, Clone, Copy)]
 pub struct Entries<'a>(&'a [u8]);
 
@@ -162,7 +162,7 @@ fn read_entry<'a>(bytes: &mut CheckedBytes<'a>) -> Option<(NodeId, &'a [u8])> {
 }
 
 impl<'a> Unchecked<'a> {
-    /// Checks everything but what the failure detector and the map check themselves.
+    /// Validates the message, except for the parts that the failure detector and the map validate themselves.
     ///
     /// # Errors
     ///
@@ -230,7 +230,7 @@ fn check_body<'a>(
     if bytes.rest().is_empty() { Ok(message) } else { Err(BadMessage::Malformed) }
 }
 
-/// Walks nodes that have to ascend; stops at the first thing that is none.
+/// Checks that the node ids ascend and are not too many, until `next` returns `None`.
 fn ascend(limits: &ControlLimits, mut next: impl FnMut() -> Option<NodeId>) -> Result<(), BadMessage> {
     let (mut last, mut count) = (None, 0);
     while let Some(node) = next() {
@@ -242,7 +242,7 @@ fn ascend(limits: &ControlLimits, mut next: impl FnMut() -> Option<NodeId>) -> R
     Ok(())
 }
 
-/// A message with entries has one more than fits, or one question about all members.
+/// The size limit of a message: enough for a full Entries message, or for a request that lists every member.
 fn message_bytes_most(limits: &ControlLimits) -> usize {
     HEADER_BYTES + limits.message_bytes_max.max(limits.entries_max() * 64)
 }
@@ -261,7 +261,7 @@ pub fn write_health(out: &mut Vec<u8>, report: impl FnOnce(&mut Vec<u8>)) {
     write(HEALTH, 0, out, report);
 }
 
-/// The unchecked body of a message that is a health report.
+/// Returns the unvalidated body if the message is a health report.
 #[must_use]
 pub fn health_report(message: &[u8]) -> Option<&[u8]> {
     let (header, body) = message.split_at_checked(HEADER_BYTES)?;
@@ -288,8 +288,8 @@ pub fn write_pull(out: &mut Vec<u8>, nodes: impl Iterator<Item = NodeId>) {
     write(PULL, 0, out, |out| nodes.for_each(|node| write_node(node, out)));
 }
 
-/// Appends [`ControlMessage::Entries`] with as many of the nodes' entries as fit; `entry` appends one, or nothing where there
-/// is none. The nodes that are left over are for the next message.
+/// Appends [`ControlMessage::Entries`] with as many of the nodes' entries as fit. `entry` appends one entry, or nothing
+/// if the node has none. The remaining nodes stay in `nodes` for the next message.
 pub fn write_entries(
     out: &mut Vec<u8>,
     answers_compare: bool,
@@ -342,7 +342,7 @@ pub fn write_ask_holdings(out: &mut Vec<u8>, node: NodeId, known: (Clock, Clock)
     });
 }
 
-/// Whether a message that was not checked looks like [`ControlMessage::Holdings`].
+/// Whether an unvalidated message has the kind of [`ControlMessage::Holdings`].
 #[must_use]
 pub fn likely_tells_holdings(bytes: &[u8]) -> bool {
     bytes.get(..HEADER_BYTES).is_some_and(|head| bytemuck::pod_read_unaligned::<Header>(head).kind == HOLDINGS)

@@ -1,4 +1,4 @@
-//! One datagram between control planes: what the failure detectors say to each other, and news of the membership map with it.
+//! The control plane's datagram: a failure detector (SWIM) message with piggybacked membership updates ("news").
 //!
 //! ```text
 //!  0   1  format: 1
@@ -13,13 +13,13 @@
 //!         each piece of news: node (6), version (8), digest (8) of its entry
 //! ```
 //!
-//! Who knows two secrets signs with both, so that those who know the first, the second or both hear it: while a secret is replaced
-//! there are nodes of all three kinds.
+//! A node with two secrets signs with both, so that nodes with the first, the second or both accept the datagram. All
+//! three kinds of node exist during a secret rotation.
 //!
-//! Numbers have their lowest byte first. The tag keeps other clusters and damage out; it does not hide anything, and a datagram
-//! can be sent again by whoever saw it, which does no more than an old datagram that comes late.
+//! Integers are little-endian. The tag (a MAC) rejects other clusters' datagrams and corrupt ones. It gives no
+//! confidentiality and no replay protection: a replay has the same effect as a delayed datagram.
 //!
-//! Invariant: nothing is read of a datagram whose tag is wrong; its parts are exactly as long as it is.
+//! Invariant: a datagram with a wrong tag is not parsed; the lengths of the parts add up to the datagram's length.
 
 use std::hash::Hasher as _;
 
@@ -32,14 +32,14 @@ use crate::base::ids::NodeId;
 use crate::control_plane::membership::{EntryStamp, MapDigest};
 
 const FORMAT: u8 = 1;
-/// Bytes in front of the parts.
+/// Size of the fixed header.
 pub const HEADER_BYTES: usize = size_of::<Header>();
-/// Bytes of a piece of news.
+/// Size of one encoded `News`.
 pub const NEWS_BYTES: usize = 6 + 8 + 8;
 const TAG: std::ops::Range<usize> = 8..16;
 const MORE_TAG: std::ops::Range<usize> = HEADER_BYTES..HEADER_BYTES + 8;
 
-/// As it is sent.
+/// The header in wire format.
 #[derive(Debug, Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 struct Header {
@@ -52,12 +52,12 @@ struct Header {
     digest: [u8; 8],
 }
 
-/// An entry of the map that somebody has.
+/// A notice that the sender has a certain version of a map entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct News {
-    /// Whose entry.
+    /// The node that the entry describes.
     pub node: NodeId,
-    /// Which state of it.
+    /// The entry's version and digest.
     pub stamp: EntryStamp,
 }
 
@@ -80,18 +80,18 @@ pub enum BadDatagram {
     /// Too short for its header.
     #[error("cut")]
     Cut,
-    /// The tag is wrong: damaged, of another cluster, or forged.
+    /// The tag is wrong: the datagram is corrupt, forged, or from another cluster.
     #[error("not of this cluster, or damaged")]
     Foreign,
-    /// The sender speaks a format that this build does not know.
+    /// This build does not know the format.
     #[error("unknown format {0}")]
     Format(u8),
-    /// The parts do not fit the lengths, or no encoder writes them.
+    /// The parts do not match the lengths, or are invalid.
     #[error("malformed")]
     Malformed,
 }
 
-/// What the members of a cluster know each other by: one secret, or two while one replaces the other. Each signs, each is accepted.
+/// The cluster's shared secret, or two during a rotation. Datagrams are signed with each, and either is accepted.
 #[derive(Clone)]
 pub struct Secrets(SmallVec<[[u8; 16]; 2]>);
 
@@ -102,7 +102,7 @@ impl std::fmt::Debug for Secrets {
 }
 
 impl Secrets {
-    /// One or two, asserted.
+    /// Panics unless there are one or two secrets.
     #[must_use]
     pub fn new(secrets: &[[u8; 16]]) -> Self {
         assert!((1..=2).contains(&secrets.len()), "a cluster has a secret, or two while one is replaced");
@@ -110,12 +110,12 @@ impl Secrets {
     }
 }
 
-/// A datagram whose tag is right.
+/// An authenticated datagram.
 #[derive(Debug, Clone, Copy)]
 pub struct Datagram<'a> {
-    /// Of the sender's map.
+    /// The digest of the sender's map.
     pub digest: MapDigest,
-    /// For the failure detector; not checked.
+    /// The failure detector's payload, not yet validated.
     pub detector: &'a [u8],
     news: &'a [u8],
 }
@@ -125,7 +125,7 @@ impl<'a> Datagram<'a> {
     ///
     /// # Errors
     ///
-    /// See [`BadDatagram`]; the datagram is to be dropped and counted.
+    /// See [`BadDatagram`]; the caller drops and counts the datagram.
     pub fn open(bytes: &'a [u8], secrets: &Secrets) -> Result<Self, BadDatagram> {
         let (head, rest) = bytes.split_at_checked(HEADER_BYTES).ok_or(BadDatagram::Cut)?;
         let header: Header = bytemuck::pod_read_unaligned(head);
@@ -147,20 +147,19 @@ impl<'a> Datagram<'a> {
             return Err(BadDatagram::Malformed);
         }
         let datagram = Self { digest: MapDigest(u64::from_le_bytes(header.digest)), detector, news };
-        // Before anybody acts on a part of it.
+        // Validate all news before the caller acts on any of it.
         let is_whole = datagram.news().count() == usize::from(header.news);
         if is_whole { Ok(datagram) } else { Err(BadDatagram::Malformed) }
     }
 
-    /// The news in it.
+    /// The piggybacked membership updates.
     pub fn news(&self) -> impl Iterator<Item = News> + use<'a> {
         let mut bytes = CheckedBytes::new(self.news);
         std::iter::from_fn(move || News::read(&mut bytes))
     }
 }
 
-/// Appends a datagram: the failure detector's part, and news as long as `next_news` has any and there is room within `most`
-/// bytes.
+/// Appends a datagram: the failure detector's payload, then as much news from `next_news` as fits in `most` bytes.
 pub fn write(
     detector: &[u8],
     digest: MapDigest,
@@ -192,7 +191,7 @@ pub fn write(
     debug_assert!(Datagram::open(datagram, secrets).is_ok(), "members take what a member sends");
 }
 
-/// Of everything but the tags.
+/// The MAC of everything but the tags.
 fn tag(secret: &[u8; 16], head: &[u8], parts: &[u8]) -> [u8; 8] {
     let mut hasher = SipHasher24::new_with_key(secret);
     hasher.write(&head[..TAG.start]);

@@ -1,19 +1,20 @@
-//! Who answers: SWIM, by the crate foca, driven as a pure component.
+//! Failure detector: SWIM (Das et al. 2002), implemented by the crate foca and driven without I/O.
 //!
-//! Datagrams' parts, the time and calls go in; parts to send and notices come out in an [`Output`]. It decides nothing about
-//! membership: a node that is down is still a member, and only the map says who is one.
+//! The inputs are datagram payloads, the time and method calls; payloads to send and notices are returned in an
+//! [`Output`]. Unlike in SWIM, the detector does not decide membership: a node that is down stays a member, and only
+//! the membership map defines the members.
 //!
-//! Ours, not foca's:
+//! We add to foca:
 //!
-//! * the timers (`failure_detector/timers.rs`), and with them how long anything takes (`failure_detector/pace.rs`);
-//! * what happens when we were late ourselves: nothing fires at first, so that what came in meanwhile is read before anybody
-//!   is judged, and suspects get twice the time;
-//! * coming back: from solitude through seeds (`failure_detector/contacts.rs`), from being taken for dead under a new session,
-//!   at most once a second, so that two nodes that disagree do not do so at the speed of the network;
-//! * a second process with a member's id is not heard (`failure_detector/duplicate.rs`).
+//! * the timers (`failure_detector/timers.rs`) and adaptive timeouts (`failure_detector/pace.rs`);
+//! * handling of local stalls: timers are held back briefly, so that queued datagrams are read before any member is
+//!   suspected, and suspects get twice the time to refute;
+//! * rejoining: through seeds after isolation (`failure_detector/contacts.rs`), and under a new session after being
+//!   declared dead, at most once a second, so that two nodes that disagree do not loop at network speed;
+//! * fencing of a second process with a member's node id (`failure_detector/duplicate.rs`).
 //!
-//! Invariant: whoever drives it reads all datagrams that have arrived before it tells the time; the same calls and the same
-//! seed give the same output.
+//! Invariant: the caller delivers all received datagrams before it advances the time; the same calls and the same seed
+//! give the same output.
 
 mod codec;
 mod contacts;
@@ -43,22 +44,22 @@ use pace::Pace;
 pub use surroundings::Counts;
 use surroundings::Surroundings;
 
-/// Why a datagram's part was not taken. Nothing was changed, unless said.
+/// Why a datagram's payload was rejected. No state has changed, unless the variant notes otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// No member writes it. What stands before the damage may have been taken.
+    /// The payload is invalid. The updates before the invalid bytes may have been applied.
     #[error("malformed")]
     Malformed,
     /// A seed's address is our own, or two processes have one node id.
     #[error("from a node with our own id")]
     OurOwn,
-    /// We were told that we are dead a moment ago.
+    /// This node was already declared dead a moment ago.
     #[error("told already")]
     Throttled,
-    /// There are as many members as there may be.
+    /// The member limit is reached.
     #[error("too many members")]
     Full,
-    /// We have left.
+    /// This node has left.
     #[error("left")]
     Left,
 }
@@ -66,13 +67,13 @@ pub enum Refused {
 /// Evidence of whether other members reach this node at the address of its identity.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Arrivals {
-    /// When a datagram that was sent to that address has arrived last.
+    /// When the last datagram sent to that address arrived.
     pub last_us: Option<u64>,
-    /// Another address at which a knock has arrived since, and when the first one did.
+    /// Another address at which a join request (knock) has arrived since, and when the first one did.
     pub knock: Option<(SocketAddr, u64)>,
 }
 
-/// See the module.
+/// One node's SWIM failure detector.
 pub struct FailureDetector {
     foca: Foca<Identity, Codec, Random, NoCustomBroadcast>,
     surroundings: Surroundings,
@@ -82,12 +83,12 @@ pub struct FailureDetector {
     has_left: bool,
     arrivals: Arrivals,
     twin: Option<Twin>,
-    /// Used again.
+    /// A reused buffer.
     due: Vec<Timer<Identity>>,
 }
 
 impl FailureDetector {
-    /// A node that knows nobody. Different nodes have different seeds, or they would act in step.
+    /// Creates a detector that knows no members. Each node needs its own random seed, or nodes would act in lockstep.
     #[must_use]
     pub fn new(identity: Identity, limits: &ControlLimits, seed: u64) -> Self {
         let mut random = Random::new(seed);
@@ -106,7 +107,7 @@ impl FailureDetector {
         }
     }
 
-    /// Who we are now.
+    /// This node's current identity.
     #[must_use]
     pub fn identity(&self) -> Identity {
         *self.foca.identity()
@@ -118,55 +119,55 @@ impl FailureDetector {
         self.arrivals
     }
 
-    /// Members that answer, in no order that means anything; we are not among them.
+    /// The live members other than this node, in arbitrary order.
     pub fn members(&self) -> impl Iterator<Item = Identity> + '_ {
         self.foca.iter_members().map(|member| *member.id())
     }
 
-    /// How many members answer beside us.
+    /// The number of live members other than this node.
     #[must_use]
     pub fn member_count(&self) -> usize {
         self.foca.num_members()
     }
 
-    /// Whether some member answers and takes us for alive.
+    /// Whether at least one member is live and considers this node alive.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.surroundings.is_connected
     }
 
-    /// Whether we have left, and not come back.
+    /// Whether this node has left and not rejoined.
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.has_left
     }
 
-    /// What has happened so far.
+    /// Event counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.surroundings.counts
     }
 
-    /// How often to pass a piece of news on in a cluster of this size.
+    /// How many times an update is retransmitted in a cluster of this size.
     #[must_use]
     pub fn transmissions(&self) -> u8 {
         self.surroundings.pace.transmissions()
     }
 
-    /// Pieces of news about members that [`FailureDetector::gossip`] would pass on.
+    /// The number of liveness updates that [`FailureDetector::gossip`] would disseminate.
     #[must_use]
     pub fn backlog(&self) -> usize {
         self.foca.updates_backlog()
     }
 
-    /// When [`FailureDetector::on_tick`] or [`FailureDetector::knock`] has something to do.
+    /// When [`FailureDetector::on_tick`] or [`FailureDetector::knock`] is next due.
     #[must_use]
     pub fn next_due_us(&self) -> Option<u64> {
         let (timers, contacts) = (self.surroundings.timers.next_due_us(), self.contacts.next_due_us());
         timers.into_iter().chain(contacts).min()
     }
 
-    /// Looks for the cluster, beginning with the next [`FailureDetector::knock`]. A node that had left comes back.
+    /// Starts looking for the cluster at the next [`FailureDetector::knock`]. A node that had left rejoins.
     pub fn join(&mut self, now_us: u64, seeds: Vec<SocketAddr>, output: &mut Output) {
         if std::mem::take(&mut self.has_left) {
             self.renew(now_us, output);
@@ -174,7 +175,7 @@ impl FailureDetector {
         self.contacts.start(seeds, now_us);
     }
 
-    /// Tells some members that we go; the rest is gossip. Afterwards nothing is taken any more.
+    /// Announces this node's departure to some members, which gossip it on. Later input is rejected.
     pub fn leave(&mut self, now_us: u64, output: &mut Output) {
         if std::mem::replace(&mut self.has_left, true) {
             return;
@@ -185,11 +186,11 @@ impl FailureDetector {
         self.surroundings.is_connected = false;
     }
 
-    /// A datagram's part has come. Returns who sent it.
+    /// Handles a datagram's payload and returns its sender.
     ///
     /// # Errors
     ///
-    /// See [`Refused`]; the datagram is to be counted.
+    /// See [`Refused`]; the caller counts the datagram.
     pub fn on_datagram(&mut self, now_us: u64, bytes: &[u8], output: &mut Output) -> Result<Identity, Refused> {
         if self.has_left {
             return Err(Refused::Left);
@@ -236,13 +237,13 @@ impl FailureDetector {
         }
     }
 
-    /// Whether a datagram's part is the sender's own word that its process ends.
+    /// Whether the sender of a payload announces its own shutdown.
     pub(crate) fn is_shutdown(&self, bytes: &[u8]) -> bool {
         codec::is_shutdown(bytes, self.identity().node())
     }
 
-    /// Tells a member that is suspected, and was heard just now, that it is: only it can refute, and it may have lost all that
-    /// it was sent. News of the suspicion is passed on a few times only, and by now perhaps to everybody but the member.
+    /// Notifies a suspect that has just been heard of the suspicion. Only the suspect can refute it, and may have lost
+    /// every datagram sent to it. The suspicion is retransmitted only a few times, perhaps all to other members.
     fn warn_suspect(&mut self, sender: Identity, output: &mut Output) {
         let known = self.foca.iter_membership_state().find(|member| *member.id() == sender);
         if let Some(suspect) = known.filter(|member| member.state() == State::Suspect) {
@@ -250,7 +251,7 @@ impl FailureDetector {
         }
     }
 
-    /// Time has passed, and everything that came in was read.
+    /// Fires the timers that are due. The caller has delivered all received datagrams first.
     pub fn on_tick(&mut self, now_us: u64, output: &mut Output) {
         let Some(late_us) = self.surroundings.timers.next_due_us().and_then(|due_us| now_us.checked_sub(due_us)) else {
             return;
@@ -264,7 +265,7 @@ impl FailureDetector {
         let mut asked_others = false;
         for timer in due.drain(..) {
             if asked_others && matches!(timer, Timer::ProbeRandomMember(_)) {
-                // Others were asked only now: they get their time before the member is judged.
+                // The indirect probes were sent only now: give them their full timeout before suspecting the member.
                 let due_us = now_us + self.surroundings.pace.indirect_wait_us();
                 self.surroundings.timers.insert(due_us, timer);
                 continue;
@@ -278,13 +279,13 @@ impl FailureDetector {
         self.due = due;
     }
 
-    /// Whether [`FailureDetector::knock`] has something to do.
+    /// Whether [`FailureDetector::knock`] is due.
     #[must_use]
     pub fn is_knock_due(&self, now_us: u64) -> bool {
         self.contacts.next_due_us().is_some_and(|due_us| due_us <= now_us)
     }
 
-    /// Asks at seeds and at `unheard` addresses of the map, where that is due.
+    /// Sends join requests, if due, to seeds and to `unheard`: the map's addresses of nodes that do not respond.
     pub fn knock(&mut self, now_us: u64, unheard: &[SocketAddr], output: &mut Output) {
         if !self.is_knock_due(now_us) {
             return;
@@ -303,13 +304,15 @@ impl FailureDetector {
         }
     }
 
-    /// Sends what there is of news about members, or nothing, to some members: something to send news of the map with.
+    /// Sends the pending liveness updates to some members. Sends even if there are none, so that map updates can
+    /// piggyback.
     pub fn gossip(&mut self, now_us: u64, output: &mut Output) {
         let result = self.foca.gossip(self.surroundings.recorder(now_us, output));
         self.after(now_us, result, output);
     }
 
-    /// Ourselves and everything that we know of members, for one that has just come: see [`FailureDetector::on_members`].
+    /// Encodes this node and all known member states for a node that has just joined: see
+    /// [`FailureDetector::on_members`].
     pub fn write_members(&self, out: &mut Vec<u8>) {
         let own = Member::alive(self.identity());
         for member in std::iter::once(&own).chain(self.foca.iter_membership_state()) {
@@ -317,7 +320,8 @@ impl FailureDetector {
         }
     }
 
-    /// Takes what another member knows. Nobody is told of it again: the others know it.
+    /// Merges another member's member list. The states are not gossiped on, because the other members have them
+    /// already.
     ///
     /// # Errors
     ///
@@ -341,8 +345,8 @@ impl FailureDetector {
         {
             output.notify(Notice::Superseded { generation: later.generation() });
         }
-        // Of those that we hear ourselves, a table of somebody who does not must not tell that they are down: when two sides of
-        // a split meet again, each has all of the other's members for dead. True deaths are told by gossip.
+        // Ignore the list's Down state for members that are live here: when a network partition heals, each side has
+        // all of the other side marked as dead. Real failures arrive by gossip.
         let heard: BTreeSet<Identity> = self.members().collect();
         let is_hearsay = |member: &Member<Identity>| member.state() == State::Down && heard.contains(member.id());
         let others = members.into_iter().filter(|member| !ours(member) && !is_hearsay(member));
@@ -351,7 +355,7 @@ impl FailureDetector {
         Ok(())
     }
 
-    /// Begins a new generation, which was stored before; smaller ones than the present are ignored.
+    /// Starts a new generation, which the caller has persisted. Ignores one that is not above the current generation.
     pub fn adopt_generation(&mut self, now_us: u64, generation: u32, output: &mut Output) {
         let own = self.identity();
         if generation > own.generation() {
@@ -369,7 +373,7 @@ impl FailureDetector {
         self.change_identity(now_us, renewed.with_address(address), output);
     }
 
-    /// A new session, so that those who took us for dead hear us again.
+    /// Starts a new session, so that members that declared this node dead accept it again.
     fn renew(&mut self, now_us: u64, output: &mut Output) {
         let own = self.identity();
         match own.renew() {
@@ -397,7 +401,7 @@ impl FailureDetector {
         self.adapt(now_us, output);
     }
 
-    /// To the number of members, to being alone, and to being unheard for good.
+    /// Reacts to isolation, to running out of sessions, and to a change of the cluster's size.
     fn adapt(&mut self, now_us: u64, output: &mut Output) {
         if std::mem::take(&mut self.surroundings.was_lonely) && !self.is_connected() {
             self.contacts.retry(now_us);

@@ -1,23 +1,25 @@
-//! FLUSHALL of a cluster: all members agree on one clock, and what was stamped up to it is dead, wherever it comes from.
+//! Cluster-wide FLUSHALL: all members agree on a cutoff, a hybrid logical clock value. Every version with a dot up to
+//! the cutoff is deleted, wherever it arrives from.
 //!
 //! ```text
-//!  leader: a question, and its clock ──▶ every member stamps above that clock from now on,
-//!                                    ◀── and says what its newest stamp was
-//!  (some stamp was newer: the same once more, with the newest one as the clock)
-//!  leader: everything up to the clock is dead ──▶ every member lets go of it   ◀── gone here
+//!  leader: proposes a cutoff ──▶ every member assigns dots above the cutoff from now on,
+//!                            ◀── and reports the clock of its newest dot
+//!  (if a dot was newer: one more round, with the newest clock as the cutoff)
+//!  leader: commits the cutoff ──▶ every member deletes the versions up to it   ◀── deleted here
 //! ```
 //!
-//! Each says its part in a register of its own in the membership map, so nothing gets lost that a message could lose, and who was away
-//! hears of it when it is back. While a member does not answer nothing is deleted: what it goes on to acknowledge might be stamped below
-//! the clock.
+//! Each member publishes its state in its own register of the membership map, so a lost message loses nothing, and an
+//! absent member catches up when it returns. Nothing is deleted while a member does not respond, because it may still
+//! acknowledge writes with dots below the cutoff.
 //!
-//! Why no write is lost that comes later, and none stays that came before: whatever was acknowledged before the question is at or below
-//! the clock, and when it is said that everything up to it is dead, nobody stamps there any more.
+//! Every earlier write is deleted, because each write acknowledged before the proposal is at or below the cutoff. No
+//! later write is lost, because by the time of the commit all members assign dots above the cutoff.
 //!
-//! FLUSHDB of database 0 is the same, unless a member has, or may have, keys of another database: then nothing is deleted here, and whoever
-//! wanted it deletes key by key. A member says so together with the question that it has heard: what it stamps later is above the clock.
+//! FLUSHDB of database 0 uses the same protocol, unless a member has, or may have, keys in another database. Then this
+//! protocol deletes nothing, and the caller deletes key by key. A member reports such keys when it acknowledges the
+//! proposal; its later dots are above the cutoff.
 //!
-//! Invariant: the clocks that a node says only rise.
+//! Invariant: the clocks that a node publishes never decrease.
 
 use annulus_object::Clock;
 
@@ -25,46 +27,47 @@ use crate::base::ids::NodeId;
 use crate::base::mutation::{Mutation, mutated};
 use crate::control_plane::membership::Stamp;
 
-/// What one node says.
+/// One node's FLUSHALL state, as published in the membership map.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Flush {
-    /// Its question: all others are to stamp above this clock.
+    /// The cutoff that this node proposes: all others must assign dots above it.
     pub asks: Clock,
-    /// The newest question of anybody that it has heard. It stamps above it.
+    /// The newest proposal that this node has acknowledged. It assigns dots above that cutoff.
     pub heard: Option<Stamp>,
-    /// Its newest stamp before it heard that.
+    /// The clock of this node's newest dot before that acknowledgement.
     pub stamped: Clock,
-    /// It may have had keys of other databases than 0 then.
+    /// Whether this node may then have had keys in databases other than 0.
     pub has_databases: bool,
-    /// Everything up to here is dead, wherever it comes from.
+    /// The committed cutoff: every version up to it is deleted, wherever it arrives from.
     pub dead: Clock,
-    /// And has gone here.
+    /// The cutoff up to which this node has carried out the deletion.
     pub gone: Clock,
 }
 
 impl Flush {
-    /// This node has heard a question, and had stamped so far; and whether it had keys of other databases than 0.
+    /// Acknowledges a proposal, with the clock of this node's newest dot and whether it has keys in databases other
+    /// than 0.
     pub fn hear(&mut self, question: Stamp, stamped: Clock, has_databases: bool) {
         assert!(self.heard < Some(question), "a question is answered once");
         (self.heard, self.stamped, self.has_databases) = (Some(question), stamped, has_databases);
     }
 
-    /// What is dead up to a clock has gone here.
+    /// Records that this node has deleted everything up to `clock`.
     pub fn let_go(&mut self, clock: Clock) {
         assert!(self.gone < clock, "a clock only rises");
-        // Others hear of it also where nobody else is left who had said so.
+        // Republish the commit, so that it spreads even if no other node that published it remains.
         (self.gone, self.dead) = (clock, self.dead.max(clock));
     }
 }
 
-/// The newest question.
+/// The newest proposal.
 pub fn question(said: impl Iterator<Item = (NodeId, Flush)>) -> Option<Stamp> {
     let asked = said.filter(|(_, flush)| flush.asks > Clock::ZERO);
     asked.map(|(author, flush)| Stamp { clock: flush.asks, author }).max()
 }
 
-/// A clock for another question: above everything that was asked, heard or is dead. Of who was forgotten meanwhile, only those know who
-/// have heard it.
+/// A clock for a new proposal: above every proposed, acknowledged or committed cutoff. A forgotten node's proposal
+/// survives only in the acknowledgements of others.
 pub fn above_all(said: impl Iterator<Item = (NodeId, Flush)>) -> Clock {
     let newest = |(_, flush): (NodeId, Flush)| {
         let heard = flush.heard.map_or(Clock::ZERO, |heard| heard.clock);
@@ -73,18 +76,19 @@ pub fn above_all(said: impl Iterator<Item = (NodeId, Flush)>) -> Clock {
     said.map(newest).fold(Clock::ZERO, Clock::max).next()
 }
 
-/// Up to which clock everything is dead.
+/// The greatest committed cutoff.
 pub fn dead_to(said: impl Iterator<Item = (NodeId, Flush)>) -> Clock {
     said.map(|(_, flush)| flush.dead).fold(Clock::ZERO, Clock::max)
 }
 
-/// The counter of a marker that removes values by birth: the last one of its millisecond, which no stamp reaches.
+/// The logical counter of a flush marker that removes values by birth: the last of its millisecond, which no dot
+/// reaches.
 const BY_BIRTH: u16 = (1 << 14) - 1;
 
-/// The next marker at or above a clock that removes values by their birth (rule S15a).
+/// The next flush marker at or above a clock that removes values by their birth (rule S15a).
 ///
-/// Before protocol version 7 a rewritten value outlived a FLUSHALL, and clients may have used it ever since. So only the
-/// markers that are decided while all members know the rule apply it, and their last digits say so.
+/// Before protocol version 7 a rewritten value outlived a FLUSHALL, and clients may have used it ever since. So the
+/// rule applies only to markers decided while all members know it; their logical counter identifies them.
 #[must_use]
 pub fn by_birth(clock: Clock) -> Clock {
     Clock::from_unix_ms(clock.unix_ms(), BY_BIRTH)
@@ -96,44 +100,45 @@ pub fn is_by_birth(marker: Clock) -> bool {
     marker.logical() == BY_BIRTH
 }
 
-/// A FLUSHALL at the node that leads it.
+/// The leader's state of a FLUSHALL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leading {
     question: Stamp,
     step: FlushStep,
-    /// Deletes nothing if there are keys of other databases than 0.
+    /// Delete nothing if any member has keys in databases other than 0.
     only_alone: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FlushStep {
-    /// What everybody has stamped is to be found out.
+    /// First round: collecting each member's newest dot.
     Finding,
-    /// It is known, and everybody is to stamp above it.
+    /// Second round: all members move their clocks above the newest dot.
     Lifting,
-    /// It is dead.
+    /// The cutoff is committed; members are deleting.
     DigestReply,
 }
 
-/// How far it has come.
+/// The progress of a FLUSHALL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Going {
-    /// A member has not done its part.
+    /// Waiting for this member.
     Waits(NodeId),
-    /// This node has something else to say.
+    /// This node's state has changed and must be published.
     Says,
-    /// Everything is gone everywhere.
+    /// All members have deleted their data.
     Done,
-    /// This node has stamped later than everybody is to: nobody follows one clock that is ahead.
+    /// This member's newest dot is too far in the future: the others do not follow a clock that runs ahead.
     Ahead(NodeId),
-    /// There are keys of other databases than 0, and nothing is deleted.
+    /// A member has keys in databases other than 0, so nothing is deleted.
     Shared,
-    /// Another node asks: what this one has found out is not enough any more. Begin anew when that one is done.
+    /// Another node's newer proposal has superseded this one. Start again when that one is done.
     Overtaken(Stamp),
 }
 
 impl Leading {
-    /// Asks everybody. `clock` is at least [`above_all`]. With `only_alone` nothing is deleted if there are keys of other databases than 0.
+    /// Proposes `clock`, which is at least [`above_all`]. With `only_alone`, nothing is deleted if any member has keys
+    /// in databases other than 0.
     pub fn begin(own: NodeId, clock: Clock, flush: &mut Flush, only_alone: bool) -> Self {
         assert!(clock > flush.asks, "a question is newer than the one before");
         flush.asks = clock;
@@ -144,20 +149,20 @@ impl Leading {
         leading
     }
 
-    /// Everything up to here is dead, or will be.
+    /// The cutoff, proposed or committed.
     #[must_use]
     pub fn clock(&self) -> Clock {
         self.question.clock
     }
 
-    /// Whether it will come to its end, whatever happens.
+    /// Whether the cutoff is committed, so that the deletion will complete whatever happens.
     #[must_use]
     pub fn is_decided(&self) -> bool {
         self.step == FlushStep::DigestReply
     }
 
-    /// Goes on by what all members say now, this one too. `members`: all that may stamp, or have old data. `latest`: the latest clock
-    /// that everybody may follow.
+    /// Advances by the published states of all members, this node included. `members` lists every node that may assign
+    /// dots or hold old data. `latest` is the latest acceptable cutoff.
     pub fn go_on(
         &mut self,
         flush: &mut Flush,

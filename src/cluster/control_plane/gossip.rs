@@ -1,18 +1,18 @@
-//! How a change of the membership map reaches everybody.
+//! Gossip of the membership map: rumor mongering backed by anti-entropy (Demers et al. 1987; Dynamo, section 4.8.1).
 //!
-//! Datagrams carry only *that* a node's entry has a new state ([`News`]); who lacks that state pulls the entry over the reliable
-//! transport from whoever told it, merges it, and tells others in turn. Every datagram also carries the digest of the
-//! sender's map: maps that stay different although there is no news are compared entry by entry, which mends whatever gossip
-//! lost.
+//! A datagram carries only the new version of a node's entry ([`News`]). A receiver that lacks this version pulls the
+//! entry from the sender over the reliable transport, merges it, and spreads the rumor. Every datagram also carries the
+//! digest of the sender's map. Maps that keep differing without news are compared entry by entry, which repairs lost
+//! rumors.
 //!
 //! ```text
-//!  news seen, and newer than ours ──▶ pull ──▶ entry merged ──▶ news to tell, so often as the cluster is large
-//!  digests differ for a while ──▶ compare ──▶ entries we lacked; the other pulls what it lacked
+//!  news newer than our entry ──▶ pull ──▶ entry merged ──▶ rumor, retransmitted O(log n) times
+//!  digests differ for a while ──▶ compare ──▶ we receive the entries that we lack; the peer pulls those that it lacks
 //! ```
 //!
-//! It does not know the map: who drives it does, and merges.
+//! This module has no access to the map: the caller owns it and merges the entries.
 //!
-//! Invariant: of each node there is at most one piece of news to tell and one pull under way.
+//! Invariant: each node's entry has at most one pending rumor and one pull in flight.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,45 +22,46 @@ use crate::base::random::Random;
 use crate::control_plane::datagram::News;
 use crate::control_plane::membership::{EntryStamp, MapDigest};
 
-/// Pieces of news that wait at most: where there are more, maps differ so much that they are compared.
+/// The maximum number of pending rumors. Larger differences are left to the comparison of maps.
 const RUMORS_MAX: usize = 256;
-/// Entries that one comparison brings from which on they are not told one by one, and another comparison follows soon.
+/// If a comparison brings at least this many entries, they are not spread as rumors, and another comparison follows
+/// soon.
 const BULK: usize = 32;
 
-/// Between two comparisons while each brings much.
+/// The interval between comparisons while each brings many entries.
 const BEHIND_US: u64 = 1_000_000;
-/// Between two comparisons while an operator waits. In this time news reaches most members by itself.
+/// The interval between comparisons while an operator waits. Rumors reach most members within this time.
 const AWAITED_US: u64 = 500_000;
 
-/// To be told some more times.
+/// An update that is still being retransmitted.
 #[derive(Debug)]
 struct Rumor {
     news: News,
     told: u8,
 }
 
-/// An entry that was asked for.
+/// A pull in flight.
 #[derive(Debug)]
 struct Pulled {
     stamp: EntryStamp,
-    /// Then the answer counts as lost.
+    /// The pull times out at this time.
     until_us: u64,
 }
 
-/// See the module.
+/// One node's pending rumors, pulls in flight and schedule of comparisons.
 #[derive(Debug)]
 pub struct Gossip {
     limits: ControlLimits,
-    /// Newest in front; what was told goes to the back.
+    /// New rumors enter at the front; a rumor that was sent moves to the back.
     rumors: VecDeque<Rumor>,
     pulls: BTreeMap<NodeId, Pulled>,
-    /// Since when maps were seen to differ, and when last. Our map's changes begin it anew.
+    /// When the digests were first and last seen to differ. A change of our map resets it.
     differs_us: Option<(u64, u64)>,
     compared_us: u64,
-    /// Not compared before.
+    /// The earliest time of the next comparison.
     next_compare_us: u64,
     compare_wait_us: u64,
-    /// The last comparison brought so much that there is likely more.
+    /// The last comparison brought so many entries that more are likely missing.
     is_behind: bool,
     /// When an operator last changed the map at this node.
     operated_us: Option<u64>,
@@ -68,7 +69,7 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Nothing to tell.
+    /// Starts without rumors.
     #[must_use]
     pub fn new(limits: &ControlLimits, random: Random) -> Self {
         Self {
@@ -85,21 +86,21 @@ impl Gossip {
         }
     }
 
-    /// Pieces of news that wait to be told.
+    /// The number of pending rumors.
     #[must_use]
     pub fn backlog(&self) -> usize {
         self.rumors.len()
     }
 
-    /// An entry of our map has a new state.
+    /// Starts a rumor about a new version of an entry, replacing any older rumor about it.
     pub fn tell(&mut self, news: News) {
         self.rumors.retain(|rumor| rumor.news.node != news.node);
         self.rumors.push_front(Rumor { news, told: 0 });
         self.rumors.truncate(RUMORS_MAX);
     }
 
-    /// The next piece of news for a datagram. `budget` counts down, so that no piece is twice in one datagram; it begins with
-    /// [`Gossip::backlog`]. Each piece is told so many `times`.
+    /// The next rumor for a datagram. `budget` starts at [`Gossip::backlog`] and counts down, so that no rumor appears
+    /// twice in one datagram. Each rumor is sent `times` times.
     pub fn next_news(&mut self, budget: &mut usize, times: u8) -> Option<News> {
         *budget = budget.checked_sub(1)?;
         let mut rumor = self.rumors.pop_front()?;
@@ -111,7 +112,7 @@ impl Gossip {
         Some(news)
     }
 
-    /// Whether to pull this entry, of which our map knows `known`, from who has just told of it.
+    /// Whether to pull this entry from the sender of the news. `known` is the version in our map.
     pub fn wants(&mut self, now_us: u64, news: News, known: Option<EntryStamp>) -> bool {
         if !news.stamp.is_news_to(known) {
             return false;
@@ -134,48 +135,48 @@ impl Gossip {
         true
     }
 
-    /// An entry has come, whether or not it changed anything: it is not waited for any more.
+    /// Ends the pull of an entry that has arrived, whether or not it changed the map.
     pub fn on_entry(&mut self, node: NodeId) {
         self.pulls.remove(&node);
     }
 
-    /// Our map has changed: others may not have heard of it yet, so that differences mean nothing for a while.
+    /// Records a change of our map. Differing digests are expected until the change has spread.
     pub fn on_map_changed(&mut self) {
         self.differs_us = None;
         self.compare_wait_us = self.limits.compare_every_us;
     }
 
-    /// An operator has changed our map, and waits until the digests of others are ours. A rumour that has missed a member would keep
-    /// them apart for seconds, so for a while maps that differ are compared soon.
+    /// Records that an operator has changed our map and waits for the digests to converge. A rumor that misses a member
+    /// would delay that by seconds, so differing maps are compared sooner for a while.
     pub fn on_operated(&mut self, now_us: u64) {
         self.operated_us = Some(now_us);
     }
 
-    /// The digest of another's map was seen. True when it is time to compare ours with it.
+    /// Handles a peer's map digest. Returns true if it is time to compare the maps.
     pub fn on_digest(&mut self, now_us: u64, theirs: MapDigest, ours: MapDigest) -> bool {
         if theirs == ours {
             return false;
         }
         let begins_us = match self.differs_us {
-            // A difference that was not seen again for a long time was another one.
+            // After a long gap, a difference counts as a new one.
             Some((begins_us, last_us)) if now_us.saturating_sub(last_us) < 4 * self.limits.settle_us => begins_us,
             _ => now_us,
         };
         self.differs_us = Some((begins_us, now_us));
         let is_settled = now_us - begins_us >= self.limits.settle_us;
-        // In a map that changes all the time nothing settles.
+        // A map that changes constantly never settles.
         let is_overdue = now_us.saturating_sub(self.compared_us) >= self.limits.compare_every_us_max;
         let is_awaited = self.awaited_since_us(now_us).is_some_and(|since_us| now_us >= since_us + AWAITED_US);
         is_awaited || ((is_settled || is_overdue || self.is_behind) && now_us >= self.next_compare_us)
     }
 
-    /// While an operator waits: since when nothing was compared for it.
+    /// While an operator waits: the time of the change or of the last comparison, whichever is later.
     fn awaited_since_us(&self, now_us: u64) -> Option<u64> {
         let operated_us = self.operated_us.filter(|since_us| now_us < since_us + self.limits.settle_us)?;
         Some(operated_us.max(self.compared_us))
     }
 
-    /// A comparison has brought so many entries. True when they are to be told one by one.
+    /// Records how many entries a comparison brought. Returns true if they should be spread as rumors.
     pub fn on_compared(&mut self, now_us: u64, entries: usize) -> bool {
         self.is_behind = entries >= BULK;
         if self.is_behind {
@@ -184,11 +185,11 @@ impl Gossip {
         !self.is_behind
     }
 
-    /// A comparison begins.
+    /// Records the start of a comparison.
     pub fn on_compare(&mut self, now_us: u64) {
         (self.compared_us, self.differs_us) = (now_us, None);
         self.next_compare_us = now_us + self.random.about(self.compare_wait_us);
-        // Unless something changes, the next one is later.
+        // Back off exponentially until the map changes.
         if self.awaited_since_us(now_us).is_none() {
             self.compare_wait_us = (self.compare_wait_us * 2).min(self.limits.compare_every_us_max);
         }

@@ -1,16 +1,17 @@
-//! The map of the cluster: which nodes exist, what each says of itself, and what operators have said of it.
+//! The membership map: the cluster's nodes, their announcements, and the settings that operators gave them. Membership
+//! is explicit, as in Dynamo, section 4.8.1. The map is a state-based CRDT of last-writer-wins registers.
 //!
-//! It says who is a member and as what. It is not the failure detector: a node that does not answer is as much a member as
-//! before. It does not choose owners either; [`crate::placement`] does, from [`Membership::placed`].
+//! The map defines the members and their roles. It is not the failure detector: a node that does not respond stays a
+//! member. It does not choose replicas either; [`crate::placement`] does, from [`Membership::placed`].
 //!
-//! A node that was forgotten leaves a tombstone of a few bytes, or a node that was away would bring it back with its old map.
-//! There are at most [`FORGOTTEN_MAX`]; then the oldest goes. So what is promised is: a forgotten node does not come back
-//! unless so many others were forgotten since, whoever was away and for however long. What is not: that its number can be
-//! used again. It cannot; what was forgotten counts as lost, and a node that would bring it back comes under a new number.
+//! A forgotten node leaves a tombstone of a few bytes, or an absent node's old map would resurrect it. Beyond
+//! [`FORGOTTEN_MAX`] tombstones the oldest is purged. So a forgotten node does not reappear, however long any node was
+//! absent, unless that many others have been forgotten since. Its node id cannot be reused: its data counts as lost,
+//! and a node that brings the data back must join under a new id.
 //!
-//! Invariant: merging is commutative, associative and idempotent as long as no tombstone has to go; no more than [`MEMBERS_MAX`]
-//! nodes and [`FORGOTTEN_MAX`] tombstones; only a node itself is the author of what it announces; maps with the same digest are
-//! equal.
+//! Invariant: merging is commutative, associative and idempotent as long as no tombstone is purged; there are at most
+//! [`MEMBERS_MAX`] nodes and [`FORGOTTEN_MAX`] tombstones; only a node itself writes its announcement; maps with the
+//! same digest are equal.
 
 mod codec;
 mod entry;
@@ -34,30 +35,30 @@ pub use codec::{MapError, UnverifiedMembership};
 pub use entry::{Entry, Register, Stamp};
 pub use fields::{Announced, Endpoint, HOST_BYTES_MAX, ReplicaSummary, Role, WEIGHT_MAX, Weight, ZONE_BYTES_MAX, Zone};
 
-/// "annulus: " and "members"; only for telling maps apart.
+/// "annulus: " and "members". Not a secret: the digest only distinguishes maps.
 const DIGEST_KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x6d65_6d62_6572_7300);
 
-/// The map has as many nodes as it may. Nothing was changed; somebody has to forget nodes that are gone.
+/// The map is full. Nothing was changed; an operator must forget nodes that are gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a cluster has at most {MEMBERS_MAX} nodes, removed ones included")]
 pub struct TooManyMembers;
 
-/// What a map is recognised by: maps with the same digest are equal. Unlike a ring's fingerprint it covers every field.
+/// A map's digest: maps with the same digest are equal. Unlike a ring's fingerprint it covers every field.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MapDigest(pub u64);
 
-/// What one entry is recognised by.
+/// The version and digest of one entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EntryStamp {
-    /// The largest clock of the entry's registers, raw: does not decrease when entries merge.
+    /// The largest raw clock of the entry's registers. A merge never decreases it.
     pub version: u64,
-    /// Of the entry's content: tells apart entries whose largest clock is the same.
+    /// The hash of the entry's content, which distinguishes entries of equal version.
     pub digest: u64,
 }
 
 impl EntryStamp {
-    /// Whether an entry with this stamp may hold something that one with stamp `known` lacks. Both may hold something that the
-    /// other lacks; then each is news to the other once their versions are equal, which merging one way brings about.
+    /// Whether an entry with this stamp may hold an update that one with stamp `known` lacks. If each lacks an update
+    /// of the other, a merge in one direction makes their versions equal, and then each is news to the other.
     #[must_use]
     pub fn is_news_to(self, known: Option<EntryStamp>) -> bool {
         match known {
@@ -68,20 +69,20 @@ impl EntryStamp {
     }
 }
 
-/// An entry, and what it is recognised by.
+/// An entry with its cached version and digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Kept {
     entry: Entry,
     stamp: EntryStamp,
 }
 
-/// The map: see the module. The default knows nobody.
+/// The membership map. The default is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
     entries: BTreeMap<NodeId, Kept>,
-    /// How many of them are tombstones.
+    /// The number of tombstones in `entries`.
     forgotten: usize,
-    /// Sum of the entries' own.
+    /// The wrapping sum of the entries' digests.
     digest: u64,
 }
 
@@ -92,7 +93,7 @@ impl Membership {
         known.map(|(node, kept)| (*node, &kept.entry))
     }
 
-    /// One node; `None` of one that was forgotten.
+    /// A node's entry; `None` if the node is unknown or forgotten.
     #[must_use]
     pub fn get(&self, node: NodeId) -> Option<&Entry> {
         self.entries.get(&node).map(|kept| &kept.entry).filter(|entry| !entry.is_forgotten())
@@ -110,24 +111,25 @@ impl Membership {
         self.entries.len() - self.forgotten
     }
 
-    /// Whether nobody is known.
+    /// Whether the map has no nodes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What the entries are recognised by, tombstones included, ascending by node.
+    /// The version and digest of every entry, tombstones included, ascending by node.
     pub fn stamps(&self) -> impl Iterator<Item = (NodeId, EntryStamp)> {
         self.entries.iter().map(|(node, kept)| (*node, kept.stamp))
     }
 
-    /// What the entry of a node is recognised by; `None` where there is not even a tombstone.
+    /// The version and digest of a node's entry; `None` if there is not even a tombstone.
     #[must_use]
     pub fn stamp(&self, node: NodeId) -> Option<EntryStamp> {
         self.entries.get(&node).map(|kept| kept.stamp)
     }
 
-    /// A node says how it is reached and what it holds. True when that is news: see [`Membership::set_role`] on `clock`.
+    /// Writes a node's announcement of its addresses and replica states. Returns true if the map changed: see
+    /// [`Membership::set_role`] on `clock`.
     pub fn announce(&mut self, node: NodeId, clock: Clock, announced: Announced) -> Result<bool, TooManyMembers> {
         assert!(announced.is_valid(), "a node announces what others accept: {announced:?}");
         let incarnation_most = announced.incarnation;
@@ -135,8 +137,8 @@ impl Membership {
         self.merge_one(node, &Entry { announced, incarnation_most, ..Entry::default() })
     }
 
-    /// Keeps a cluster that is restored from snapshots, and its clients, away from the machines of the old one. Every restored
-    /// node makes the same entry of the same announcement, and each replaces its own when it starts.
+    /// Keeps a cluster that is restored from snapshots, and its clients, away from the machines of the old one. Every
+    /// restored node derives the same entry from the same announcement, and each replaces its own when it starts.
     pub fn forget_addresses(&mut self) {
         let announcements = self.iter().filter_map(|(node, entry)| {
             Some((node, entry.announced_at()?.clock.next(), entry.announced()?.awaiting_restore()))
@@ -146,13 +148,13 @@ impl Membership {
         }
     }
 
-    /// An operator gives a node a role, at the node `author`. True when that is news, false when the register was written
-    /// at a later clock; who stamps above [`Membership::epoch`] always makes news, unless the node was forgotten.
+    /// Sets a node's role for an operator at the node `author`. Returns true if the map changed, false if the register
+    /// has a later clock. A `clock` above [`Membership::epoch`] always wins, unless the node was forgotten.
     pub fn set_role(&mut self, node: NodeId, clock: Clock, author: NodeId, role: Role) -> Result<bool, TooManyMembers> {
         self.merge_one(node, &Entry { role: Some(Register::new(clock, author, role)), ..Entry::default() })
     }
 
-    /// An operator gives a node a weight: as [`Membership::set_role`].
+    /// Sets a node's weight, like [`Membership::set_role`].
     pub fn set_weight(
         &mut self,
         node: NodeId,
@@ -163,34 +165,34 @@ impl Membership {
         self.merge_one(node, &Entry { weight: Some(Register::new(clock, author, weight)), ..Entry::default() })
     }
 
-    /// An operator says where a node is: as [`Membership::set_role`].
+    /// Sets a node's zone, like [`Membership::set_role`].
     pub fn set_zone(&mut self, node: NodeId, clock: Clock, author: NodeId, zone: Zone) -> Result<bool, TooManyMembers> {
         self.merge_one(node, &Entry { zone: Some(Register::new(clock, author, zone)), ..Entry::default() })
     }
 
-    /// A node says its part of a FLUSHALL: as [`Membership::announce`].
+    /// Publishes a node's FLUSHALL state, like [`Membership::announce`].
     pub fn say_flush(&mut self, node: NodeId, clock: Clock, flush: Flush) -> Result<bool, TooManyMembers> {
         self.merge_one(node, &Entry { flush: Some(Register::new(clock, node, flush)), ..Entry::default() })
     }
 
-    /// What every node says of FLUSHALL.
+    /// Every node's FLUSHALL state.
     pub fn flushes(&self) -> impl Iterator<Item = (NodeId, Flush)> {
         self.iter().map(|(node, entry)| (node, entry.flush()))
     }
 
-    /// An operator wants a node removed: as [`Membership::set_role`]. What becomes of it, see [`crate::control_plane::node`].
+    /// Records the intent to remove a node, like [`Membership::set_role`]. [`crate::control_plane::node`] decides the
+    /// outcome.
     pub fn intend_removal(&mut self, node: NodeId, clock: Clock, author: NodeId) -> Result<bool, TooManyMembers> {
         self.merge_one(node, &Entry { removal: Some(Stamp { clock, author }), ..Entry::default() })
     }
 
-    /// An operator wants to hear of a node no more: a tombstone takes the place of whatever is known of it, here and wherever it
-    /// is merged.
+    /// Forgets a node: a tombstone replaces its entry, here and in every map that merges this one.
     pub fn forget(&mut self, node: NodeId, clock: Clock) -> Result<bool, TooManyMembers> {
         self.merge_one(node, &Entry { forgotten: Some(clock), ..Entry::default() })
     }
 
-    /// Takes from `other` every register that is newer there. True when anything changed. With more nodes in both than there may
-    /// be nothing changes.
+    /// Merges every register that is newer in `other`. Returns true if the map changed. Changes nothing if the union
+    /// would exceed the member limit.
     pub fn merge(&mut self, other: &Self) -> Result<bool, TooManyMembers> {
         let new = other.iter().filter(|(node, _)| !self.entries.contains_key(node)).count();
         if self.len() + new > MEMBERS_MAX {
@@ -203,7 +205,7 @@ impl Membership {
         Ok(changed)
     }
 
-    /// Merges what somebody knows of one node. True when anything changed.
+    /// Merges one node's entry. Returns true if the map changed.
     pub fn merge_one(&mut self, node: NodeId, news: &Entry) -> Result<bool, TooManyMembers> {
         let before = self.entries.get(&node);
         if before.is_none() && !news.is_forgotten() && self.len() >= MEMBERS_MAX {
@@ -226,7 +228,7 @@ impl Membership {
         Ok(!has_shed)
     }
 
-    /// Among whom partitions are placed: the Active ones.
+    /// The nodes on which partitions are placed: the Active ones.
     #[must_use]
     pub fn placed(&self) -> Vec<Member> {
         self.iter().filter_map(|(node, entry)| entry.placed(node)).collect()
@@ -238,7 +240,7 @@ impl Membership {
         self.entries.values().map(|kept| kept.entry.clock()).fold(Clock::ZERO, Clock::max)
     }
 
-    /// Equal for equal maps, and for no others that anybody will see.
+    /// The map's digest, equal only for equal maps, barring hash collisions.
     #[must_use]
     pub fn digest(&self) -> MapDigest {
         MapDigest(self.digest)
@@ -259,7 +261,7 @@ impl Membership {
         }
     }
 
-    /// The tombstone with the smallest clock goes: the same one on every node that has the same ones.
+    /// Purges the tombstone with the smallest clock. Nodes with the same tombstones purge the same one.
     fn shed_oldest(&mut self) -> NodeId {
         let tombstones = self.entries.iter().filter(|(_, kept)| kept.entry.is_forgotten());
         let oldest = tombstones.map(|(node, kept)| (kept.stamp.version, *node)).min();

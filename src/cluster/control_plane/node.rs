@@ -1,7 +1,8 @@
-//! The control plane of a node: who is there, who answers, and which map they share.
+//! A node's control plane as a state machine without I/O: membership and liveness.
 //!
-//! It joins the failure detector, what this node itself sees of its peers, the map, and the gossip about it. One per node; the
-//! cores hear of its results ([`NodeEffect::Liveness`], [`NodeEffect::RingChanged`]) as a [`crate::control_plane::route_table::RouteTable`].
+//! It combines the failure detector, this node's own observations of its peers, the membership map and its gossip. The
+//! cores receive its results ([`NodeEffect::Liveness`], [`NodeEffect::RingChanged`]) as a
+//! [`crate::control_plane::route_table::RouteTable`].
 //!
 //! ```text
 //!  datagram ──▶ tag ──┬─▶ failure detector ──▶ up, down ──▶ reachability ──▶ liveness
@@ -11,8 +12,7 @@
 //!  operators, announcements, removals ──▶ map
 //! ```
 //!
-//! Invariant: the same events with the same seed give the same effects; bytes from outside change nothing before they are
-//! checked.
+//! Invariant: the same events with the same seed give the same effects; external bytes change no state until validated.
 
 mod absent;
 mod changes;
@@ -48,76 +48,76 @@ use introduction::Introduction;
 use removals::Removals;
 pub use safety_checks::Heard;
 
-/// Names that are to be resolved at once.
+/// The maximum number of host names resolved in one round.
 const NAMES_MAX: usize = 3;
 
-/// What a control plane starts with.
+/// The initial state of a control plane.
 #[derive(Debug, Clone)]
 pub struct NodeSetup {
-    /// Who this node is: its generation was stored before, and was never used.
+    /// This node's identity. Its generation is already persisted and has never been used.
     pub identity: Identity,
-    /// What this node says of itself. What it holds is taken from `holdings`.
+    /// This node's announcement. Its replica summary is taken from `holdings`.
     pub announced: Announced,
-    /// Who holds what, as it was stored; of no partition where nobody keeps data.
+    /// The persisted replica states. They have no partitions in a cluster that stores no data.
     pub holdings: ReplicaStates,
-    /// What the cluster's datagrams are signed with.
+    /// The secrets that sign the cluster's datagrams.
     pub secrets: Secrets,
-    /// For everything that is left to chance. Differs from node to node.
+    /// The random seed, different on each node.
     pub seed: u64,
-    /// Sizes and paces.
+    /// Size limits and timeouts.
     pub limits: ControlLimits,
 }
 
-/// What has happened so far.
+/// The control plane's event counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NodeCounts {
-    /// Datagrams that were not taken: foreign, damaged, too many, or said again.
+    /// Rejected datagrams: from another cluster, corrupt, over the member limit, or repeated.
     pub refused_datagrams: u64,
-    /// Messages that were not taken.
+    /// Rejected messages.
     pub refused_messages: u64,
-    /// Entries of the map that were asked for.
+    /// Map entries requested from peers.
     pub pulls: u64,
-    /// Times that the whole map was compared.
+    /// Comparisons of the whole map.
     pub compares: u64,
-    /// Entries that came and could not be read, or are too many.
+    /// Received entries that were invalid or exceeded the member limit.
     pub bad_entries: u64,
 }
 
-/// See the module.
+/// One node's control plane: takes events and returns effects.
 pub struct ControlNode {
     own: NodeId,
     map: Membership,
     announced: Announced,
     holdings: ReplicaStates,
-    /// Of each core: see [`ControlNode::decided`].
+    /// Indexed by core: see [`ControlNode::decided`].
     decided: Vec<u64>,
     asking: replica_states::Asking,
     absent: absent::Absent,
-    /// It has copies for nodes that did not answer.
+    /// This node stores hints for other nodes.
     keeps_hints: bool,
-    /// Others remember what this node has said and forgotten.
+    /// Peers have replica states that this node published and has since lost.
     has_lost_word: bool,
-    /// The holdings have to be brought into line with the map.
+    /// The replica states must be reconciled with the map.
     is_map_new: bool,
-    /// What the map says of this node is something else, and is to be mended then.
+    /// When to correct this node's announcement in the map, if it is out of date.
     announce_us: Option<u64>,
     next_announce_us: u64,
     has_joined: bool,
-    /// The greatest that this node has used and does not remember; 0 is none.
+    /// The greatest incarnation that this node has used and has no record of; 0 if none.
     lost_incarnation: u16,
     clock: HybridClock,
     /// Wall clock of the event that is being handled.
     unix_ms: u64,
     removals: Removals,
-    /// The ring is to be made anew then.
+    /// When to recompute the ring.
     ring_us: Option<u64>,
-    /// This node heard then that somebody else shall own something, or that an owner is back.
+    /// When this node last learned that the target replicas changed, or that an Active member returned.
     owners_changed_us: Option<u64>,
-    /// Who has the map as it was written here last.
+    /// The peers known to have this node's latest change of the map.
     heard_by: BTreeSet<NodeId>,
-    /// Somebody owned something when it was made last.
+    /// The last computed ring had target replicas.
     has_owners: bool,
-    /// What names were resolved to.
+    /// The resolved addresses of host names.
     addresses: BTreeMap<NodeId, SocketAddr>,
     limits: ControlLimits,
     secrets: Secrets,
@@ -127,16 +127,16 @@ pub struct ControlNode {
     introduction: Introduction,
     random: Random,
     next_gossip_us: u64,
-    /// While we tell that we go, until then at most.
+    /// While this node gossips its departure: the deadline for that.
     leaving_us: Option<u64>,
     counts: NodeCounts,
-    /// Used again.
+    /// A reused buffer.
     output: Output,
     changes: Vec<Change>,
 }
 
 impl ControlNode {
-    /// A node that has not begun to look for others, with the map that it has stored.
+    /// Creates a control plane from the persisted map. It has not started to look for peers.
     #[must_use]
     pub fn new(setup: NodeSetup, map: Membership) -> Self {
         setup.limits.assert_valid();
@@ -188,35 +188,35 @@ impl ControlNode {
         &self.map
     }
 
-    /// Who answers.
+    /// The failure detector.
     pub const fn detector(&self) -> &FailureDetector {
         &self.detector
     }
 
-    /// What has happened so far.
+    /// Event counters.
     pub const fn counts(&self) -> NodeCounts {
         self.counts
     }
 
-    /// Whether requests may go to a node; to ourselves always.
+    /// Whether requests may be sent to a node; always true for this node.
     #[must_use]
     pub fn is_up(&self, node: NodeId) -> bool {
         node == self.own || self.reachability.is_up(node)
     }
 
-    /// Whether a node is heard at all, also while requests avoid it; this one always is.
+    /// Whether the failure detector considers a node live, even if requests avoid it; always true for this node.
     #[must_use]
     pub fn is_heard(&self, node: NodeId) -> bool {
         node == self.own || self.reachability.is_heard(node)
     }
 
-    /// Whether somebody has told this process what it missed.
+    /// Whether this process has completed its initial synchronization with a peer.
     #[must_use]
     pub const fn is_introduced(&self) -> bool {
         !self.introduction.is_first()
     }
 
-    /// When [`NodeEvent::Tick`] has something to do, if nothing comes before.
+    /// When [`NodeEvent::Tick`] is next due, unless another event comes first.
     #[must_use]
     pub fn next_due_us(&self) -> Option<u64> {
         let gossip = self.has_gossip().then_some(self.next_gossip_us);
@@ -235,7 +235,7 @@ impl ControlNode {
         parts.into_iter().flatten().min()
     }
 
-    /// Something has happened.
+    /// Handles an event and appends the resulting effects.
     pub fn on_event(&mut self, now: Now, event: NodeEvent<'_>, effects: &mut NodeEffects) {
         let now_us = now.steady_us;
         self.unix_ms = now.unix_ms;
@@ -290,14 +290,14 @@ impl ControlNode {
         }
     }
 
-    /// The map is the one that was stored: what it says is news to whoever asks it here.
+    /// On the first join, processes the persisted map as if it had just been received.
     fn begin(&mut self, now_us: u64, seeds: &[SocketAddr], effects: &mut NodeEffects) {
         if std::mem::replace(&mut self.has_joined, true) {
             return;
         }
         self.ring_us = Some(now_us);
         let nodes: Vec<NodeId> = self.map.iter().map(|(node, _)| node).collect();
-        // Others may know what this node has forgotten of itself: it speaks after they have, if there are any.
+        // Peers may know state that this node has lost, so delay its announcement until they have been heard.
         let own_address = self.detector.identity().address();
         if seeds.iter().any(|seed| *seed != own_address) || nodes.iter().any(|node| *node != self.own) {
             self.next_announce_us = now_us + self.limits.settle_us;
@@ -348,7 +348,7 @@ impl ControlNode {
         }
     }
 
-    /// Whether there is anything to tell and anybody to tell it to.
+    /// Whether there are updates to gossip and a member to send them to.
     fn has_gossip(&self) -> bool {
         let is_telling = self.detector.is_connected() || self.leaving_us.is_some();
         let backlog = self.detector.backlog() + self.gossip.backlog();
@@ -365,7 +365,7 @@ impl ControlNode {
         self.reach(effects, |reachability, changes| reachability.on_outcome(now_us, peer, outcome, changes));
     }
 
-    /// Has the failure detector do something, and carries out what follows.
+    /// Calls the failure detector and processes its output.
     fn detect<T>(
         &mut self,
         now_us: u64,
@@ -378,7 +378,7 @@ impl ControlNode {
         result
     }
 
-    /// What the failure detector has found out and wants sent. Takes its list back.
+    /// Handles the failure detector's notices, sends its payloads, and keeps the buffer for reuse.
     fn carry_out(&mut self, now_us: u64, mut output: Output, effects: &mut NodeEffects) {
         for notice in output.notices() {
             self.on_notice(now_us, *notice, effects);
@@ -402,12 +402,12 @@ impl ControlNode {
             Notice::Down(member) => {
                 self.reach(effects, |reachability, changes| reachability.on_unheard(member.node(), changes));
             }
-            // One that was heard under its old name only; of the others `Up` tells.
+            // Only a member that was live under its old identity; `Up` reports the others.
             Notice::Replaced { after, .. } if self.reachability.is_heard(after.node()) => {
                 self.on_heard(now_us, after, effects);
             }
             Notice::Replaced { .. } => {}
-            // Whom a notice before this one wants to be asked comes first.
+            // A peer that an earlier notice chose for synchronization takes precedence.
             Notice::Connected if self.introduction.next_due_us().is_some() => {}
             Notice::Connected => self.introduction.want(None),
             Notice::Alone => self.introduction.cancel(),
@@ -420,13 +420,13 @@ impl ControlNode {
         let (node, address) = (member.node(), member.address());
         let is_owner = self.map.get(node).is_some_and(|entry| entry.role() == Role::Active);
         if is_owner && self.is_introduced() && !self.reachability.is_heard(node) {
-            // It was away, and has not said yet what it lacks.
+            // The member was absent and has not yet reported which partitions it lacks.
             self.owners_changed_us = Some(now_us);
         }
         self.reach(effects, |reachability, changes| reachability.on_heard(now_us, node, address, changes));
     }
 
-    /// Tells reachability something, and what follows from that.
+    /// Updates the reachability state and processes the resulting changes.
     fn reach(&mut self, effects: &mut NodeEffects, tell: impl FnOnce(&mut Reachability, &mut Vec<Change>)) {
         let mut changes = std::mem::take(&mut self.changes);
         tell(&mut self.reachability, &mut changes);
@@ -439,8 +439,8 @@ impl ControlNode {
         self.changes = changes;
     }
 
-    /// Where those members might be found that the map names and the failure detector does not hear. Has a few names resolved,
-    /// for the next time.
+    /// The addresses of members that are in the map but not live. Also requests the resolution of a few host names for
+    /// the next round.
     fn unheard(&mut self, effects: &mut NodeEffects) -> Vec<SocketAddr> {
         let (mut addresses, mut named) = (Vec::new(), Vec::new());
         for (node, _) in self.map.iter().filter(|(node, _)| *node != self.own && !self.reachability.is_heard(*node)) {

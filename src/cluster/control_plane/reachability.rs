@@ -1,7 +1,8 @@
-//! Which peers requests go to: those that the failure detector hears, less those that this node itself got no answer from.
+//! The peers that requests are sent to: those that the failure detector considers live, except those that failed to
+//! reply to this node. This is Dynamo's local notion of failure (section 4.8.3), built as a circuit breaker per peer.
 //!
-//! The failure detector takes seconds, because it must not be wrong for the whole cluster. A node that gets no answer routes
-//! around the peer at once, for itself alone, and probes it now and then until it answers:
+//! The failure detector takes seconds, because its verdict applies to the whole cluster. A node that gets no reply
+//! routes around the peer at once, for its own requests only, and probes it periodically until it replies:
 //!
 //! ```text
 //!           refused once, or timed out several times in a row
@@ -11,10 +12,9 @@
 //!    └──────────────────────────────────── answered ──────────────────────────────────────────┘
 //! ```
 //!
-//! Membership and other nodes never hear of it.
+//! This state is local: it affects neither the membership nor other nodes.
 //!
-//! Invariant: a peer that the detector does not hear has no state here; every peer that is avoided has exactly one instant at
-//! which something happens next.
+//! Invariant: a peer that is not live in the detector has no state here; every avoided peer has exactly one deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,70 +23,70 @@ use crate::base::ids::NodeId;
 use crate::base::limits::ControlLimits;
 use crate::base::random::Random;
 
-/// What became of something that was sent to a peer.
+/// The outcome of a request to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It answered, whatever the answer.
+    /// The peer replied, even if with an error.
     Answered,
-    /// No answer in time.
+    /// The request timed out.
     TimedOut,
-    /// Surely nothing will come: the connection was refused, reset, or its queue is full.
+    /// No reply will come: the connection was refused or reset, or its queue is full.
     Refused,
 }
 
-/// What follows.
+/// A change or action for the caller to handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// Requests may go to the peer, or not any more.
+    /// A peer has become reachable or unreachable.
     Reachable {
         /// The peer.
         node: NodeId,
-        /// See above.
+        /// Whether requests may be sent to it.
         up: bool,
     },
-    /// Ask the peer over the reliable transport whether it answers.
+    /// Probe the peer over the reliable transport.
     Probe {
         /// The peer.
         node: NodeId,
-        /// To be repeated by the answer.
+        /// The number that the reply must echo.
         number: u64,
     },
 }
 
-/// A peer that the detector hears.
+/// A peer that is live in the failure detector.
 #[derive(Debug)]
 struct Peer {
     address: SocketAddr,
-    /// In a row.
+    /// Consecutive timeouts.
     timeouts: u8,
     avoided: Option<Avoided>,
-    /// How often it was avoided without a good while between.
+    /// The backoff exponent: how often it was avoided without a long healthy period in between.
     rounds: u32,
     good_since_us: u64,
 }
 
-/// Nothing is sent to it but a probe.
+/// The state of a peer that is sent nothing but probes.
 #[derive(Debug)]
 struct Avoided {
-    /// Of the probe that is under way.
+    /// The number of the probe in flight.
     probe: Option<u64>,
-    /// End of the wait, or of the probe.
+    /// The end of the backoff, or the probe's timeout.
     next_us: u64,
 }
 
-/// See the module.
+/// This node's view of which peers are reachable.
 #[derive(Debug)]
 pub struct Reachability {
     limits: ControlLimits,
     peers: BTreeMap<NodeId, Peer>,
-    /// Instants of the peers that are avoided.
+    /// The deadlines of the avoided peers.
     due: BTreeSet<(u64, NodeId)>,
     random: Random,
     probes: u64,
 }
 
 impl Reachability {
-    /// Nobody is known.
+    /// Starts without peers.
     #[must_use]
     pub fn new(limits: &ControlLimits, random: Random) -> Self {
         Self { limits: limits.clone(), peers: BTreeMap::new(), due: BTreeSet::new(), random, probes: 0 }
@@ -98,25 +98,25 @@ impl Reachability {
         self.peers.get(&node).is_some_and(|peer| peer.avoided.is_none())
     }
 
-    /// Whether the failure detector hears the node.
+    /// Whether the node is live in the failure detector.
     #[must_use]
     pub fn is_heard(&self, node: NodeId) -> bool {
         self.peers.contains_key(&node)
     }
 
-    /// Where the failure detector hears the node.
+    /// The node's address in the failure detector.
     #[must_use]
     pub fn address(&self, node: NodeId) -> Option<SocketAddr> {
         self.peers.get(&node).map(|peer| peer.address)
     }
 
-    /// When [`Reachability::on_tick`] has something to do.
+    /// When [`Reachability::on_tick`] is next due.
     #[must_use]
     pub fn next_due_us(&self) -> Option<u64> {
         self.due.first().map(|&(due_us, _)| due_us)
     }
 
-    /// The detector hears a node, for the first time, again, or another one under its name: nothing is held against it.
+    /// Resets a node's state to good: the detector reports it live, for the first time, again, or with a new identity.
     pub fn on_heard(&mut self, now_us: u64, node: NodeId, address: SocketAddr, changes: &mut Vec<Change>) {
         let was_up = self.is_up(node);
         self.forget(node);
@@ -127,7 +127,7 @@ impl Reachability {
         }
     }
 
-    /// The detector does not hear it any more.
+    /// Drops a node that the detector has declared dead.
     pub fn on_unheard(&mut self, node: NodeId, changes: &mut Vec<Change>) {
         let was_up = self.is_up(node);
         self.forget(node);
@@ -136,7 +136,7 @@ impl Reachability {
         }
     }
 
-    /// Something that was sent to the node came to an end.
+    /// Records the outcome of a request to the node.
     pub fn on_outcome(&mut self, now_us: u64, node: NodeId, outcome: Outcome, changes: &mut Vec<Change>) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         match outcome {
@@ -159,7 +159,7 @@ impl Reachability {
         }
     }
 
-    /// The answer to a probe: another's, or an old one's, is no news.
+    /// Handles the reply to a probe. Ignores it unless it matches the probe in flight.
     pub fn on_probe_reply(&mut self, now_us: u64, node: NodeId, number: u64, changes: &mut Vec<Change>) {
         let avoided = self.peers.get(&node).and_then(|peer| peer.avoided.as_ref());
         if avoided.is_some_and(|avoided| avoided.probe == Some(number)) {
@@ -167,7 +167,7 @@ impl Reachability {
         }
     }
 
-    /// Time has passed.
+    /// Starts the probes that are due, and backs off after those that timed out.
     pub fn on_tick(&mut self, now_us: u64, changes: &mut Vec<Change>) {
         while let Some(&(due_us, node)) = self.due.first()
             && due_us <= now_us
@@ -196,11 +196,11 @@ impl Reachability {
         );
     }
 
-    /// Unless it is avoided already.
+    /// Starts avoiding a peer, unless it is avoided already.
     fn avoid(&mut self, now_us: u64, node: NodeId, changes: &mut Vec<Change>) {
         let peer = self.peers.get_mut(&node).expect("the caller has looked it up");
         if let Some(avoided) = &peer.avoided {
-            // A probe that was refused is answered: no.
+            // A refused probe has failed; do not wait for its timeout.
             if avoided.probe.is_some() {
                 self.due.remove(&(avoided.next_us, node));
                 peer.rounds += 1;
@@ -228,7 +228,7 @@ impl Reachability {
     }
 }
 
-/// Doubles with every round.
+/// Exponential backoff with jitter.
 fn wait_us(rounds: u32, limits: &ControlLimits, random: &mut Random) -> u64 {
     random.about(limits.avoid_us_min.saturating_mul(1 << rounds.min(32)).min(limits.avoid_us_max))
 }

@@ -1,7 +1,8 @@
-//! The ring and who answers as one table, which a node's cores share: what the data plane asks as [`Routes`].
+//! Every partition's preference list (Dynamo, section 4.3) and the nodes' liveness, as one table that a node's cores
+//! share. The data plane reads it through [`Routes`].
 //!
-//! A [`RouteTable`] is never changed. [`Routing`], beside the control plane, makes the next one when the ring or who answers has
-//! changed, and every core gets a reference to it between two events.
+//! A [`RouteTable`] is immutable. [`Routing`], beside the control plane, builds a new one when the ring or liveness
+//! changes, and every core receives a reference to it between two events.
 //!
 //! ```text
 //!  RingChanged ──▶ Ring ──┐
@@ -9,11 +10,12 @@
 //!  Liveness ──────────────┘
 //! ```
 //!
-//! Who stands in for an owner: nodes that answer, by score; first those in zones of which nobody else of the list is, so that
-//! a split does not put two counted copies into one zone as long as there is another. This node comes last, wherever it is not
-//! among them: it can always keep a hint itself.
+//! The fallback nodes of a sloppy quorum (section 4.6) are live nodes, ordered by their placement score. Nodes in zones
+//! not yet in the list come first, so that a network partition does not put two counted replicas into one zone while
+//! another zone is available. This node comes last unless already listed, because it can always store a hint itself.
 //!
-//! Invariant: a partition's row names no node twice; its owners are the ring's, in the ring's order, whether they answer or not.
+//! Invariant: a partition's row lists no node twice; its target replicas are the ring's, in ring order, whether live or
+//! not.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,44 +29,47 @@ use crate::placement::ring::{Move, Ring};
 use crate::placement::route::{PartitionState, Routes, serves_complete};
 use crate::rebalance::replica_states::{self, ReplicaStates};
 
-/// How many nodes stand in for the owners of a partition at most, beside this one.
+/// The maximum number of a partition's fallback nodes, not counting this node.
 pub const FALLBACKS_MAX: usize = 16;
 
-/// See the module.
+/// An immutable snapshot of preference lists and liveness.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteTable {
     own: NodeId,
     fingerprint: Fingerprint,
-    /// Owners by the ring, so many of each partition.
+    /// The ring's target replicas, `copies` for each partition.
     heirs: Vec<NodeId>,
     copies: usize,
     is_mixed: bool,
     knows_ends: bool,
     knows_claims: bool,
     knows_conflicts: bool,
-    /// Nodes that answer bundles of questions, ascending, and how many cores each has.
+    /// The nodes that support batched digest reads, ascending, each with its number of cores.
     cores: Vec<(NodeId, u16)>,
     members: Vec<NodeId>,
     keepers: Vec<NodeId>,
-    /// The rows, one behind the other: owners, ghosts, guests, others that may stand in.
+    /// All rows, concatenated. Each has serving replicas, former holders, non-serving holders, then other fallback
+    /// nodes.
     nodes: Vec<NodeId>,
     rows: Vec<Row>,
-    /// Of which partitions this node is a whole owner. Each question of another node asks that, and would miss the cache twice in a row.
+    /// Whether this node is a complete serving replica of each partition. Every digest read from a peer checks this,
+    /// and a lookup in the rows would cost two cache misses.
     is_own_complete: Vec<bool>,
-    /// Nodes that answer, ascending, whether they own anything or not.
+    /// The reachable nodes, ascending, whether or not they are replicas.
     up: Vec<NodeId>,
 }
 
-/// Where a partition's nodes are, and how it stands.
+/// A partition's range in `nodes`, and its state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Row {
     start: u32,
     end: u32,
-    /// From `start` on.
+    /// The number of serving replicas, which begin at `start`. Former holders (`ghosts`) and non-serving holders
+    /// (`guests`) follow.
     owners: u16,
     ghosts: u16,
     guests: u16,
-    /// The first of the guests.
+    /// The number of successors, which are the first of the non-serving holders.
     successors: u16,
     standing: PartitionState,
 }
@@ -80,20 +85,20 @@ impl Row {
 }
 
 impl RouteTable {
-    /// The table of the node `own`, of those others that are `up`, where the ring's owners have everything.
+    /// The table of the node `own` when the nodes in `up` are reachable and all target replicas are complete.
     #[must_use]
     pub fn new(own: NodeId, ring: &Ring, up: &BTreeSet<NodeId>) -> Self {
         Self::with_holdings(own, ring, &ReplicaStates::settled(own, ring), up)
     }
 
-    /// The same, where those have the data that `holdings` says, which knows this ring.
+    /// Like `new`, with the replica states in `holdings`, which must be based on this ring.
     #[must_use]
     pub fn with_holdings(own: NodeId, ring: &Ring, holdings: &ReplicaStates, up: &BTreeSet<NodeId>) -> Self {
         Self::after(None, (own, ring, up), holdings)
     }
 
-    /// The same, with the rows that have not changed since an earlier table of this ring and these nodes, and its holdings. While
-    /// partitions move, a table is made many times a second for a few new rows.
+    /// Like `with_holdings`, but reuses the unchanged rows of `earlier`: a table of the same ring and liveness, with
+    /// its replica states. During a rebalance, a table is built many times a second for a few changed rows.
     fn after(
         earlier: Option<(&Self, &ReplicaStates)>,
         (own, ring, up): (NodeId, &Ring, &BTreeSet<NodeId>),
@@ -117,7 +122,7 @@ impl RouteTable {
             is_own_complete: Vec::new(),
             up: up.iter().copied().filter(|node| *node != own).collect(),
         };
-        // By place in the ring.
+        // Indexed by position in the ring.
         let is_up: Vec<bool> = ring.loads().map(|(member, _)| table.is_up(member.node)).collect();
         let mut ranked = Vec::new();
         let earlier = earlier.map(|(table, of)| (table, holdings.has_rows_of(of)));
@@ -133,8 +138,8 @@ impl RouteTable {
         table
     }
 
-    /// The same table, by which just these nodes answer bundles of questions and have so many cores. For the simulator, whose nodes
-    /// announce older versions so that nothing ends.
+    /// This table with batched digest reads enabled for exactly these nodes, each with its number of cores. For the
+    /// simulator, whose nodes announce older versions so that nothing is purged.
     #[must_use]
     pub fn with_bundles_for(mut self, cores: &[(NodeId, u16)]) -> Self {
         assert!(cores.is_sorted(), "nodes are searched for");
@@ -160,7 +165,7 @@ impl RouteTable {
         (is_up, ranked): (&[bool], &mut Vec<u16>),
     ) {
         let (start, first) = (self.nodes.len(), self.next_place());
-        // To itself no node is a ghost: it can keep a hint.
+        // A node never lists itself as a former holder, because it can store a hint.
         if let Some(at) = row.ghosts.iter().position(|former| *former == self.own) {
             row.ghosts.remove(at);
             row.guests.push(self.own);
@@ -173,7 +178,7 @@ impl RouteTable {
         let enough = self.copies.min(places.len());
         let answers = |place: &&u16| is_up[usize::from(**place)];
         if places.iter().filter(answers).count() < enough && places.len() + self.copies < placement.members().len() {
-            // Rare: nearly all of the best are down. The rest is not kept, but can be ranked.
+            // Rare: nearly all of the best-ranked nodes are down. The rest of the ranking is not stored, so compute it.
             placement.ranked(partition, ranked);
             places = &ranked[self.copies..];
         }
@@ -309,31 +314,33 @@ impl Routes for RouteTable {
     }
 }
 
-/// What a new ring means.
+/// The consequences of a new ring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RingNews {
-    /// Copies that have another owner now.
+    /// The replicas that are assigned to another node now.
     pub moves: Vec<Move>,
-    /// Owners of each partition.
+    /// The number of replicas of each partition.
     pub copies: usize,
-    /// Owners that were wanted; where that is more, there are too few members, and whoever counts copies is to say so.
+    /// The configured replication factor. If it exceeds `copies`, there are too few members, which the caller should
+    /// report.
     pub wanted: usize,
 }
 
-/// Makes tables: see the module.
+/// Builds route tables from the ring, liveness and replica states.
 #[derive(Debug)]
 pub struct Routing {
     own: NodeId,
     ring: Ring,
     up: BTreeSet<NodeId>,
     table: Arc<RouteTable>,
-    /// What `table` was made of; `None` once the ring or who answers has changed.
+    /// The replica states from which `table` was built; `None` once the ring or liveness has changed.
     holdings: Option<ReplicaStates>,
     is_stale: bool,
 }
 
 impl Routing {
-    /// Nobody owns anything yet. `partitions` is a power of two; `copies` are those of the largest replication class.
+    /// Starts with an empty ring. `partitions` is a power of two; `copies` is the largest replication factor of any
+    /// class.
     #[must_use]
     pub fn new(own: NodeId, partitions: u16, copies: u8) -> Self {
         let ring = Ring::of(&Membership::default(), partitions, copies);
@@ -341,14 +348,14 @@ impl Routing {
         Self { own, ring, up: BTreeSet::new(), table, holdings: None, is_stale: false }
     }
 
-    /// The ring of now.
+    /// The current ring.
     #[must_use]
     pub fn ring(&self) -> &Ring {
         &self.ring
     }
 
-    /// Takes note of what the control plane has found out; `map` is its map. Says what a new ring means, where there is one:
-    /// maps that say different things of nodes may well have the same owners.
+    /// Applies an effect of the control plane, whose map is `map`. Returns the consequences if the ring has changed;
+    /// different maps may yield the same ring.
     pub fn on_effect(&mut self, effect: &NodeEffect, map: &Membership) -> Option<RingNews> {
         match effect {
             NodeEffect::RingChanged => {
@@ -366,10 +373,11 @@ impl Routing {
         None
     }
 
-    /// The same, for a ring that was made elsewhere: one of a thousand nodes takes long enough to be made off a core's loop.
+    /// Like `on_effect`, for a ring computed elsewhere. With a thousand nodes that takes too long for a core's event
+    /// loop.
     pub fn on_ring(&mut self, ring: Ring) -> Option<RingNews> {
         let is_same = ring.fingerprint() == self.ring.fingerprint();
-        // Zones that have other names, or weights that move nothing, change who stands in at most.
+        // Renamed zones, or weights that move no replica, can still change the fallback nodes.
         if !is_same || ring.loads().map(|load| load.0).ne(self.ring.loads().map(|load| load.0)) {
             self.forget_rows();
         }
@@ -382,18 +390,18 @@ impl Routing {
         (!is_same).then(|| RingNews { moves: ring.moves_from(&old), copies: ring.copies(), wanted: ring.wanted() })
     }
 
-    /// Others hold something else than at the last call.
+    /// Marks the table as stale because replica states have changed.
     pub fn note_holdings(&mut self) {
         self.is_stale = true;
     }
 
-    /// Any row may be another one in the next table.
+    /// Invalidates all rows.
     fn forget_rows(&mut self) {
         (self.is_stale, self.holdings) = (true, None);
     }
 
-    /// The table of now, made anew if anything has changed: to be called when all effects of an event were told. Those have the data
-    /// that `holdings` says, which knows the ring of now.
+    /// The current table, rebuilt if stale. Call it after applying all effects of an event. `holdings` must be based on
+    /// the current ring.
     pub fn table(&mut self, holdings: &ReplicaStates) -> &Arc<RouteTable> {
         if std::mem::take(&mut self.is_stale) {
             let earlier = self.holdings.as_ref().map(|holdings| (&*self.table, holdings));

@@ -1,4 +1,4 @@
-//! A health report as it is sent.
+//! The wire format of a health report.
 //!
 //! ```text
 //!  1  flags: 1 wants a reply, 2 a core hangs, 4 refuses writes, 8 has damaged data
@@ -21,7 +21,7 @@ use crate::node::view::health::Fault;
 const WANTS_REPLY: u8 = 1;
 const FAULTS: [(u8, Fault); 3] = [(2, Fault::CoreHangs), (4, Fault::RefusesWrites), (8, Fault::Damaged)];
 
-/// What a node tells all members alike.
+/// The part of a report that is the same for all receivers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Condition {
     pub(super) fault: Option<Fault>,
@@ -33,11 +33,11 @@ pub(super) struct Condition {
 pub(super) struct Report {
     pub(super) wants_reply: bool,
     pub(super) own: Watermark,
-    /// The receiver's newest mark that the sender has stored or is about to.
+    /// The receiver's newest watermark that the sender has persisted or is about to.
     pub(super) seen: Watermark,
-    /// The receiver's last `seen`. The sender includes that mark, or has begun to bootstrap.
+    /// The receiver's last `seen`. The sender's data includes that watermark, or the sender has begun to bootstrap.
     pub(super) checked: Watermark,
-    /// The greatest one that the receiver has announced. A receiver that went back in time takes a greater one.
+    /// The greatest incarnation that the receiver has announced. A receiver that was rolled back takes a greater one.
     pub(super) incarnation: u16,
     /// A FLUSHALL has deleted everything up to this clock.
     pub(super) flushed: Clock,

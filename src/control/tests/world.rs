@@ -1,4 +1,4 @@
-//! Nodes with a control plane each, and a thread that carries what they say to each other, as cores would.
+//! Test harness: nodes with a control plane each, and a thread that delivers their messages in place of the cores.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{SocketAddr, UdpSocket};
@@ -30,14 +30,14 @@ use crate::node::telemetry::metrics::NodeMetrics;
 use crate::node_meta::{self, MetaFile, NodeMeta, SharedMeta};
 use crate::peers::core_inbox::{CoreEvent, CoreInbox};
 
-/// How long something may take that happens at last.
+/// The timeout for a condition that must eventually hold.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &[u8] = b"the secret of the tests";
 
 /// How a node is started.
 pub struct Options {
     pub found: u8,
-    /// Others, by place.
+    /// The seeds, as node indexes.
     pub seeds: &'static [usize],
     pub zone: Option<&'static str>,
     pub secret: &'static [u8],
@@ -48,31 +48,31 @@ impl Options {
     pub const NONE: Self = Self { found: 0, seeds: &[0, 1, 2], zone: None, secret: SECRET, name: "test" };
 }
 
-/// One that runs.
+/// A running node.
 struct Process {
     node: Arc<Node>,
     meta: SharedMeta,
     thread: ControlThread,
     fatal: Arc<OnceLock<Fatal>>,
-    /// Holds the bell.
+    /// Keeps the inbox's wake-up handle alive.
     _ring: Ring<std::convert::Infallible>,
 }
 
-/// What the carrying thread knows.
+/// The state of the delivery thread.
 #[derive(Default)]
 struct Cores {
-    /// By address: where messages are brought.
+    /// The destinations of messages, by address.
     nodes: BTreeMap<SocketAddr, (NodeId, control::ControlSender, CoreInbox)>,
     answers: HashMap<u64, Result<(), Refusal>>,
     adopted: Vec<(SocketAddr, Actor)>,
-    /// The mark of the newest plan.
+    /// The fingerprint of the newest plan.
     plan: Option<u64>,
 }
 
-/// See the module.
+/// A test cluster, whose nodes are addressed by index.
 pub struct World {
     directory: tempfile::TempDir,
-    /// Of each place.
+    /// Indexed by node.
     addresses: Vec<SocketAddr>,
     processes: BTreeMap<usize, Process>,
     ids: BTreeMap<usize, NodeId>,
@@ -81,11 +81,11 @@ pub struct World {
     is_over: Arc<AtomicBool>,
     carrier: Option<JoinHandle<()>>,
     next_token: u64,
-    /// The last wish of each place.
+    /// The token of each node's last admin request.
     tokens: BTreeMap<usize, u64>,
 }
 
-/// Ports that no other test of this process uses; below those that the system gives away.
+/// A port that no other test of this process uses, below the ephemeral range.
 fn port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let offset = u16::try_from(std::process::id() % 500).unwrap() * 16;
@@ -146,7 +146,7 @@ impl World {
         Config::build(&sources, &Environment { affinity: vec![0], cpu_quota: None, memory_bytes: 1 << 30 }).unwrap()
     }
 
-    /// As the product does, without cores.
+    /// Starts a node as the server does, but without cores.
     pub fn start(&mut self, at: usize, options: &Options) {
         let config = self.config(at, options);
         std::fs::create_dir_all(&config.data).unwrap();
@@ -196,7 +196,7 @@ impl World {
         self.processes.remove(&at).unwrap().thread.leave();
     }
 
-    /// Waits until something holds, and fails where it never does.
+    /// Waits until a condition holds, and panics on a timeout.
     pub fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         while !holds(self) {
@@ -221,7 +221,7 @@ impl World {
         self.node(at).view.get().members.iter().map(|member| member.role).collect()
     }
 
-    /// The role of a place as another sees it.
+    /// The role of node `of` as node `at` sees it.
     pub fn role(&self, at: usize, of: usize) -> Role {
         self.node(at).view.get().member(self.id(of)).unwrap().role
     }
@@ -234,13 +234,13 @@ impl World {
         self.node(at).view.get().routes.fingerprint()
     }
 
-    /// Of a node, as another sees it.
+    /// The incarnation of `node` as node `at` sees it.
     pub fn incarnation(&self, at: usize, node: NodeId) -> u16 {
         let view = self.node(at).view.get();
         view.member(node).and_then(|member| member.announced.as_ref()).map_or(0, |announced| announced.incarnation)
     }
 
-    /// As it is stored.
+    /// The node's persisted metadata.
     pub fn meta(&self, at: usize) -> NodeMeta {
         node_meta::read(&self.data(at)).unwrap().unwrap()
     }
@@ -255,7 +255,7 @@ impl World {
         Actor::new(meta.node_id, meta.incarnation)
     }
 
-    /// Node and map are as they were before the first incarnation was taken: only the number is kept.
+    /// Rolls the directory back to the first incarnation: only the node id is kept.
     pub fn put_back(&self, at: usize) {
         let mut meta = self.meta(at);
         (meta.incarnation, meta.cluster.generation) = (1, 1);
@@ -300,7 +300,7 @@ impl World {
         self.node(at).control.as_ref().unwrap().send(what).unwrap();
     }
 
-    /// An operator at one place wants a change of another.
+    /// Sends an admin request to node `at` to change node `of`.
     pub fn wish(&mut self, at: usize, of: usize, change: MapChange) {
         self.admin_request_of(at, self.id(of), change);
     }
@@ -319,12 +319,12 @@ impl World {
         self.tell(at, ToControl::Operate { core: 0, operation: Operation { token: self.next_token, wish } });
     }
 
-    /// A client at a place wants everything deleted.
+    /// Requests a FLUSHALL at a node.
     pub fn flush(&mut self, at: usize) {
         self.send_admin_request(at, AdminRequest { changes: Vec::new(), manner: AdminMode::Flush });
     }
 
-    /// The cores of a place do what the view wants of them. `stamped`: by its newest stamp so far.
+    /// Simulates a node's cores carrying out the FLUSHALL in the view. `stamped` is the clock of their newest dot.
     pub fn flush_cores(&self, at: usize, stamped: Clock) {
         let (node, view) = (self.node(at), self.node(at).view.get());
         (0..node.map.cores()).for_each(|core| {
@@ -332,7 +332,7 @@ impl World {
         });
     }
 
-    /// What became of the last wish at a place.
+    /// The reply to a node's last admin request.
     pub fn answer(&self, at: usize) -> Option<Result<(), Refusal>> {
         self.cores.lock().unwrap().answers.get(&self.tokens[&at]).copied()
     }
@@ -347,14 +347,14 @@ impl World {
         self.answer(at).unwrap()
     }
 
-    /// An operator has a node forgotten with all that only it has.
+    /// Forgets a node, giving up the data that only it has.
     pub fn give_up(&mut self, at: usize, node: NodeId) -> Result<(), Refusal> {
         self.admin_request_in(at, (node, MapChange::Forget), AdminMode::GivesUp);
         self.until("an operator is answered", |world| world.answer(at).is_some());
         self.answer(at).unwrap()
     }
 
-    /// What a plan would mean, by its mark; then the same is applied.
+    /// Requests a plan, then applies it by its fingerprint.
     pub fn plan_and_apply(&mut self, at: usize, changes: &[(NodeId, MapChange)]) {
         let wish = |manner| AdminRequest { changes: changes.to_vec(), manner };
         self.send_admin_request(at, wish(AdminMode::Plan));
@@ -363,7 +363,7 @@ impl World {
         self.send_admin_request(at, wish(AdminMode::AsPlanned(mark)));
     }
 
-    /// What the core of a place was told to stamp by.
+    /// The actors under which a node's core was ordered to assign dots.
     pub fn adopted(&self, at: usize) -> Vec<Actor> {
         let adopted = self.cores.lock().unwrap();
         adopted.adopted.iter().filter(|(place, _)| *place == self.addresses[at]).map(|(_, actor)| *actor).collect()
@@ -371,7 +371,7 @@ impl World {
 
     pub fn pause_cores(&self) {
         self.is_paused.store(true, Ordering::Relaxed);
-        // One round may be under way.
+        // A delivery round may be in progress.
         std::thread::sleep(Duration::from_millis(20));
     }
 
@@ -391,7 +391,7 @@ impl Drop for World {
 }
 
 impl Cores {
-    /// Brings what every core was told to where it belongs.
+    /// Delivers the events in every core's inbox.
     fn carry(&mut self) {
         let mut told = Vec::new();
         for (address, (node, _, inbox)) in &self.nodes {
@@ -400,7 +400,7 @@ impl Cores {
         for (address, from, event) in told {
             match event {
                 CoreEvent::SendControl { to, at, bytes } => {
-                    // A connection that is there, or one to where the node is heard.
+                    // Use an existing connection, or dial the address from the failure detector.
                     let by_number = self.nodes.values().find(|(node, ..)| *node == to);
                     let receiver = at.map_or(by_number, |at| self.nodes.get(&at).filter(|(node, ..)| *node == to));
                     let unsent = match receiver {
@@ -426,7 +426,7 @@ impl Cores {
     }
 }
 
-/// As in the product, with less patience.
+/// The production limits with shorter timeouts.
 fn limits() -> ControlLimits {
     const MS: u64 = 1000;
     ControlLimits {

@@ -1,4 +1,4 @@
-//! What members say to each other to find out who answers, as bytes.
+//! Wire format of the SWIM messages. The refutation number is SWIM's incarnation number.
 //!
 //! ```text
 //! 0   1  kind
@@ -11,9 +11,9 @@
 //!        each: identity, refutation number (2), state (1)
 //! ```
 //!
-//! A receiver of whom only the address is known has the number 0 and reads its own number there.
+//! A receiver known only by its address has node id 0, and substitutes its own id when decoding.
 //!
-//! Invariant: decoding accepts what encoding produces, and of the rest nothing that has no kind, number or state.
+//! Invariant: the decoder accepts everything that the encoder produces, and rejects an invalid kind, node id or state.
 
 use bytes::{Buf, BufMut};
 use foca::{Header, Member, Message, State};
@@ -23,10 +23,10 @@ use crate::base::ids::NodeId;
 
 const MEMBER_EXTRA_BYTES: usize = 2 + 1;
 
-/// Why bytes are not understood, or do not fit.
+/// Why decoding or encoding failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CodecError {
-    /// Cut, or no encoder writes it.
+    /// Truncated or invalid.
     #[error("the bytes are none that a member writes")]
     Malformed,
     /// The datagram has no room for it.
@@ -34,7 +34,7 @@ pub(super) enum CodecError {
     NoRoom,
 }
 
-/// Kinds of messages as written.
+/// Message kinds on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
@@ -71,7 +71,7 @@ impl Kind {
     }
 }
 
-/// What can be told of a message without taking part.
+/// The leading fields of a message, parsed without involving foca.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Glance {
     pub(super) kind: Kind,
@@ -81,7 +81,7 @@ pub(super) struct Glance {
 }
 
 impl Glance {
-    /// `None` where the bytes are no message.
+    /// Returns `None` if the bytes do not start a valid message.
     pub(super) fn at(bytes: &[u8]) -> Option<Glance> {
         let (&[kind, probe], rest) = bytes.split_first_chunk::<2>()?;
         let sender = Identity::decode(rest).filter(|sender| !sender.is_anybody())?;
@@ -89,10 +89,10 @@ impl Glance {
     }
 }
 
-/// Reads and writes for one node.
+/// One node's encoder and decoder.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Codec {
-    /// Whoever is addressed without a number is this node.
+    /// This node's id, which replaces a receiver id of 0.
     pub(super) own: NodeId,
 }
 
@@ -137,17 +137,17 @@ impl foca::Codec<Identity> for Codec {
     }
 }
 
-/// The receiver as the sender of a message has named it.
+/// The receiver's identity as the sender wrote it.
 pub(super) fn receiver(bytes: &[u8], glance: &Glance) -> Option<Identity> {
     Identity::decode(bytes.get(2 + glance.sender.encoded_bytes() + 2..)?)
 }
 
-/// Whether the sender of a message says that it is down itself, as a process does that ends in order.
+/// Whether the sender of a message reports itself as down, as a process does on a graceful shutdown.
 pub(super) fn is_shutdown(bytes: &[u8], own: NodeId) -> bool {
     Glance::at(bytes).is_some_and(|glance| says_down(bytes, own, glance.sender))
 }
 
-/// Whether a message says that an identity is down.
+/// Whether a message reports `identity` as down.
 pub(super) fn says_down(mut bytes: &[u8], own: NodeId, identity: Identity) -> bool {
     if foca::Codec::decode_header(&mut Codec { own }, &mut bytes).is_err() {
         return false;
@@ -157,9 +157,9 @@ pub(super) fn says_down(mut bytes: &[u8], own: NodeId, identity: Identity) -> bo
     members.any(|member| *member.id() == identity && member.state() == State::Down)
 }
 
-/// A message of gossip to a member about itself alone.
+/// Encodes a gossip message to a member that contains only that member's own state.
 pub(super) fn gossip_about(src: Identity, member: &Member<Identity>) -> Vec<u8> {
-    // Whoever hears of no refutation of ours learns nothing from this one either.
+    // Incarnation 0 is harmless: it does not override any state that the receiver has of this node.
     let header = Header { src, src_incarnation: 0, dst: *member.id(), message: Message::Gossip };
     let mut bytes = Vec::new();
     let room = "a vector has room";
@@ -169,7 +169,7 @@ pub(super) fn gossip_about(src: Identity, member: &Member<Identity>) -> Vec<u8> 
     bytes
 }
 
-/// One member and its state; nothing is written where there is no room.
+/// Encodes a member and its state; writes nothing if they do not fit.
 pub(super) fn encode_member(member: &Member<Identity>, mut out: impl BufMut) -> Result<(), CodecError> {
     if out.remaining_mut() < member.id().encoded_bytes() + MEMBER_EXTRA_BYTES {
         return Err(CodecError::NoRoom);
@@ -184,7 +184,7 @@ pub(super) fn encode_member(member: &Member<Identity>, mut out: impl BufMut) -> 
     Ok(())
 }
 
-/// One member and its state.
+/// Decodes a member and its state.
 pub(super) fn decode_member(mut bytes: impl Buf) -> Result<Member<Identity>, CodecError> {
     let identity = decode_member_identity(&mut bytes)?;
     let refutations = bytes.try_get_u16_le().map_err(|_| CodecError::Malformed)?;
@@ -197,12 +197,12 @@ pub(super) fn decode_member(mut bytes: impl Buf) -> Result<Member<Identity>, Cod
     Ok(Member::new(identity, refutations, state))
 }
 
-/// Of somebody who has a number.
+/// Decodes an identity that must have a node id.
 fn decode_member_identity(bytes: impl Buf) -> Result<Identity, CodecError> {
     Identity::decode(bytes).filter(|identity| !identity.is_anybody()).ok_or(CodecError::Malformed)
 }
 
-/// Kind, number of the probe, third party.
+/// Splits a message into its kind, probe number and third party.
 fn parts(message: &Message<Identity>) -> (Kind, u8, Option<&Identity>) {
     match message {
         Message::Ping(probe) => (Kind::Ping, *probe, None),
@@ -305,7 +305,7 @@ mod tests {
         let mut bytes = Vec::new();
         codec.encode_header(&header, &mut bytes).unwrap();
         assert_eq!(codec.decode_header(&bytes[..]).unwrap().dst.node(), NodeId::new(9));
-        // But nobody may be a sender or a member without one.
+        // But a sender or a member must have a node id.
         let header = Header { src: dst, ..header };
         bytes.clear();
         codec.encode_header(&header, &mut bytes).unwrap();

@@ -1,23 +1,24 @@
-//! When to knock at whose door: at seeds while no member answers, and now and then at nodes that the map names and nobody hears.
+//! Schedules join requests (knocks): to seeds while no member is live, and periodically to nodes that are in the
+//! membership map but do not respond. Seeds prevent logical partitions, as in Dynamo, section 4.8.2.
 //!
-//! foca forgets whom it does not hear, and a node that was alone once stays alone. So does either side of a split that lasted
-//! longer than that memory. Seeds, and the map, which outlives both, lead back.
+//! foca eventually forgets members that are down, so an isolated node would stay isolated, and so would both sides of a
+//! long network partition. The seeds and the map outlive foca's memory and reconnect them.
 //!
-//! Invariant: at most [`DOORS_MAX`] datagrams at a time, and between two times never less than the least wait.
+//! Invariant: a round sends at most [`DOORS_MAX`] datagrams, and rounds are at least the minimum delay apart.
 
 use std::net::SocketAddr;
 
 use crate::base::limits::ControlLimits;
 use crate::base::random::Random;
 
-/// Doors to knock at in one go.
+/// The maximum number of addresses contacted in one round.
 pub(super) const DOORS_MAX: usize = 3;
 
-/// See the module.
+/// The seeds, and the schedule of join requests with its exponential backoff.
 #[derive(Debug)]
 pub(super) struct Contacts {
     seeds: Vec<SocketAddr>,
-    /// Tries since a member answered last.
+    /// Attempts since a member last responded.
     tries: u32,
     next_us: Option<u64>,
 }
@@ -28,31 +29,31 @@ impl Contacts {
         Self { seeds: Vec::new(), tries: 0, next_us: None }
     }
 
-    /// From now on, beginning at once.
+    /// Starts the schedule; the first attempt is due at once.
     pub(super) fn start(&mut self, seeds: Vec<SocketAddr>, now_us: u64) {
         self.seeds = seeds;
         (self.tries, self.next_us) = (0, Some(now_us));
     }
 
-    /// Never again until the next start.
+    /// Stops the schedule until the next `start`.
     pub(super) fn stop(&mut self) {
         self.next_us = None;
     }
 
-    /// No member answers any more: the first try comes at once, unless this was stopped.
+    /// Makes an attempt due at once, unless stopped. Called when no member is live any more.
     pub(super) fn retry(&mut self, now_us: u64) {
         if self.next_us.is_some() {
             (self.tries, self.next_us) = (0, Some(now_us));
         }
     }
 
-    /// When the next try is due.
+    /// When the next attempt is due.
     pub(super) fn next_due_us(&self) -> Option<u64> {
         self.next_us
     }
 
-    /// Whom to ask now, having known that it is due. `unheard` are addresses from the map of nodes that do not answer;
-    /// `is_heard` tells of addresses where a member answers.
+    /// Chooses the addresses of a round that is due, and schedules the next. `unheard` holds the map's addresses of
+    /// nodes that do not respond; `is_heard` returns whether a live member has an address.
     pub(super) fn choose(
         &mut self,
         now_us: u64,
@@ -74,7 +75,7 @@ impl Contacts {
         self.next_us = Some(now_us + random.about(wait_us));
         let mut seeds: Vec<SocketAddr> = self.seeds.iter().copied().filter(|seed| !is_heard(*seed)).collect();
         let mut chosen = Vec::with_capacity(DOORS_MAX);
-        // A node that is alone needs an answer soon; one that is not needs only somebody to try.
+        // An isolated node needs a reply soon, so it tries more seeds. One is enough for a connected node.
         while !seeds.is_empty() && chosen.len() + 1 < if is_connected { 2 } else { DOORS_MAX } {
             let count = u64::try_from(seeds.len()).expect("a length has 64 bits");
             chosen.push(seeds.swap_remove(usize::try_from(random.below(count)).expect("below a length")));

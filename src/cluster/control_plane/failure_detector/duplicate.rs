@@ -1,7 +1,8 @@
-//! Keeps a second process with a member's node id out of the cluster: one that runs on a copy of the member's data directory.
+//! Keeps a second process with a member's node id out of the cluster: one that runs on a copy of the member's data
+//! directory.
 //!
-//! SWIM alone would hear whichever process has the greater generation. Instead, a member that hears a node at one address
-//! ignores that node at any other, until the first is down. It also sends a notice around, which only a living original can
+//! SWIM alone would accept the process with the greater generation. Instead, a member that hears a node at one address
+//! ignores that node at any other, until the first is down. It also starts an exchange that only a live original can
 //! complete:
 //!
 //! ```text
@@ -13,9 +14,9 @@
 //!    three identities: witness, original, duplicate
 //! ```
 //!
-//! A node that has moved gets no verdict, because its old process has ended. Members hear it once they take that one for down.
-//! Builds that do not know these kinds drop the notice. A member that does not hear the original admits the duplicate. Gossip
-//! then settles on the greater identity, and the other process gets the verdict.
+//! A node that has moved gets no verdict, because its old process has ended. Members accept it once they declare the
+//! old one down. Builds that do not know these kinds drop the notice. A member that does not hear the original admits
+//! the duplicate. Gossip then settles on the greater identity, and the other process gets the verdict.
 //!
 //! Invariant: a process ends as a duplicate only if another process with its node id has answered after its start.
 
@@ -46,8 +47,8 @@ impl FailureDetector {
     pub(super) fn fence(&self, sender: Identity, datagram: &[u8], output: &mut Output) -> bool {
         let is_elsewhere = |member: &Identity| member.node() == sender.node() && member.address() != sender.address();
         let Some(heard) = self.members().find(is_elsewhere) else { return false };
-        // A disconnected detector probes nobody, so `heard` would never go down. A running process that follows its DNS
-        // name says that its last identity is down.
+        // A disconnected detector sends no probes, so `heard` would never go down. A running process that follows its
+        // DNS name reports its previous identity as down.
         let may_be_down = !self.is_connected() || codec::says_down(datagram, self.identity().node(), heard);
         if may_be_down || mutated(Mutation::CloneIsHeard) {
             return false;
@@ -56,7 +57,7 @@ impl FailureDetector {
         true
     }
 
-    /// Takes a notice and passes it on. False if the bytes are none.
+    /// Handles a notice and sends the next step of the exchange. Returns false if the bytes are not a notice.
     pub(super) fn on_duplicate_notice(&mut self, bytes: &[u8], output: &mut Output) -> bool {
         let Some((&kind @ QUESTION..=VERDICT, mut rest)) = bytes.split_first() else { return false };
         let mut next = || Identity::decode(&mut rest).filter(|identity| !identity.is_anybody());

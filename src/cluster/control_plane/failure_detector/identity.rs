@@ -1,10 +1,11 @@
-//! Who a member is to the failure detector.
+//! A member's identity in the failure detector.
 //!
-//! A node's number never changes. Its *generation* is a number that the node stores durably and raises whenever it starts; its
-//! *session* begins at 0 with every generation and rises whenever the cluster took the node for dead while it was not. Neither
-//! has anything to do with the incarnation under which data is stamped: being taken for dead loses no data.
+//! The node id never changes. The *generation* is persisted and increases at every start. The *session* starts at 0 in
+//! each generation and increases whenever the cluster wrongly declares the node dead. Neither is related to the
+//! incarnation under which the node assigns dots: being declared dead loses no data.
 //!
-//! Invariant: of two identities of one node, at most one counts; generation, session and address decide, in this order.
+//! Invariant: of two identities of one node, at most one is current; generation, session and address decide, in this
+//! order.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -12,14 +13,14 @@ use bytes::{Buf, BufMut};
 
 use crate::base::ids::NodeId;
 
-/// A node's number is not known yet: whoever listens at the address.
+/// The wildcard node id: any node that listens at the address.
 const ANYBODY: u64 = 0;
 const IPV4: u8 = 4;
 const IPV6: u8 = 6;
 /// Family, node, generation, session, port.
 const FIXED_BYTES: usize = 1 + 6 + 4 + 2 + 2;
 
-/// A member, and since when.
+/// A member's node id, generation, session and address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
     node: u64,
@@ -29,37 +30,37 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The first session of a generation, which is not 0, asserted.
+    /// The first session of a generation. Panics if the generation is 0.
     #[must_use]
     pub fn new(node: NodeId, generation: u32, address: SocketAddr) -> Self {
         assert!(generation > 0, "generations are counted from 1");
         Self { node: node.raw(), generation, session: 0, address }
     }
 
-    /// Whoever listens at an address: can be asked for members, and is none.
+    /// A wildcard for any node at an address. It can receive a join request, but is never a member.
     pub(super) fn anybody(address: SocketAddr) -> Self {
         Self { node: ANYBODY, generation: 0, session: 0, address }
     }
 
-    /// The node.
+    /// The node id.
     #[must_use]
     pub fn node(&self) -> NodeId {
         NodeId::checked(self.node).expect("only members are shown, and a member has a number")
     }
 
-    /// How often it started.
+    /// The generation, which increases at every start.
     #[must_use]
     pub const fn generation(&self) -> u32 {
         self.generation
     }
 
-    /// How often it was taken for dead since.
+    /// The session, which increases whenever the node is declared dead in this generation.
     #[must_use]
     pub const fn session(&self) -> u16 {
         self.session
     }
 
-    /// Where datagrams reach it.
+    /// The node's datagram address.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
@@ -69,12 +70,12 @@ impl Identity {
         self.node == ANYBODY
     }
 
-    /// The same node under a number that is known now.
+    /// The same identity with the node id filled in.
     pub(super) const fn as_node(self, node: NodeId) -> Self {
         Self { node: node.raw(), ..self }
     }
 
-    /// The next generation that a node starts after having learnt that `above` was used already.
+    /// The first session of `generation`.
     pub(super) const fn with_generation(self, generation: u32) -> Self {
         Self { generation, session: 0, ..self }
     }
@@ -97,12 +98,12 @@ impl Identity {
         out.put_u16_le(self.address.port());
     }
 
-    /// The bytes of [`Identity::encode`].
+    /// The number of bytes that [`Identity::encode`] writes.
     pub(super) const fn encoded_bytes(&self) -> usize {
         FIXED_BYTES + if self.address.is_ipv4() { 4 } else { 16 }
     }
 
-    /// `None` where the bytes are no identity.
+    /// Returns `None` if the bytes are not a valid identity.
     pub(super) fn decode(mut bytes: impl Buf) -> Option<Self> {
         let family = bytes.try_get_u8().ok()?;
         let mut node = [0; 8];
@@ -124,7 +125,7 @@ impl Identity {
         };
         let port = bytes.try_get_u16_le().ok()?;
         let node = u64::from_le_bytes(node);
-        // Nobody but "anybody" lacks a generation.
+        // Only the wildcard has generation 0.
         let is_possible = (node == ANYBODY) == (generation == 0);
         is_possible.then(|| Self { node, generation, session, address: SocketAddr::new(ip, port) })
     }

@@ -1,52 +1,54 @@
-//! What the failure detector wants sent, and what it has found out, in lists that are used again.
+//! The failure detector's output: payloads to send and notices, in reusable buffers.
 //!
-//! Invariant: spans are of the bytes that came with them.
+//! Invariant: a span indexes the bytes of the `Output` that it came from.
 
 use std::net::SocketAddr;
 
 use super::identity::Identity;
 use crate::data_plane::effect::Span;
 
-/// What was found out.
+/// A change that the failure detector reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Notice {
-    /// A member answers, for the first time or again.
+    /// A member is live, for the first time or again.
     Up(Identity),
-    /// A member does not answer any more, or has left.
+    /// A member is declared dead, or has left.
     Down(Identity),
-    /// A member is another one than before: it was restarted, or taken for dead. Says nothing about whether it answers.
+    /// A member has a new identity, because it restarted or was declared dead. Does not imply that it is live.
     Replaced {
-        /// Who it was.
+        /// The old identity.
         before: Identity,
-        /// Who it is.
+        /// The new identity.
         after: Identity,
     },
-    /// At least one member answers.
+    /// At least one member is live.
     Connected,
-    /// No member answers.
+    /// No member is live.
     Alone,
-    /// Others took us for dead; we are back under a new session, and the member that told us has to hear of it.
+    /// This node was declared dead and has started a new session. The member that reported this must learn of the
+    /// session.
     Renewed {
-        /// Who told us, or ourselves where nobody did.
+        /// The member that reported it, or this node if none did.
         by: Identity,
     },
-    /// Others know a later start of ours than this one, or our sessions have run out: only a greater generation is heard.
+    /// Other members know a later generation of this node, or its sessions are exhausted. It needs a greater
+    /// generation.
     Superseded {
         /// The greatest generation that was used.
         generation: u32,
     },
 }
 
-/// One datagram's part.
+/// A datagram payload to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sending {
-    /// Where to.
+    /// The destination.
     pub to: SocketAddr,
-    /// Which bytes.
+    /// The payload's position in the output.
     pub bytes: Span,
 }
 
-/// See the module.
+/// The payloads and notices produced since the last `clear`.
 #[derive(Debug, Default)]
 pub struct Output {
     sendings: Vec<Sending>,
@@ -55,25 +57,25 @@ pub struct Output {
 }
 
 impl Output {
-    /// Datagrams' parts, in order.
+    /// The payloads to send, in order.
     #[must_use]
     pub fn sendings(&self) -> &[Sending] {
         &self.sendings
     }
 
-    /// What was found out, in order.
+    /// The notices, in order.
     #[must_use]
     pub fn notices(&self) -> &[Notice] {
         &self.notices
     }
 
-    /// The bytes of a span of this list.
+    /// The bytes of a span of this output.
     #[must_use]
     pub fn bytes(&self, span: &Span) -> &[u8] {
         self.bytes.get(span.start as usize..span.end as usize).expect("a span is of the list that it came with")
     }
 
-    /// Forgets everything; keeps the memory.
+    /// Empties the buffers and keeps their capacity.
     pub fn clear(&mut self) {
         self.sendings.clear();
         self.bytes.clear();

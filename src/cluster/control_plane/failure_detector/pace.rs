@@ -1,13 +1,13 @@
-//! How long the failure detector waits for what, by the size of the cluster, the round trips that were measured, and whether
-//! we stalled ourselves.
+//! The failure detector's adaptive timeouts, which depend on the cluster's size, measured round-trip times and local
+//! stalls.
 //!
-//! News has to reach everybody, and a suspect has to hear of the suspicion and be heard: both take a number of rounds that
-//! grows with the logarithm of the cluster. So do the number of times that news is passed on, and the time to refute.
+//! An update must reach every member, and a suspect must learn of the suspicion and refute it. Both take O(log n)
+//! gossip rounds, so the retransmission count and the suspicion timeout grow logarithmically too.
 //!
-//! foca does not allow its probe times to change; but it is we who keep its timers, so a timer's length is decided here when
-//! foca asks for it, whatever its own configuration says.
+//! foca does not allow its probe timeouts to change. But we run its timers, so this module decides a timer's duration
+//! when foca sets it, overriding foca's configuration.
 //!
-//! Invariant: a probe waits for its answer at least as long for others' answers as for the member's own.
+//! Invariant: a probe waits at least as long for indirect acks as for the direct ack.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
@@ -20,19 +20,19 @@ use super::round_trips::RoundTrips;
 use crate::base::ids::NodeId;
 use crate::base::limits::ControlLimits;
 
-/// A member that is so many times slower than it was measured is asked for through others.
+/// The direct probe's timeout as a multiple of the measured round-trip time. Indirect probes follow.
 const TRIPS_PER_WAIT: u64 = 3;
 
-/// See the module.
+/// The inputs from which timeouts are computed.
 #[derive(Debug)]
 pub(super) struct Pace {
     limits: ControlLimits,
-    /// Bits of the number of members: one more than its logarithm.
+    /// The bit length of the member count: its base-2 logarithm plus one.
     bits: u32,
-    /// Until then we take ourselves for slow.
+    /// This node counts as recently stalled until this time.
     stalled_until_us: u64,
     trips: RoundTrips,
-    /// Who was probed last: the next probe waits for the end of this one.
+    /// The member probed last. The next probe waits for the end of this one.
     probed: Option<NodeId>,
 }
 
@@ -42,13 +42,14 @@ impl Pace {
         Self { limits, bits: 1, stalled_until_us: 0, trips, probed: None }
     }
 
-    /// So many members count us in. True when anything changes with it.
+    /// Sets the member count, this node included. Returns true if that changes the configuration.
     pub(super) fn on_size(&mut self, members: usize) -> bool {
         let bits = members.clamp(1, self.limits.paced_members_max).ilog2() + 1;
         std::mem::replace(&mut self.bits, bits) != bits
     }
 
-    /// foca's configuration for the present size. Times that [`Pace::delay_us`] decides have a value that is valid only.
+    /// foca's configuration for the current size. Durations that [`Pace::delay_us`] overrides are only valid
+    /// placeholders.
     pub(super) fn config(&self) -> Config {
         let count = |count: usize| NonZeroUsize::new(count).expect("not 0");
         let every = |us: u64, members: usize| PeriodicParams {
@@ -67,22 +68,23 @@ impl Pace {
             notify_down_members: true,
             periodic_announce: Some(every(limits.announce_every_us, 1)),
             periodic_announce_to_down_members: Some(every(self.announce_down_us(), 1)),
-            // Ours to decide, because news of the map goes out with it.
+            // We schedule gossip ourselves, because map updates piggyback on it.
             periodic_gossip: None,
         }
     }
 
-    /// How often one node passes a piece of news on.
+    /// How many times a node retransmits an update.
     pub(super) fn transmissions(&self) -> u8 {
         u8::try_from(2 + self.bits * 3 / 2).expect("a logarithm is small")
     }
 
-    /// Small clusters heal at once; of a large one somebody tries all the time.
+    /// The interval between announcements to dead members. It is short in a small cluster, which must heal quickly; in
+    /// a large one, some node is always trying.
     fn announce_down_us(&self) -> u64 {
         self.limits.announce_every_us / 32 * u64::from(self.bits)
     }
 
-    /// How long to wait before this timer.
+    /// The duration of this timer.
     pub(super) fn delay_us(&self, timer: &Timer<Identity>, asked: Duration, now_us: u64) -> u64 {
         match timer {
             Timer::SendIndirectProbe { probed_id, .. } => self.probe_wait_us(Some(probed_id.node())),
@@ -92,13 +94,13 @@ impl Pace {
         }
     }
 
-    /// How long a member, or any, may take to answer.
+    /// The direct probe's timeout for a member, or for a typical member if `None`.
     fn probe_wait_us(&self, node: Option<NodeId>) -> u64 {
         let trip_us = node.map_or_else(|| self.trips.usual_us(), |node| self.trips.trip_us(node));
         (trip_us * TRIPS_PER_WAIT).clamp(self.limits.probe_wait_us, self.limits.probe_wait_us_max)
     }
 
-    /// How long after others were asked for the member that was probed last it is judged.
+    /// The timeout of the indirect probes for the member probed last.
     pub(super) fn indirect_wait_us(&self) -> u64 {
         self.indirect_wait_of_us(self.probed)
     }
@@ -107,28 +109,28 @@ impl Pace {
         (self.limits.probe_period_us - self.limits.probe_wait_us).max(self.probe_wait_us(node))
     }
 
-    /// From the probe of a member to the next probe.
+    /// The time from the probe of a member to the next probe.
     fn probe_period_us(&self, node: Option<NodeId>) -> u64 {
         self.probe_wait_us(node) + self.indirect_wait_of_us(node)
     }
 
-    /// How long a suspect may take to refute: twice as long while we may have missed it ourselves.
+    /// The suspicion timeout. It doubles after a local stall, during which a refutation may have been missed.
     fn suspicion_us(&self, node: Option<NodeId>, now_us: u64) -> u64 {
         let factor = if now_us < self.stalled_until_us { 2 } else { 1 };
         factor * self.probe_period_us(node) * u64::from(self.bits * 6).max(20) / 5
     }
 
-    /// The same for any member while we do not stall: 4 periods in a small cluster, 12 among 1,000 nodes.
+    /// The suspicion timeout of a typical member without a stall: 4 periods in a small cluster, 12 with 1,000 nodes.
     pub(super) fn calm_suspicion_us(&self) -> u64 {
         self.suspicion_us(None, u64::MAX)
     }
 
-    /// Our own timers were late.
+    /// Records a local stall: this node's timers fired late.
     pub(super) fn on_stall(&mut self, now_us: u64) {
         self.stalled_until_us = now_us + self.limits.stall_memory_us;
     }
 
-    /// A message leaves.
+    /// Records an outgoing message, to measure round-trip times.
     pub(super) fn on_sent(&mut self, to: Identity, bytes: &[u8], now_us: u64) {
         if let Some(Glance { kind: Kind::Ping, probe, .. }) = Glance::at(bytes) {
             self.trips.on_probe(to, probe, now_us);
@@ -136,13 +138,13 @@ impl Pace {
         }
     }
 
-    /// A message has come.
+    /// Records an incoming message, to measure round-trip times.
     pub(super) fn on_received(&mut self, glance: &Glance, now_us: u64) {
         self.trips.on_received(glance, now_us);
     }
 }
 
-/// What a datagram has room for beside news of the map and its own header.
+/// The room left in a datagram beside its header and the map updates.
 pub(super) fn detector_bytes_max(limits: &ControlLimits) -> usize {
     limits.datagram_bytes_max - limits.news_bytes - crate::control_plane::datagram::HEADER_BYTES
 }

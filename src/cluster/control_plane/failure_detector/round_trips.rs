@@ -1,9 +1,9 @@
-//! How long members take to answer a probe, as measured.
+//! Round-trip times of probes.
 //!
-//! Of each member the fastest of its last few answers counts: that is the way there and back, whereas the slower ones say that
-//! one of us was busy for a moment. A member that was never measured is taken to be as far away as the others usually are.
+//! A member's estimate is the minimum of its last few samples, since slower samples only show that one side was briefly
+//! busy. A member without samples gets the median of all members' recent samples.
 //!
-//! Invariant: bounded by the number of members and of probes under way.
+//! Invariant: memory is bounded by the number of members and of probes in flight.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,23 @@ use super::codec::{Glance, Kind};
 use super::identity::Identity;
 use crate::base::ids::NodeId;
 
-/// Probes whose answers are still worth measuring, late ones too.
+/// The number of recent probes whose acks are still measured, even if late.
 const PROBES: usize = 8;
-/// Answers of one member that are remembered.
+/// Samples kept for each member.
 const ANSWERS: usize = 4;
-/// Answers of anybody that are remembered, for members that were never measured.
+/// Samples kept across all members, to estimate those that have none.
 const USUAL: usize = 15;
 
-/// A ring of the last answers, in microseconds; unknown ones are `None`.
+/// A ring buffer of the latest samples in microseconds; unused slots are `None`.
 type Last<const N: usize> = ([Option<u32>; N], usize);
 
-/// See the module.
+/// Recent samples, and the probes in flight.
 #[derive(Debug)]
 pub(super) struct RoundTrips {
     members: BTreeMap<NodeId, Last<ANSWERS>>,
     members_max: usize,
     usual: Last<USUAL>,
-    /// Member, number, instant.
+    /// The target, probe number and send time of each probe.
     probes: [Option<(Identity, u8, u64)>; PROBES],
 }
 
@@ -36,12 +36,12 @@ impl RoundTrips {
         Self { members: BTreeMap::new(), members_max, usual: ([None; USUAL], 0), probes: [None; PROBES] }
     }
 
-    /// A probe leaves.
+    /// Records that a probe was sent.
     pub(super) fn on_probe(&mut self, to: Identity, number: u8, now_us: u64) {
         self.probes[usize::from(number) % PROBES] = Some((to, number, now_us));
     }
 
-    /// A message has come.
+    /// Takes a sample if the message is the ack of a recorded probe.
     pub(super) fn on_received(&mut self, glance: &Glance, now_us: u64) {
         if glance.kind != Kind::Ack {
             return;
@@ -56,19 +56,19 @@ impl RoundTrips {
         remember(&mut self.usual, trip_us);
         let node = member.node();
         if self.members.len() >= self.members_max && !self.members.contains_key(&node) {
-            // Members come and go, and nobody says who went for good.
+            // Permanent departures are not reported here, so start again when the table is full.
             self.members.clear();
         }
         remember(self.members.entry(node).or_insert(([None; ANSWERS], 0)), trip_us);
     }
 
-    /// How far away a member is; 0 while nothing is known.
+    /// The estimated round-trip time to a member; 0 while there are no samples at all.
     pub(super) fn trip_us(&self, node: NodeId) -> u64 {
         let fastest = self.members.get(&node).and_then(|last| last.0.iter().flatten().min().copied());
         fastest.map_or_else(|| self.usual_us(), u64::from)
     }
 
-    /// The median of what anybody took lately.
+    /// The median of the recent samples of all members.
     pub(super) fn usual_us(&self) -> u64 {
         let mut known: Vec<u32> = self.usual.0.iter().flatten().copied().collect();
         known.sort_unstable();

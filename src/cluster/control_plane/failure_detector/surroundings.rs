@@ -1,6 +1,6 @@
-//! What foca knows nothing of: the time and its timers, and what has become of this node during a call.
+//! The runtime that foca calls into: time, timers, and the changes of this node's state during a call.
 //!
-//! Invariant: everything that foca wants done during one call is in the output, or in the timers, when the call returns.
+//! Invariant: every action that foca requests during a call is in the output or in the timers when the call returns.
 
 use std::time::Duration;
 
@@ -12,34 +12,34 @@ use super::output::{Notice, Output};
 use super::pace::Pace;
 use super::timers::Timers;
 
-/// After a stall nothing fires for so long.
+/// No timer fires for this long after a stall.
 const GRACE_US: u64 = 50_000;
-/// Being told that we are dead is believed this often.
+/// The minimum interval between two accepted reports that this node is dead.
 const RENEW_EVERY_US: u64 = 1_000_000;
 
-/// What has happened so far.
+/// The failure detector's event counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Our timers were much too late.
+    /// Local stalls: timers fired much too late.
     pub stalls: u64,
-    /// We were taken for dead.
+    /// Times that this node was declared dead.
     pub renewals: u64,
-    /// foca met what its documentation excludes: a mistake of ours.
+    /// Errors that foca's documentation rules out; each indicates a bug in our code.
     pub faults: u64,
 }
 
-/// What foca knows nothing of.
+/// The detector's state outside foca.
 pub(super) struct Surroundings {
     pub(super) timers: Timers,
     pub(super) pace: Pace,
     pub(super) is_connected: bool,
-    /// No member answered at some time during the last call.
+    /// At some point during the last call, no member was live.
     pub(super) was_lonely: bool,
-    /// Our sessions ran out during the last call.
+    /// This node ran out of sessions during the last call.
     pub(super) is_defunct: bool,
-    /// Not told again before this that we are dead.
+    /// Reports that this node is dead are ignored until this time.
     pub(super) renewed_until_us: u64,
-    /// The last tick was late, and nothing fired.
+    /// The last tick was late and fired no timers.
     pub(super) has_waited: bool,
     pub(super) counts: Counts,
 }
@@ -58,13 +58,13 @@ impl Surroundings {
         }
     }
 
-    /// For one call of foca.
+    /// The runtime for one call into foca.
     pub(super) fn recorder<'a>(&'a mut self, now_us: u64, output: &'a mut Output) -> Recorder<'a> {
         Recorder { now_us, surroundings: self, told_by: None, spares_unjudged: false, output }
     }
 
-    /// Our timers are much too late. True when they wait a moment more, so that what came in meanwhile is read; not twice in a
-    /// row, because a node that is late all the time would never probe anybody.
+    /// Handles a local stall. Returns true if the timers are postponed so that queued datagrams are read first. They
+    /// are never postponed twice in a row, or a node that is always late would never probe.
     pub(super) fn on_stall(&mut self, now_us: u64) -> bool {
         self.counts.stalls += 1;
         self.pace.on_stall(now_us);
@@ -78,14 +78,14 @@ impl Surroundings {
     }
 }
 
-/// Takes down what foca wants done during one call.
+/// Records the actions that foca requests during one call.
 pub(super) struct Recorder<'a> {
     now_us: u64,
     surroundings: &'a mut Surroundings,
-    /// Whose datagram foca reads.
+    /// The sender of the datagram that foca is handling.
     pub(super) told_by: Option<Identity>,
-    /// The time to refute a suspicion is over. foca 2.0 then tells the member that it is dead even if it has refuted in time,
-    /// and the member would have to come back for nothing: only one that has just been found down is told.
+    /// Set when a suspicion times out. foca 2.0 then notifies the member that it is dead even if it refuted in time,
+    /// which forces a needless rejoin. The message is dropped unless this call declares the member down.
     pub(super) spares_unjudged: bool,
     output: &'a mut Output,
 }

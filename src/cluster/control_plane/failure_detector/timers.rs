@@ -1,10 +1,9 @@
-//! What the failure detector wants to be reminded of, and when.
+//! The failure detector's timer queue.
 //!
-//! Timers that are due at once fire in foca's own order, not in that of their instants: after a stall an indirect probe goes
-//! out before the probe that it belongs to is judged.
+//! Timers that are due together fire in foca's order, not by deadline, so that after a stall an indirect probe is sent
+//! before its probe is evaluated.
 //!
-//! Invariant: every timer that went in comes out once, at its instant or later; of each member that is down at most one waits
-//! to forget it.
+//! Invariant: every timer fires once, at or after its deadline; each dead member has at most one `RemoveDown` timer.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +11,10 @@ use foca::Timer;
 
 use super::identity::Identity;
 
-/// Instants and what is due then.
+/// Pending timers.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    /// By instant; what has the same instant, in the order of coming.
+    /// Ordered by deadline, then by insertion.
     waiting: BTreeMap<(u64, u64), Timer<Identity>>,
     sequence: u64,
 }
@@ -24,7 +23,7 @@ impl Timers {
     /// Adds a timer for `due_us`.
     pub(super) fn insert(&mut self, due_us: u64, timer: Timer<Identity>) {
         if let Timer::RemoveDown(member) = &timer {
-            // A member that went down again: whoever it was before is forgotten already.
+            // The member went down again, so foca has already forgotten its previous identity.
             let node = member.node();
             self.waiting.retain(|_, other| !matches!(other, Timer::RemoveDown(member) if member.node() == node));
         }
@@ -33,12 +32,12 @@ impl Timers {
         assert!(before.is_none(), "sequence numbers differ");
     }
 
-    /// The earliest instant, if anything waits.
+    /// The earliest deadline, if any.
     pub(super) fn next_due_us(&self) -> Option<u64> {
         self.waiting.first_key_value().map(|(&(due_us, _), _)| due_us)
     }
 
-    /// Moves what is due into `due`, in foca's order.
+    /// Moves the expired timers into `due`, in foca's order.
     pub(super) fn take_due(&mut self, now_us: u64, due: &mut Vec<Timer<Identity>>) {
         due.clear();
         while let Some(entry) = self.waiting.first_entry()
@@ -46,12 +45,12 @@ impl Timers {
         {
             due.push(entry.remove());
         }
-        // Stable, so that of one kind the earlier instant comes first.
+        // The sort is stable, so timers of one kind stay in deadline order.
         due.sort();
     }
 
-    /// We did not run for a while: nothing fires before `not_before_us`, and suspicions get `more_us`, because refutations
-    /// may have been missed meanwhile.
+    /// Postpones timers after a local stall: none fires before `not_before_us`, and suspicions are extended by
+    /// `more_us`, because refutations may have been missed.
     pub(super) fn on_stall(&mut self, now_us: u64, not_before_us: u64, more_us: u64) {
         let waiting = std::mem::take(&mut self.waiting);
         for ((due_us, sequence), timer) in waiting {

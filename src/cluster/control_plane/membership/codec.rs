@@ -1,4 +1,4 @@
-//! The map as bytes, for peers and for the disk.
+//! The membership map's encoding, on the wire and on disk.
 //!
 //! ```text
 //! bytes  little endian
@@ -17,13 +17,13 @@
 //!     8    of a tombstone: its clock
 //! ```
 //!
-//! There is no checksum: frames and files have their own. One map has one encoding. What gossip carries is a single entry,
-//! from the flags on.
+//! There is no checksum: frames and files have their own. The encoding is canonical. Gossip carries single entries,
+//! starting at the flags byte.
 //!
-//! No stamp is beyond [`CLOCK_LAST`]: registers are stamped above everything in the map, so that an earlier one from the future
-//! does no harm, but there must always be a clock above.
+//! No stamp exceeds [`CLOCK_LAST`]. Registers are written above every clock in the map, so an existing stamp from the
+//! future does no harm, provided that a greater clock exists.
 //!
-//! Invariant: bytes from outside are an [`UnverifiedMembership`], which can do nothing but be checked, as a whole.
+//! Invariant: external bytes are an [`UnverifiedMembership`], whose only operation validates the whole map.
 
 use annulus_object::Clock;
 
@@ -40,17 +40,18 @@ const WEIGHT: u8 = 4;
 const ZONE: u8 = 8;
 const REMOVAL: u8 = 16;
 const FORGOTTEN: u8 = 32;
-/// Of the announcement: left away where it is 0, so that what nodes say who do not found is what it always was.
+/// Set if the announcement has a `founding` count. A count of 0 is omitted, so that other nodes keep the older
+/// encoding.
 const FOUNDING: u8 = 64;
-/// Members know it since [`crate::rebalance::replica_states::FLUSHES_SINCE_VERSION`].
+/// Understood since [`crate::rebalance::replica_states::FLUSHES_SINCE_VERSION`].
 const FLUSH: u8 = 128;
-/// Beside a clock, which has 56 bits. Only members that know databases have keys of any but 0.
+/// Shares a word with a clock, which has 56 bits. Only members that support databases have keys outside database 0.
 const HAS_DATABASES: u64 = 1 << 63;
 
-/// Why received bytes are not a map. Nothing was changed; whoever sent them is at fault, or its clock is.
+/// Why received bytes are not a valid map. Nothing was changed; the sender or its clock is at fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MapError {
-    /// The bytes end before what they announce.
+    /// The input is truncated.
     #[error("the bytes end too early")]
     Truncated,
     /// Bytes follow the end.
@@ -59,27 +60,27 @@ pub enum MapError {
     /// The first byte names a format that this build does not know.
     #[error("unknown format {0}")]
     Format(u8),
-    /// More nodes, or tombstones, than there may be.
+    /// The limit of nodes or of tombstones is exceeded.
     #[error("more than {MEMBERS_MAX} nodes, or too many tombstones")]
     TooManyMembers,
-    /// A number that is no node's.
+    /// An invalid node id.
     #[error("{0} is no node id")]
     Node(u64),
     /// Nodes out of order, or one twice.
     #[error("nodes are not in order")]
     Order,
-    /// A register of this node has a value that no encoder writes.
+    /// A register of this node has an invalid value.
     #[error("an impossible value of node {0}")]
     Value(NodeId),
     /// This node's announcement was written by another.
     #[error("node {0} is announced by another")]
     Author(NodeId),
-    /// A register of this node was written so late that nothing could be written above it.
+    /// A register of this node has a clock so late that no write could supersede it.
     #[error("a stamp of node {0} is beyond the last clock")]
     Future(NodeId),
 }
 
-/// Bytes that somebody says are a map.
+/// An encoded map that has not been validated.
 #[derive(Debug, Clone, Copy)]
 pub struct UnverifiedMembership<'a> {
     bytes: &'a [u8],
@@ -111,7 +112,7 @@ impl Membership {
 }
 
 impl Entry {
-    /// What somebody knows of `node`, from bytes that nobody has vouched for. Errors: what is wrong first.
+    /// Validates and decodes the entry of `node` from untrusted bytes. Fails with the first error found.
     pub fn decode(node: NodeId, bytes: &[u8]) -> Result<Self, MapError> {
         let mut reader = Reader { rest: CheckedBytes::new(bytes) };
         let entry = reader.entry(node)?;
@@ -210,13 +211,13 @@ fn encode_text(text: &str, out: &mut Vec<u8>) {
 }
 
 impl<'a> UnverifiedMembership<'a> {
-    /// Bytes as they came.
+    /// Wraps received bytes.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes }
     }
 
-    /// The map, if it is one through and through. Errors: what is wrong first.
+    /// Validates and decodes the whole map. Fails with the first error found.
     pub fn check(self) -> Result<Membership, MapError> {
         let mut reader = Reader { rest: CheckedBytes::new(self.bytes) };
         let format = reader.u8()?;
@@ -241,7 +242,7 @@ impl<'a> UnverifiedMembership<'a> {
     }
 }
 
-/// A checked walk over the bytes.
+/// A bounds-checked parser.
 struct Reader<'a> {
     rest: CheckedBytes<'a>,
 }

@@ -1,14 +1,14 @@
-//! All that is known of one node, and how what two maps say of it becomes one.
+//! One node's entry in the membership map, and the merge of two entries.
 //!
-//! Every field that one party writes is a register of its own in which the last writer wins: what the node announces (where it
-//! is reached, its incarnation, what it holds) is one, and its role, its weight and its zone are one each (rule S13). So an
-//! address that changes does not undo a removal, and automation that lowers a weight does not undo a Leaving. Nothing in a
-//! value, least of all an incarnation, decides which of two is kept.
+//! Each independently written field is its own last-writer-wins register: the node's announcement (addresses,
+//! incarnation, replica summary), its role, its weight and its zone (rule S13). So an address change does not undo a
+//! removal, and automation that lowers a weight does not undo a Leaving. The stamp decides which register wins, not the
+//! value, and in particular not the incarnation.
 //!
-//! To be forgotten is final: it takes the place of everything, however late that was written.
+//! Forgetting is final: the tombstone replaces every register, however late it was written.
 //!
-//! Invariant: of two registers the same one is kept, whichever is merged into the other. Merging entries is commutative,
-//! associative and idempotent. The largest clock of the merged entry is the larger one of both. A tombstone has no registers.
+//! Invariant: the same register wins in either merge order. Merging entries is commutative, associative and idempotent.
+//! The merged entry's clock is the larger of the two. A tombstone has no registers.
 
 use annulus_object::Clock;
 
@@ -21,31 +21,31 @@ use crate::placement::Member;
 /// When and at which node a register was written. The later clock wins, then the larger node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// Hybrid clock of the author.
+    /// The author's hybrid logical clock.
     pub clock: Clock,
     /// The node at which it was written.
     pub author: NodeId,
 }
 
-/// A value and its stamp, compared by the stamp. The value only decides where a fault gave one stamp to two values, so that even
-/// then all nodes keep the same.
+/// A last-writer-wins register, ordered by its stamp. The value breaks ties only if a fault gave two values the same
+/// stamp, so that all nodes still converge.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Register<T> {
     /// When and where it was written.
     pub stamp: Stamp,
-    /// What was written.
+    /// The value.
     pub value: T,
 }
 
 impl<T> Register<T> {
-    /// Written now.
+    /// A register that `author` wrote at `clock`.
     #[must_use]
     pub fn new(clock: Clock, author: NodeId, value: T) -> Self {
         Self { stamp: Stamp { clock, author }, value }
     }
 }
 
-/// Keeps the later one in `ours`. True when that changed it.
+/// Keeps the later register in `ours`. Returns true if `ours` changed.
 fn merge_register<T: Ord + Clone>(ours: &mut Option<Register<T>>, theirs: Option<&Register<T>>) -> bool {
     let is_news = theirs > ours.as_ref();
     if is_news {
@@ -54,80 +54,81 @@ fn merge_register<T: Ord + Clone>(ours: &mut Option<Register<T>>, theirs: Option
     is_news
 }
 
-/// See the module.
+/// One node's registers, or its tombstone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Entry {
     pub(super) announced: Option<Register<Announced>>,
-    /// The greatest incarnation that it ever announced; 0 where it has announced nothing.
+    /// The greatest incarnation that the node ever announced; 0 if none.
     pub(super) incarnation_most: u16,
     pub(super) role: Option<Register<Role>>,
     pub(super) weight: Option<Register<Weight>>,
     pub(super) zone: Option<Register<Zone>>,
-    /// What the node says of FLUSHALL; `None` before there was any.
+    /// The node's FLUSHALL state; `None` before the first FLUSHALL.
     pub(super) flush: Option<Register<Flush>>,
-    /// When and where somebody wanted the node removed last; in the name of the node itself when it was removed.
+    /// The stamp of the latest intent to remove the node. Once the node is removed, the author is the node itself.
     pub(super) removal: Option<Stamp>,
-    /// It is a tombstone, and the largest clock of what it took the place of and its own.
+    /// Set in a tombstone: the maximum of its own clock and the clocks of the registers that it replaced.
     pub(super) forgotten: Option<Clock>,
 }
 
 impl Entry {
-    /// What the node says of itself; `None` while only operators have spoken of it.
+    /// The node's announcement; `None` while only operators have written to the entry.
     #[must_use]
     pub fn announced(&self) -> Option<&Announced> {
         self.announced.as_ref().map(|register| &register.value)
     }
 
-    /// The greatest incarnation that the node ever announced, 0 if none. It may have forgotten that, and announced smaller ones
-    /// since; it must not use them (rule S1).
+    /// The greatest incarnation that the node ever announced, 0 if none. The node may have lost that state and
+    /// announced smaller ones since; it must not use them (rule S1).
     #[must_use]
     pub fn incarnation_most(&self) -> u16 {
         self.incarnation_most
     }
 
-    /// When and by whom that was written.
+    /// The stamp of the announcement.
     #[must_use]
     pub fn announced_at(&self) -> Option<Stamp> {
         self.announced.as_ref().map(|register| register.stamp)
     }
 
-    /// Its role; Joining until somebody gives it one.
+    /// The node's role; Joining until one is set.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role.as_ref().map_or(Role::Joining, |register| register.value)
     }
 
-    /// When and by whom its role was given.
+    /// The stamp of the role.
     #[must_use]
     pub fn role_at(&self) -> Option<Stamp> {
         self.role.as_ref().map(|register| register.stamp)
     }
 
-    /// Its weight.
+    /// The node's weight.
     #[must_use]
     pub fn weight(&self) -> Weight {
         self.weight.as_ref().map_or(Weight::default(), |register| register.value)
     }
 
-    /// Its zone; the one without a name until somebody names it.
+    /// The node's zone; the unnamed zone until one is set.
     #[must_use]
     pub fn zone(&self) -> Zone {
         self.zone.as_ref().map_or(Zone::default(), |register| register.value)
     }
 
-    /// What it says of FLUSHALL.
+    /// The node's FLUSHALL state.
     #[must_use]
     pub fn flush(&self) -> Flush {
         self.flush.as_ref().map_or(Flush::default(), |register| register.value)
     }
 
-    /// When and by whom its removal was wanted, unless its role was given later.
+    /// The stamp of the intent to remove the node, unless its role was set later.
     #[must_use]
     pub fn removal(&self) -> Option<Stamp> {
         self.removal.filter(|removal| self.role_at().is_none_or(|role| role < *removal))
     }
 
-    /// When this entry's node was removed last; it may be back. A removal that was called off leaves its author's name here.
+    /// When this entry's node was last removed; it may have rejoined. A cancelled removal keeps its author's id and
+    /// does not count.
     #[must_use]
     pub fn removed_at(&self, node: NodeId) -> Option<Clock> {
         self.removal.filter(|removal| removal.author == node).map(|removal| removal.clock)
@@ -139,7 +140,7 @@ impl Entry {
         self.forgotten.is_some()
     }
 
-    /// The node as [`crate::placement`] wants it; `None` unless it is Active.
+    /// The node as an input to [`crate::placement`]; `None` unless it is Active.
     #[must_use]
     pub fn placed(&self, node: NodeId) -> Option<Member> {
         let is_placed = self.role() == Role::Active;
@@ -161,7 +162,7 @@ impl Entry {
         clocks.fold(Clock::ZERO, Clock::max)
     }
 
-    /// Takes every register that is newer in `other`. True when that changed anything.
+    /// Merges every register that is newer in `other`. Returns true if the entry changed.
     pub(super) fn merge(&mut self, other: &Self) -> bool {
         if self.is_forgotten() || other.is_forgotten() {
             return self.merge_forgotten(other);
@@ -189,7 +190,7 @@ impl Entry {
         announced | incarnation_most | role | weight | zone | flush | removal
     }
 
-    /// One of both is a tombstone.
+    /// Merges two entries of which at least one is a tombstone.
     fn merge_forgotten(&mut self, other: &Self) -> bool {
         if mutated(Mutation::ForgottenComesBack) && !other.is_forgotten() && other.clock() > self.clock() {
             *self = other.clone();

@@ -1,36 +1,37 @@
-//! What is said of a node: by operators its role, weight and zone; by itself where it is reached and what it holds.
+//! The values in a node's entry: role, weight and zone, set by operators; addresses and replica summary, announced by
+//! the node.
 //!
-//! Invariant: each value is one that a decoder accepts; none has two representations.
+//! Invariant: every value is valid for the decoder and has exactly one representation.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-/// Bytes of a host's name or address.
+/// The maximum length of a host name or address.
 pub const HOST_BYTES_MAX: usize = 255;
-/// Bytes of a zone's name: as many as the value of a Kubernetes label has.
+/// The maximum length of a zone's name, the same as that of a Kubernetes label value.
 pub const ZONE_BYTES_MAX: usize = 63;
 /// Nodes before [`LONG_ZONES_SINCE_VERSION`] cannot decode an entry whose zone has a longer name.
 const SHORT_ZONE_BYTES_MAX: usize = 16;
-/// See [`SHORT_ZONE_BYTES_MAX`].
+/// The first protocol version that allows zone names longer than [`SHORT_ZONE_BYTES_MAX`].
 const LONG_ZONES_SINCE_VERSION: u32 = 7;
-/// The heaviest node there is.
+/// The maximum weight of a node.
 pub const WEIGHT_MAX: u16 = 10_000;
 
-/// What a node is for. Only operators change it, or automation in their name; never a restart (rule S13).
+/// A node's role. Only operators, or automation on their behalf, change it; a restart never does (rule S13).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Known, and owns nothing until told.
+    /// Known to the cluster, but assigned no partitions until it is made Active.
     Joining,
-    /// Owns its share of the partitions.
+    /// A target replica of its share of the partitions.
     Active,
-    /// Shall own nothing any more; holds what it has until others have it.
+    /// Being decommissioned: assigned no partitions, but keeps its data until the handoff is complete.
     Leaving,
-    /// Gone. It still counts for what it may have held until it is forgotten (rule S6).
+    /// Removed from the cluster. It still counts as a possible holder of data until it is forgotten (rule S6).
     Removed,
 }
 
 impl Role {
-    /// As in a message.
+    /// The wire encoding.
     #[must_use]
     pub const fn to_byte(self) -> u8 {
         match self {
@@ -65,18 +66,18 @@ impl fmt::Display for Role {
     }
 }
 
-/// How much of the data a node takes, compared with others: 1 to [`WEIGHT_MAX`], 100 unless told.
+/// A node's relative share of the data: 1 to [`WEIGHT_MAX`], 100 by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Weight(u16);
 
 impl Weight {
-    /// The weight; `None` outside of its range. A node that shall hold nothing is Leaving, not weightless.
+    /// Returns `None` if `weight` is out of range. A node that should hold nothing is Leaving; there is no weight 0.
     #[must_use]
     pub const fn new(weight: u16) -> Option<Self> {
         if weight > 0 && weight <= WEIGHT_MAX { Some(Self(weight)) } else { None }
     }
 
-    /// Its number.
+    /// The weight as a number.
     #[must_use]
     pub const fn get(self) -> u16 {
         self.0
@@ -89,8 +90,8 @@ impl Default for Weight {
     }
 }
 
-/// What fails together: a rack, a room, an availability zone. Copies of a partition are spread over zones. Nodes without one share
-/// the zone of the empty name.
+/// A failure domain: a rack, a room, an availability zone. A partition's replicas are spread over zones. Nodes without
+/// a zone share the one with the empty name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Zone([u8; ZONE_BYTES_MAX]);
 
@@ -129,7 +130,7 @@ impl fmt::Debug for Zone {
     }
 }
 
-/// Where something listens.
+/// A host and port at which a node listens.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
     /// A name or an address: at most [`HOST_BYTES_MAX`] printable ASCII characters without spaces.
@@ -139,7 +140,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// The address, where the host is one and not a name, which somebody has to resolve.
+    /// The socket address, if the host is an IP address rather than a name that needs resolving.
     #[must_use]
     pub fn literal(&self) -> Option<SocketAddr> {
         let ip: IpAddr = self.host.parse().ok()?;
@@ -151,28 +152,28 @@ impl Endpoint {
     }
 }
 
-/// What a node holds, in short: who sees it change asks for the whole.
+/// A summary of a node's replica states. A peer that sees it change requests the full states.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaSummary {
-    /// Partitions that it holds as an owner.
+    /// The number of partitions of which the node is a complete replica.
     pub active: u16,
-    /// Partitions that it does not have whole yet.
+    /// The number of partitions of which the node is a partial replica.
     pub pending: u16,
-    /// Partitions that it holds until others have them.
+    /// The number of partitions that the node keeps until their handoff is complete.
     pub draining: u16,
-    /// Of the state of every partition: equal where nothing changed.
+    /// A hash of every partition's state, to detect changes.
     pub digest: u64,
 }
 
 impl ReplicaSummary {
-    /// Whether it holds anything of which others rely on it.
+    /// Whether the node holds any partition, in any state.
     #[must_use]
     pub const fn is_any(&self) -> bool {
         self.active > 0 || self.pending > 0 || self.draining > 0
     }
 }
 
-/// What a node says of itself.
+/// A node's announcement: the part of its entry that it writes itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Announced {
     /// Where other nodes reach it.
@@ -181,13 +182,13 @@ pub struct Announced {
     pub clients: Endpoint,
     /// Its cores: core k listens for clients on `clients.port + 1 + k`.
     pub cores: u16,
-    /// Under which it stamps now: see [`annulus_object::Actor`]. Never 0.
+    /// The incarnation under which it now assigns dots: see [`annulus_object::Actor`]. Never 0.
     pub incarnation: u16,
-    /// The newest messages that it understands.
+    /// The newest protocol version that it understands.
     pub version: u32,
-    /// So many empty nodes, this one among them, are to found the cluster; 0: it does not found one.
+    /// The number of empty nodes, this one included, that are to found the cluster; 0 if it is not a founder.
     pub founding: u8,
-    /// What it holds.
+    /// The summary of its replica states.
     pub holdings: ReplicaSummary,
 }
 
@@ -195,7 +196,7 @@ pub struct Announced {
 const NOT_RESTORED: &str = ".not-restored.invalid";
 
 impl Announced {
-    /// The same in a cluster that is restored from snapshots: the addresses name the old machine, and lead nowhere.
+    /// This announcement for a cluster restored from snapshots: the hosts name the old machine, but do not resolve.
     #[must_use]
     pub fn awaiting_restore(&self) -> Self {
         let old_host = self.peers.host.strip_suffix(NOT_RESTORED).unwrap_or(&self.peers.host).replace(':', "-");

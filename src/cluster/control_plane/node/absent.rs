@@ -1,19 +1,20 @@
-//! Members that do not answer: since when, and whether the others go on without them for good.
+//! Tracks members that do not respond, and removes or forgets them automatically.
 //!
 //! ```text
-//!  a leaving one   ──▶ removed once the others have all that they own: it hands nothing over
-//!  a removed one   ──▶ forgotten, if it had handed everything over and has said itself that it shuts down
-//!  an owner        ──▶ removed after a time that an operator has set, if at all, and unless a brake holds that back
+//!  Leaving ──▶ removed once the other target replicas are complete, since it cannot hand off
+//!  Removed ──▶ forgotten, if it handed everything off and announced its own shutdown
+//!  Active  ──▶ removed after a timeout, if an operator has set one and no brake applies
 //! ```
 //!
-//! Removing an owner gives its partitions to others, who get them from the copies that are left. What only the absent node has is not
-//! lost by that: it hands it over when it is back. But copying costs disk and network, and after many removals too few nodes would
-//! be left to hold everything. So the brakes stand where many members are away, where the reason may be a network, and where another
-//! copy is in danger already.
+//! Removing an Active member reassigns its partitions, which bootstrap from the remaining replicas. Data that only the
+//! absent node has is not lost: the node hands it off when it returns. But copying costs disk and network, and many
+//! removals would leave too few nodes for the data. So brakes apply when many members are absent, when the cause may be
+//! a network partition, and when another replica is already at risk.
 //!
-//! Silence alone never has a node forgotten: one that has handed everything over may be cut off, and keep a client's write as a hint.
+//! Silence alone never causes a node to be forgotten: a node that has handed everything off may be partitioned away and
+//! hold a client's write as a hint.
 //!
-//! Invariant: one member is removed at a time, and only while every partition has a whole copy that answers.
+//! Invariant: one member is removed at a time, and only while every partition has a live complete replica.
 
 use std::collections::BTreeMap;
 
@@ -22,79 +23,79 @@ use crate::base::ids::NodeId;
 use crate::control_plane::membership::{Entry, Role, Zone};
 use crate::rebalance::safety::Safety;
 
-/// Between two looks at whether somebody is to be removed.
+/// The interval between checks for members to remove.
 const LOOK_EVERY_US: u64 = 1_000_000;
 
-/// Why a member that is away for long enough is not replaced yet.
+/// Why a member that has been absent for long enough is not replaced yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Brake {
-    /// One of these speaks the first version of the protocol.
+    /// This member still runs protocol version 1.
     #[error("node {0} is not upgraded yet")]
     Upgrading(NodeId),
-    /// One at a time.
+    /// Another membership change or a rebalance is in progress.
     #[error("another membership change is in progress")]
     ChangeUnderWay,
-    /// It may be this node that is cut off.
+    /// No majority responds, so this node may be the one that is partitioned away.
     #[error("only {answering} of {members} members answer")]
     FewAnswer {
-        /// How many answer, this node among them.
+        /// The number of Active members that respond, this node included.
         answering: usize,
-        /// Members that shall own something.
+        /// The number of Active members.
         members: usize,
     },
-    /// Fewer members than copies.
+    /// Fewer members than the replication factor would remain.
     #[error("{0} members would be left, which is below the replication factor")]
     TooFewRemain(usize),
-    /// What they have in common has failed, and will be mended.
+    /// The whole zone is down, which suggests a common cause that will be repaired.
     #[error("all members of zone {} are away", .0.name())]
     ZoneAway(Zone),
-    /// What is left is not copied before it is complete.
+    /// This many partitions have no live complete replica to bootstrap from.
     #[error("{0} partitions have no complete replica that answers")]
     NoWholeCopy(usize),
 }
 
-/// How a removal that was published here stands.
+/// The state of a removal that this node published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
-    /// Others may object.
+    /// In progress: other nodes may still object.
     UnderWay,
     /// The node is removed.
     Done,
-    /// It answers again, or another change was faster.
+    /// Cancelled: the node responds again, or a concurrent change won.
     CalledOff,
 }
 
-/// See the module.
+/// The state of absence tracking and automatic removal.
 #[derive(Debug, Default)]
 pub(super) struct Absent {
-    /// On the steady clock: when this process missed them.
+    /// When this process first found each member absent, on the monotonic clock.
     since: BTreeMap<NodeId, u64>,
-    /// Members that own nothing and have told this process that they shut down; and since when each may be forgotten.
+    /// Leaving or Removed members that announced their shutdown to this process, and since when each may be forgotten.
     shut_down: BTreeMap<NodeId, Option<u64>>,
-    /// Of the one that is to be replaced next.
+    /// The member that is next to be replaced, and the brake that prevents it.
     brake: Option<(NodeId, Brake)>,
-    /// Whose removal was published here, and whether it did not answer then.
+    /// The member whose removal this node published, and whether it was absent then.
     removing: Option<(NodeId, bool)>,
-    /// That was because it was away, and no operator wanted it.
+    /// That removal was caused by absence, not requested by an operator.
     is_automatic: bool,
-    /// Brakes look at all partitions, and not at every turn.
+    /// The time of the last check. Brakes scan all partitions, so they do not run on every tick.
     looked_us: u64,
 }
 
 impl ControlNode {
-    /// Since when a member has not answered, on the steady clock, as far as this process has seen.
+    /// Since when this process has seen a member not respond, on the monotonic clock.
     #[must_use]
     pub fn silent_since_us(&self, node: NodeId) -> Option<u64> {
         self.absent.since.get(&node).copied()
     }
 
-    /// The member that would be replaced now, and why it is not.
+    /// The member that is due for replacement, and the brake that prevents it.
     #[must_use]
     pub const fn held_back(&self) -> Option<(NodeId, Brake)> {
         self.absent.brake
     }
 
-    /// How the removal of a node stands that was published here.
+    /// The state of a node's removal that this node published.
     #[must_use]
     pub fn removal_of(&self, node: NodeId) -> Removal {
         match self.map.get(node).map(Entry::role) {
@@ -104,7 +105,7 @@ impl ControlNode {
         }
     }
 
-    /// Whether owners have changed a moment ago, so that nodes have not said yet what they lack.
+    /// Whether the target replicas changed so recently that nodes have not yet reported which partitions they lack.
     #[must_use]
     pub fn is_settling(&self, now_us: u64) -> bool {
         self.owners_changed_us.is_some_and(|at_us| now_us < at_us + self.limits.owners_settle_us())
@@ -114,7 +115,7 @@ impl ControlNode {
         node != self.own && !self.reachability.is_heard(node)
     }
 
-    /// Takes note of who answers, and removes whoever is away for good.
+    /// Updates the set of absent members, and removes those that are permanently gone.
     pub(super) fn look_for_absent(&mut self, now_us: u64, effects: &mut NodeEffects) {
         let members = self.map.iter().filter(|(_, entry)| entry.role() != Role::Removed);
         let silent: Vec<NodeId> = members.map(|(node, _)| node).filter(|node| self.is_silent(*node)).collect();
@@ -131,7 +132,7 @@ impl ControlNode {
         if self.holdings.partitions() == 0 || !self.is_introduced() || self.absent.since.is_empty() {
             return;
         }
-        // One is enough to see to it.
+        // Only the live Active member with the lowest id acts.
         let first = self.with_role(Role::Active).map(|(node, _)| node).find(|node| !self.is_silent(*node));
         if self.removals.own().is_none() && first == Some(self.own) {
             self.maybe_remove_leaver(now_us, effects);
@@ -143,19 +144,20 @@ impl ControlNode {
         self.map.iter().filter(move |(_, entry)| entry.role() == role)
     }
 
-    /// Removes a member that was told to leave and does not answer, once all others have what they own: it hands nothing over, and what
-    /// it had would stay its own for ever. When it comes back, it hands that over as a removed one.
+    /// Removes a Leaving member that does not respond, once all other target replicas are complete. It cannot hand off,
+    /// so it would otherwise keep its partitions forever. If it returns, it hands them off as a Removed member.
     ///
-    /// Who left a cluster of version 1 and was stopped is among these. Until it is removed, the cluster waits for it to be upgraded.
+    /// This includes a node that left a version 1 cluster and was stopped. Until it is removed, the cluster waits for
+    /// its upgrade.
     fn maybe_remove_leaver(&mut self, now_us: u64, effects: &mut NodeEffects) {
         let gone = self.with_role(Role::Leaving).map(|(node, _)| node).find(|node| self.is_silent(*node));
         if let Some(gone) = gone.filter(|gone| self.has_left(now_us, *gone) == Some(true)) {
-            // Refused while another one is being removed: then later.
+            // Refused while another removal is in progress; a later check retries.
             let _ = self.intend_removal(now_us, gone, effects);
         }
     }
 
-    /// Takes note if a datagram's part says that a member which was told to leave shuts down.
+    /// Records a Leaving or Removed member's shutdown, if the datagram's payload announces it.
     pub(super) fn note_shutdown(&mut self, sender: NodeId, part: &[u8]) {
         let is_leaver = self.map.get(sender).is_some_and(|entry| matches!(entry.role(), Role::Leaving | Role::Removed));
         if is_leaver && self.detector.is_shutdown(part) {
@@ -163,7 +165,7 @@ impl ControlNode {
         }
     }
 
-    /// Forgets the members that have left in order, once their removal has had the time to reach all others.
+    /// Forgets the members that left gracefully, once their removal has had time to reach all others.
     fn forget_leavers(&mut self, now_us: u64, effects: &mut NodeEffects) {
         for (node, since_us) in std::mem::take(&mut self.absent.shut_down) {
             let since_us = self.may_forget_leaver(node).then_some(since_us.unwrap_or(now_us));
@@ -175,11 +177,13 @@ impl ControlNode {
         }
     }
 
-    /// Whether a node is removed, and has said that it holds nothing. While an owner is silent, the node may run again beside it.
+    /// Whether a node is removed and has reported that it holds nothing. False while an Active member is absent,
+    /// because the node may be running again on that member's side of a network partition.
     fn may_forget_leaver(&self, node: NodeId) -> bool {
         let Some(entry) = self.map.get(node) else { return false };
         let (Some(announced), Some(announced_at)) = (entry.announced(), entry.announced_at()) else { return false };
-        // A node that is stopped as soon as it has left has sent its replica states, and has not announced their summary.
+        // A node that is stopped as soon as it has left has sent its replica states, and has not announced their
+        // summary.
         let holds_nothing = if self.holdings.known_of(node).1 > announced_at.clock {
             self.holdings.only_at(node, |_| false) == 0
         } else {
@@ -189,7 +193,7 @@ impl ControlNode {
         holds_nothing && hears_owners && self.may_forget(node, false).is_ok()
     }
 
-    /// Removes an owner that has been away for longer than an operator wants to wait.
+    /// Removes an Active member that has been absent for longer than the operator's timeout.
     fn maybe_replace(&mut self, now_us: u64, effects: &mut NodeEffects) {
         let Some(after_us) = self.limits.replace_after_us else { return };
         let is_due = |node: &NodeId| self.silent_since_us(*node).is_some_and(|at_us| now_us >= at_us + after_us);
@@ -201,13 +205,13 @@ impl ControlNode {
         }
     }
 
-    /// The removal of a member was published here.
+    /// Records that this node published a member's removal.
     pub(super) fn note_removal(&mut self, node: NodeId) {
         (self.absent.removing, self.absent.is_automatic) = (Some((node, self.is_silent(node))), false);
     }
 
-    /// Whether a member whose removal was published here is still to be removed. One that was silent and answers again stays. Where
-    /// nobody asked for it, everything that spoke against it before does so now.
+    /// Whether a removal that this node published should still complete. A member that was absent and responds again
+    /// stays. An automatic removal must also pass the brakes again.
     pub(super) fn is_still_away(&mut self, now_us: u64, node: NodeId) -> bool {
         let was_silent =
             self.absent.removing.take().is_some_and(|(removing, was_silent)| removing == node && was_silent);
@@ -231,7 +235,7 @@ impl ControlNode {
         }
         let zone = self.map.get(gone).map(Entry::zone).unwrap_or_default();
         let mut neighbours = self.with_role(Role::Active).filter(|(node, entry)| *node != gone && entry.zone() == zone);
-        // Of a zone with one member nobody can tell which of both has failed.
+        // In a zone with one member, a node failure cannot be distinguished from a zone failure.
         if let Some((first, _)) = neighbours.next()
             && self.is_silent(first)
             && neighbours.all(|(node, _)| self.is_silent(node))

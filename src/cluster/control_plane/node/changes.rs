@@ -1,9 +1,9 @@
-//! What is written into the map here: what operators want, and what this node says of itself.
+//! Local writes to the membership map: admin requests, and this node's own announcement.
 //!
-//! Whatever is written is stamped above everything in the map, so that it is in force wherever it arrives, however wrong the
-//! wall clocks of those who wrote before.
+//! Every write is stamped above all clocks in the map, so that it supersedes the earlier writes even if their authors'
+//! wall clocks were wrong.
 //!
-//! Invariant: what is written is told; nothing is written of a node that the map does not know, but of this one.
+//! Invariant: every write is gossiped; no entry is written for a node that the map does not know, except for this node.
 
 use std::net::SocketAddr;
 
@@ -18,131 +18,131 @@ use crate::control_plane::flushall::{Flush, question};
 use crate::control_plane::membership::{Announced, Membership, Role, TooManyMembers, Weight, Zone};
 use crate::placement::Member;
 
-/// What an operator may want of a node.
+/// A membership change that an operator can request for a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MapChange {
-    /// It shall own its share, whatever it was before.
+    /// Make the node Active, whatever its role was, so that it is assigned partitions.
     Join,
-    /// It shall own nothing any more, and hand over what it has.
+    /// Decommission the node: it is assigned no partitions and hands off its data.
     Leave,
-    /// It is gone, and others shall own what it had. An intent is published; [`NodeEffect::RemovalEnded`] follows.
+    /// Remove a dead node and reassign its partitions. An intent is published; [`NodeEffect::RemovalEnded`] follows.
     Remove,
-    /// It was leaving and has handed everything over. Only the node itself knows.
+    /// Mark a Leaving node as Removed once it has handed everything off. Only the node itself can request this.
     Retire,
-    /// How much it takes.
+    /// Set the node's weight.
     Weight(Weight),
-    /// Where it is.
+    /// Set the node's zone.
     Zone(Zone),
-    /// It was removed, and what only it had is given up. Final: see [`crate::control_plane::membership`].
+    /// Forget a Removed node, giving up the data that only it had. Final: see [`crate::control_plane::membership`].
     Forget,
 }
 
 /// Why the membership change was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The map does not name it, or it was forgotten.
+    /// The node is not in the map, or was forgotten.
     #[error("no such node")]
     Unknown,
-    /// It was removed already. To have it back, let it join.
+    /// The node is already removed. A join brings it back.
     #[error("the node was removed")]
     Removed,
-    /// Only a node that was removed is forgotten.
+    /// Only a removed node can be forgotten.
     #[error("the node has not been removed: let it leave first, or remove it if it will not come back")]
     NotRemoved,
-    /// Only a node that is leaving retires, and of its own accord.
+    /// Only a Leaving node can retire, and only at its own request.
     #[error("the node is not leaving, or another one")]
     NotLeaving,
-    /// Nobody would own anything.
+    /// No Active member would remain.
     #[error(
         "it is the only member that owns partitions, and no key could be served without it: let another node join first, or stop \
          this one if the cluster is to end"
     )]
     LastOwner,
-    /// One at a time.
+    /// Only one removal runs at a time.
     #[error("the removal of node {0} is in progress")]
     RemovalUnderWay(NodeId),
-    /// Some member speaks the first version of the protocol, in which nodes do not hand over what they hold.
+    /// This member's protocol version is too old for the change. Version 1, for example, has no partition handoff.
     #[error("node {0} is not upgraded yet: start all members with this version first, then change them")]
     Upgrading(NodeId),
-    /// It was leaving, and was let in again before it had handed everything over.
+    /// The node was Leaving, and was made Active again before its handoff was complete.
     #[error("node {0} has joined again meanwhile, and owns partitions")]
     OwnsAgain(NodeId),
-    /// A member does not answer, so that what it has can neither move nor be counted on.
+    /// This member does not respond, so its data can neither be moved nor relied on.
     #[error("node {0} does not answer: start it again, or let it leave first if it will not come back")]
     Silent(NodeId),
-    /// Others that have what it had may be away, too.
+    /// This member does not respond, and the other replicas of its data may be down too.
     #[error(
         "node {0} does not answer, and too few others do: start some of them again, or start another machine at the address of one, \
          which takes its place"
     )]
     TooFewRemain(NodeId),
-    /// Who answers hands over what it has.
+    /// The node responds, so it should leave and hand off its data instead.
     #[error(
         "node {0} answers: let it leave instead (`annulus admin leave --node {0}`), so that it hands off its partitions"
     )]
     Answers(NodeId),
-    /// It was to be removed.
+    /// The node's removal was cancelled.
     #[error("node {0} was not removed: it answers again, another removal was first, or its role has changed meanwhile")]
     Stays(NodeId),
-    /// It was removed, and is giving back what it has.
+    /// The node is removed, but is still handing off its data.
     #[error(
         "node {0} answers and is still handing off partitions: wait until `annulus admin status` shows 0 for it in `handing_over`"
     )]
     HandsOver(NodeId),
-    /// Its data would be gone.
+    /// Forgetting the node could lose data.
     #[error(
         "node {node} may hold the only reachable data of {partitions} partitions: start it, and wait until `annulus admin \
          status` says SAFE; or give that data up, with GIVE-UP-DATA at the end"
     )]
     OnlyCopy {
-        /// Which.
+        /// The node to be forgotten.
         node: NodeId,
-        /// Of how many partitions.
+        /// The number of partitions at risk.
         partitions: usize,
     },
-    /// Each waits for a minute, in which others may object.
+    /// The request has several removals. Each needs its own minute in which other nodes may object.
     #[error("one node is removed at a time: let the others follow when it is")]
     OneRemoval,
-    /// Somebody has changed members since.
+    /// The membership has changed since the plan was made.
     #[error("the members have changed since that plan was made: make a new one with `annulus admin plan`")]
     PlanIsOld,
-    /// It is written here, and would be forgotten with this node.
+    /// The change exists only on this node, and would be lost with it.
     #[error(
         "the change is made at this node, and no other member has heard of it yet: do not stop this node or the one that is \
          changed before `annulus admin status` says the same at another member"
     )]
     Unheard,
-    /// A member might go on acknowledging what would be deleted.
+    /// This member does not respond, and might still acknowledge writes that would be deleted.
     #[error(
         "FLUSHALL needs every member, and node {0} does not answer: nothing was deleted. Start it again, or have it removed and \
          forgotten if it will not come back"
     )]
     FlushUnheard(NodeId),
-    /// Earlier versions do not know how.
+    /// This member's version does not support a cluster-wide FLUSHALL.
     #[error("FLUSHALL needs all members to run this version, and node {0} is not upgraded yet: nothing was deleted")]
     FlushUpgrading(NodeId),
-    /// All members would have to stamp as late.
+    /// All members would have to advance their clocks to that of this member, which is too far ahead.
     #[error(
         "FLUSHALL would have all members follow the clock of node {0}, which is more than a minute ahead: nothing was deleted. Set the \
          clocks right, and wait until they have passed that node's newest timestamp"
     )]
     FlushAhead(NodeId),
-    /// Two nodes cannot ask at once.
+    /// This member leads a concurrent FLUSHALL, and only one can run at a time.
     #[error("FLUSHALL has waited too long for that of node {0}: nothing was deleted by this one; try again")]
     FlushBusy(NodeId),
-    /// It is decided, and will be carried out.
+    /// The FLUSHALL is committed and will complete, but this member has not carried it out yet.
     #[error(
         "FLUSHALL is under way, and node {0} has not carried it out yet: it will, as soon as it answers. New writes are \
          kept"
     )]
     FlushUnderWay(NodeId),
-    /// The map has as many nodes as it may.
+    /// The map is full.
     #[error("{0}")]
     Full(#[from] TooManyMembers),
 }
 
 impl ControlNode {
-    /// An operator wants something.
+    /// Applies an operator's change and reports the result.
     pub(super) fn operate(&mut self, now_us: u64, node: NodeId, change: MapChange, effects: &mut NodeEffects) {
         let result = self.change(now_us, node, change, effects);
         if result.is_ok() {
@@ -195,7 +195,7 @@ impl ControlNode {
         node: NodeId,
         effects: &mut NodeEffects,
     ) -> Result<(), Refusal> {
-        // One that is published here keeps its operator waiting until its time is over, even if another one has gone first.
+        // A removal published here counts as in progress until its wait ends, even if another one has won.
         let under_way = self.removals.own().or_else(|| self.removals.lowest(now_us, &self.map).map(|(_, other)| other));
         if let Some(other) = under_way {
             return Err(Refusal::RemovalUnderWay(other));
@@ -208,7 +208,8 @@ impl ControlNode {
         Ok(())
     }
 
-    /// Removes a node whose time has come, unless another removal goes first.
+    /// Ends this node's pending removal once its wait is over: removes the node, unless another removal takes
+    /// precedence.
     pub(super) fn end_removal(&mut self, now_us: u64, effects: &mut NodeEffects) {
         let Some((node, is_removed)) = self.removals.end(now_us, &self.map) else { return };
         let own = self.own;
@@ -219,7 +220,7 @@ impl ControlNode {
         effects.push(NodeEffect::RemovalEnded { node, is_removed });
     }
 
-    /// This node has something to say of itself, or says it for the first time.
+    /// Sets this node's announcement.
     pub(super) fn announce(&mut self, now_us: u64, announced: &Announced, effects: &mut NodeEffects) {
         assert!(announced.is_valid(), "a node announces what others accept: {announced:?}");
         self.announced.clone_from(announced);
@@ -229,18 +230,18 @@ impl ControlNode {
         self.look_at_own(now_us, effects);
     }
 
-    /// This node goes on with a FLUSHALL. Where the map has no room for the node, it says so again.
+    /// Publishes this node's FLUSHALL state. If the map has no room for this node, the caller retries.
     pub(super) fn say_flush(&mut self, now_us: u64, flush: Flush, effects: &mut NodeEffects) {
         let own = self.own;
         let _ = self.write(now_us, own, effects, |map, clock| map.say_flush(own, clock, flush));
-        // A client waits. Gossip would tell them some tenths of a second later.
+        // A client is waiting, so send the entry directly. Gossip would take some tenths of a second longer.
         let leader = question(self.map.flushes()).map(|question| question.author);
         let members = self.detector.members().map(|member| member.node());
         let hear: Vec<NodeId> = members.filter(|node| leader == Some(own) || leader == Some(*node)).collect();
         hear.into_iter().for_each(|node| self.send_entries(node, false, vec![own], effects));
     }
 
-    /// What the map says of this node has to be what it says itself.
+    /// Schedules an announcement if the map's version of it is out of date.
     pub(super) fn look_at_own(&mut self, now_us: u64, effects: &mut NodeEffects) {
         self.announce_us = None;
         if self.map.is_forgotten(self.own) {
@@ -250,15 +251,15 @@ impl ControlNode {
         let known = self.map.get(self.own).and_then(|entry| entry.announced());
         let is_other = known != Some(&self.announced);
         let is_silenced = known.is_some() && mutated(Mutation::AnnouncedOnce);
-        // Whatever else it says, it must not hide which incarnations were used.
+        // An announcement must not hide which incarnations were used, so wait until this node has a new one.
         let is_new_actor = self.announced.incarnation > self.lost_incarnation;
         if is_other && is_new_actor && self.has_joined && !is_silenced {
             self.announce_us = Some(now_us.max(self.next_announce_us));
         }
     }
 
-    /// Something that this node has announced comes from elsewhere. Whatever it announces is stored before it is told, so that
-    /// its disk was lost or put back: the incarnations were used.
+    /// Handles an announcement of this node that arrived from a peer and is unknown here. Announcements are persisted
+    /// before they are gossiped, so the disk was lost or rolled back, and those incarnations are used up.
     pub(super) fn on_own_lost(&mut self, effects: &mut NodeEffects) {
         self.has_lost_word = true;
         self.holdings.expect_others();
@@ -269,7 +270,8 @@ impl ControlNode {
         }
     }
 
-    /// Says it, at most once a while, so that two nodes with one number do not contradict each other all the time.
+    /// Writes the announcement if it is due. Rate-limited, so that two nodes with the same id do not overwrite each
+    /// other constantly.
     pub(super) fn maybe_announce(&mut self, now_us: u64, effects: &mut NodeEffects) {
         if self.announce_us.is_none_or(|due_us| due_us > now_us) {
             return;
@@ -285,12 +287,12 @@ impl ControlNode {
             let _ = self.write(now_us, own, effects, |map, clock| map.set_role(own, clock, own, Role::Active));
         }
         if self.write(now_us, own, effects, |map, clock| map.announce(own, clock, announced)).is_err() {
-            // Until somebody forgets nodes.
+            // Retry until an operator makes room by forgetting nodes.
             self.announce_us = Some(self.next_announce_us);
         }
     }
 
-    /// Writes something of a node under a new stamp, and tells others.
+    /// Writes to a node's entry under a new stamp, and gossips the change.
     fn write(
         &mut self,
         now_us: u64,
@@ -299,7 +301,7 @@ impl ControlNode {
         write: impl FnOnce(&mut Membership, Clock) -> Result<bool, TooManyMembers>,
     ) -> Result<(), Refusal> {
         let above = if mutated(Mutation::StampIgnoresMap) { Clock::ZERO } else { self.map.epoch() };
-        // A wall clock from beyond the end of time would make stamps that nobody accepts.
+        // A wall clock beyond `CLOCK_LAST` would produce stamps that peers reject.
         let wall_ms = if self.unix_ms < CLOCK_LAST.unix_ms() { self.unix_ms } else { 0 };
         let clock = self.clock.stamp(wall_ms, above);
         assert!(clock > above, "what is written is newer than all in the map, or nobody would take it");
@@ -318,13 +320,13 @@ impl ControlNode {
         self.map.get(node).and_then(|entry| entry.placed(node))
     }
 
-    /// An entry has changed, here or by merging; `before` is what was placed of it.
+    /// Reacts to a changed entry, written here or merged. `before` is the node's previous input to placement.
     pub(super) fn on_written(&mut self, now_us: u64, node: NodeId, before: Option<Member>, effects: &mut NodeEffects) {
         self.removals.note(now_us, node, &self.map);
-        // It may be reached somewhere else now.
+        // The node's address may have changed.
         self.addresses.remove(&node);
         if self.placed(node) != before {
-            // Who has just begun has an old ring, or none.
+            // A node that has just started has a stale ring or none, so it does not wait.
             let is_settled = self.has_owners && !self.introduction.is_first();
             let wait_us = if is_settled { self.limits.ring_settle_us } else { 0 };
             self.ring_us.get_or_insert(now_us + wait_us);
@@ -337,7 +339,7 @@ impl ControlNode {
         }
     }
 
-    /// Has the ring made anew where that is due.
+    /// Requests a new ring if one is due.
     pub(super) fn maybe_change_ring(&mut self, now_us: u64, effects: &mut NodeEffects) {
         if self.ring_us.is_some_and(|due_us| due_us <= now_us) {
             self.ring_us = None;
@@ -346,7 +348,7 @@ impl ControlNode {
         }
     }
 
-    /// Where the control plane of a node may be found. A node that was removed is not looked for.
+    /// Where to contact a node's control plane. A removed node is not contacted.
     pub(super) fn contact(&self, node: NodeId) -> Contact {
         let entry = self.map.get(node).filter(|entry| entry.role() != Role::Removed);
         let announced = entry.and_then(|entry| entry.announced()).filter(|announced| !announced.awaits_restore());
@@ -358,13 +360,13 @@ impl ControlNode {
     }
 }
 
-/// Where a node may be found.
+/// Where a node can be contacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Contact {
-    /// It is not to be looked for, or has not said where.
+    /// The node should not be contacted, or has announced no address.
     Nowhere,
-    /// There.
+    /// At an IP address.
     At(SocketAddr),
-    /// Under a name, which had this address when it was last resolved.
+    /// At a host name, with the address that it last resolved to.
     Named(Option<SocketAddr>),
 }

@@ -1,6 +1,6 @@
-//! What a node's control plane wants done, in a list that is used again.
+//! The control plane's effects, in a reusable list.
 //!
-//! Invariant: spans are of the bytes that came with them; the order is that in which things came about.
+//! Invariant: a span indexes the bytes of the list that it came from; effects are in the order in which they arose.
 
 use std::net::SocketAddr;
 
@@ -8,77 +8,82 @@ use super::Refusal;
 use crate::base::ids::NodeId;
 use crate::data_plane::effect::Span;
 
-/// One thing to do.
+/// An action for the caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeEffect {
     /// Send a datagram; it may be lost.
     Datagram {
-        /// Where to.
+        /// The destination.
         to: SocketAddr,
-        /// Which bytes.
+        /// The datagram's position in the list's bytes.
         bytes: Span,
     },
-    /// Send a message over the reliable transport; [`super::NodeEvent::Unreachable`] follows where it surely did not leave.
+    /// Send a message over the reliable transport. [`super::NodeEvent::Unreachable`] follows if it certainly was not
+    /// sent.
     Message {
-        /// Whom to.
+        /// The recipient.
         to: NodeId,
-        /// Where the failure detector hears it; `None` where it does not, and only a connection that is there can be used.
+        /// The recipient's address in the failure detector. If `None`, only an existing connection can be used.
         at: Option<SocketAddr>,
-        /// Which bytes.
+        /// The message's position in the list's bytes.
         bytes: Span,
     },
-    /// The membership map is another one: store it before datagrams of later events leave.
+    /// The membership map has changed: persist it before sending the datagrams of later events.
     MapChanged,
-    /// More or something else is known of who holds what, this node among them: store it before anything of later events leaves, and
-    /// have the cores go by it.
+    /// The replica states of this node or another have changed: persist them before sending any output of later events,
+    /// and pass them to the cores.
     HoldingsChanged,
-    /// The map says something else of who owns partitions than it did at the last of these: make the ring anew, see
-    /// [`crate::control_plane::route_table::Routing`]. Changes are collected for a while; the first ones of a process are not.
+    /// The map's inputs to placement have changed: recompute the ring, see
+    /// [`crate::control_plane::route_table::Routing`]. Changes are batched for a while, except for the first ones after
+    /// a start.
     RingChanged,
-    /// What became of a [`super::NodeEvent::Operate`], at once.
+    /// The immediate result of a [`super::NodeEvent::Operate`].
     Operated {
-        /// Which node was to be changed.
+        /// The node that was to be changed.
         node: NodeId,
-        /// Whether the map says so now; for [`super::MapChange::Remove`], whether the intent was published.
+        /// Whether the map was changed; for [`super::MapChange::Remove`], whether the intent was published.
         result: Result<(), Refusal>,
     },
-    /// What became of a removal that was published here.
+    /// The result of a removal that this node published.
     RemovalEnded {
-        /// Which node was to be removed.
+        /// The node that was to be removed.
         node: NodeId,
-        /// It is; else another removal was faster or lower, or the node's role has changed meanwhile: ask again.
+        /// False if another removal finished first or had a lower stamp, or the node's role has changed. The operator
+        /// may retry.
         is_removed: bool,
     },
-    /// Find the address of the name by which a node is reached, then [`super::NodeEvent::Resolved`].
+    /// Resolve a node's host name, then send [`super::NodeEvent::Resolved`].
     Resolve {
         /// The node.
         node: NodeId,
     },
-    /// The cluster knows of an announcement of this node that it does not remember itself, so that its disk was lost or put back:
-    /// take an incarnation above this one before stamping anything (rule S1), then [`super::NodeEvent::Announce`].
+    /// The cluster has an announcement of this node that the node does not remember, so its disk was lost or rolled
+    /// back. Take an incarnation greater than `above` before assigning any dot (rule S1), then send
+    /// [`super::NodeEvent::Announce`].
     NeedIncarnation {
-        /// The greatest that is known to have been used.
+        /// The greatest incarnation known to have been used.
         above: u16,
     },
-    /// An operator has had this node forgotten: it is no member, and never can be again under its number.
+    /// This node was forgotten: it is not a member, and can never be one again under its node id.
     Forgotten,
-    /// Requests may go to a node, or not any more: for every core's [`crate::data_plane::event::Event::Liveness`].
+    /// A node has become reachable or unreachable: for every core's [`crate::data_plane::event::Event::Liveness`].
     Liveness {
         /// The node.
         node: NodeId,
-        /// See above.
+        /// Whether requests may be sent to it.
         up: bool,
     },
-    /// Nobody hears us under this generation: store a greater one than `above`, then [`super::NodeEvent::Generation`].
+    /// Peers ignore this node's generation: persist one greater than `above`, then send
+    /// [`super::NodeEvent::Generation`].
     NeedGeneration {
-        /// The greatest that is known to have been used.
+        /// The greatest generation known to have been used.
         above: u32,
     },
-    /// After [`super::NodeEvent::Leave`]: everybody who could be told was told.
+    /// After [`super::NodeEvent::Leave`]: the departure has been gossiped as far as possible.
     Left,
 }
 
-/// See the module.
+/// A list of effects, with the bytes that they send.
 #[derive(Debug, Default)]
 pub struct NodeEffects {
     list: Vec<NodeEffect>,
@@ -86,7 +91,7 @@ pub struct NodeEffects {
 }
 
 impl NodeEffects {
-    /// What is to be done, in order.
+    /// The effects, in order.
     #[must_use]
     pub fn list(&self) -> &[NodeEffect] {
         &self.list
@@ -98,7 +103,7 @@ impl NodeEffects {
         self.bytes.get(span.start as usize..span.end as usize).expect("a span is of the list that it came with")
     }
 
-    /// Forgets everything; keeps the memory.
+    /// Empties the list and keeps its capacity.
     pub fn clear(&mut self) {
         self.list.clear();
         self.bytes.clear();

@@ -1,6 +1,6 @@
-//! What a node's control plane is told.
+//! The control plane's input events.
 //!
-//! Invariant: an event borrows what it speaks of.
+//! Invariant: an event borrows its data.
 
 use std::net::SocketAddr;
 
@@ -12,85 +12,85 @@ use crate::control_plane::reachability::Outcome;
 use crate::placement::ring::Ring;
 use crate::rebalance::replica_states::Finding;
 
-/// One thing that has happened.
+/// An input to the control plane.
 #[derive(Debug, Clone, Copy)]
 pub enum NodeEvent<'a> {
-    /// A datagram has come. Those that have arrived go in before the time is told.
+    /// A datagram has arrived. Deliver all received datagrams before the next `Tick`.
     Datagram(&'a [u8]),
-    /// A message has come over the reliable transport.
+    /// A message has arrived over the reliable transport.
     Message {
-        /// Of whom the connection is.
+        /// The peer of the connection.
         from: NodeId,
         /// One message.
         bytes: &'a [u8],
     },
-    /// A message surely did not reach a peer, or the connection to it is gone.
+    /// A message certainly did not reach a peer, or the connection to it has closed.
     Unreachable {
         /// The peer.
         peer: NodeId,
     },
-    /// The data plane got an answer from a peer, or none.
+    /// A request of the data plane got a reply from a peer, or failed.
     Observed {
         /// The peer.
         peer: NodeId,
-        /// What became of the request.
+        /// The request's outcome.
         outcome: Outcome,
     },
-    /// Time has passed: at the latest when [`super::ControlNode::next_due_us`] says, or every 50 ms.
+    /// Time has passed. Due no later than [`super::ControlNode::next_due_us`], or every 50 ms.
     Tick,
     /// Look for the cluster, and announce this node to it.
     Join {
-        /// Where to ask. One's own address among them does no harm.
+        /// The seeds' addresses, which may include this node's own.
         seeds: &'a [SocketAddr],
     },
-    /// Tell the others that this process ends. What becomes of the data is the map's matter.
+    /// Announce that this process is shutting down. The node's role and data are unaffected: the map governs those.
     Leave,
-    /// This node has something else to say of itself.
+    /// This node's announcement has changed.
     Announce(&'a Announced),
-    /// This node has something else to say of FLUSHALL.
+    /// This node's FLUSHALL state has changed.
     Flush(Flush),
-    /// An operator, or automation in an operator's name, wants a node changed; [`super::NodeEffect::Operated`] answers.
+    /// An operator, or automation on its behalf, requests a change; [`super::NodeEffect::Operated`] reports the result.
     Operate {
-        /// Which node; one may ask any other.
+        /// The node to change. Any node accepts the request.
         node: NodeId,
-        /// What is wanted.
+        /// The requested change.
         change: MapChange,
     },
-    /// A node that is reached by a name has this address; see [`super::NodeEffect::Resolve`].
+    /// A node's host name was resolved; see [`super::NodeEffect::Resolve`].
     Resolved {
         /// The node.
         node: NodeId,
-        /// Where its control plane is.
+        /// The address of its control plane.
         address: SocketAddr,
     },
-    /// Another ring is in force: see [`super::NodeEffect::RingChanged`].
+    /// A new ring is in force: see [`super::NodeEffect::RingChanged`].
     Ring(&'a Ring),
-    /// The same, of the first ring of a cluster that this node has founded with others.
+    /// Like `Ring`, for the first ring of a cluster that this node has founded with others.
     Founded(&'a Ring),
-    /// This node may have lost some of what it had.
+    /// This node may have lost data.
     Lost,
-    /// Whether this node keeps copies for others that did not answer.
+    /// Whether this node stores hints for other nodes.
     Hints(bool),
-    /// A core has found out what this node may say to hold: [`crate::data_plane::effect::Effect::Report`].
+    /// A core reports a change of a partition's replica state: [`crate::data_plane::effect::Effect::Report`].
     Report {
-        /// Which core.
+        /// The reporting core.
         core: u16,
-        /// Its report's number.
+        /// The report's sequence number on that core.
         number: u64,
-        /// Under which the node stamps.
+        /// The incarnation under which the node assigns dots.
         incarnation: u16,
         /// The partition.
         partition: PartitionId,
-        /// By which routes.
+        /// The fingerprint of the routes on which the finding is based.
         mark: Fingerprint,
-        /// What.
+        /// The core's finding.
         finding: Finding,
     },
     /// Other members reach this node at another address from now on.
     Address(SocketAddr),
-    /// A greater generation was stored.
+    /// A greater generation was persisted.
     Generation {
-        /// It.
+        /// The new generation.
         generation: u32,
     },
 }

@@ -1,6 +1,6 @@
-//! What a node's control plane says over the reliable transport: introductions, entries of the map, probes.
+//! Handles the control messages on the reliable transport: initial synchronization, map entries and probes.
 //!
-//! Invariant: a question is answered from what is known now; nothing is remembered of who asked.
+//! Invariant: a request is answered from the current state; no state is kept about the requester.
 
 use super::{ControlNode, NodeEffect, NodeEffects};
 use crate::base::ids::NodeId;
@@ -13,10 +13,10 @@ use crate::control_plane::failure_detector::{FailureDetector, Identity};
 use crate::control_plane::membership::{Entry, Membership, Role, Stamp};
 
 impl ControlNode {
-    /// A message has come.
+    /// Handles a message from a peer.
     pub(super) fn on_message(&mut self, now_us: u64, from: NodeId, bytes: &[u8], effects: &mut NodeEffects) {
         let message = match Unchecked(bytes).check(&self.limits) {
-            // Who has left answers nothing; nobody is to rely on it.
+            // A node that has left does not reply, so that peers do not rely on it.
             Ok(_) if self.detector.has_left() => return,
             Ok(message) => message,
             Err(_) => {
@@ -66,7 +66,7 @@ impl ControlNode {
         self.on_introduced(now_us, was_answered, effects);
     }
 
-    /// What a datagram says of the sender's map.
+    /// Handles the map digest and the rumors in a datagram.
     pub(super) fn on_news(
         &mut self,
         now_us: u64,
@@ -91,7 +91,7 @@ impl ControlNode {
         }
     }
 
-    /// Asks a member for everything where that is due.
+    /// Requests the member list and the whole map from a member, if a round of synchronization is due.
     pub(super) fn maybe_introduce(&mut self, now_us: u64, effects: &mut NodeEffects) {
         if self.introduction.next_due_us().is_none_or(|due_us| due_us > now_us) {
             return;
@@ -108,13 +108,13 @@ impl ControlNode {
         }
     }
 
-    /// Asks a peer whether it answers.
+    /// Sends a reachability probe.
     pub(super) fn probe(&mut self, node: NodeId, number: u64, effects: &mut NodeEffects) {
         let bytes = effects.write(|out| write_probe(out, number));
         self.send(node, bytes, effects);
     }
 
-    /// The map is another one.
+    /// Records that the map has changed.
     pub(super) fn on_map_changed(&mut self, effects: &mut NodeEffects) {
         self.gossip.on_map_changed();
         self.is_map_new = true;
@@ -135,7 +135,7 @@ impl ControlNode {
         self.send(from, bytes, effects);
     }
 
-    /// Sends what they lack, and asks for what we lack.
+    /// Sends the entries that the peer lacks, and pulls those that this node lacks.
     fn on_compare(&mut self, now_us: u64, from: NodeId, theirs: Stamps<'_>, effects: &mut NodeEffects) {
         let mut lacked: Vec<NodeId> = Vec::new();
         let mut wanted: Vec<NodeId> = Vec::new();
@@ -163,7 +163,7 @@ impl ControlNode {
         self.send_entries(from, false, wanted.iter().collect(), effects);
     }
 
-    /// At least one message, so that who compares knows that it was answered.
+    /// Sends the nodes' entries. Always sends at least one message, so that a comparison gets a reply.
     pub(super) fn send_entries(
         &mut self,
         to: NodeId,
@@ -183,7 +183,7 @@ impl ControlNode {
         }
     }
 
-    /// Merges entries. True when that changed the map.
+    /// Merges entries. Returns true if the map changed.
     fn on_entries(
         &mut self,
         now_us: u64,
@@ -208,7 +208,7 @@ impl ControlNode {
                 Some(Err(_)) | None => self.counts.bad_entries += 1,
             }
         }
-        // What a node learns when it comes, the others know: telling them again would be a flood.
+        // The other members already have what a starting node learns, so gossiping it would flood them.
         let is_known_to_others = answers_compare && self.introduction.is_first();
         let is_told = !answers_compare || self.gossip.on_compared(now_us, changed.len());
         if is_told && !is_known_to_others {
@@ -223,12 +223,13 @@ impl ControlNode {
         !changed.is_empty()
     }
 
-    /// When a node has said something of itself last, and the greatest incarnation that it had.
+    /// The stamp of a node's last announcement, and its greatest incarnation.
     fn said_at(&self, node: NodeId) -> Option<(Option<Stamp>, u16)> {
         self.map.get(node).map(|entry| (entry.announced_at(), entry.incarnation_most()))
     }
 
-    /// A member may have told all that it knows: what this node has said before is among that, and it may speak now.
+    /// Allows announcements after the first complete reply to a synchronization, which includes this node's earlier
+    /// announcements.
     fn on_introduced(&mut self, now_us: u64, was_answered: bool, effects: &mut NodeEffects) {
         if !was_answered && self.introduction.is_answered() {
             self.next_announce_us = now_us;
@@ -245,13 +246,13 @@ impl ControlNode {
     }
 }
 
-/// Whether as many members answer as the map has, those that were removed not counted.
+/// Whether as many members are live as the map has, not counting Removed ones.
 fn hears_all(map: &Membership, detector: &FailureDetector) -> bool {
     let members = map.iter().filter(|(_, entry)| entry.role() != Role::Removed).count();
     detector.member_count() + 1 >= members
 }
 
-/// What a map has, ascending by node.
+/// The version and digest of every entry, ascending by node.
 fn stamps(map: &Membership) -> impl Iterator<Item = News> {
     map.stamps().map(|(node, stamp)| News { node, stamp })
 }

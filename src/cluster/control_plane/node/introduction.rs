@@ -1,33 +1,32 @@
-//! A node that has met the first member asks it for everything at once: who is there, and the whole map.
+//! Initial synchronization (introduction): a node that has found a member requests its member list and its whole map.
 //!
-//! Without that it would learn of the others one datagram at a time, which among a thousand takes minutes. Where many come at
-//! once, nobody knows everything yet: so another member is asked a moment later, until an answer has nothing new; or until
-//! several have nothing new, where the map names nodes that nobody hears.
+//! Otherwise the node would learn of the others one datagram at a time, which takes minutes with a thousand nodes. When
+//! many nodes start together, none has the full state yet. So the node keeps asking members until a reply has nothing
+//! new, or, if the map lists nodes that are not live, until several replies in a row have nothing new.
 //!
-//! Invariant: at most one member is asked at a time; the next one only when the first did not answer in time; at most
-//! [`ROUNDS_MAX`] of them answer.
+//! Invariant: at most one request is in flight, and it is replaced only if it fails or times out; a synchronization has
+//! at most [`ROUNDS_MAX`] replies.
 
 use crate::base::ids::NodeId;
 
-/// A cluster in which all have begun at once has met after fewer.
+/// The limit of rounds. A cluster whose nodes all start together converges in fewer.
 const ROUNDS_MAX: u32 = 12;
-/// Answers in a row with nothing new, after which those who are not heard count as gone.
+/// After this many consecutive replies with nothing new, nodes that are not live count as gone.
 const IDLE_ROUNDS_MAX: u32 = 3;
-/// Between two of them.
+/// The interval between rounds.
 const ROUND_US: u64 = 1_000_000;
 
-/// See the module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Nobody is there to ask, or nothing to ask for.
+    /// There is no member to ask, or no need to ask.
     Idle,
-    /// Somebody is to be asked from then on, and whom if it matters.
+    /// A request is due at `from_us`, to `whom` or else to any member.
     Wanted { whom: Option<NodeId>, from_us: u64 },
-    /// An answer is waited for until then.
+    /// A request is in flight and times out at `until_us`.
     Asked { whom: NodeId, until_us: u64, answers: Answers },
 }
 
-/// What has come of an answer.
+/// The parts of a reply received so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Answers {
     members: bool,
@@ -35,16 +34,16 @@ struct Answers {
     is_news: bool,
 }
 
-/// See the module.
+/// The progress of the synchronization.
 #[derive(Debug)]
 pub(super) struct Introduction {
     state: State,
     rounds: u32,
-    /// Of these, the last ones that had nothing new.
+    /// The number of consecutive latest rounds that had nothing new.
     idle_rounds: u32,
-    /// Somebody has answered since the process started.
+    /// A complete reply has arrived since the process started.
     is_answered: bool,
-    /// It has been completed once since the process started.
+    /// A synchronization has completed since the process started.
     is_done: bool,
 }
 
@@ -53,28 +52,29 @@ impl Introduction {
         Self { state: State::Idle, rounds: 0, idle_rounds: 0, is_answered: false, is_done: false }
     }
 
-    /// A first one is not over yet: what comes now is known to the others.
+    /// Whether the first synchronization is incomplete, so that incoming entries are already known to the other
+    /// members.
     pub(super) const fn is_first(&self) -> bool {
         !self.is_done
     }
 
-    /// Some member has told all that it knows: also what this node itself has said before.
+    /// Whether a member has sent its full state, which includes this node's earlier announcements.
     pub(super) const fn is_answered(&self) -> bool {
         self.is_answered
     }
 
-    /// Somebody is there to ask, and should be, at once.
+    /// Starts a synchronization at once, with `whom` or else with any member.
     pub(super) const fn want(&mut self, whom: Option<NodeId>) {
         (self.rounds, self.idle_rounds) = (0, 0);
         self.state = State::Wanted { whom, from_us: 0 };
     }
 
-    /// Nobody is there any more.
+    /// Cancels the synchronization.
     pub(super) const fn cancel(&mut self) {
         self.state = State::Idle;
     }
 
-    /// When somebody is to be asked, if so.
+    /// When the next request is due, if any.
     pub(super) const fn next_due_us(&self) -> Option<u64> {
         match self.state {
             State::Idle => None,
@@ -83,7 +83,7 @@ impl Introduction {
         }
     }
 
-    /// Whom to ask now: the one that was wanted or any. `None` while there is nothing to ask.
+    /// Starts a round if one is due, and returns the member to ask: the preferred one, or any.
     pub(super) fn begin(
         &mut self,
         now_us: u64,
@@ -102,19 +102,20 @@ impl Introduction {
         whom
     }
 
-    /// A member cannot be asked: another one, at once.
+    /// Retries with another member at once if the one that was asked is unreachable.
     pub(super) fn on_unreachable(&mut self, peer: NodeId) {
         if matches!(self.state, State::Asked { whom, .. } if whom == peer) {
             self.state = State::Wanted { whom: None, from_us: 0 };
         }
     }
 
-    /// Members have come, some of them unknown. `hears_all` tells whether everybody whom the map names is heard.
+    /// Records the member list's arrival; `is_news` if it had unknown members. `hears_all` returns whether every node
+    /// in the map is live.
     pub(super) fn on_members(&mut self, now_us: u64, from: NodeId, is_news: bool, hears_all: impl Fn() -> bool) {
         self.on_answer(now_us, from, Answers { members: true, map: false, is_news }, hears_all);
     }
 
-    /// Part of the map has come, and changed ours.
+    /// Records the arrival of a part of the map; `is_news` if it changed ours.
     pub(super) fn on_map(
         &mut self,
         now_us: u64,

@@ -1,8 +1,9 @@
-//! Removals that were published and are not carried out yet (rule S13).
+//! Removals that are published but not yet carried out (rule S13).
 //!
-//! Whoever wants a node removed publishes that, and waits for as long as everybody needs to hear of it and it of theirs. Then
-//! the lowest stamp wins: its author removes the node, and the others give up, because the map that they had counted on has one
-//! node less. So two operators, or two brakes, who remove different nodes at once remove one.
+//! A node publishes its intent to remove a member, then waits long enough for all concurrent intents to reach every
+//! node. The lowest stamp wins: its author removes the member. The other authors give up, because they decided on a map
+//! with one more node. So if two operators or automatic removals concurrently target different nodes, only one node is
+//! removed.
 //!
 //! ```text
 //!  published ──▶ waits 60 s ─┬─▶ a lower one is published, one was carried out since,
@@ -10,11 +11,11 @@
 //!                            └─▶ otherwise:                                      Removed
 //! ```
 //!
-//! What is not promised: two sides of a split do not hear of each other. Each may remove one, and both are removed when they
-//! meet.
+//! There is no such guarantee across a network partition: each side may remove one node, and both are removed when it
+//! heals.
 //!
-//! Invariant: this node has at most one removal of its own under way; a removal whose author does not carry it out stands in
-//! nobody's way for longer than twice the wait.
+//! Invariant: this node has at most one removal of its own in progress; an abandoned intent blocks other removals for
+//! at most twice the wait.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,7 @@ use crate::base::ids::NodeId;
 use crate::base::mutation::{Mutation, mutated};
 use crate::control_plane::membership::{Membership, Role, Stamp};
 
-/// Published here.
+/// A removal that this node published.
 #[derive(Debug, Clone, Copy)]
 struct Own {
     node: NodeId,
@@ -30,14 +31,14 @@ struct Own {
     due_us: u64,
 }
 
-/// See the module.
+/// This node's pending removal, and all intents seen in the map.
 #[derive(Debug)]
 pub(super) struct Removals {
     wait_us: u64,
-    /// Later than this the clock says that we stalled, and have not heard what was said meanwhile.
+    /// A deadline missed by more than this means that this node stalled and may have missed other intents.
     stall_us: u64,
     own: Option<Own>,
-    /// By the node that is to be removed: which, and when it was first seen.
+    /// For each node to be removed: the intent's stamp, and when it was first seen.
     seen: BTreeMap<NodeId, (Stamp, u64)>,
 }
 
@@ -46,7 +47,7 @@ impl Removals {
         Self { wait_us, stall_us, own: None, seen: BTreeMap::new() }
     }
 
-    /// The entry of a node may have changed.
+    /// Updates the known intents from a node's entry, which may have changed.
     pub(super) fn note(&mut self, now_us: u64, node: NodeId, map: &Membership) {
         match map.get(node).and_then(|entry| entry.removal()) {
             None => {
@@ -59,7 +60,7 @@ impl Removals {
         }
     }
 
-    /// One was published here.
+    /// Starts the wait of a removal that this node published.
     pub(super) fn begin(&mut self, now_us: u64, node: NodeId, stamp: Stamp) {
         assert!(
             self.own.is_none_or(|own| own.node == node),
@@ -68,7 +69,7 @@ impl Removals {
         self.own = Some(Own { node, stamp, due_us: now_us + self.wait_us });
     }
 
-    /// The node whose removal was published here and has not ended.
+    /// The node whose removal this node published and has not ended.
     pub(super) fn own(&self) -> Option<NodeId> {
         self.own.map(|own| own.node)
     }
@@ -77,7 +78,7 @@ impl Removals {
         self.own.map(|own| own.due_us)
     }
 
-    /// The removal that is under way with the lowest stamp.
+    /// The pending removal with the lowest stamp.
     pub(super) fn lowest(&self, now_us: u64, map: &Membership) -> Option<(Stamp, NodeId)> {
         let is_fresh = |seen_us: u64| now_us.saturating_sub(seen_us) < 2 * self.wait_us;
         let fresh = self.seen.iter().filter(|(_, (_, seen_us))| is_fresh(*seen_us));
@@ -85,7 +86,7 @@ impl Removals {
         open.map(|(node, (stamp, _))| (*stamp, *node)).min()
     }
 
-    /// The node whose removal was published here, if that has ended now, and whether it is to be removed.
+    /// Ends this node's removal if its wait is over. Returns the node, and whether to remove it.
     pub(super) fn end(&mut self, now_us: u64, map: &Membership) -> Option<(NodeId, bool)> {
         let own = self.own.filter(|own| own.due_us <= now_us)?;
         if now_us - own.due_us > self.stall_us {

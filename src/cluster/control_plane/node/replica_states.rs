@@ -1,9 +1,9 @@
-//! What this node and the others say to hold, on its way between them: a node that announces another digest than is known is asked for
-//! the rest ([`crate::rebalance::replica_states`]).
+//! Disseminates replica states ([`crate::rebalance::replica_states`]). A node that announces a digest other than the
+//! known one is asked for the missing states.
 //!
-//! Where it does not answer, any other member may tell what it has said before.
+//! If it does not respond, any other member can relay the states that it published earlier.
 //!
-//! Invariant: what this node says of itself is stored before anybody hears of it; and what it announces is the digest of that.
+//! Invariant: this node persists its replica states before it sends them, and announces their digest.
 
 use std::collections::BTreeMap;
 
@@ -16,56 +16,56 @@ use crate::control_plane::membership::{Entry, Membership, ReplicaSummary, Role};
 use crate::placement::ring::Ring;
 use crate::rebalance::replica_states::{Clocks, Finding, ReplicaStates, SAYS_SINCE_VERSION, UncheckedHoldings};
 
-/// Between two questions for what the same node holds.
+/// The interval between requests for the same node's states.
 const ASK_EVERY_US: u64 = 1_000_000;
-/// Between two questions to members that hand partitions over, and how many of them are asked each time.
+/// The interval between polls of members that are handing off partitions, and how many are polled each time.
 const FOLLOW_EVERY_US: u64 = 100_000;
 const FOLLOWED_MAX: usize = 4;
 
-/// Members that a node tells unasked that it has handed everything over.
+/// The number of members to which a node pushes its states once it has handed everything off.
 const WITNESSES: usize = 3;
 
-/// Who was asked what, and when that is to be looked at again.
+/// The schedule of requests for replica states.
 #[derive(Debug, Default)]
 pub(super) struct Asking {
-    /// `None` while everything is known.
+    /// The time of the next requests; `None` while all states are up to date.
     pub(super) due_us: Option<u64>,
-    /// How often a node's holdings were asked for in vain.
+    /// The number of requests for each node's states that have not brought them up to date.
     tries: BTreeMap<NodeId, u32>,
-    /// When another member is next asked for the last words of a silent one.
+    /// When to next ask another member for the last states of an absent one.
     last_words_us: u64,
-    /// When members that hand over are asked next; `None` while there are none.
+    /// When to next poll the members that are handing off; `None` while there are none.
     pub(super) follow_us: Option<u64>,
 }
 
 impl ControlNode {
-    /// Who holds what, as far as this node knows.
+    /// The replica states of all nodes, as far as this node knows them.
     pub const fn holdings(&self) -> &ReplicaStates {
         &self.holdings
     }
 
-    /// Up to which report of each core this node has decided.
+    /// For each core, the number of the last report that this node has processed.
     #[must_use]
     pub fn decided(&self) -> &[u64] {
         &self.decided
     }
 
-    /// Another ring is in force.
+    /// Applies a new ring.
     pub(super) fn on_ring(&mut self, now_us: u64, ring: &Ring, effects: &mut NodeEffects) {
         self.change_holdings(now_us, effects, |holdings, _, clocks| holdings.on_ring(ring, clocks));
     }
 
-    /// This node has founded the cluster with others.
+    /// Applies the first ring of a cluster that this node has founded with others.
     pub(super) fn on_founded(&mut self, now_us: u64, ring: &Ring, effects: &mut NodeEffects) {
         self.change_holdings(now_us, effects, |holdings, _, clocks| holdings.found(ring, clocks));
     }
 
-    /// This node may have lost some of what it had.
+    /// Records that this node may have lost data.
     pub(super) fn on_loss(&mut self, now_us: u64, effects: &mut NodeEffects) {
         self.change_holdings(now_us, effects, |holdings, _, clocks| holdings.on_loss(clocks));
     }
 
-    /// A core has found out what this node may say to hold.
+    /// Processes a core's report on a partition's replica state.
     pub(super) fn on_report(
         &mut self,
         now_us: u64,
@@ -79,7 +79,7 @@ impl ControlNode {
             self.decided.resize(core + 1, 0);
         }
         if number <= self.decided[core] {
-            // Said again before the core knew that it was decided on.
+            // A duplicate, sent before the core learned that the report was processed.
             return;
         }
         self.decided[core] = number;
@@ -88,7 +88,8 @@ impl ControlNode {
         });
     }
 
-    /// What this node holds, in short. Who owns nothing and keeps copies for others still hands something over.
+    /// The summary of this node's replica states. A node that is not a target replica but stores hints counts as still
+    /// handing off.
     pub(super) fn summary(&self) -> ReplicaSummary {
         let mut summary = self.holdings.summary();
         if self.keeps_hints && summary.active + summary.pending == 0 {
@@ -97,16 +98,18 @@ impl ControlNode {
         summary
     }
 
-    /// This node keeps copies for others that did not answer, or none any more.
+    /// Records whether this node stores hints.
     pub(super) fn on_hints(&mut self, now_us: u64, keeps_any: bool, effects: &mut NodeEffects) {
         if std::mem::replace(&mut self.keeps_hints, keeps_any) != keeps_any {
             self.change_holdings(now_us, effects, |_, _, _| {});
         }
     }
 
-    /// Whether a node that shall own nothing may be stopped for good, as far as this one knows; `None` where it owns something again.
+    /// Whether a decommissioned node may be stopped permanently, as far as this node knows; `None` if it is Active
+    /// again.
     ///
-    /// It may when others have all that it has. One that does not answer hands nothing over: then all others have to have what they own.
+    /// It may once other nodes have all of its data. A node that does not respond cannot hand off, so then all target
+    /// replicas must be complete instead.
     #[must_use]
     pub fn has_left(&self, now_us: u64, node: NodeId) -> Option<bool> {
         let Some(entry) = self.map.get(node) else { return Some(true) };
@@ -121,12 +124,12 @@ impl ControlNode {
         }
         let says = entry.announced().is_some_and(|announced| announced.version >= SAYS_SINCE_VERSION);
         let holds = if node == self.own { self.summary() } else { holdings(entry) };
-        // Whoever is stopped cannot tell others any more which copies are gone: this node can, once it knows.
+        // A stopped node cannot report which replicas it has dropped, so wait until this node knows and can relay that.
         let is_known = self.holdings.behind().all(|(behind, ..)| behind != node);
         Some(says && is_known && !is_settling && holds.active + holds.pending + holds.draining == 0)
     }
 
-    /// The map is another one.
+    /// Reconciles the replica states with a changed map.
     pub(super) fn on_map_of_holdings(&mut self, now_us: u64, effects: &mut NodeEffects) {
         if self.holdings.partitions() == 0 {
             return;
@@ -136,10 +139,10 @@ impl ControlNode {
         self.asking.follow_us.get_or_insert(now_us);
     }
 
-    /// What a node has said has come.
+    /// Merges a node's replica states from a message.
     pub(super) fn on_holdings(&mut self, now_us: u64, bytes: &[u8], effects: &mut NodeEffects) {
         match UncheckedHoldings(bytes).check(self.holdings.partitions()) {
-            // The usual answer where nothing was announced: no news.
+            // The usual reply to a poll: nothing has changed.
             Ok(saying)
                 if saying.iter().next().is_none() && saying.epoch() == self.holdings.known_of(saying.node()).0 => {}
             Ok(saying) => {
@@ -149,7 +152,7 @@ impl ControlNode {
         }
     }
 
-    /// A node wants to know what one holds.
+    /// Replies to a request for a node's replica states.
     pub(super) fn on_ask_holdings(
         &self,
         from: NodeId,
@@ -163,7 +166,7 @@ impl ControlNode {
         }
     }
 
-    /// Asks for what others have announced and is not known here.
+    /// Requests the replica states that other nodes have announced and this node lacks.
     pub(super) fn ask_for_holdings(&mut self, now_us: u64, effects: &mut NodeEffects) {
         self.ask_for_last_words(now_us, effects);
         self.follow_handovers(now_us, effects);
@@ -177,7 +180,7 @@ impl ControlNode {
         for (node, epoch, newest) in behind {
             let tries = self.asking.tries.entry(node).or_default();
             *tries += 1;
-            // What was told did not lead to what was announced: then all of it.
+            // If the deltas have not led to the announced digest, request the full states.
             let known = if tries.is_multiple_of(3) { (Clock::ZERO, Clock::ZERO) } else { (epoch, newest) };
             let whom = if others.contains(&node) { Some(node) } else { self.random.choose(&others).copied() };
             if let Some(whom) = whom {
@@ -187,7 +190,7 @@ impl ControlNode {
         }
     }
 
-    /// Members that answer and say what they hold.
+    /// The live members whose version publishes replica states.
     fn tellers(&self) -> Vec<NodeId> {
         let says = |node: &NodeId| {
             let announced = self.map.get(*node).and_then(Entry::announced);
@@ -196,8 +199,9 @@ impl ControlNode {
         self.detector.members().map(|member| member.node()).filter(says).collect()
     }
 
-    /// A node announces once a second. Until it is known here that two holders of a partition have handed over, a read of an absent key
-    /// finds too few that count, and waits. So members that hand over are asked without an announcement.
+    /// Polls the members that are handing off, without waiting for their announcements, which come once a second. While
+    /// this node does not know that two holders of a partition have handed it off, a read of a missing key lacks a
+    /// quorum and waits.
     fn follow_handovers(&mut self, now_us: u64, effects: &mut NodeEffects) {
         if self.asking.follow_us.is_none_or(|due_us| due_us > now_us) {
             return;
@@ -213,8 +217,8 @@ impl ControlNode {
         }
     }
 
-    /// A node that has stopped may have told some members more than it has announced. Nothing moves between members that know different
-    /// things of a partition, so they ask each other.
+    /// Asks a live member for the states of an absent one, which may have sent some members more than it announced. A
+    /// rebalance stalls while members disagree about a partition's states.
     fn ask_for_last_words(&mut self, now_us: u64, effects: &mut NodeEffects) {
         if now_us < self.asking.last_words_us || self.holdings.partitions() == 0 {
             return;
@@ -250,7 +254,8 @@ impl ControlNode {
         }
     }
 
-    /// This node holds nothing any more, so its operator may stop it before anybody has asked. Others learn from the witnesses then.
+    /// Pushes this node's states to a few Active members, which relay them. The node now holds nothing, so its operator
+    /// may stop it before any peer has asked.
     fn tell_witnesses(&self, effects: &mut NodeEffects) {
         let stays = |node: &NodeId| self.map.get(*node).is_some_and(|entry| entry.role() == Role::Active);
         for witness in self.tellers().into_iter().filter(stays).take(WITNESSES) {

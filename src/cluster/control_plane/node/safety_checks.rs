@@ -1,31 +1,32 @@
-//! When operators may change who owns what.
+//! Safety checks on the membership changes that operators request.
 //!
-//! Members may be changed together, at any node and at any moment: whoever has data keeps it until all that shall own it have it
-//! ([`crate::rebalance::replica_states`]). What stays refused is what would leave too few members that answer, and every change while some member is not
-//! upgraded yet: one of version 1 does not say what it holds, and hands nothing over.
+//! Changes may be made concurrently, at any node and at any time, because a node keeps its data until all target
+//! replicas have it ([`crate::rebalance::replica_states`]). The checks refuse a change that would leave too few live
+//! members, and every change that moves data while a member runs version 1, which neither publishes replica states nor
+//! hands off.
 //!
-//! Who asks is told what to wait for, and that a change is made when the others know of it.
+//! A refusal states what the operator should wait for. Success is reported once other members know of the change.
 //!
-//! Invariant: whatever this refuses has changed nothing.
+//! Invariant: a refused request has changed nothing.
 
 use super::{ControlNode, MapChange, Refusal};
 use crate::base::ids::NodeId;
 use crate::control_plane::membership::{Entry, Role};
 use crate::rebalance::replica_states::SAYS_SINCE_VERSION;
 
-/// Who knows of a change: who does not would allow another one beside it.
+/// How far a change has spread. A member that does not know of it would allow a conflicting one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Heard {
-    /// It would be forgotten with this node.
+    /// No other member has it, so it would be lost with this node.
     ByNobody,
-    /// At least one member beside this one.
+    /// At least one other member has it.
     BySome,
-    /// Every member that answers.
+    /// Every live member has it.
     ByAll,
 }
 
 impl ControlNode {
-    /// Who has heard of what was written into the map here.
+    /// How far this node's latest write to the map has spread.
     #[must_use]
     pub fn heard(&self) -> Heard {
         match self.detector.members().filter(|member| !self.heard_by.contains(&member.node())).count() {
@@ -35,15 +36,15 @@ impl ControlNode {
         }
     }
 
-    /// Whether an operator may have a node changed now; partitions shall have so many `copies`. What this allows may be refused
-    /// for other reasons.
+    /// Whether an operator may change a node now; `copies` is the replication factor. A change that passes may still be
+    /// refused for other reasons.
     pub fn may_change(&self, node: NodeId, change: MapChange, copies: usize) -> Result<(), Refusal> {
         let entry = self.map.get(node).ok_or(Refusal::Unknown)?;
         if matches!(change, MapChange::Leave | MapChange::Remove) && entry.role() == Role::Removed {
             return Err(Refusal::Removed);
         }
         let announced = entry.announced();
-        // One that leaves and never says what it holds would keep its operator waiting for ever.
+        // A Leaving node that never publishes its replica states would keep its operator waiting forever.
         let is_old = announced.is_some_and(|announced| announced.version < SAYS_SINCE_VERSION);
         if is_old && change == MapChange::Leave && self.holdings.partitions() > 0 {
             return Err(Refusal::Upgrading(node));
@@ -66,7 +67,7 @@ impl ControlNode {
         if is_silent { self.may_change_silent(node, change, copies) } else { Ok(()) }
     }
 
-    /// A member that does not speak this version of the protocol.
+    /// A member whose protocol version is below `version`.
     fn member_older_than(&self, version: u32) -> Option<NodeId> {
         let is_old = |entry: &Entry| entry.announced().is_some_and(|announced| announced.version < version);
         // The map may still have what this node announced before it was upgraded.
@@ -74,7 +75,7 @@ impl ControlNode {
         others.find(|(_, entry)| is_old(entry)).map(|(node, _)| node)
     }
 
-    /// Whether a removed node may be forgotten, and with `gives_up` whatever only it has.
+    /// Whether a removed node may be forgotten. With `gives_up`, it may even if that loses data that only it has.
     pub fn may_forget(&self, node: NodeId, gives_up: bool) -> Result<(), Refusal> {
         let entry = self.map.get(node).ok_or(Refusal::Unknown)?;
         if entry.role() != Role::Removed {
@@ -94,7 +95,7 @@ impl ControlNode {
         }
     }
 
-    /// Whether these changes may be made together: somebody owns something then, and one node at most is removed.
+    /// Whether these changes may be made together: an Active member must remain, and at most one node is removed.
     pub fn may_change_all(&self, now_us: u64, changes: &[(NodeId, MapChange)]) -> Result<(), Refusal> {
         let removes = changes.iter().filter(|(_, change)| *change == MapChange::Remove).count();
         if removes > 1 {
@@ -107,7 +108,7 @@ impl ControlNode {
         self.keeps_an_owner(changes)
     }
 
-    /// Whether somebody owns something when all of these changes are made.
+    /// Whether an Active member remains after all of these changes.
     fn keeps_an_owner(&self, changes: &[(NodeId, MapChange)]) -> Result<(), Refusal> {
         let becomes = |node: NodeId, entry: &Entry| {
             let last = changes.iter().rev().find_map(|(of, change)| match change {
@@ -125,13 +126,14 @@ impl ControlNode {
         Ok(())
     }
 
-    /// Whether a node that does not answer may be changed. It gives nothing to others and takes nothing from them, so it may go whatever
-    /// else is wrong: where enough remain, or where those that remain own everything already.
+    /// Whether a node that does not respond may be changed. It neither sends nor receives data, so it may leave or be
+    /// removed regardless of other faults, if enough live members remain or the remaining ones already replicate every
+    /// partition.
     fn may_change_silent(&self, node: NodeId, change: MapChange, copies: usize) -> Result<(), Refusal> {
         let others = || self.map.iter().filter(|(other, entry)| *other != node && entry.role() == Role::Active);
         let answering = others().filter(|(other, _)| self.is_up(*other)).count();
         let remain = answering >= copies || (answering >= 2 && answering == others().count());
-        // Of two halves that do not hear each other, only one may go on without the other.
+        // In a network partition only one side may proceed: the majority, or in a tie the side with the lowest node id.
         let has_run = |entry: &Entry| !entry.announced().is_some_and(|announced| announced.awaits_restore());
         let members = || {
             self.map.iter().filter(|(_, entry)| entry.role() == Role::Active && has_run(entry)).map(|(other, _)| other)
@@ -146,7 +148,7 @@ impl ControlNode {
         }
     }
 
-    /// Whether a change gives partitions to other owners. What nobody owned yet has no data that could be lost.
+    /// Whether a change reassigns partitions. Before the first assignment there is no data to lose.
     fn moves_data(&self, node: NodeId, change: MapChange) -> bool {
         let Some(entry) = self.map.get(node) else { return false };
         self.has_owners
