@@ -116,7 +116,7 @@ enum FlushStep {
     /// Second round: all members move their clocks above the newest dot.
     Lifting,
     /// The cutoff is committed; members are deleting.
-    DigestReply,
+    Committed,
 }
 
 /// The progress of a FLUSHALL.
@@ -158,7 +158,7 @@ impl Leading {
     /// Whether the cutoff is committed, so that the deletion will complete whatever happens.
     #[must_use]
     pub fn is_decided(&self) -> bool {
-        self.step == FlushStep::DigestReply
+        self.step == FlushStep::Committed
     }
 
     /// Advances by the published states of all members, this node included. `members` lists every node that may assign
@@ -170,7 +170,7 @@ impl Leading {
         members: impl Iterator<Item = NodeId> + Clone,
         said: impl Fn(NodeId) -> Flush,
     ) -> Going {
-        if self.step == FlushStep::DigestReply {
+        if self.step == FlushStep::Committed {
             let late = members.clone().find(|node| said(*node).gone < self.question.clock);
             return late.map_or(Going::Done, Going::Waits);
         }
@@ -200,7 +200,7 @@ impl Leading {
     }
 
     fn tell(&mut self, flush: &mut Flush) {
-        self.step = FlushStep::DigestReply;
+        self.step = FlushStep::Committed;
         flush.dead = flush.dead.max(self.question.clock);
     }
 }

@@ -54,7 +54,7 @@ enum HorizonStep {
     Lows,
     Trees,
     /// The horizon has advanced locally, and is being sent to the other replicas.
-    DigestReply,
+    Announcing,
 }
 
 #[derive(Debug, Default)]
@@ -243,9 +243,9 @@ impl Horizons {
                 // Another replica may have reported a higher horizon meanwhile.
                 turn.store.raise_floor(partition, round.floor);
                 turn.common.counters.floors_raised += 1;
-                round.step = HorizonStep::DigestReply;
+                round.step = HorizonStep::Announcing;
             }
-            HorizonStep::DigestReply => return self.end(handle),
+            HorizonStep::Announcing => return self.end(handle),
         }
         self.compare(turn, handle);
     }
