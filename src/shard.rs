@@ -1,15 +1,15 @@
-//! One core: events in, effects out.
+//! One core's event loop, without I/O: events in, effects out.
 //!
-//! Whoever drives a core (production: `env::driver`) calls [`Shard::begin_turn`], hands it everything that happened, calls
-//! [`Shard::end_turn`], and carries out what the [`Outbox`] says. The core itself never waits, reads no clock and makes no system
-//! call.
+//! In each event-loop iteration (a "turn" in method names) the driver (in production `env::driver`) calls
+//! [`Shard::begin_turn`], passes in all events, calls [`Shard::end_turn`], and carries out the [`Outbox`]. The core
+//! itself never blocks, reads no clock and makes no system call.
 //!
 //! ```text
-//! clients   take bytes, cut commands, put replies into order, send them
+//! clients   parse commands from bytes, order the replies, send them
 //!    │
-//! routing   names who runs a command: this core, another one, another node
+//! routing   picks where a command runs: this core, another core, another node
 //!    │
-//! execution runs the command, and gives one reply: at once, or later by way of `answers`
+//! execution runs the command and produces one reply: at once, or later through `answers`
 //! ```
 //!
 //! Invariant: within a client, replies are in command order and a command sees every earlier one on its key; within a key, commands
@@ -79,12 +79,12 @@ pub use core::{Now, Outbox, SteadyClock};
 pub use execution::replication::Life;
 pub use housekeeping::Progress;
 
-/// Requests of another core that are looked at together before the first is run.
+/// Maximum number of another core's requests whose keys are prefetched together.
 const AHEAD_MAX: usize = 16;
-/// What a client is told whose command is too long to wait for now.
+/// The error for a large command that there is no memory to buffer now.
 const NO_ROOM: &str = "OOM too many large commands are arriving at once for memory-limit: nothing was done; send it again later, or \
                        raise memory-limit";
-/// Nodes that a turn finds unreachable at most; the rest waits for the next.
+/// Maximum number of unreachable nodes handled in one pass. The rest wait for the next.
 const LOST_ROUNDS_MAX: usize = 64;
 
 /// One core.
@@ -94,24 +94,25 @@ pub struct Shard<D: Disk> {
     routing: Routing,
     execution: Execution<D>,
     links: Links,
-    /// For what other cores send.
+    /// Parses requests from other cores.
     mesh_parser: Parser,
     gathered: prefetch::Gathered,
-    /// Probes of flow control that wait for this core's subscribers, each with the steady time of its arrival.
+    /// Flow-control probes that wait for this core's subscribers, each with its steady-clock arrival time.
     held_probes: Vec<(ReplyTo, u64)>,
     last_tick_ns: u64,
     last_slow_tick_ns: u64,
-    /// How far the store has come with FLUSHALLs of the cluster.
+    /// The store's progress with cluster-wide FLUSHALLs.
     flush: CoreFlush,
     drain: Drain,
     /// The shutdown timeout has passed.
     has_abandoned_clients: bool,
-    /// The last turn has left work to the next one. What it saw coming may turn out to be nothing, and would then wake nobody.
+    /// The last iteration deferred work because more input was expected. That input may never come, so the core must
+    /// not sleep.
     awaits_more: bool,
 }
 
 impl<D: Disk> Shard<D> {
-    /// A core that serves what its engine has recovered.
+    /// Creates a core over a recovered engine.
     pub fn new(node: Arc<Node>, engine: Engine<D>, mesh: Mesh, life: Life, stopwatch: SteadyClock) -> Self {
         let core = Core::new(node, mesh.core(), stopwatch);
         let mut shard = Self {
@@ -134,13 +135,13 @@ impl<D: Disk> Shard<D> {
         shard
     }
 
-    /// What execution needs to run something, and to have it answered.
+    /// Splits the borrow into the core state, execution, and the reply path.
     fn rooms(&mut self) -> (&mut Core, &mut Execution<D>, WayBack<'_>) {
         let Self { core, clients, routing, execution, links, .. } = self;
         (core, execution, WayBack { clients, routing, links })
     }
 
-    /// Begins a turn.
+    /// Begins an event-loop iteration.
     pub fn begin_turn(&mut self, now: Now) {
         assert!(now.steady_ns >= self.core.now.steady_ns, "the steady clock never goes back");
         self.core.set_time(now, self.execution.judge_time(now));
@@ -152,7 +153,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// The cluster has changed: tells the protocol who answers now.
+    /// Adopts a new cluster view, and reports liveness changes to the protocol.
     fn follow(&mut self, view: Arc<ClusterView>) {
         let before = self.core.see(Arc::clone(&view));
         assert!(!self.core.cluster.is_alone || before.is_alone, "who was not alone keeps to the protocol");
@@ -161,7 +162,7 @@ impl<D: Disk> Shard<D> {
         }
         self.execution.follow(&self.core);
         if self.core.cluster.is_cut_off && !before.is_cut_off {
-            // What is under way is kept by no more than answer now.
+            // Writes in flight are guaranteed only on as many replicas as are reachable now.
             let QuorumConfig { write, durable, .. } = self.core.cluster.quorums;
             self.clients.promise_at_most(write, durable);
         }
@@ -192,8 +193,8 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Counts a client in that `core` shall serve; `false` when the node takes no more. Counted before it is handed over, so
-    /// that the next one goes elsewhere.
+    /// Admits a client for `core`; `false` if the node accepts no more. The client is counted before its socket is
+    /// handed over, so that the next one goes to another core.
     pub fn may_connect(&mut self, core: u16) -> bool {
         let node = &self.core.node;
         assert!(core < node.map.cores(), "a client is served by a core of this node");
@@ -202,12 +203,12 @@ impl<D: Disk> Shard<D> {
         taken
     }
 
-    /// A client that [`Shard::may_connect`] let in has its connection.
+    /// Registers the connection of a client that [`Shard::may_connect`] admitted.
     pub fn on_connected(&mut self, connection: ConnectionId, addresses: (SocketAddr, SocketAddr)) {
         self.clients.connect(&mut self.core, connection, addresses);
     }
 
-    /// Bytes came from a client or a peer.
+    /// Handles bytes received from a client or a peer.
     pub fn on_received(&mut self, connection: ConnectionId, bytes: &[u8]) {
         self.core.unpublished = true;
         if self.links.peers.owns(connection) {
@@ -220,7 +221,7 @@ impl<D: Disk> Shard<D> {
         execution.maybe_carry_out(core, &mut way);
     }
 
-    /// Where a client is in the middle of a long request, lets `receive` append more of it: see [`Clients::receive_rest`].
+    /// If a client is in the middle of a long request, lets `receive` append more of it: see [`Clients::receive_rest`].
     #[inline]
     pub fn maybe_receive_rest(&mut self, connection: ConnectionId, receive: impl FnOnce(&mut Vec<u8>, usize, bool)) {
         if !self.links.peers.owns(connection) && self.clients.receive_rest(&mut self.core, connection, receive) {
@@ -228,7 +229,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Runs the commands in what a session has kept and in `bytes`, which arrived behind it.
+    /// Runs the commands in a session's buffered input, followed by `bytes`.
     fn run_input(&mut self, index: u32, bytes: &[u8]) {
         self.core.start_timing();
         let session = self.clients.session(index);
@@ -270,7 +271,7 @@ impl<D: Disk> Shard<D> {
         self.clients.stop_input(&mut self.core, index, rest, stopped);
     }
 
-    /// Runs a command that may be about anything, and has it answered.
+    /// Runs any kind of command on this core, and sends its reply to `to`.
     fn run_request(&mut self, request: &Request<'_>, to: ReplyTo) {
         if request.row.route == Route::Messages {
             return self.deliver(request, to);
@@ -307,7 +308,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Begins FLUSHDBs whose clients have all earlier replies.
+    /// Begins the FLUSHDBs whose clients' earlier commands have all completed.
     fn begin_flushdbs(&mut self) {
         for emptying in std::mem::take(&mut self.core.emptyings) {
             let (core, _, mut way) = self.rooms();
@@ -315,7 +316,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Lets commands go on of which a round has ended.
+    /// Continues the multi-round commands whose current round has ended.
     fn go_on_with_rounds(&mut self) {
         while let Some((session, number, replies)) = self.routing.next_ended_round() {
             let Self { core, clients, routing, execution, links, .. } = self;
@@ -330,7 +331,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Runs again what found the engine's buffers full or the protocol without room, until one does again.
+    /// Retries the commands that stalled on full engine buffers or the in-flight limit, until one stalls again.
     fn retry_stalled(&mut self) {
         let mut waiting = self.execution.take_stalled();
         if waiting.is_empty() {
@@ -345,7 +346,7 @@ impl<D: Disk> Shard<D> {
         self.execution.stall_again(waiting);
     }
 
-    /// Takes what other cores sent; gives out the clients that they handed over.
+    /// Handles messages from other cores. Client sockets that they hand over go to `adopt`.
     pub fn on_mesh(&mut self, mut adopt: impl FnMut(OwnedFd)) {
         for core in self.routing.mesh.others() {
             while let Some(message) = self.routing.mesh.next_replies(core) {
@@ -355,7 +356,7 @@ impl<D: Disk> Shard<D> {
                 self.take_replies(&batch);
                 self.routing.mesh.recycle(core, batch);
             }
-            // While the engine's buffers are full, or too much is under way, requests wait in their queue, which stops their senders.
+            // Backpressure: while execution is stalled, requests stay in their queue, which stops their senders.
             while self.takes_requests() {
                 match self.routing.mesh.next_requests(core) {
                     None => break,
@@ -407,7 +408,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// A send has ended.
+    /// Handles the completion of a send.
     pub fn on_sent(&mut self, connection: ConnectionId, buffer: Vec<u8>, sent: bool) {
         if self.links.peers.owns(connection) {
             return self.links.peers.on_sent(connection, buffer, sent, self.core.now_us());
@@ -415,7 +416,7 @@ impl<D: Disk> Shard<D> {
         self.clients.on_sent(&mut self.core, connection, buffer, sent);
     }
 
-    /// A client or a peer sends no more.
+    /// Handles the end of input from a client or a peer.
     pub fn on_ended(&mut self, connection: ConnectionId, orderly: bool) {
         if self.links.peers.owns(connection) {
             return self.links.peers.on_ended(connection);
@@ -423,7 +424,7 @@ impl<D: Disk> Shard<D> {
         self.clients.end_input(&mut self.core, self.clients.of(connection), orderly);
     }
 
-    /// A connection is closed for good; its id may come again.
+    /// Handles the final close of a connection. Its id may be reused.
     pub fn on_closed(&mut self, connection: ConnectionId) {
         if self.links.peers.owns(connection) {
             return self.links.peers.on_closed(connection);
@@ -431,38 +432,38 @@ impl<D: Disk> Shard<D> {
         self.clients.on_closed(&mut self.core, connection);
     }
 
-    /// A file operation of the engine has ended.
+    /// Handles the completion of one of the engine's file operations.
     pub fn on_disk(&mut self, completion: Completion) {
         let (core, execution, mut way) = self.rooms();
         execution.on_disk(core, &mut way, completion);
     }
 
-    /// Background work of the engine has ended.
+    /// Handles the completion of the engine's background work.
     pub fn on_work_done(&mut self, done: WorkDone<D>) {
         let (core, execution, mut way) = self.rooms();
         execution.on_work_done(core, &mut way, done);
     }
 
-    /// Background work that the engine wants done; its result comes back through [`Shard::on_work_done`].
+    /// The engine's next background job. Its result comes back through [`Shard::on_work_done`].
     pub fn next_work(&mut self) -> Option<Work<D>> {
         self.execution.next_work()
     }
 
-    /// What a snapshot wanted done off the turns is done.
+    /// Handles the completion of a snapshot task that ran outside the event loop.
     pub fn on_snapshot(&mut self, done: Done) {
         let is_draining = self.drain != Drain::No;
         let (core, execution, mut way) = self.rooms();
         execution.on_snapshot(core, &mut way, is_draining, done);
     }
 
-    /// What became of an operation that the outbox named.
+    /// Handles the result of an admin request from the outbox.
     pub fn on_operated(&mut self, token: u64, result: Result<Fulfilled, NotDone>) {
         let (to, protocol) = self.routing.end_operation(token);
         let (core, _, mut way) = self.rooms();
         way.answer(core, to, |core, out| {
             match result {
                 Ok(Fulfilled::Made) => writer::simple(out, "OK"),
-                // To a FLUSHDB, which then goes another way.
+                // Only a FLUSHDB gets this result, and then takes another path.
                 Ok(Fulfilled::Shared) => writer::integer(out, 1),
                 Ok(Fulfilled::Planned(plan)) => write_plan(&core.node.view.get(), protocol, &plan, out),
                 Err(why) => writer::error(out, &why.to_string()),
@@ -471,7 +472,7 @@ impl<D: Disk> Shard<D> {
         });
     }
 
-    /// A connection to another node's core stands, and this core's ring has it.
+    /// Registers an established connection to another node's core, which this core's io_uring now owns.
     pub fn on_peer_connected(&mut self, connection: ConnectionId, connected: Connected) {
         let Connected { peer, skew_ms, .. } = connected;
         if self.core.node.skews.note(peer.node, skew_ms) {
@@ -480,7 +481,7 @@ impl<D: Disk> Shard<D> {
         self.links.peers.on_connected(connection, connected, self.core.now_us());
     }
 
-    /// A thread that is no core has told this core something else.
+    /// Handles an event from a thread that is not a core.
     pub fn on_core_event(&mut self, event: CoreEvent) {
         match event {
             CoreEvent::PeerConnected { .. } => unreachable!("the driver takes its socket first"),
@@ -488,8 +489,8 @@ impl<D: Disk> Shard<D> {
                 self.links.peers.on_dial_failed(peer, why, is_refused, self.core.now_us());
             }
             CoreEvent::SendControl { to, at, bytes } => {
-                // Control planes speak through their nodes' first cores. Whoever asks asks again. Where a node is heard is newer than
-                // what the map says of it.
+                // Control planes communicate through core 0 of their nodes, and retry lost requests. The address that a
+                // node was heard from is newer than the one in the membership map.
                 let (peer, address) = (PeerCore { node: to, core: 0 }, at.or(self.core.cluster.address(to)));
                 self.links.send(&self.core, peer, address, Channel::Control, &bytes);
             }
@@ -499,7 +500,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Stamps under an incarnation that was stored, unless a newer one has overtaken it.
+    /// Assigns dots under a newly stored incarnation, unless a newer one is already in use.
     pub fn adopt_incarnation(&mut self, actor: Actor) {
         self.core.node.note_incarnation(actor);
         let own = self.engine().present_actor();
@@ -509,7 +510,7 @@ impl<D: Disk> Shard<D> {
     }
 
     fn on_peer_bytes(&mut self, connection: ConnectionId, bytes: &[u8]) {
-        // Commands and replies lead to frames themselves, so they wait until all frames of these bytes were heard.
+        // Commands and replies send frames themselves, so they are deferred until all frames in `bytes` are parsed.
         let mut later: Vec<(PeerCore, Channel, Vec<u8>)> = Vec::new();
         let Self { core, execution, links, gathered, .. } = self;
         links.peers.on_received(connection, bytes, core.now_us(), &mut |peer, channel, bytes| match channel {
@@ -526,7 +527,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// A core of another node wants a part of a command run.
+    /// Runs a part of a command for a core of another node.
     fn on_peer_command(&mut self, peer: PeerCore, message: &[u8]) {
         let Self { core, routing, links, .. } = self;
         let Some((flags, part, to)) = routing.parts.begin(core, links, (peer, message)) else { return };
@@ -542,7 +543,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// A core of another node has answered a part of a command.
+    /// Handles another node's reply to a part of a command.
     fn on_peer_reply(&mut self, peer: PeerCore, message: &[u8]) {
         let Some((to, reply)) = self.routing.parts.end(peer, message) else { return };
         let (core, _, mut way) = self.rooms();
@@ -552,7 +553,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// What a node was sent may have been lost: whoever waits for it is told.
+    /// Fails the command parts in flight to a node, because messages to it may have been lost.
     fn lose_asked(&mut self, node: NodeId) {
         self.routing.parts.windows.on_lost(node);
         while let Some((to, text)) = self.routing.parts.next_lost(node) {
@@ -561,7 +562,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Tells those whose parts of commands other nodes have not answered in time.
+    /// Fails the command parts that have timed out on other nodes.
     fn expire_asked(&mut self) {
         while let Some((to, text)) = self.routing.parts.next_late(self.core.now_us()) {
             let (core, _, mut way) = self.rooms();
@@ -569,7 +570,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Runs what unblocked sessions have kept.
+    /// Runs the buffered input of sessions that are no longer blocked.
     fn resume_sessions(&mut self) {
         let is_busy = self.execution.is_stalled() || self.routing.mesh.any_congested();
         for index in self.clients.take_ready(is_busy) {
@@ -583,7 +584,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Has everything sent and answered that the turn has led to, and the protocol told of those who are not reached.
+    /// Sends the protocol's pending messages and replies, and reports unreachable nodes to it.
     fn settle_protocol(&mut self) {
         for _ in 0..LOST_ROUNDS_MAX {
             let (core, execution, mut way) = self.rooms();
@@ -597,14 +598,15 @@ impl<D: Disk> Shard<D> {
         execution.carry_out(core, &mut way);
     }
 
-    /// What the store has ended meanwhile.
+    /// Handles the store's completed operations.
     fn take_ended(&mut self) {
         let (core, execution, mut way) = self.rooms();
         execution.take_ended(core, &mut way);
     }
 
-    /// Ends a turn: what was gathered leaves. With `more_comes`, requests that have arrived already may join the same group commit and
-    /// the same sends to peers. Those then wait for the next turn, and [`Shard::sleep_at_most`] lets it begin at once.
+    /// Ends an event-loop iteration and flushes its output. With `more_comes`, the log write and the sends to peers are
+    /// deferred, so that requests which have already arrived can join the same group commit and sends.
+    /// [`Shard::sleep_at_most`] then lets the next iteration begin at once.
     pub fn end_turn(&mut self, more_comes: bool) {
         self.awaits_more = more_comes;
         self.maybe_tick();
@@ -624,11 +626,11 @@ impl<D: Disk> Shard<D> {
             true => self.execution.engine_mut().go_on_expiring(),
             false => self.execution.write_log(&self.core),
         }
-        // What needs no disk has ended already.
+        // Operations that need no disk have already completed.
         self.take_ended();
         self.settle_protocol();
         assert!(self.execution.is_carried_out(), "what the protocol wants leaves before the core sleeps");
-        // A core that stops may have no next turn.
+        // A core that is shutting down may have no next iteration.
         self.links.flush(&mut self.core, more_comes && self.drain == Drain::No);
         self.clients.flush(&mut self.core);
         let wakes = &mut self.core.outbox.wakes;
@@ -655,7 +657,8 @@ impl<D: Disk> Shard<D> {
         if !self.core.cluster.is_alone || self.core.unpublished { limits::TICK } else { limits::IDLE_SLEEP }
     }
 
-    /// True when other cores' requests are taken: not while the engine's buffers are full, or the protocol has no room.
+    /// Whether requests from other cores are accepted: not while the engine's buffers are full or the protocol is at
+    /// its in-flight limit.
     pub fn takes_requests(&self) -> bool {
         !self.execution.is_stalled()
     }
@@ -666,22 +669,22 @@ impl<D: Disk> Shard<D> {
         (seconds > 0).then(|| Duration::from_secs(seconds))
     }
 
-    /// Counts a turn that took too long.
+    /// Counts an event-loop iteration that took too long.
     pub fn count_stall(&mut self) {
         self.core.counts.add(Metric::Stalls, 1);
     }
 
-    /// What the turn wants done, after [`Shard::end_turn`].
+    /// The I/O that this iteration requests. Read it after [`Shard::end_turn`].
     pub fn outbox(&mut self) -> &mut Outbox {
         &mut self.core.outbox
     }
 
-    /// The store, for whoever drives the core.
+    /// The storage engine, for the driver.
     pub fn engine(&mut self) -> &mut Engine<D> {
         self.execution.engine_mut()
     }
 
-    /// The queues to other cores, for whoever drives the core.
+    /// The queues to other cores, for the driver.
     pub fn mesh(&mut self) -> &mut Mesh {
         &mut self.routing.mesh
     }

@@ -1,4 +1,4 @@
-//! Replies on their way back: to a client, into a gather, to another core or node.
+//! The reply path: to a client, into a gather, or to another core or node.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use super::routing::Routing;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 
-/// The rooms that a reply may go through.
+/// The components that a reply may pass through.
 pub(super) struct WayBack<'a> {
     pub(super) clients: &'a mut Clients,
     pub(super) routing: &'a mut Routing,
@@ -52,7 +52,7 @@ impl Answers for WayBack<'_> {
 }
 
 impl WayBack<'_> {
-    /// Gives on a reply that is no client's yet.
+    /// Passes on a reply that does not go directly to a client or another core.
     fn pass_on(&mut self, core: &mut Core, to: ReplyTo, reply: &[u8]) {
         match to {
             ReplyTo::Nobody => {}

@@ -1,5 +1,5 @@
-//! What every room of a core sees: which core it is, the cluster as it stands, the time of the turn, the figures, and what the
-//! turn wants done.
+//! The state that all components of a core share: its index, the cluster view, the time of the event-loop iteration,
+//! the metrics and the outbox.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
@@ -27,7 +27,7 @@ use crate::node::view::coverage::OwnCoverage;
 use crate::peers::DialRequest;
 use crate::shard::listeners::Listeners;
 
-/// The time of a turn.
+/// The time of an event-loop iteration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Now {
     /// Wall clock, Unix milliseconds.
@@ -36,58 +36,57 @@ pub struct Now {
     pub steady_ns: u64,
 }
 
-/// Nanoseconds by which a core times each command while it runs them. They need not agree with the time of its turns.
+/// A nanosecond clock for timing commands. It need not agree with the time of the event-loop iterations.
 pub type SteadyClock = fn() -> u64;
 
-/// What a turn wants done.
+/// The I/O that an event-loop iteration asks the driver for.
 #[derive(Debug, Default)]
 pub struct Outbox {
     /// Buffers to send, at most one per connection.
     pub sends: Vec<(ConnectionId, Vec<u8>)>,
-    /// Connections to receive from (`true`) or not, in this order.
+    /// Connections on which to start (`true`) or stop receiving, in this order.
     pub receives: Vec<(ConnectionId, bool)>,
     /// Connections to close.
     pub closes: Vec<ConnectionId>,
-    /// Cores that got messages and may sleep.
+    /// Cores that were sent messages and may need a wake-up.
     pub wakes: Vec<u16>,
-    /// The node shall stop (SHUTDOWN).
+    /// The node must shut down (SHUTDOWN).
     pub shutdown: bool,
     /// The engine waits for a new, durable incarnation.
     pub needs_incarnation: bool,
-    /// Connections to other nodes' cores that are to be made.
+    /// Connections to open to other nodes' cores.
     pub dials: Vec<DialRequest>,
-    /// CONFIG SET changed what is logged.
+    /// The new log level, after CONFIG SET.
     pub log_level: Option<LogLevel>,
-    /// Changes of the cluster that operators want, for the control plane; each is answered by
-    /// [`crate::shard::Shard::on_operated`].
+    /// Admin requests for the control plane. Each result comes back through [`crate::shard::Shard::on_operated`].
     pub operations: Vec<Operation>,
-    /// What a snapshot wants done; its result comes back through [`crate::shard::Shard::on_snapshot`].
+    /// A snapshot task. Its result comes back through [`crate::shard::Shard::on_snapshot`].
     pub snapshot: Option<Task>,
 }
 
-/// What is done with nothing else of its client beside it.
+/// A command that runs while no other command of its client is in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Lone {
-    /// By the control plane.
+    /// An admin request, which the control plane runs.
     Operation(Operation),
-    /// A FLUSHDB: the number of an emptying.
+    /// A FLUSHDB, by its index.
     Emptying(u32),
 }
 
 /// The cluster as a core sees it.
 #[derive(Debug)]
 pub struct Surroundings {
-    /// Who there is, and who owns what.
+    /// The members, and the replicas of each partition.
     pub view: Arc<ClusterView>,
-    /// There is nobody else: commands run on the engine alone.
+    /// The node is standalone: commands run directly on the engine.
     pub is_alone: bool,
-    /// Somebody owns the partitions: else no command on keys is served.
+    /// The partitions have replicas. Until then no command on keys is served.
     pub has_owners: bool,
-    /// Who answers for what in that view; `None` while there is nobody else.
+    /// The partitions that this core covers for whole-keyspace commands; `None` while the node is standalone.
     pub coverage: Option<OwnCoverage>,
-    /// What commands ask for that say nothing else.
+    /// The default quorums.
     pub quorums: QuorumConfig,
-    /// That is less than configured, because fewer nodes answer and the node is to serve all the same.
+    /// The quorums are lower than configured, because too few nodes are reachable and `when-cut-off` is `serve`.
     pub is_cut_off: bool,
 }
 
@@ -102,62 +101,63 @@ impl Surroundings {
         Self { is_alone, has_owners: view.has_owners(), coverage, quorums, is_cut_off, view }
     }
 
-    /// Who answers for what, of a node that is not alone (asserted).
+    /// This core's coverage. The node must not be standalone (asserted).
     pub fn coverage(&self) -> &OwnCoverage {
         self.coverage.as_ref().expect("a node that is not alone knows who answers")
     }
 
-    /// Where a node's cores are reached, if the view tells.
+    /// A node's peer address, if the view has it.
     pub fn address(&self, node: NodeId) -> Option<SocketAddr> {
         self.view.member(node).and_then(|member| member.address)
     }
 }
 
-/// See the module.
+/// The state that all components of a core share.
 pub struct Core {
-    /// Which core of the node.
+    /// The index of this core in its node.
     pub number: u16,
     /// The node.
     pub node: Arc<Node>,
-    /// Which core has which partition.
+    /// The assignment of partitions to cores.
     pub map: CoreMap,
-    /// The core's copy of what may change while the node runs.
+    /// This core's copy of the runtime settings.
     pub runtime: RuntimeConfig,
     /// The cluster.
     pub cluster: Surroundings,
-    /// The time of this turn.
+    /// The time of this event-loop iteration.
     pub now: Now,
-    /// What this machine's own wall clock says in this turn, in Unix milliseconds: right or wrong, the protocol tells it to others.
+    /// This machine's uncorrected wall clock, in Unix milliseconds. The protocol reports it to other nodes, right or
+    /// wrong.
     pub wall_ms: u64,
-    /// What this turn wants done.
+    /// The I/O that this iteration requests.
     pub outbox: Outbox,
-    /// Which of its clients have subscribed to what.
+    /// The subscriptions of this core's clients.
     pub listeners: Listeners,
-    /// What runs scripts.
+    /// The script interpreter.
     pub scripts: Scripts,
-    /// The memory of its clients' transactions.
+    /// The memory budget for its clients' transactions.
     pub transactions: Arc<Budget>,
-    /// Emptyings that may begin.
+    /// FLUSHDBs that may begin, by index.
     pub emptyings: Vec<u32>,
     /// Counters of the core.
     pub counts: CoreCounts,
-    /// Reads of keys that were there.
+    /// Reads that found their key.
     pub hits: u64,
-    /// Reads of keys that were not.
+    /// Reads that did not find their key.
     pub misses: u64,
-    /// Something happened since the figures were published.
+    /// The metrics have changed since they were last published.
     pub unpublished: bool,
-    /// The times of its commands.
+    /// Command latency statistics.
     pub latency: Latency,
     /// Its slowest commands.
     pub slowlog: SlowLog,
     stopwatch: SteadyClock,
-    /// When the command that runs began.
+    /// When the current command began.
     command_started_ns: u64,
     random: u64,
 }
 
-/// What every served command is about.
+/// The metrics family of every served command.
 static FAMILIES: LazyLock<Vec<Family>> = LazyLock::new(|| {
     let mut families = vec![Family::Server; COMMANDS_MAX];
     for row in table::served().flat_map(|row| std::iter::once(row).chain(row.subcommands)) {
@@ -183,7 +183,7 @@ fn family_of(row: &Row, command: Command) -> Family {
 }
 
 impl Core {
-    /// The longest value that a command may make.
+    /// The maximum length of a value that a command may produce.
     pub fn value_bytes_max(&self) -> usize {
         usize::try_from(self.runtime.bulk_bytes_max).expect("checked with the configuration")
     }
@@ -196,7 +196,7 @@ impl Core {
         Scope { key_name, now_ms, value_bytes_max, hits, misses, scripts: Some(scripts) }
     }
 
-    /// A core of a node, before its first turn.
+    /// Creates the state of one of a node's cores.
     pub fn new(node: Arc<Node>, number: u16, stopwatch: SteadyClock) -> Self {
         assert!(number < node.map.cores(), "a core has a number below the node's number of cores");
         let runtime = node.config.runtime.clone();
@@ -229,7 +229,7 @@ impl Core {
         }
     }
 
-    /// The replies before something that is done alone are there.
+    /// Starts a command that had to wait for all earlier replies of its client.
     pub fn begin(&mut self, lone: Option<Lone>) {
         match lone {
             None => {}
@@ -238,11 +238,11 @@ impl Core {
         }
     }
 
-    /// Sees the cluster anew; gives back what was seen before.
+    /// Adopts a new cluster view, and returns the previous state.
     pub fn see(&mut self, view: Arc<ClusterView>) -> Surroundings {
         assert!(view.number > self.cluster.view.number, "views are numbered as they follow each other");
         let mut now = Surroundings::new(view, &self.node.config, (&self.map, self.number));
-        // A node that was not alone keeps to the protocol: others may have something of what it owns.
+        // A node never becomes standalone again: other nodes may still hold data of its partitions.
         if !self.cluster.is_alone && now.is_alone {
             now.is_alone = false;
             now.coverage = Some(OwnCoverage::of(&now.view, &self.map, self.number));
@@ -262,7 +262,8 @@ impl Core {
         std::mem::replace(&mut self.cluster, now)
     }
 
-    /// A turn begins: `judged_ms` is what time it is for most members, where this machine's clock is far from that. Says so once.
+    /// Sets the time of an iteration. `judged_ms` is the majority's time if this machine's clock is far from it. Logs
+    /// once when that starts or stops.
     #[inline]
     pub fn set_time(&mut self, now: Now, judged_ms: u64) {
         let was_wrong = self.wall_ms != self.now.unix_ms;
@@ -281,33 +282,33 @@ impl Core {
         }
     }
 
-    /// The steady clock of this turn in microseconds.
+    /// The steady clock of this iteration, in microseconds.
     #[inline]
     pub fn now_us(&self) -> u64 {
         self.now.steady_ns / 1000
     }
 
-    /// The turn's time as the protocol wants it: by this machine's own clock, of which others are told.
+    /// The time for the protocol: this machine's own clock, which is reported to other nodes.
     #[inline]
     pub fn protocol_now(&self) -> ProtocolNow {
         ProtocolNow { unix_ms: self.wall_ms, steady_us: self.now_us() }
     }
 
-    /// The turn's time as the store wants it, which judges by it what has expired.
+    /// The time for the store: the corrected clock, by which keys expire.
     #[inline]
     pub fn store_now(&self) -> ProtocolNow {
         ProtocolNow { unix_ms: self.now.unix_ms, steady_us: self.now_us() }
     }
 
-    /// Tells the control plane something, if there is one.
+    /// Sends a message to the control plane, if there is one.
     pub fn tell_control(&self, what: ToControl) {
         if let Some(control) = &self.node.control {
-            // It is far behind: what it misses it finds out by itself, later.
+            // If the control plane is far behind, the message is dropped. It detects the same fact later.
             let _ = control.send(what);
         }
     }
 
-    /// The next of a sequence of numbers that look random.
+    /// The next pseudo-random number.
     pub fn next_random(&mut self) -> u64 {
         // SplitMix64: RANDOMKEY needs spread, not secrecy.
         self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
@@ -317,23 +318,23 @@ impl Core {
         mixed ^ (mixed >> 31)
     }
 
-    /// Begins to time commands: what came before is no command's.
+    /// Restarts the stopwatch, so that earlier time is not charged to the next command.
     #[inline]
     pub fn start_timing(&mut self) {
         self.command_started_ns = (self.stopwatch)();
     }
 
-    /// What the stopwatch says now, in nanoseconds.
+    /// The stopwatch's current reading, in nanoseconds.
     pub fn stopwatch_ns(&self) -> u64 {
         (self.stopwatch)()
     }
 
-    /// A command has run; counts it, and how long it took.
+    /// Records a call of a command and its duration.
     pub fn time_command(&mut self, command: Command, args: Args<'_>) {
         self.time(command.index(), args);
     }
 
-    /// A command on a key has run and made this reply; counts it, how long it took, and its error.
+    /// Records a call of a command on a key, its duration, and its error if the reply is one.
     #[inline]
     pub(crate) fn count_call(&mut self, row: &Row, args: Args<'_>, reply: &[u8]) {
         let number = row.number();
@@ -358,7 +359,7 @@ impl Core {
         }
     }
 
-    /// Counts the error of a command that has run, if that is its reply.
+    /// Counts a failed call if the reply is an error.
     #[inline]
     pub fn note_failure(&self, command: Command, reply: &[u8]) {
         if reply.first() == Some(&b'-') {

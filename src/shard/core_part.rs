@@ -1,4 +1,4 @@
-//! This core's part of a command on the node or the database: CLIENT LIST, CONFIG SET, INFO's figures, a snapshot …
+//! This core's part of a node-wide or database-wide command: CLIENT LIST, CONFIG SET, INFO's metrics, a snapshot …
 
 use annulus_engine::Disk;
 
@@ -12,7 +12,7 @@ use crate::node::files::snapshot::parse_directory;
 use crate::node::telemetry::core_facts::CoreFacts;
 use crate::node::telemetry::logging::panics;
 
-/// Whether a command shows a core's part in the cluster.
+/// Whether a command reports a core's replication state.
 fn tells_facts(command: Command) -> bool {
     matches!(command, Command::ClusterLinks | Command::DynAdminHints | Command::DynAdminSync)
 }
@@ -23,7 +23,7 @@ fn is_about_clients(command: Command) -> bool {
 }
 
 impl<D: Disk> Shard<D> {
-    /// Runs the part, and answers it.
+    /// Runs this core's part of a command, and replies.
     pub(super) fn run_core_part(&mut self, request: &Request<'_>, to: ReplyTo) {
         let command = request.command();
         panics::enter_command(request.row.name);

@@ -1,4 +1,4 @@
-//! Published messages and the probes of flow control, as they arrive at a core.
+//! The receiving side of Pub/Sub: published messages and flow-control probes that arrive at a core.
 //!
 //! Invariant: neither waits for the store, so messages keep their order, and a probe arrives behind the messages that it asks about.
 
@@ -16,17 +16,17 @@ use super::routing::mesh::RequestFlags;
 use crate::commands::messages::Message;
 use crate::node::telemetry::metrics::Metric;
 
-/// How long a probe is held before its sender is told to ask again. Far below the time after which the sender stops waiting.
+/// How long a probe is held before its sender is asked to probe again. Far below the sender's timeout.
 const PROBE_HOLD: Duration = Duration::from_millis(250);
 
 impl<D: Disk> Shard<D> {
-    /// Gives a message to this core's subscribers, and tells how many they are.
+    /// Delivers a message to this core's subscribers, and replies with their count.
     pub(super) fn deliver(&mut self, request: &Request<'_>, to: ReplyTo) {
         let given = self.clients.deliver(&mut self.core, Message::of(request.row, request.args));
         self.answer_count(to, i64::try_from(given).expect("clients are far fewer"));
     }
 
-    /// Gives a message of another node to all subscribers of this one.
+    /// Delivers a message from another node to all subscribers of this node.
     pub(super) fn deliver_from_peer(&mut self, request: &Request<'_>) {
         let cores: SmallVec<[u16; 16]> = self.core.node.audience.cores().collect();
         for core in cores {
@@ -41,7 +41,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Takes this core's part of a probe, which [`Shard::pace_publishers`] answers.
+    /// Answers this core's part of a probe, or holds it for [`Shard::pace_publishers`] while a subscriber lags.
     pub(super) fn hold_probe(&mut self, to: ReplyTo) {
         match self.clients.has_lagging_reader(&self.core) {
             true => self.held_probes.push((to, self.core.now.steady_ns)),
@@ -49,7 +49,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Answers probes, sends the messages that acknowledgements have made room for, and lets publishers go on.
+    /// Answers probes, sends the messages that acknowledgements have made room for, and unblocks publishers.
     #[inline]
     pub(super) fn pace_publishers(&mut self) {
         if !self.held_probes.is_empty() {

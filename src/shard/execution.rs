@@ -1,15 +1,14 @@
-//! Runs commands on the core that has their key, and keeps those that wait: for the disk, a commit, other nodes, an
-//! earlier command of their connection, or room. `executor` is the entry point for commands on one key.
+//! Runs commands on the core that owns their key, and holds those that wait: for the disk, a commit, other nodes, an
+//! earlier command of their connection, or capacity. `executor` is the entry point for commands on one key.
 //!
 //! ```text
 //! run ─┬─ the reply is written at once ──────────────────────────▶ Ready
 //!      └─ waits ─▶ … ─▶ on_disk, end_turn, carry_out ─▶ Answers ─▶ the client's core
 //! ```
 //!
-//! Execution knows no connections: it is given a buffer for a reply, and [`Answers`] for those that come later.
+//! Execution knows no connections. It gets a buffer for an immediate reply, and [`Answers`] for deferred replies.
 //!
-//! Invariant: every command is answered once, and a connection's commands on one key take effect in the order in which
-//! they came here.
+//! Invariant: every command is answered once, and a connection's commands on one key take effect in arrival order.
 
 mod conflict;
 mod executor;
@@ -53,20 +52,20 @@ use request::{Parked, Reply, ReplyTo, Request};
 use scan::Scans;
 use waiting::CommitWaiters;
 
-/// What a command's record turned out to be.
+/// The result of reading a command's record from disk.
 pub type Fetched = Result<Rc<Record>, ReadError>;
 
-/// What is answered when the write that a reply stands for failed.
+/// The reply of a command whose log write failed.
 const FAILED_WRITE: &[u8] =
     b"-INDOUBT writing to the disk failed: the write was not acknowledged and may or may not survive; read before retrying\r\n";
 
-/// Where replies that come later go, and messages of the protocol.
+/// The sink for deferred replies and protocol messages.
 pub trait Answers {
-    /// Lets `write` put a reply to where it belongs. If it comes later still, nothing of what was written stays.
+    /// Lets `write` append a reply at its destination. If the reply is deferred again, the written bytes are discarded.
     fn answer(&mut self, core: &mut Core, to: ReplyTo, write: impl FnOnce(&mut Core, &mut Vec<u8>) -> Reply);
 
-    /// Sends a frame to a core of another node; false when that node is there and has no room. One that is not reached counts as
-    /// lost at the end of the turn.
+    /// Sends a frame to a core of another node. Returns false if that node is reachable but its link is full. An
+    /// unreachable node is reported as lost at the end of the iteration.
     fn send(
         &mut self,
         core: &Core,
@@ -76,7 +75,7 @@ pub trait Answers {
         bytes: &[u8],
     ) -> bool;
 
-    /// Answers with a reply that is there.
+    /// Sends a complete reply.
     fn reply(&mut self, core: &mut Core, to: ReplyTo, reply: &[u8]) {
         self.answer(core, to, |_, out| {
             out.extend_from_slice(reply);
@@ -84,7 +83,7 @@ pub trait Answers {
         });
     }
 
-    /// Answers with an error.
+    /// Sends an error reply.
     fn fail(&mut self, core: &mut Core, to: ReplyTo, text: &str) {
         self.answer(core, to, |_, out| {
             writer::error(out, text);
@@ -101,7 +100,7 @@ pub(super) enum Reading {
     Scan { scan: u32, place: usize },
 }
 
-/// See the module.
+/// The command execution state of one core.
 pub struct Execution<D: Disk> {
     pub(super) store: ReplicaStore<D>,
     replication: Replication,
@@ -113,16 +112,16 @@ pub struct Execution<D: Disk> {
     pub(super) commits: CommitWaiters,
     pub(super) readings: Slab<Reading>,
     pub(super) scans: Scans,
-    /// The snapshot that this core has a part of.
+    /// This core's part of the snapshot in progress.
     snapshot: Option<snapshot::Part>,
-    /// Commands that found the engine's buffers full or the protocol without room, in order.
+    /// Commands that stalled on full engine buffers or the protocol's in-flight limit, in order.
     pub(super) stalled: VecDeque<Parked>,
-    /// Since when nothing but repairs has waited for the log.
+    /// Since when only repair writes have been waiting for the log.
     repairs_since_us: Option<u64>,
 }
 
 impl<D: Disk> Execution<D> {
-    /// Over an engine that has recovered.
+    /// Creates the execution state over a recovered engine.
     pub fn new(core: &Core, engine: Engine<D>, life: Life) -> Self {
         let durability = engine.durability();
         let start = life.start(&core.node, engine.value_bytes_max());
@@ -143,38 +142,38 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// The core's store.
+    /// The core's storage engine.
     pub fn engine(&self) -> &Engine<D> {
         self.store.engine()
     }
 
-    /// The core's store, to be changed.
+    /// The core's storage engine, mutably.
     pub fn engine_mut(&mut self) -> &mut Engine<D> {
         self.store.engine_mut()
     }
 
-    /// Nothing is under way in the protocol, for clients or for others.
+    /// Whether the protocol has nothing in flight, for clients or for other nodes.
     pub fn is_idle(&self) -> bool {
         self.replication.is_idle() && self.queues.is_empty() && self.proposers.is_empty()
     }
 
-    /// What time it is: what the wall clock says, unless that is far from the time on which most members agree.
+    /// The current time: the wall clock, unless that is far from the time on which a majority of members agrees.
     #[inline]
     pub fn judge_time(&self, now: Now) -> u64 {
         self.replication.shard().judge_time(ProtocolNow { unix_ms: now.unix_ms, steady_us: now.steady_ns / 1000 })
     }
 
-    /// Everything that the protocol wanted sent and answered has been.
+    /// Whether all of the protocol's messages and replies have been sent.
     pub fn is_carried_out(&self) -> bool {
         self.replication.is_carried_out()
     }
 
-    /// True while commands wait for room: then nobody may send more.
+    /// Whether commands wait for capacity. Callers must then send no more.
     pub fn is_stalled(&self) -> bool {
         !self.stalled.is_empty()
     }
 
-    /// What commands show of this core's part in the cluster.
+    /// This core's replication state, as commands report it.
     pub fn facts(&self, links: Vec<LinkFact>) -> CoreFacts {
         CoreFacts::of(self.replication.shard(), &self.store, links)
     }
@@ -185,7 +184,7 @@ impl<D: Disk> Execution<D> {
         self.store.engine().key(bytes, partition)
     }
 
-    /// Asks for the memory of several keys at once: waiting for it is most of what a small command costs.
+    /// Prefetches several keys at once: cache misses are most of the cost of a small command.
     pub fn warm<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, keys: impl Fn() -> Keys) {
         self.store.engine().warm_keys(Need::Write, keys);
     }
@@ -202,13 +201,13 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// Lets a command wait until there is room.
+    /// Queues a command until there is capacity.
     pub fn stall(&mut self, parked: Parked) -> Reply {
         self.stalled.push_back(parked);
         Reply::Later
     }
 
-    /// Whether the protocol takes one more command, beside the rounds that are about to begin.
+    /// Whether the protocol accepts one more command, in addition to the rounds that are about to begin.
     #[inline]
     fn has_room(&self) -> bool {
         self.has_room_for(1 + self.proposers.due_count())
@@ -219,7 +218,7 @@ impl<D: Disk> Execution<D> {
         self.operations.has_room_for(requests) && self.replication.shard().has_room()
     }
 
-    /// A record came from the disk.
+    /// Handles a record that was read from disk.
     fn on_read(&mut self, core: &mut Core, answers: &mut impl Answers, token: u64, result: &Fetched) {
         let reading = u32::try_from(token).expect("tokens are numbers of readings");
         match self.readings.remove(reading) {
@@ -228,10 +227,10 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// Takes what stalled, to be run again, if there may be room for it; what does not run then goes back with
+    /// Takes the stalled commands for a retry, if there may be capacity. Return those that do not run with
     /// [`Execution::stall_again`].
     pub fn take_stalled(&mut self) -> VecDeque<Parked> {
-        // Without room each would be copied only to wait again.
+        // Without capacity each command would be copied only to stall again.
         if self.stalled.is_empty() || !self.has_room() || !self.has_room_to_wait() {
             VecDeque::new()
         } else {
@@ -239,37 +238,38 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// Puts back what has not run, behind what has stalled anew: that came before it.
+    /// Puts back the commands that were not retried, behind those that stalled again, which are older.
     pub fn stall_again(&mut self, mut waiting: VecDeque<Parked>) {
         assert!(waiting.is_empty() || self.is_stalled(), "what waits goes back only behind what found no room");
         self.stalled.append(&mut waiting);
     }
 
-    /// Whether a command on all keys has to wait: it sees what the commands before it do, those that wait for a record
-    /// included. In a cluster, where that may be another node's, it sees what is there.
+    /// Whether a command on all keys has to wait. On a standalone node it must see the effects of earlier commands,
+    /// including those that wait for a record. In a cluster, where they may wait for another node, it sees the current
+    /// state.
     pub fn must_wait_for_keys(&self, core: &Core) -> bool {
         core.cluster.is_alone && !self.queues.is_empty()
     }
 
-    /// Holds back a reply until what it depends on is durable.
+    /// Holds back a reply until the commit that it depends on is durable.
     pub fn wait_for_commit(&mut self, commit: Commit, to: ReplyTo, reply: &[u8]) {
         self.commits.push(commit, to, reply);
     }
 
-    /// A file operation of the engine has ended.
+    /// Handles the completion of one of the engine's file operations.
     pub fn on_disk(&mut self, core: &mut Core, answers: &mut impl Answers, completion: Completion) {
         self.store.engine_mut().set_time(core.now_us());
         self.store.on_completion(completion, core.protocol_now());
         self.take_ended(core, answers);
     }
 
-    /// Background work of the engine has ended.
+    /// Handles the completion of the engine's background work.
     pub fn on_work_done(&mut self, core: &mut Core, answers: &mut impl Answers, done: engine::WorkDone<D>) {
         self.store.on_work_done(done, core.protocol_now());
         self.take_ended(core, answers);
     }
 
-    /// Background work that the engine wants done.
+    /// The engine's next background job.
     pub fn next_work(&mut self) -> Option<engine::Work<D>> {
         self.store.next_work()
     }
@@ -280,13 +280,13 @@ impl<D: Disk> Execution<D> {
         self.take_ended(core, answers);
     }
 
-    /// What waits for the log is written now: whatever this turn wrote shares one commit.
+    /// Starts the log write. All writes of this iteration share one group commit.
     pub fn write_log(&mut self, core: &Core) {
         self.store.end_turn(core.protocol_now());
     }
 
-    /// Whether the log write is put off, because nothing but repairs would be in it. A node that is being filled gets every write as
-    /// one, and a commit for each would cost as much as if it counted.
+    /// Whether the log write is deferred because it would hold only repairs. A bootstrapping node receives every write
+    /// as a repair, and a commit for each would cost as much as for a write that counts towards W.
     pub fn gathers_repairs(&mut self, core: &Core) -> bool {
         let (now_us, since_us) = (core.now_us(), self.repairs_since_us.take());
         if self.store.has_only_repairs() && self.commits.is_empty() {
@@ -296,7 +296,7 @@ impl<D: Disk> Execution<D> {
         self.repairs_since_us.is_some()
     }
 
-    /// The engine tells of a commit, or of what a command on this core has asked it for.
+    /// Handles an engine event: a commit, or the result of a read or snapshot that this core started.
     fn on_engine_event(&mut self, core: &mut Core, answers: &mut impl Answers, event: engine::Event) {
         match event {
             engine::Event::Durable(commit) => {

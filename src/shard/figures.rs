@@ -1,4 +1,4 @@
-//! A core's figures, as metrics.
+//! A core's statistics, as metrics.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_engine::{Disk, DiskLevel};
@@ -9,7 +9,7 @@ use super::links::Links;
 use crate::node::telemetry::metrics::{Metric, replication};
 use crate::node::view::health::CoreCondition;
 
-/// Lets everybody see this core's figures.
+/// Publishes this core's metrics and health to the rest of the node.
 pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links) {
     core.unpublished = false;
     let engine = execution.engine();

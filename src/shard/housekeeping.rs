@@ -1,5 +1,5 @@
-//! What a core does now and then: it publishes its figures, closes idle clients, follows a FLUSHALL, and looks at the clocks of others.
-//! And its orderly end.
+//! A core's periodic tasks (publishing metrics, closing idle clients, following a FLUSHALL, checking clock skew) and
+//! its graceful shutdown.
 
 use annulus_engine::Disk;
 
@@ -9,14 +9,14 @@ use crate::node::Phase;
 use crate::node::shared::control_inbox::ControlSender;
 use crate::node::telemetry::metrics::Metric;
 
-/// How far a core's orderly end has come.
+/// The phase of a core's graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Drain {
-    /// It serves.
+    /// The core serves normally.
     No,
     /// Clients get their last replies.
     Clients,
-    /// What is in the log's buffers becomes durable.
+    /// The log's buffers are being made durable.
     Engine,
     /// Nothing is left.
     Done,
@@ -25,16 +25,16 @@ pub(super) enum Drain {
 /// What a core's driver does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// Another turn.
+    /// Run another event-loop iteration.
     Serve,
-    /// Another turn; no client is accepted any more.
+    /// Run another iteration, but accept no new clients: the core is shutting down.
     Drain,
     /// The core has ended; everything acknowledged is durable.
     Ended,
 }
 
 impl<D: Disk> Shard<D> {
-    /// Housekeeping, when it is time.
+    /// Runs the periodic tasks if they are due.
     pub(super) fn maybe_tick(&mut self) {
         let now = self.core.now.steady_ns;
         if now - self.last_tick_ns < limits::TICK.as_nanos() as u64 {
@@ -52,7 +52,7 @@ impl<D: Disk> Shard<D> {
         self.core.counts.set(Metric::ScriptBytes, script_bytes as u64);
         self.execution.engine_mut().set_outside_bytes(client_bytes + script_bytes);
         figures::publish(&mut self.core, &self.execution, &self.links);
-        // The first view of a process is none of the cluster's.
+        // A process's first view does not describe the cluster yet.
         if self.core.cluster.view.number > 1 && self.execution.is_carried_out() {
             self.core.node.core_has_looked(self.core.number);
         }
@@ -71,7 +71,8 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// The store stamps above what a FLUSHALL may delete, and lets go of what one has deleted. The control plane hears of it.
+    /// Follows a FLUSHALL: assigns new dots above its proposed marker, drops the data up to a decided marker, and
+    /// reports the progress to the control plane.
     pub(super) fn follow_flushes(&mut self) {
         let view = &self.core.cluster.view;
         let (question, dead) = (view.question, view.dead);
@@ -91,7 +92,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Only members count: who was removed may have had any clock.
+    /// Updates the clock skew metric. Only members count: a removed node's clock is irrelevant.
     fn look_at_skews(&mut self) {
         let view = &self.core.cluster.view;
         let farthest_ms = self.core.node.skews.farthest_ms(|node| view.member(node).is_some());
@@ -102,7 +103,7 @@ impl<D: Disk> Shard<D> {
         tracing::info!(core = self.core.number, clients = self.clients.len(), "draining");
         assert_eq!(self.drain, Drain::No, "a core ends once");
         self.drain = Drain::Clients;
-        // Its client waits, and would hold up the end.
+        // The snapshot's client waits for it, and would delay the shutdown.
         self.execution.engine_mut().abandon_snapshot();
         self.clients.close_all_after_replies();
     }
@@ -112,10 +113,10 @@ impl<D: Disk> Shard<D> {
         match self.drain {
             Drain::Clients => {
                 let mesh = &self.routing.mesh;
-                // A client that was given up may wait for ever: for a control plane that has ended with a full disk.
+                // An abandoned client may wait for ever, for example for a control plane that stopped on a full disk.
                 let are_gone = self.clients.is_empty() || self.has_abandoned_clients && self.execution.is_idle();
                 let is_empty = are_gone && mesh.is_flushed() && mesh.is_quiet();
-                // Other cores may still send what their clients asked for, until all of them have come this far.
+                // Other cores may still forward their clients' commands until all of them have reached this point.
                 if is_empty && self.core.node.core_has_drained(self.core.number) {
                     self.execution.engine_mut().begin_close();
                     self.drain = Drain::Engine;
@@ -127,18 +128,18 @@ impl<D: Disk> Shard<D> {
         assert!(self.drain >= before, "a core that ends never serves again");
     }
 
-    /// Gives clients up that have not gone within the shutdown timeout.
+    /// Abandons the clients that are still connected after the shutdown timeout.
     pub fn abandon_clients(&mut self) {
         self.has_abandoned_clients = true;
         self.clients.abandon_all(&mut self.core);
     }
 
-    /// Whether the node's next life may go on stamping as the actor of now, as far as this core is concerned.
+    /// Whether this core allows the node's next run to keep assigning dots under the current actor.
     pub fn may_keep_actor(&self) -> bool {
         self.execution.may_keep_actor()
     }
 
-    /// Whether the driver goes on.
+    /// Whether the driver continues.
     pub fn progress(&self) -> Progress {
         match self.drain {
             Drain::No => Progress::Serve,

@@ -1,7 +1,8 @@
-//! This core's links to cores of other nodes: frames in, frames out, and who cannot be reached.
+//! This core's links to cores of other nodes: frames in, frames out, and unreachable peers.
 //!
-//! Invariant: what is sent to a peer leaves as soon as the network takes it, or the protocol is told that it does not. Only repairs
-//! that nothing waits for may stay for a tick or two, to leave with others. A few frames may also stay for the next turns of a busy core.
+//! Invariant: a frame is sent as soon as the network takes it, or the protocol learns that it was not. There are two
+//! exceptions, for batching: repairs that nothing waits for may be held for a tick or two, and a busy core may hold a
+//! few frames for its next event-loop iterations.
 
 use std::net::SocketAddr;
 
@@ -14,27 +15,27 @@ use crate::peers::core_inbox::PeerCore;
 use crate::peers::limits::PeersLimits;
 use crate::peers::{Channel, LinkState, LinkStatus, Peers, Unsent};
 
-/// The lane of published messages; those of data are partitions.
+/// The lane of published messages. Data lanes are numbered by partition.
 const MESSAGES_LANE: u32 = u32::MAX;
 
-/// See the module.
+/// One core's peer connections, and the batching of their sends.
 pub struct Links {
     /// The connections.
     pub peers: Peers,
-    /// More follows what was sent last.
+    /// More bytes are queued behind the last send.
     has_more: bool,
-    /// Since when frames have stayed for more to join them, by the core's stopwatch.
+    /// Since when frames have been held for batching, by the core's stopwatch.
     held_since_ns: Option<u64>,
 }
 
 impl Links {
-    /// No link yet; `seed` differs between cores and starts.
+    /// Creates an empty set of links. `seed` must differ between cores and between starts.
     pub fn new(seed: u64, now_us: u64) -> Self {
         Self { peers: Peers::new(PeersLimits::PRODUCTION, seed, now_us), has_more: false, held_since_ns: None }
     }
 
-    /// Sends a peer's core a frame. A node that is not reached counts as lost at the end of the turn; false when it is there, and
-    /// has no room.
+    /// Sends a frame to a peer's core. Returns false if the node is reachable but its link is full. An unreachable node
+    /// is reported as lost at the end of the iteration.
     pub fn send(
         &mut self,
         core: &Core,
@@ -61,21 +62,22 @@ impl Links {
         !matches!(sent, Err(Unsent::Link(_)))
     }
 
-    /// Sends a peer's core what a client has published, behind all earlier messages. It is dropped, and this is false, when the node is
-    /// not reached, or when much waits for that core already.
+    /// Sends a published message to a peer's core, behind all earlier ones. Drops it and returns false if the node is
+    /// unreachable, or too much is already queued for that core.
     pub fn send_message(&mut self, core: &Core, peer: PeerCore, bytes: &[u8]) -> bool {
         self.peers.queued_bytes(peer) < limits::MESSAGES_LINK_BYTES_MAX
             && self.peers.queued_messages(peer) < limits::MESSAGES_LINK_FRAMES_MAX
             && self.send_behind_messages(core, peer, bytes)
     }
 
-    /// The same for a message or probe that flow control has admitted, however much else waits for that core.
+    /// Like `send_message`, for a message or probe that flow control has admitted: the queue limits do not apply.
     pub(crate) fn send_behind_messages(&mut self, core: &Core, peer: PeerCore, bytes: &[u8]) -> bool {
         let (address, now_us) = (core.cluster.address(peer.node), core.now_us());
         self.peers.send_in_lane(peer, address, (Channel::Command, MESSAGES_LANE), bytes, now_us).is_ok()
     }
 
-    /// What the links want of the ring. With `more_comes` the next turn follows at once, and may add to the same sends.
+    /// Moves the pending sends, closes and dials into the outbox. With `more_comes` the next iteration follows at once,
+    /// and may add to the same sends.
     pub fn flush(&mut self, core: &mut Core, more_comes: bool) {
         let is_little = || (1..limits::FRAMES_HOLD_BYTES).contains(&self.peers.ready_bytes());
         let now_ns = (more_comes && is_little()).then(|| core.stopwatch_ns());
@@ -99,13 +101,13 @@ impl Links {
         }
     }
 
-    /// Whether the next part of a long message can leave in the next turn. The core must not sleep then: what the network takes at
-    /// once wakes nobody.
+    /// Whether the next part of a long message can be sent in the next iteration. The core must not sleep then: a send
+    /// that completes at once causes no wake-up.
     pub fn has_more(&self) -> bool {
         self.has_more
     }
 
-    /// All links of this core.
+    /// The totals over all links of this core.
     pub fn totals(&self) -> LinkTotals {
         let (counters, counts) = (self.peers.counters(), self.peers.totals());
         LinkTotals {
@@ -122,14 +124,14 @@ impl Links {
         }
     }
 
-    /// The connections that stand.
+    /// The established connections.
     pub fn facts(&self, core: &Core) -> Vec<LinkFact> {
         let now = (core.now.unix_ms, core.now_us());
         self.peers.links().filter_map(|link| link_fact(&link, now)).collect()
     }
 }
 
-/// A connection that stands; `None` of a peer that has none.
+/// Describes an established connection; `None` for a peer that has none.
 fn link_fact(link: &LinkStatus<'_>, (unix_ms, now_us): (u64, u64)) -> Option<LinkFact> {
     let LinkState::Connected { is_dialled, since_us, version, capabilities, .. } = link.state else { return None };
     let queued_bytes = link.queued_bytes as u64;

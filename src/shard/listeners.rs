@@ -1,7 +1,7 @@
-//! Which clients of this core have subscribed to which names.
+//! The Pub/Sub subscriptions of this core's clients.
 //!
-//! Invariant: a subscription stands in three places, and is changed here in all of them: with its client, with its core, and with
-//! the node's [`NodeSubscriptions`](crate::node::shared::subscriptions::Audience). A client's subscriptions end before its index is given to another one.
+//! Invariant: a subscription is recorded in three places, which change together here: the client, the core, and the
+//! node's `NodeSubscriptions`. A client's subscriptions end before its index is reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::commands::glob;
 use crate::commands::messages::{self, Message, Subscriptions};
 use crate::node::shared::subscriptions::{Kind, Name};
 
-/// See the module.
+/// This core's subscribers, by channel or pattern.
 #[derive(Debug, Default)]
 pub struct Listeners {
     /// Indexes of clients by name, by kind.
@@ -20,7 +20,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// The names under which a message is subscribed to, each with its clients.
+    /// The channel and the patterns that match a message, each with its subscribers.
     pub fn of<'a>(&'a self, message: Message<'a>) -> impl Iterator<Item = (Kind, &'a [u8], &'a BTreeSet<u32>)> {
         let kind = if message.is_sharded { Kind::Shard } else { Kind::Channel };
         let exact = self.clients[kind as usize].get(message.channel).map(|clients| (kind, message.channel, clients));
@@ -38,7 +38,7 @@ impl Listeners {
 }
 
 impl Core {
-    /// A client subscribes to a name, if it has not yet.
+    /// Subscribes a client to a channel or pattern, unless it already is.
     pub fn subscribe(&mut self, (index, client): (u32, &mut ClientState), kind: Kind, name: &[u8]) {
         let audience = &self.node.audience;
         let own = client.subscriptions.get_or_insert_with(|| {
@@ -54,7 +54,7 @@ impl Core {
         }
     }
 
-    /// A client ends its subscription to a name, if it has one.
+    /// Ends a client's subscription to a channel or pattern, if it has one.
     pub fn unsubscribe(&mut self, (index, client): (u32, &mut ClientState), kind: Kind, name: &[u8]) {
         let Some(own) = &mut client.subscriptions else { return };
         if !own.names_mut(kind).remove(name) {
@@ -74,7 +74,7 @@ impl Core {
         }
     }
 
-    /// A client goes, or is as if new.
+    /// Ends all subscriptions of a client that disconnects or is reset.
     pub fn forget_subscriptions(&mut self, (index, client): (u32, &mut ClientState)) {
         for kind in Kind::ALL {
             messages::names(client, kind).iter().for_each(|name| self.unsubscribe((index, client), kind, name));

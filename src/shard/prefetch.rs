@@ -1,6 +1,7 @@
-//! Asks for the memory of many keys before the first of them is needed, so that the waits overlap.
+//! Prefetches many keys before the first of them is needed, so that their cache misses overlap.
 //!
-//! `clients::input` does that within one pipeline. This file does it across the connections of a turn, and for messages of peers.
+//! `clients::input` does that within one pipeline. This module does it across the connections of an event-loop
+//! iteration, and for peer messages.
 //!
 //! Invariant: a wrong guess changes nothing but caches, and messages keep their order.
 
@@ -15,13 +16,13 @@ use super::core::Core;
 use super::execution::Execution;
 use crate::node::slot;
 
-/// Keys whose memory is asked for together.
+/// Maximum number of keys that are prefetched together.
 const KEYS_MAX: usize = 16;
-/// A longer arrival is a pipeline or a large value. A longer message costs more to copy than warming saves.
+/// Longer client input is a pipeline or a large value. A longer peer message costs more to copy than prefetching saves.
 const SHORT_BYTES: usize = 512;
 
 impl<D: Disk> Shard<D> {
-    /// Looks at what a turn has received, before any of it is run.
+    /// Prefetches the keys of the commands that an iteration has received, before any of them runs.
     pub fn warm_arrivals<'a>(&self, arrivals: impl Iterator<Item = &'a [u8]>) {
         let mut commands = arrivals.filter(|bytes| bytes.len() <= SHORT_BYTES).filter_map(likely_command);
         let own_key = |&(_, name): &(&[u8], &'a [u8])| {
@@ -30,7 +31,7 @@ impl<D: Disk> Shard<D> {
         };
         loop {
             let some: SmallVec<[(&[u8], &[u8]); KEYS_MAX]> = commands.by_ref().take(KEYS_MAX).collect();
-            // Alone, a command would only wait in another place.
+            // A single command has no other cache miss to overlap with.
             if some.len() < 2 {
                 return;
             }
@@ -56,11 +57,11 @@ fn likely_command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((lines.nth(2)?.strip_suffix(b"\r")?, lines.nth(1)?.strip_suffix(b"\r")?))
 }
 
-/// Short messages of peers that the protocol has not been told yet.
+/// Short peer messages that have not been passed to the protocol yet.
 #[derive(Default)]
 pub(super) struct Gathered {
     bytes: Vec<u8>,
-    /// Who has sent each, and where it ends.
+    /// The sender and the end offset of each message.
     ends: Vec<(NodeId, usize)>,
     keys: Vec<Key<'static>>,
     reads_values: bool,
@@ -69,7 +70,7 @@ pub(super) struct Gathered {
 }
 
 impl Gathered {
-    /// Takes a message. The protocol is told of it now, or by [`Gathered::tell`].
+    /// Takes a message. It is passed to the protocol now, or by [`Gathered::tell`].
     pub(super) fn push<D: Disk>(&mut self, core: &Core, execution: &mut Execution<D>, from: NodeId, bytes: &[u8]) {
         if let Some(asked) = Unverified::new(bytes).likely_bundle() {
             self.tell(core, execution);
@@ -94,7 +95,7 @@ impl Gathered {
         }
     }
 
-    /// Tells the protocol of all that wait.
+    /// Prefetches the keys of all buffered messages, then passes the messages to the protocol.
     pub(super) fn tell<D: Disk>(&mut self, core: &Core, execution: &mut Execution<D>) {
         if self.keys.len() > 1 {
             let need = match (self.reads_values, self.writes) {

@@ -1,17 +1,18 @@
-//! Who runs a command: this core, another core of this node, or cores of other nodes; and how parts become one reply.
+//! Decides where a command runs (this core, another core of this node, or cores of other nodes), and combines the
+//! parts' replies into one.
 //!
 //! ```text
 //! dispatch ─┬─ run here ──▶ execution
 //!           ├─ mesh ──────▶ another core of this node
 //!           ├─ peer_parts ▶ cores of other nodes
-//!           ├─ gather, wide: one reply of many parts
+//!           ├─ gather, wide: scatter-gather, one reply from many parts
 //!           ├─ rounds: transactions, key by key
-//!           └─ messages: to all who subscribe, at the pace that flow_control allows
+//!           └─ messages: to all subscribers, at the pace that flow_control allows
 //! ```
 //!
-//! `ordering` stands before `dispatch`, and holds a command back that must not overtake earlier ones of its connection.
+//! `ordering` runs before `dispatch`, and holds back a command that must not overtake earlier ones of its connection.
 //!
-//! Invariant: whatever waits here for parts of a command has a reply reserved somewhere, and ends once.
+//! Invariant: every command that waits here for its parts has a reserved reply slot, and ends once.
 
 pub mod dispatch;
 pub(crate) mod flow_control;
@@ -47,7 +48,7 @@ use peer_parts::PeerParts;
 use rounds::Rounds;
 use wide::Walk;
 
-/// See the module.
+/// One core's routing state: its queues to other cores, and its multi-part commands in flight.
 pub struct Routing {
     /// Queues to and from the other cores of this node.
     pub mesh: Mesh,
@@ -56,23 +57,23 @@ pub struct Routing {
     walks: Slab<Walk>,
     /// FLUSHDBs.
     emptyings: Slab<FlushDb>,
-    /// Transactions and their like, and those of which a round has ended, with its replies.
+    /// Multi-round commands, such as transactions. `ended_rounds` has their completed rounds, with the replies.
     rounds: Slab<Rounds>,
     ended_rounds: VecDeque<(u32, Vec<ReplyBytes>)>,
-    /// What other nodes' cores do for this one, and the other way round.
+    /// Command parts that other nodes run for this core, and that this core runs for them.
     pub parts: PeerParts,
-    /// Operators that wait for the control plane.
+    /// Admin requests that wait for the control plane.
     operations: Slab<(ReplyTo, Protocol)>,
-    /// Commands that this core runs itself as soon as it may look at its clients.
+    /// Commands for this core itself, deferred until its clients are no longer borrowed.
     due: VecDeque<Parked>,
-    /// For replies that are made before it is known where they go.
+    /// A buffer for replies that are written before their destination is known.
     scratch: Vec<u8>,
-    /// For the stored name of a key that is not stored as it is.
+    /// A buffer for the stored name of a key that needs a prefix.
     name: Vec<u8>,
 }
 
 impl Routing {
-    /// Nothing under way.
+    /// Creates the routing state, with nothing in flight.
     pub fn new(mesh: Mesh) -> Self {
         Self {
             mesh,
@@ -98,7 +99,7 @@ impl Routing {
         });
     }
 
-    /// Has a core of this node run a command, be it this one.
+    /// Runs a command on any core of this node, including this one.
     pub fn run_on(&mut self, here: &mut Core, core: u16, request: &Request<'_>, to: ReplyTo) {
         if core == here.number {
             return self.run_soon(request, to);
@@ -107,42 +108,42 @@ impl Routing {
         self.send(here, core, to, (flags, request.asker), request.args);
     }
 
-    /// Has this core run a command as soon as it may look at its clients.
+    /// Defers a command for this core until its clients are no longer borrowed.
     pub fn run_soon(&mut self, request: &Request<'_>, to: ReplyTo) {
         self.due.push_back(request.park(to));
     }
 
-    /// True when there is such a command.
+    /// Whether a deferred command waits.
     pub fn has_due(&self) -> bool {
         !self.due.is_empty()
     }
 
-    /// The next of them.
+    /// Takes the next deferred command.
     pub fn next_due(&mut self) -> Option<Parked> {
         self.due.pop_front()
     }
 
-    /// Fills a part of a gather; with the last part the gather is given back, and ends.
+    /// Fills in a part of a gather. After the last part, removes the gather and returns it.
     pub fn fill(&mut self, gather: u32, part: u32, reply: &[u8]) -> Option<Gather> {
         self.gathers.get_mut(gather).fill(part, reply).then(|| self.gathers.remove(gather))
     }
 
-    /// Whether one more operator may wait for the control plane.
+    /// Whether one more admin request may wait for the control plane.
     pub fn may_operate(&self) -> bool {
         self.operations.len() < limits::OPERATIONS_MAX
     }
 
-    /// An operator waits for the control plane; the number that its answer names.
+    /// Registers an admin request, and returns the token that its result will carry.
     pub fn begin_operation(&mut self, to: ReplyTo, protocol: Protocol) -> u64 {
         u64::from(self.operations.insert((to, protocol)))
     }
 
-    /// The control plane has answered: who waited for it, and what that client speaks.
+    /// Ends an admin request, and returns the destination and RESP version of its reply.
     pub fn end_operation(&mut self, token: u64) -> (ReplyTo, Protocol) {
         self.operations.remove(u32::try_from(token).expect("tokens are numbers of operations"))
     }
 
-    /// Nothing waits for parts of commands, neither for this node's clients nor for others.
+    /// Whether no multi-part command is in flight, for this node's clients or for other nodes.
     #[cfg(test)]
     pub fn is_idle(&self) -> bool {
         let has_ended = self.gathers.is_empty() && self.walks.is_empty() && self.emptyings.is_empty();

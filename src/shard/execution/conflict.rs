@@ -1,4 +1,4 @@
-//! A blind write that has met versions which its coordinator lacked (rule S16), and what its second round has to do.
+//! A blind write that met versions which its coordinator lacked (rule S16), and the decision of its second round.
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::Dot;
@@ -25,7 +25,7 @@ impl Conflict {
         is_lost && !mutated(Mutation::HiddenSetStays)
     }
 
-    /// Whether no reader can ever be shown one of those versions instead of the write.
+    /// Whether no read can ever return one of those versions instead of the write.
     pub(super) fn is_harmless(&self) -> bool {
         self.newest.clock < self.own.dot.clock && self.own.absent_from_ms == 0
     }

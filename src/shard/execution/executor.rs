@@ -1,4 +1,4 @@
-//! The executor: gives a command its turn in its key queue, and picks the back end that runs it.
+//! The executor: orders a command in its key queue, and picks the back end that runs it.
 //!
 //! ```text
 //! command ─▶ key queue ─┬─ a node without peers ────▶ standalone: the engine
@@ -24,7 +24,7 @@ use crate::limits;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
 
-/// Why a command cannot start now. Nothing has happened.
+/// Why a command cannot start now. It has had no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Blocked {
     /// An earlier command of its connection on its key has not ended.
@@ -56,7 +56,7 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Reply {
-        // Two cores that stamp for one partition would give one dot to two writes.
+        // Two cores that assign dots for one partition could give the same dot to two writes.
         assert_eq!(core.map.core_of(request.partition), core.number, "one core runs the commands of a partition");
         match self.start(core, request, Position::Last, None, to, out) {
             Ok(reply) => reply,
@@ -93,7 +93,8 @@ impl<D: Disk> Execution<D> {
         self.run_standalone(core, request, fetched, to, out)
     }
 
-    /// The engine knows neither other nodes nor contexts, nor a round that a client with contexts has begun.
+    /// Whether the engine can run the command directly. It knows nothing of other nodes, contexts, or a round that a
+    /// client with contexts has begun.
     #[inline]
     fn is_standalone(&self, core: &Core, request: &Request<'_>) -> bool {
         core.cluster.is_alone
@@ -135,7 +136,7 @@ impl<D: Disk> Execution<D> {
         Ok(reply)
     }
 
-    /// Runs a command without its key. That is enough for a blind write, and for an error in the arguments.
+    /// Runs a command without loading its key. That is enough for a blind write, and for an error in the arguments.
     fn run_unloaded(
         &mut self,
         core: &mut Core,
@@ -163,7 +164,7 @@ impl<D: Disk> Execution<D> {
         Reply::Later
     }
 
-    /// Ends a running command with a reply, which the blind writes that it has replaced get too.
+    /// Ends a running command with a reply. The blind writes that it superseded get the same reply.
     pub(super) fn finish(
         &mut self,
         core: &mut Core,
@@ -195,7 +196,7 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// Starts the commands whose turn has come.
+    /// Starts the commands at the front of the ready queues.
     pub(super) fn resume_queues(&mut self, core: &mut Core, answers: &mut impl Answers) {
         for _ in 0..self.queues.ready_count() {
             let Some(id) = self.has_room().then(|| self.queues.next_ready()).flatten() else { return };
@@ -203,7 +204,7 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// Starts the commands of a queue, as far as they may. `fetched` is the record that the first one has waited for.
+    /// Starts a queue's commands until one is blocked. `fetched` is the record that the first one has waited for.
     pub(super) fn resume(
         &mut self,
         core: &mut Core,

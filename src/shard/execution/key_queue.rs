@@ -31,18 +31,18 @@ impl QueueId {
     }
 }
 
-/// How a command runs beside others of its queue.
+/// How a command may overlap with others of its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Beside other reads.
+    /// Concurrently with other reads.
     Read,
-    /// By itself.
+    /// Exclusively.
     Write,
     /// In the key's CASPaxos rounds.
     Round,
 }
 
-/// Where a command stands that wants to start.
+/// The queue position of a command that wants to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Position {
     /// It has just arrived, behind those that wait.
@@ -61,14 +61,14 @@ pub(super) struct Waiting {
 #[derive(Debug, Default)]
 struct Backlog {
     waiting: VecDeque<Waiting>,
-    /// Blind writes that the next write to end has replaced before they were sent.
+    /// Reply destinations of blind writes that were superseded before they were sent. They get the next write's reply.
     superseded: Vec<ReplyTo>,
 }
 
 #[derive(Debug)]
 struct KeyQueue {
     running: u32,
-    /// Of the commands that run.
+    /// The mode of the running commands.
     mode: Mode,
     /// Most queues hold one command that runs, and never need this.
     backlog: Option<Box<Backlog>>,
@@ -120,7 +120,7 @@ impl KeyQueues {
         self.waiting_bytes
     }
 
-    /// Whether a command that runs by itself could start now.
+    /// Whether an exclusive command could start now.
     #[inline]
     pub(super) fn is_free(&self, id: QueueId, position: Position) -> bool {
         self.is_empty() || self.queues.get(&id.0).is_none_or(|queue| queue.admit(Mode::Write, position).is_some())
@@ -135,7 +135,7 @@ impl KeyQueues {
         Some(queue.mode)
     }
 
-    /// A running command has ended. Returns the writes that get the same reply.
+    /// Ends a running command. Returns the superseded writes, which get the same reply.
     #[inline]
     pub(super) fn end(&mut self, id: QueueId) -> Vec<ReplyTo> {
         let Entry::Occupied(mut entry) = self.queues.entry(id.0) else { unreachable!("a running command has a queue") };
@@ -150,7 +150,7 @@ impl KeyQueues {
         superseded.unwrap_or_default()
     }
 
-    /// Lets a command wait, behind all others or before them.
+    /// Queues a command, at the back or the front.
     pub(super) fn wait(&mut self, id: QueueId, waiting: Waiting, position: Position) {
         self.waiting_bytes += waiting.command.bytes();
         let queue = self.queues.entry(id.0).or_insert(KeyQueue { running: 0, mode: Mode::Write, backlog: None });
@@ -209,7 +209,7 @@ impl KeyQueues {
         self.ready.pop_front()
     }
 
-    /// The first command of a queue found no room, and tries again later.
+    /// Marks a queue as ready again, after its first command found no capacity.
     pub(super) fn retry_later(&mut self, id: QueueId) {
         self.ready.push_back(id);
     }

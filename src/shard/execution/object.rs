@@ -15,7 +15,7 @@ use crate::commands::call::Stop;
 use crate::commands::data::{Version, version_of};
 use crate::commands::draft::{Change, Metadata, Source, Value};
 
-/// A merged object. Its bytes were checked, and are empty where no replica has the key.
+/// A merged object. Its bytes were validated, and are empty if no replica has the key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReadObject<'a> {
     view: Option<ObjectView<'a>>,

@@ -1,13 +1,13 @@
-//! What a connection wrote to a key last: its next commands for that key count it as seen (rule S9), so that a client's own
-//! writes never become siblings.
+//! Read-your-writes: each connection's last write of a key. Its next commands on that key count the write as seen (rule
+//! S9), so a client's own writes never become siblings.
 //!
-//! The newest entries are kept, so many that a client's pipeline finds its own; whoever has lost one makes a sibling at worst.
+//! This is an LRU cache, large enough for a client's pipeline. An evicted entry causes a sibling at worst.
 //!
 //! ```text
 //!  hash of (client, key) ──▶ head of a chain ──▶ entry ──▶ entry           entries also form one list, oldest to newest
 //! ```
 //!
-//! Invariant: every entry is in one chain and in the list; nothing is allocated once there are as many as there may be.
+//! Invariant: every entry is in one chain and in the list. Nothing is allocated once the cache is full.
 
 use annulus_object::Dot;
 
@@ -26,7 +26,7 @@ pub(super) struct OwnWrite {
 }
 
 impl OwnWrite {
-    /// Marks a delete. No value is written with this expiry, because it lies in the past.
+    /// Denotes a delete. No value is written with this expiry, because it lies in the past.
     pub(super) const DELETED: u64 = 1;
 
     /// Whether it wrote a value that has not expired.
@@ -45,7 +45,7 @@ struct Entry {
     client: u64,
     hash: u128,
     write: OwnWrite,
-    /// The next of the chain.
+    /// The next entry of the chain.
     next: u32,
     older: u32,
     newer: u32,
@@ -55,7 +55,8 @@ struct Entry {
 #[derive(Clone, Copy)]
 struct Head {
     first: u32,
-    /// One bit for each entry, by its hash. Most keys are in no chain, and then no entry has to be fetched from memory.
+    /// A one-hash Bloom filter of the chain's entries. Most keys are in no chain, and the filter saves their cache
+    /// misses.
     marks: u32,
 }
 
@@ -63,11 +64,11 @@ fn mark_of(hash: u128) -> u32 {
     1 << (hash >> 123)
 }
 
-/// See the module.
+/// An LRU cache of last writes, by connection and key.
 pub struct OwnWrites {
     entries_max: usize,
     entries: Vec<Entry>,
-    /// A power of two of them; none before the first entry.
+    /// The length is a power of two, or 0 before the first entry.
     heads: Vec<Head>,
     oldest: u32,
     newest: u32,
@@ -80,14 +81,14 @@ impl Default for OwnWrites {
 }
 
 impl OwnWrites {
-    /// Keeps at most so many entries, at least one (asserted).
+    /// Creates a cache of at most `entries_max` entries, which must be at least 1 (asserted).
     pub fn with_entries(entries_max: usize) -> Self {
         assert!((1..NONE as usize).contains(&entries_max), "an entry has a number");
         Self { entries_max, entries: Vec::new(), heads: Vec::new(), oldest: NONE, newest: NONE }
     }
 
-    /// What the client wrote last to the key with this hash, and whether it then stood alone. Not if it has expired: its owners let go
-    /// of it, and a read would wait in vain for one that still has it.
+    /// The dot of the client's last write of the key with this hash, and whether it had no siblings. `None` if the
+    /// value has expired: replicas drop it, so a read would wait in vain for one that has it.
     #[inline]
     pub fn get(&self, client: u64, hash: u128, now_ms: u64) -> Option<(Dot, bool)> {
         self.last(client, hash).filter(|own| !own.has_expired(now_ms)).map(|own| (own.dot, own.is_alone))
@@ -102,8 +103,8 @@ impl OwnWrites {
         Some(self.entries[self.find(client, hash)? as usize].write)
     }
 
-    /// Notes a write that was answered. Answers of one client for one key come in the order of their dots; should one come
-    /// late, the newer stays.
+    /// Records an acknowledged write. A client's writes of one key are acknowledged in dot order; if one is late, the
+    /// newer entry stays.
     pub fn insert(&mut self, client: u64, hash: u128, (dot, is_alone): (Dot, bool), expires_at_ms: u64) {
         self.note(client, hash, OwnWrite { dot, is_alone, absent_from_ms: expires_at_ms });
     }
@@ -139,7 +140,8 @@ impl OwnWrites {
         self.append(number);
     }
 
-    /// The chain of a key. Its hash is keyed, so nobody makes long chains; the client is spread by a multiplication.
+    /// The chain of a key. The hash is keyed, so clients cannot force long chains. A multiplication spreads the client
+    /// id.
     #[inline]
     fn head_of(&self, client: u64, hash: u128) -> usize {
         let mixed = hash as u64 ^ client.wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(32);

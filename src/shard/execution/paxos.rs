@@ -10,10 +10,10 @@
 //! one round per batch. A command that arrives later waits for the next round: the read of this one may miss a write
 //! that was acknowledged before that command began.
 //!
-//! Without a majority, deletes and expiry commands go on in a round of a quorum read and a quorum write, and so do
+//! Without a majority, deletes and expiry commands fall back to a round of a quorum read and a quorum write, and so do
 //! exact commands under `relaxed-commands`. Such a round excludes only the other commands of this core.
 //!
-//! Invariant: the commands of a key run in the order in which they came here, and none runs again once its write was sent.
+//! Invariant: the commands of a key run in arrival order, and none runs again once its write was sent.
 
 use std::collections::VecDeque;
 
@@ -41,11 +41,11 @@ use crate::commands::unit;
 use crate::limits;
 use crate::shard::core::Core;
 
-/// Rounds that the first command of a key tries at most.
+/// Maximum number of rounds that the first command of a key attempts.
 const TRIES_MAX: u8 = 64;
-/// Keys whose promises are prefetched before their rounds begin.
+/// Maximum number of keys whose acceptor state is prefetched before their rounds begin.
 const PREFETCHED_MAX: usize = 256;
-/// How long one try lasts while no majority answers. Between two tries, commands that need none get their turn.
+/// The timeout of one attempt while no majority is reachable. Commands that need no majority run between attempts.
 const TRY_WITHOUT_MAJORITY_US: u64 = 20_000;
 
 /// A read and a write for some tasks of one key.
@@ -56,11 +56,11 @@ pub(super) struct Round {
     is_paxos: bool,
     /// The last write of the first task's connection, which the read has to show.
     own: Option<OwnWrite>,
-    /// Its only task has told the key's version, which the round's own write replaces.
+    /// Its only task has reported the key's version, which the round's own write replaces.
     tells_old_version: bool,
 }
 
-/// Whether a majority of the acceptors of a command's key answers, and as many as its R and W ask for.
+/// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
 fn has_majority(core: &Core, command: &Parked) -> bool {
     let view = &core.cluster.view;
     view.routes.knows_claims() && can_prepare(&*view.routes, view.own, command.partition, quorum(core, command.asker))
@@ -72,7 +72,7 @@ fn is_swap(request: &Request<'_>) -> bool {
     matches!(request.command(), Command::GetSet | Command::GetDel) || option == Some("GET")
 }
 
-/// Whether an exact command may go on without CASPaxos. Before that existed, a key with one copy could be swapped.
+/// Whether an exact command may run without CASPaxos. Versions before CASPaxos allowed swaps on a key with one replica.
 fn may_relax(core: &Core, request: &Request<'_>) -> bool {
     let view = &core.cluster.view;
     core.runtime.relaxed_commands || !view.routes.knows_claims() && view.wanted == 1 && is_swap(request)
@@ -90,7 +90,7 @@ fn refuse_beside_old_member(request: &Request<'_>, out: &mut Vec<u8>) {
 }
 
 impl<D: Disk> Execution<D> {
-    /// Lets a command run in a round of its key.
+    /// Queues a command for a round of its key.
     pub(super) fn propose(
         &mut self,
         core: &mut Core,
@@ -118,20 +118,20 @@ impl<D: Disk> Execution<D> {
         self.proposers.push(Task { command, job, is_solo: false, needs_majority: false, reply });
     }
 
-    /// Lets a round delete the hidden values of a request's key.
+    /// Queues a round that deletes the hidden values of a request's key.
     pub(super) fn purge(&mut self, request: &Request<'_>) {
         let (command, reply) = (request.park(ReplyTo::Nobody), ReplyBytes::new());
         self.proposers.push(Task { command, job: Job::Purge, is_solo: false, needs_majority: false, reply });
     }
 
-    /// A round's write has met a concurrent SET. If that one expires, the older value must not be left beside it.
+    /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
     pub(super) fn clean_after(&mut self, round: &Round) {
         if !mutated(Mutation::ReplacedValueStays) {
             round.tasks[0].command.with(|request| self.purge(request));
         }
     }
 
-    /// Begins the rounds that are due, as far as there is room.
+    /// Begins the rounds that are due, up to the in-flight limit.
     pub(super) fn begin_rounds(&mut self, core: &mut Core, answers: &mut impl Answers) {
         if self.proposers.due_count() > 1 && self.has_room_for(1) {
             self.prefetch_promises(self.proposers.due().take(PREFETCHED_MAX));
@@ -152,7 +152,7 @@ impl<D: Disk> Execution<D> {
             proposer.waiting.iter().position(|task| !task.needs_majority).or_else(|| Some(last_with_waiting()? + 1))
         };
         if !has_majority && let Some(count @ 1..) = in_the_way() {
-            // These would keep a command waiting that can be served.
+            // These tasks would block a command that can be served without a majority.
             for task in proposer.waiting.drain(..count).collect::<Vec<_>>() {
                 self.fail_task(core, answers, &task, Failure::NoReplicas);
             }
@@ -183,7 +183,7 @@ impl<D: Disk> Execution<D> {
         self.operations.keep_round(token, round);
     }
 
-    /// A round has read its key: runs its commands, and writes their change.
+    /// Handles a round's read: runs its commands, and writes their change.
     pub(super) fn on_round_read(
         &mut self,
         core: &mut Core,
@@ -281,7 +281,7 @@ impl<D: Disk> Execution<D> {
             self.proposers.put_back(round.hash, round.tasks.split_off(count));
         }
         let change = draft.into_change();
-        // Without Paxos the read may be stale, and a value that does not follow from it counts as new.
+        // Without Paxos the read may be stale, so a value that is not derived from it counts as new.
         let keeps_birth = round.is_paxos || matches!(change, Change::Set { value: NewValue::Derived(_), .. });
         // An older build would sort the value dot of a change below that of a copy.
         let is_marked = core.cluster.view.routes.knows_conflicts();
@@ -302,7 +302,7 @@ impl<D: Disk> Execution<D> {
         token
     }
 
-    /// A round writes nothing.
+    /// Ends a Paxos round that writes nothing.
     fn release(&mut self, core: &Core, claim: ClientToken, round: &Round) {
         if round.is_paxos {
             self.tell(core, Event::Release { claim, hash: round.hash });
@@ -314,7 +314,7 @@ impl<D: Disk> Execution<D> {
         proposer.tries < TRIES_MAX && core.now_us() < proposer.deadline_us
     }
 
-    /// A round has succeeded, with or without a write.
+    /// Ends a successful round, with or without a write.
     pub(super) fn end_round(
         &mut self,
         core: &mut Core,
@@ -339,7 +339,7 @@ impl<D: Disk> Execution<D> {
         self.proposers.go_on(round.hash);
     }
 
-    /// The read or the write of a round has failed.
+    /// Handles a failed read or write of a round.
     pub(super) fn on_round_failed(
         &mut self,
         core: &mut Core,
@@ -352,7 +352,7 @@ impl<D: Disk> Execution<D> {
         let is_heard = self.proposers.of(hash).has_heard_majority;
         let is_relaxed = || !first.needs_majority && !is_heard && !has_majority(core, &first.command);
         if round.is_paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
-            // A full disk takes a delete, but not the value that the commands behind it make.
+            // A full disk accepts a delete, but not the value that the commands behind it produce.
             let is_delete = matches!(round.tasks[0].job, Job::Run(Access::Delete));
             round.tasks[0].is_solo |= is_delete && failure == Failure::NotCoordinating;
             return self.proposers.retry(round.hash, round.tasks);

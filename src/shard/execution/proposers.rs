@@ -29,7 +29,7 @@ pub(super) struct Task {
     pub(super) job: Job,
     /// It needs the stored key itself, for its version or its context.
     pub(super) is_solo: bool,
-    /// It is refused where no majority answers.
+    /// It is refused if no majority is reachable.
     pub(super) needs_majority: bool,
     pub(super) reply: ReplyBytes,
 }
@@ -38,10 +38,10 @@ pub(super) struct Task {
 #[derive(Debug, Default)]
 pub(super) struct Proposer {
     pub(super) waiting: VecDeque<Task>,
-    /// Rounds that the first task has tried, and until when it tries more.
+    /// The number of rounds that the first task has attempted. It retries until `deadline_us`.
     pub(super) tries: u8,
     pub(super) deadline_us: u64,
-    /// A majority has answered the first task's read through another node, although this node takes it for down.
+    /// A majority answered the first task's read through another node, although this node considers that majority down.
     pub(super) has_heard_majority: bool,
 }
 
@@ -106,13 +106,13 @@ impl Proposers {
         self.due.pop_front()
     }
 
-    /// The tasks of a round that has done nothing get another one.
+    /// Schedules another round for the tasks of a round that had no effect.
     pub(super) fn retry(&mut self, hash: u128, tasks: VecDeque<Task>) {
         self.put_back(hash, tasks);
         self.due.push_back(hash);
     }
 
-    /// Counts a task out; true if a client waits for it.
+    /// Removes a task from the accounting. Returns whether a client waits for it.
     pub(super) fn end_task(&mut self, task: &Task) -> bool {
         let is_purge = matches!(task.job, Job::Purge);
         self.bytes -= task.command.bytes();
@@ -120,13 +120,13 @@ impl Proposers {
         !is_purge
     }
 
-    /// Lets tasks wait again, before all others.
+    /// Puts tasks back at the front of their key's queue.
     pub(super) fn put_back(&mut self, hash: u128, tasks: VecDeque<Task>) {
         let waiting = &mut self.of(hash).waiting;
         tasks.into_iter().rev().for_each(|task| waiting.push_front(task));
     }
 
-    /// A key's first tasks were answered.
+    /// Schedules the key's next round after its first tasks were answered, or removes its proposer if no task waits.
     pub(super) fn go_on(&mut self, hash: u128) {
         let proposer = self.of(hash);
         (proposer.tries, proposer.has_heard_majority) = (0, false);

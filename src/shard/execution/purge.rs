@@ -2,8 +2,8 @@
 //!
 //! An INCR or EXPIRE that runs during a FLUSHALL gives an old value a dot above the flush marker, so the engine keeps
 //! it. Commands do not see it, because they compare the marker with the value's birth (`object::without_flushed`). But
-//! DBSIZE and SCAN would count it, and it would take space for ever. So while a FLUSHALL is under way, each replica
-//! notes the keys that it stores such values for, and afterwards deletes them in CASPaxos rounds.
+//! DBSIZE and SCAN would count it, and it would take space for ever. So while a FLUSHALL is in progress, each replica
+//! records the keys that it stores such values for, and afterwards deletes them in CASPaxos rounds.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +18,15 @@ use crate::commands::consistency::{Asker, Consistency};
 use crate::commands::table;
 use crate::shard::core::Core;
 
-/// Rewrites are noted for so long after news of a FLUSHALL: longer than it may take, and than a write is in flight.
+/// How long rewrites are recorded after a FLUSHALL is announced: longer than the FLUSHALL or a write can be in flight.
 const WATCH_US: u64 = 10_000_000;
-/// So long the end of a FLUSHALL waits for the purge, which then goes on behind its reply.
+/// How long a FLUSHALL's reply waits for the purge. After that the purge continues in the background.
 const WAIT_US: u64 = 2_000_000;
-/// Bytes of the keys that a core notes. Further values stay hidden until their key is written again.
+/// Maximum bytes of recorded keys per core. Further values stay hidden until their key is written again.
 const NOTED_BYTES_MAX: usize = 32 << 20;
-/// Bytes that a noted key takes beside its name.
+/// Bytes that a recorded key takes in addition to its name.
 const ENTRY_BYTES: usize = 96;
-/// Purges of a core that are in flight at once.
+/// Maximum number of purges in flight per core.
 const IN_FLIGHT_MAX: usize = 512;
 
 /// A key whose value is older than its version.
@@ -37,14 +37,14 @@ struct Rewritten {
     birth: Clock,
 }
 
-/// See the module.
+/// The keys that were rewritten during a FLUSHALL and await their purge.
 #[derive(Debug, Default)]
 pub(super) struct Purge {
-    /// Values born up to this clock are noted: all while the flush marker is not decided.
+    /// Values born up to this clock are recorded: all values while the flush marker is undecided.
     watches_to: Clock,
     /// The flush marker.
     flushed_to: Clock,
-    /// When one of the two changed last.
+    /// When `watches_to` or `flushed_to` last changed.
     since_us: u64,
     /// By the key's hash.
     keys: BTreeMap<u128, Rewritten>,
@@ -52,7 +52,7 @@ pub(super) struct Purge {
 }
 
 impl Purge {
-    /// This core stores an object as a replica.
+    /// Observes an object that this core stores as a replica.
     #[inline]
     pub(super) fn on_store(&mut self, key: &Key<'_>, object: &[u8]) {
         if self.watches_to != Clock::ZERO {
@@ -76,12 +76,12 @@ impl Purge {
 }
 
 impl<D: Disk> Execution<D> {
-    /// This core has heard that a FLUSHALL begins.
+    /// Starts recording rewrites, because a FLUSHALL has begun.
     pub(in crate::shard) fn on_flush_begun(&mut self, core: &Core) {
         (self.purge.watches_to, self.purge.since_us) = (Clock::MAX, core.now_us());
     }
 
-    /// Whether this core has a key of another database than 0, or has stamped a ballot for one.
+    /// Whether this core has a key of a database other than 0, or has issued a ballot for one.
     pub(in crate::shard) fn has_databases(&mut self) -> bool {
         self.store.has_databases() || self.replication.shard().has_round_in_other_database()
     }
@@ -99,7 +99,7 @@ impl<D: Disk> Execution<D> {
         is_done || core.now_us() >= self.purge.since_us + WAIT_US
     }
 
-    /// Begins the next purges, and stops noting keys when the FLUSHALL is long over or has failed.
+    /// Begins the next purges, and stops recording keys when the FLUSHALL is long over or has failed.
     #[inline]
     pub(super) fn continue_purge(&mut self, core: &Core) {
         if self.purge.watches_to == Clock::ZERO {

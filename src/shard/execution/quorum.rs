@@ -4,7 +4,7 @@
 //! coordinator lacked, that version may have been acknowledged earlier, and must be replaced too. The reply then waits
 //! for a round in `paxos` that resolves the conflict (rule S16).
 //!
-//! This module also keeps the table of all requests that the replication protocol works on.
+//! This module also keeps the table of all requests in flight in the replication protocol.
 //!
 //! Invariant: a read that lacks its connection's last write ends with an error, not with an older value.
 
@@ -55,13 +55,13 @@ struct BlindWrite {
 /// The purpose of a request to the protocol.
 enum Purpose {
     Read(Reader, Option<OwnWrite>),
-    /// `None` of DYN.PUT and DYN.DEL, which reply with the key's context.
+    /// `None` for DYN.PUT and DYN.DEL, which reply with the key's context.
     Write(Option<Box<BlindWrite>>),
-    /// The round is filled in after the protocol was told, because its request borrows from it.
+    /// The round is filled in after the request was passed to the protocol, because the request borrows from it.
     Round(Option<Round>),
 }
 
-/// A request that the protocol works on.
+/// A request in flight in the protocol.
 struct Operation {
     to: ReplyTo,
     client: u64,
@@ -74,7 +74,7 @@ struct Operation {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct WriteFacts {
     value_bytes: usize,
-    /// When the key stops having this value, in Unix milliseconds: 0 for never, and 1 of a delete.
+    /// When the key stops having this value, in Unix milliseconds: 0 for never, and 1 for a delete.
     absent_from_ms: u64,
 }
 
@@ -103,7 +103,7 @@ impl Written<'_> {
     }
 }
 
-/// The requests of one core that the protocol works on.
+/// One core's requests in flight in the protocol.
 #[derive(Default)]
 pub(super) struct Operations {
     all: Slab<Operation>,
@@ -112,7 +112,7 @@ pub(super) struct Operations {
 }
 
 impl Operations {
-    /// Whether so many more may begin.
+    /// Whether `count` more requests may begin.
     #[inline]
     pub(super) fn has_room_for(&self, count: usize) -> bool {
         self.all.len() + count <= limits::REPLICATED_COMMANDS_MAX
@@ -249,7 +249,7 @@ impl<D: Disk> Execution<D> {
         Reply::Later
     }
 
-    /// The protocol has answered a request.
+    /// Handles the protocol's answer to a request.
     pub(super) fn on_answer(
         &mut self,
         core: &mut Core,
@@ -333,7 +333,7 @@ impl<D: Disk> Execution<D> {
         });
     }
 
-    /// `beside`: the newest version that a replica had and the write did not cover.
+    /// Handles an acknowledged write. `beside` is the newest version that a replica had and the write did not cover.
     #[inline]
     fn on_written(
         &mut self,
@@ -400,7 +400,7 @@ pub(super) fn get_request<'a>(
     Get { client: token, key: *request.the_key(), own_last, quorum, deadline_us }
 }
 
-/// A write that has seen nothing.
+/// A write request with no causal context.
 #[inline]
 pub(super) fn put_request<'a>(
     core: &Core,

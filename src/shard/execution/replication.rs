@@ -1,12 +1,12 @@
-//! This core's part of the replication protocol: events go in; what is to be stored, read and forgotten is carried out at once,
-//! what is to be sent and answered at the end of the turn.
+//! Drives this core's part of the replication protocol. Events go in. Effects on the store are carried out at once;
+//! messages and replies are sent at the end of the event-loop iteration.
 //!
 //! ```text
 //! command, message, completion, time ──▶ tell ──▶ Shard ──▶ effects ─┬─▶ store: at once, in their order (rule S2)
-//!                                                                     └─▶ peers, clients: with the turn
+//!                                                                    └─▶ peers, clients: at the end of the iteration
 //! ```
 //!
-//! Invariant: of every effect its store's part was carried out before the next event goes in, and all of it before the core
+//! Invariant: effects on the store are carried out before the next event goes in, and all effects before the core
 //! sleeps.
 
 use annulus_cluster::base::counters::Counters;
@@ -29,22 +29,22 @@ use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
 
-/// Between two ticks of the protocol.
+/// The interval between protocol ticks.
 const TICK_US: u64 = 10_000;
-/// Bytes of effects that wait for the end of a turn at most.
+/// Maximum bytes of effects that wait for the end of an iteration.
 const EFFECT_BYTES_MAX: usize = 1 << 20;
 
-/// This life of a core, as its peers tell it from others.
+/// Identifies this run of a core, so that peers can distinguish it from earlier runs.
 #[derive(Debug, Clone, Copy)]
 pub struct Life {
     /// A number that no core of the cluster had before.
     pub session: u64,
-    /// The actor, if this life goes on stamping by one of an earlier life.
+    /// The actor of an earlier run, if this run keeps assigning dots under it.
     pub earlier_actor: Option<Actor>,
 }
 
 impl Life {
-    /// `object_bytes_max`: what this core's store takes, as those of the others.
+    /// The protocol's start parameters. `object_bytes_max` is the size limit of this core's store, and of the others'.
     pub(super) fn start(self, node: &Node, object_bytes_max: usize) -> Start {
         let Self { session, earlier_actor } = self;
         let serves_cut_off = node.config.when_cut_off == WhenCutOff::Serve;
@@ -52,7 +52,7 @@ impl Life {
         let limits = Limits {
             object_bytes_max,
             serves_cut_off,
-            // Whoever asks for what can be served now finds room beside those that wait.
+            // Waiting requests must leave capacity for requests that can be served now.
             waiting_max: limits::REPLICATED_COMMANDS_MAX / 4,
             waiting_bytes_max: limits::REPLICATED_VALUE_BYTES_MAX / 4,
             ..Limits::default()
@@ -61,20 +61,19 @@ impl Life {
     }
 }
 
-/// See the module.
+/// The protocol state machine and its pending effects.
 pub(super) struct Replication {
     shard: Shard,
     effects: Effects,
-    /// Of so many effects the store's part is done.
+    /// The number of effects whose store part has been carried out.
     carried: usize,
-    /// The other list, to be used again.
+    /// The second effect buffer, kept for reuse.
     spare: Effects,
     loaded: LoadedBytes,
     last_tick_us: u64,
 }
 
 impl Replication {
-    /// Nothing under way.
     pub(super) fn new(start: Start) -> Self {
         Self {
             shard: Shard::new(start),
@@ -91,39 +90,39 @@ impl Replication {
         &self.shard
     }
 
-    /// Everything that was to be stored, sent and answered has been.
+    /// Whether all effects have been carried out.
     pub(super) fn is_carried_out(&self) -> bool {
         self.carried == 0 && self.effects.list().is_empty()
     }
 
-    /// Nothing is under way, for clients or for others.
+    /// Whether nothing is in flight, for clients or for other nodes.
     pub(super) fn is_idle(&self) -> bool {
         self.shard.in_flight() == (0, 0, 0) && self.effects.list().is_empty()
     }
 }
 
 impl<D: Disk> Execution<D> {
-    /// What the protocol has done so far.
+    /// The protocol's counters.
     pub fn protocol_counters(&self) -> Counters {
         self.replication.shard.counters()
     }
 
-    /// Whether the node's next life may go on stamping as the actor of now, as far as this core is concerned.
+    /// Whether this core allows the node's next run to keep assigning dots under the current actor.
     pub fn may_keep_actor(&self) -> bool {
         self.replication.shard.may_keep_actor(self.engine().present_actor())
     }
 
-    /// Partitions that this core is to have all of and has not, and such as it hands over to others.
+    /// The numbers of partitions that this core is bootstrapping, and handing off.
     pub fn custody(&self) -> (usize, usize) {
         self.replication.shard.custody()
     }
 
-    /// Paxos messages or rounds for these keys follow.
+    /// Prefetches the acceptor state of keys whose Paxos messages or rounds follow.
     pub(in crate::shard) fn prefetch_promises(&self, hashes: impl Iterator<Item = u128>) {
         self.replication.shard.prefetch_promises(hashes);
     }
 
-    /// Tells the protocol something.
+    /// Passes an event to the protocol.
     pub fn tell(&mut self, core: &Core, event: Event<'_>) {
         let now = core.protocol_now();
         let Replication { shard, effects, .. } = &mut self.replication;
@@ -131,7 +130,7 @@ impl<D: Disk> Execution<D> {
         self.carry_out_stores(now);
     }
 
-    /// The store's part of the effects that are new.
+    /// Carries out the store part of the new effects.
     fn carry_out_stores(&mut self, now: Now) {
         let Replication { effects, carried, .. } = &mut self.replication;
         let store = &mut self.store;
@@ -151,7 +150,7 @@ impl<D: Disk> Execution<D> {
                 }
                 Effect::Forget { home, key, hash, dot } => {
                     let key = Key { bytes: effects.bytes(key), partition: home.partition(), hash: *hash };
-                    // One that is not gone is handed over again.
+                    // A version that could not be dropped is handed off again.
                     store.forget(*home, &key, *dot);
                 }
                 Effect::Drop { partition } => store.drop_partition(*partition),
@@ -169,7 +168,7 @@ impl<D: Disk> Execution<D> {
         *carried = effects.list().len();
     }
 
-    /// What the store has finished: for the protocol, and for commands that run on the engine alone.
+    /// Passes the store's completed operations to the protocol, or to the standalone commands that wait for them.
     pub fn take_ended(&mut self, core: &mut Core, answers: &mut impl Answers) {
         self.store.take_events(core.protocol_now());
         let mut bytes = std::mem::take(&mut self.replication.loaded);
@@ -195,12 +194,13 @@ impl<D: Disk> Execution<D> {
         self.replication.loaded = bytes;
     }
 
-    /// Other nodes may have something of what this one owns: the engine is its own floor no longer.
+    /// Leaves standalone mode. Other nodes may now hold data of these partitions, so the engine no longer sets its own
+    /// GC horizon.
     pub fn join_others(&mut self) {
         self.store.engine_mut().join_others();
     }
 
-    /// Tells the protocol who owns and holds what, before anything else that comes with the core's new view.
+    /// Passes a new view's placement and replica states to the protocol. Call it before any other event of that view.
     pub fn follow(&mut self, core: &Core) {
         let (now, view) = (core.protocol_now(), &core.cluster.view);
         let decided = view.decided.get(usize::from(core.number)).copied().unwrap_or(0);
@@ -209,7 +209,7 @@ impl<D: Disk> Execution<D> {
         self.carry_out_stores(now);
     }
 
-    /// Lets time pass for the protocol; whether it did.
+    /// Ticks the protocol if a tick is due, and returns whether it did.
     pub fn maybe_tick_protocol(&mut self, core: &Core) -> bool {
         let now_us = core.now_us();
         let has_work = !core.cluster.is_alone || !self.replication.is_idle();
@@ -222,14 +222,14 @@ impl<D: Disk> Execution<D> {
         ticks
     }
 
-    /// Carries out what gathers when that has become much.
+    /// Carries out the pending effects early if they have grown large.
     pub fn maybe_carry_out(&mut self, core: &mut Core, answers: &mut impl Answers) {
         if self.replication.effects.byte_count() > EFFECT_BYTES_MAX {
             self.carry_out(core, answers);
         }
     }
 
-    /// Starts the commands whose turn has come, then sends and answers until nothing is left.
+    /// Starts the commands that are ready, then sends messages and replies until no effect is left.
     pub fn carry_out(&mut self, core: &mut Core, answers: &mut impl Answers) {
         loop {
             self.resume_queues(core, answers);
@@ -244,7 +244,7 @@ impl<D: Disk> Execution<D> {
             let Replication { effects, spare, carried, .. } = &mut self.replication;
             assert_eq!(*carried, effects.list().len(), "the store's part is carried out at once");
             *carried = 0;
-            // Answers let commands go on, which wants more done.
+            // Answers let further commands start, which adds new effects.
             std::mem::swap(effects, spare);
             assert!(effects.list().is_empty(), "the other list was carried out whole");
             let mut done = std::mem::take(spare);
@@ -255,7 +255,7 @@ impl<D: Disk> Execution<D> {
                     }
                     Effect::Answer { client, answer } => self.on_answer(core, answers, (*client, answer), &done),
                     Effect::NeedIncarnation => core.outbox.needs_incarnation = true,
-                    // The protocol itself keeps in mind what an exchange has to mend.
+                    // The protocol itself tracks what anti-entropy has to repair.
                     Effect::Dirty { .. } => {}
                     Effect::Report { partition, finding, mark, number } => core.tell_control(ToControl::Report {
                         core: core.number,
@@ -287,7 +287,7 @@ impl<D: Disk> Execution<D> {
         let member = core.cluster.view.member(to);
         let cores = member.and_then(|member| member.announced.as_ref()).map(|announced| announced.cores);
         let (Some(member), Some(cores)) = (member, cores) else {
-            // Nobody has described that node.
+            // The node has not announced itself yet.
             return self.tell(core, Event::Unreachable { peer: to });
         };
         let peer = PeerCore { node: to, core: CoreMap::core_among(partition, core.map.partitions(), cores) };

@@ -16,13 +16,13 @@ use crate::commands::{Args, dynamo};
 /// A reply's bytes; short ones need no allocation.
 pub type ReplyBytes = SmallVec<[u8; 40]>;
 
-/// Whether a command's reply is there.
+/// Whether a command's reply is complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum Reply {
-    /// It was written, and may leave.
+    /// It was written, and may be sent.
     Ready,
-    /// It comes later; what was written so far is dropped.
+    /// It is deferred. Bytes written so far are discarded.
     Later,
 }
 
@@ -47,30 +47,30 @@ pub enum ReplyTo {
     Core {
         /// Which core.
         core: u16,
-        /// What that core gave with the request.
+        /// The token that the core sent with the request.
         token: u64,
     },
-    /// A SCAN of this core's that walks over the cluster.
+    /// A cluster-wide SCAN that this core coordinates.
     Walk {
         /// Index of the walk.
         walk: u32,
     },
-    /// A FLUSHDB of this core's.
+    /// A FLUSHDB that this core coordinates.
     Emptying {
-        /// Index of the emptying.
+        /// Index of the FLUSHDB.
         emptying: u32,
     },
-    /// A command of this core's that is carried out in rounds.
+    /// A multi-round command that this core coordinates.
     Rounds {
         /// Index of the command.
         number: u32,
     },
     /// A core of another node, for which this core runs a part of a command.
     Peer {
-        /// Index of what it asked for.
+        /// Index of the part.
         part: u32,
     },
-    /// Nobody: the client asked for no reply.
+    /// Nowhere: no reply is wanted.
     Nobody,
 }
 
@@ -79,7 +79,7 @@ const TOKEN_WALK: u64 = 1 << 62;
 const TOKEN_NOBODY: u64 = u64::MAX;
 
 impl ReplyTo {
-    /// What travels with a request to another core, and comes back with its reply.
+    /// The token that goes to another core with a request, and comes back with its reply.
     pub fn token(self) -> u64 {
         match self {
             Self::Session { session, slot } => {
@@ -116,13 +116,13 @@ impl ReplyTo {
 pub struct Request<'a> {
     /// Which command.
     pub row: &'static Row,
-    /// How its reply is written.
+    /// The RESP version of its reply.
     pub protocol: Protocol,
-    /// For whom.
+    /// The client, and its consistency settings.
     pub asker: Asker,
     /// Its partition, if it has one.
     pub partition: u16,
-    /// Of a command on all keys, whose they are. A key says itself which database it is of.
+    /// The database of a command on all keys. A single key encodes its own database.
     pub database: Database,
     /// Its key, if it has one.
     pub key: Option<Key<'a>>,
@@ -138,14 +138,14 @@ impl<'a> Request<'a> {
         Self { row, protocol, asker, partition, database, key: Some(key), args }
     }
 
-    /// A command that waited, with its arguments.
+    /// Borrows a parked command as a request.
     pub fn of(parked: &Parked, args: Args<'a>) -> Self {
         let Parked { row, protocol, asker, partition, database, key, .. } = *parked;
         let key = key.map(|(argument, hash)| Key { bytes: args[argument], partition, hash });
         Self { row, protocol, asker, partition, database, key, args }
     }
 
-    /// The code behind its row.
+    /// The command that its table row names.
     #[inline]
     pub fn command(&self) -> Command {
         self.row.command().expect("refused rows never get here")
@@ -169,7 +169,7 @@ impl<'a> Request<'a> {
         QueueId::new(self.asker.client, self.the_key().hash)
     }
 
-    /// Copies the command: it has to wait.
+    /// Copies the command so that it can wait.
     pub fn park(&self, to: ReplyTo) -> Parked {
         Parked::new(self, to)
     }
@@ -186,15 +186,15 @@ fn carries_context(row: &Row, asker: Asker) -> bool {
 pub struct Parked {
     /// Which command.
     pub row: &'static Row,
-    /// How its reply is written.
+    /// The RESP version of its reply.
     pub protocol: Protocol,
-    /// For whom.
+    /// The client, and its consistency settings.
     pub asker: Asker,
     /// Where its reply goes.
     pub to: ReplyTo,
     /// Its partition.
     pub partition: u16,
-    /// As of [`Request::database`].
+    /// As [`Request::database`].
     pub database: Database,
     /// Which argument is its key, and the key's hash.
     key: Option<(usize, u128)>,
@@ -235,7 +235,7 @@ impl Parked {
         QueueId::new(self.asker.client, self.key_hash().expect("a command in a key queue has a key"))
     }
 
-    /// The memory that it takes.
+    /// Its size in memory.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + self.args.bytes()
     }

@@ -1,13 +1,13 @@
-//! SCAN, KEYS and RANDOMKEY on one core: walks over the index whose records are read in parallel batches, because keys are
+//! SCAN, KEYS and RANDOMKEY on one core. They walk the index and read its records in parallel batches, because keys are
 //! not held in memory.
 //!
-//! A cursor is a partition and the upper bits of a key's hash, so it stays good whatever is written, and across restarts. The walk
-//! goes on from there: what shares those bits with the last key may be shown again, and is never left out.
+//! A cursor is a partition and the upper bits of a key's hash, so it stays valid across writes and restarts. A key that
+//! shares those bits with the last key may be returned twice, but is never left out.
 //!
-//! In a cluster a walk passes over partitions that this core does not cover, but for the steps of a SCAN on the base port, which
-//! are told where they end. A key is then shown if one of its siblings has a value.
+//! In a cluster a walk skips the partitions that this core does not cover, except for the steps of a SCAN on the base
+//! port, which are given an explicit end. A key is then returned if one of its siblings has a value.
 //!
-//! Invariant: every cursor is behind the one before, so every chain of them ends.
+//! Invariant: every cursor is greater than the one before, so every iteration ends.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -27,33 +27,33 @@ use crate::node::view::coverage::{CursorForm, Position};
 use crate::shard::core::Core;
 use crate::shard::slab::Slab;
 
-/// Walks under way.
+/// The walks in progress.
 #[derive(Default)]
 pub struct Scans {
     walks: Slab<Scan>,
-    /// Reads that found too many in flight.
+    /// Reads that wait because too many are in flight.
     waiting_reads: VecDeque<(u32, usize, ReadPlan)>,
 }
 
 impl Scans {
-    /// None is under way.
+    /// Whether no walk is in progress.
     #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.walks.is_empty()
     }
 }
 
-/// Marks the end of a walk among the partitions of a request: there are at most 16384 partitions.
+/// Flags a request's partition field as the end of a walk. The bit is free: there are at most 16384 partitions.
 const STEP: u16 = 1 << 15;
 
-/// What stands for the partition of a SCAN that walks up to this partition, exclusive, whoever answers for those before it, and
-/// tells its end with the cursor 0.
+/// Encodes the partition field of a SCAN step. The step walks up to partition `end`, exclusive, regardless of coverage,
+/// and returns cursor 0 when it gets there.
 pub fn step_until(end: u32) -> u16 {
     assert!(end > 0 && end < u32::from(STEP), "a walk ends behind a partition");
     STEP | u16::try_from(end).expect("at most 16384 partitions")
 }
 
-/// The inverse of [`step_until`]; `None` of any other SCAN.
+/// The inverse of [`step_until`]; `None` for any other SCAN.
 pub fn step_end(partition: u16) -> Option<u32> {
     (partition & STEP != 0).then(|| u32::from(partition & !STEP))
 }
@@ -77,7 +77,7 @@ pub(in crate::shard) struct Scan {
     kind: Kind,
     to: ReplyTo,
     protocol: Protocol,
-    /// Only its keys.
+    /// Only keys of this database.
     database: Database,
     pattern: Option<Vec<u8>>,
     /// Only keys of this slot.
@@ -85,19 +85,19 @@ pub(in crate::shard) struct Scan {
     /// False when a TYPE was asked for that no key has.
     any_type: bool,
     position: Position,
-    /// What its cursor said.
+    /// The position of the cursor that the client sent.
     began: Position,
-    /// The first partition that is not walked over any more on this core.
+    /// The end of this core's partition range, exclusive.
     end: u32,
     /// Only partitions that this core covers.
     covered_only: bool,
-    /// A SCAN whose cursor is 0 when its end was reached, wherever that is.
+    /// The SCAN returns cursor 0 on reaching `end`, even if further partitions exist.
     ends_walk: bool,
     /// Keys still to look at before the walk pauses.
     budget: usize,
-    /// Entries that one SCAN may still look at in vain: those of deleted keys are there, too.
+    /// Index entries that one SCAN may still examine, including those of deleted keys.
     looks_left: usize,
-    /// Partitions that one SCAN may still reach the end of.
+    /// Partitions that one SCAN may still finish.
     partitions_left: u32,
     /// RESP bulk strings found so far.
     found: Vec<u8>,
@@ -105,7 +105,7 @@ pub(in crate::shard) struct Scan {
     /// Reads of this step.
     records: Vec<Option<Rc<Record>>>,
     missing: usize,
-    /// Steps of RANDOMKEY that hit nothing.
+    /// Attempts of RANDOMKEY that found nothing.
     attempts: u32,
 }
 
@@ -121,16 +121,16 @@ enum Kind {
 }
 
 impl Scan {
-    /// How the cursors are written that it is given and gives.
+    /// The encoding of the cursors that it takes and returns.
     fn form(&self) -> CursorForm {
         if matches!(self.to, ReplyTo::Peer { .. }) { CursorForm::Peer } else { CursorForm::Client }
     }
 
-    /// What it has found is as much as it may give at once.
+    /// Whether the reply has reached its size limit.
     fn is_full(&self) -> bool {
         match self.kind {
             Kind::Scan => self.ends_walk && self.found.len() >= limits::SCAN_STEP_BYTES,
-            // What is longer is refused.
+            // A longer reply is refused.
             Kind::Keys | Kind::SlotKeys(_) => {
                 matches!(self.to, ReplyTo::Peer { .. }) && self.found.len() > limits::REMOTE_REPLY_BYTES_MAX
             }
@@ -147,7 +147,7 @@ impl Scan {
         self.end = self.position.partition + 1;
     }
 
-    /// Keeps the keys that are wanted of those whose records are there.
+    /// Adds the matching keys among the loaded records to the reply.
     fn take_records(&mut self, now_ms: u64) {
         assert_eq!(self.missing, 0, "the records of a step are taken together");
         for record in std::mem::take(&mut self.records).into_iter().flatten() {
@@ -166,7 +166,7 @@ impl Scan {
 }
 
 impl<D: Disk> Execution<D> {
-    /// Starts the walk of a command that is one ([`is_scan`]).
+    /// Starts the walk of a command for which [`is_scan`] is true.
     pub(super) fn start_scan(
         &mut self,
         core: &mut Core,
@@ -266,7 +266,8 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// The next batch of entries and where the walk stands after it; no entries when it is over or has done its share.
+    /// The next batch of entries and the position after it. Returns no entries when the walk is over or has used its
+    /// budget.
     fn next_entries(&mut self, core: &mut Core, number: u32) -> (Option<Vec<ScanEntry>>, Option<Position>) {
         let scan = self.scans.walks.get_mut(number);
         if scan.kind == Kind::RandomKey {
@@ -281,7 +282,7 @@ impl<D: Disk> Execution<D> {
             return (None, None);
         }
         let has_enough = scan.budget == 0 || scan.looks_left == 0 || scan.partitions_left == 0 || scan.is_full();
-        // Who is given a cursor again would ask for ever.
+        // A client that got the same cursor back would loop for ever.
         if has_enough && scan.position.floor(scan.form()) > scan.began {
             let position = scan.position;
             return (None, (position.partition < scan.end).then_some(position));
@@ -303,7 +304,7 @@ impl<D: Disk> Execution<D> {
             most,
             core.now.unix_ms,
         );
-        // Those of other databases are neither read nor counted.
+        // Entries of other databases are neither read nor counted.
         batch.entries.retain(|entry| self.store.engine().may_be_of(entry, scan.database));
         scan.budget = scan.budget.saturating_sub(batch.entries.len());
         scan.looks_left = scan.looks_left.saturating_sub(most);
@@ -319,7 +320,7 @@ impl<D: Disk> Execution<D> {
         (Some(batch.entries), Some(next))
     }
 
-    /// Any key of a database that this core has, or covers.
+    /// A random key of a database, among the partitions that this core owns (in a cluster: covers).
     fn random_entry(&mut self, core: &mut Core, database: Database) -> Option<ScanEntry> {
         let (random, now_ms) = (core.next_random(), core.now.unix_ms);
         let covers = |partition| core.cluster.coverage.as_ref().is_none_or(|coverage| coverage.covers(partition));
@@ -345,7 +346,7 @@ impl<D: Disk> Execution<D> {
         has_begun
     }
 
-    /// Starts reads that found too many in flight.
+    /// Starts the reads that waited because too many were in flight.
     pub fn retry_scan_reads(&mut self) {
         while let Some((scan, place, plan)) = self.scans.waiting_reads.pop_front() {
             if !self.start_scan_read(scan, place, &plan) {
@@ -354,7 +355,7 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// A record of a walk came from the disk.
+    /// Handles a record that was read from disk for a walk.
     pub(super) fn on_scan_read(
         &mut self,
         core: &mut Core,
@@ -394,7 +395,7 @@ impl<D: Disk> Execution<D> {
             Kind::Scan => {
                 let cursor = match next {
                     Some(next) => next.cursor(scan.form()),
-                    // Past the last partition of this core the walk goes on at the next core's first, or is over.
+                    // Past this core's last partition the walk continues at the next core's first, or is over.
                     None if scan.end < core.map.partitions() && !scan.ends_walk => {
                         Position::at(scan.end).cursor(scan.form())
                     }

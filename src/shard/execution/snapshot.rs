@@ -1,6 +1,6 @@
 //! A core's part of a snapshot, from the command to its reply.
 //!
-//! Invariant: a part that was begun is answered once, and the node's desk hears of its end first.
+//! Invariant: a part that was begun is answered once, and the node's snapshot state records its end before the reply.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::node::files::snapshot::{self, Done, PartResult, Task};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
-/// A part that is being made.
+/// A part in progress.
 pub(super) struct Part {
     directory: PathBuf,
     protocol: Protocol,
@@ -29,7 +29,7 @@ impl<D: Disk> Execution<D> {
         core.outbox.snapshot = Some(Task::Prepare(directory.to_owned()));
     }
 
-    /// What was wanted off the turns is done.
+    /// Handles the completion of a snapshot task that ran outside the event loop.
     pub fn on_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers, is_draining: bool, done: Done) {
         match done {
             Done::Prepared(Err(error)) => self.end_snapshot(core, Err(error)),
@@ -45,7 +45,7 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// This core's part has ended.
+    /// Finishes this core's part with a result.
     pub(super) fn end_snapshot(&mut self, core: &mut Core, result: PartResult) {
         if let Some(part) = &self.snapshot {
             core.outbox.snapshot = Some(Task::Finish(part.directory.clone(), result));

@@ -1,10 +1,10 @@
-//! The back end of a node without peers: the core's engine has the key's only copy.
+//! The standalone back end: the node has no peers, and the core's engine is the key's only replica.
 //!
-//! A command loads, runs and writes without a pause, so no other command comes in between. If its record is on the disk
-//! it runs again when that was read. A write then takes the key as it is by that time. A read answers from the record
-//! that it asked for, so later commands need not wait for it.
+//! A command loads, runs and writes without yielding, so no other command comes in between. If its record is on disk,
+//! it runs again after the read. A write then sees the key's state at that time. A read answers from the record that it
+//! requested, so later commands need not wait for it.
 //!
-//! Invariant: a reply leaves only when the writes that it depends on are durable.
+//! Invariant: a reply is sent only when the writes that it depends on are durable.
 
 use annulus_engine::record::{Kind, RecordRef};
 use annulus_engine::{Commit, Disk, Durability, Engine, Found, Key, ReadPlan, Refusal};
@@ -25,9 +25,9 @@ pub(crate) struct EngineKey<'a, D: Disk> {
     engine: &'a mut Engine<D>,
     key: &'a Key<'a>,
     now_ms: u64,
-    /// The record that the run before had to wait for.
+    /// The record that the previous run had to wait for.
     fetched: Option<&'a Fetched>,
-    /// That record is the answer, also if the key was written since.
+    /// The command answers from `fetched`, even if the key was written since.
     is_pinned: bool,
     /// The commit that the reply depends on, while that is not durable.
     after: Option<Commit>,
@@ -38,7 +38,7 @@ pub(crate) struct EngineKey<'a, D: Disk> {
 /// Why a change was not written.
 pub(crate) enum Unwritten {
     Refused(Refusal),
-    /// The value, which a new expiry is stored with, is not at hand.
+    /// A new expiry is stored together with the value, and the value is not loaded.
     Stopped(Stop),
 }
 
@@ -71,7 +71,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
         Ok(record)
     }
 
-    /// Notes the commit that a reply depends on which calls the key absent.
+    /// Records the commit that a "key is absent" reply depends on.
     fn note_absent(&mut self) {
         if let Found::Absent { after } = self.engine.find(self.key, self.now_ms) {
             self.after = after;
@@ -87,7 +87,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
                 if let NewValue::Copied(bytes) | NewValue::Derived(bytes) = value
                     && bytes.spilled()
                 {
-                    // A few bytes of a request may make a large value.
+                    // A short request may produce a large value.
                     self.engine.check_may_grow(bytes.len()).map_err(Unwritten::Refused)?;
                 }
                 self.put(value.bytes(args), *expires_at_ms)
@@ -215,7 +215,7 @@ impl<D: Disk> Execution<D> {
         Ok(Reply::Later)
     }
 
-    /// The record of a command came from the disk.
+    /// Resumes a command whose record was read from disk.
     pub(super) fn on_fetched(
         &mut self,
         core: &mut Core,

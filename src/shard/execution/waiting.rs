@@ -1,6 +1,6 @@
 //! Replies that wait until a commit is durable.
 //!
-//! Invariant: everything here has a reply reserved somewhere, and leaves exactly once.
+//! Invariant: every reply here has a reserved slot, and is sent exactly once.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use annulus_engine::Commit;
 
 use super::request::{ReplyBytes, ReplyTo};
 
-/// Replies that leave when a commit is durable, in commit order per instance of the log.
+/// Replies that are sent when a commit is durable, in commit order per log instance.
 #[derive(Debug, Default)]
 pub struct CommitWaiters {
     queues: [VecDeque<(Commit, ReplyTo, ReplyBytes)>; 2],
@@ -43,7 +43,7 @@ impl CommitWaiters {
         Some((to, reply))
     }
 
-    /// Replies that wait.
+    /// The number of waiting replies.
     pub fn len(&self) -> usize {
         self.queues.iter().map(VecDeque::len).sum()
     }

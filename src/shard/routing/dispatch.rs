@@ -1,4 +1,4 @@
-//! From a client's command to who runs it: looks the command up, checks it, and follows its route.
+//! Dispatches a client's command: looks it up in the command table, checks it, and follows its route.
 
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::writer;
@@ -32,28 +32,28 @@ use crate::shard::execution::scan::step_until;
 use crate::shard::figures;
 use crate::shard::links::Links;
 
-/// What looking ahead has found out about a command.
+/// The facts that the pipeline look-ahead has already found about a command.
 #[derive(Clone, Copy, Default)]
 pub struct Known<'a> {
     /// Which command it is.
     pub row: Option<&'static Row>,
     /// Its key, when it has one key that is this core's.
     pub key: Option<Key<'a>>,
-    /// The request as it came.
+    /// The request's raw bytes.
     pub raw: Option<&'a [u8]>,
 }
 
-/// Everything that a client's command may need on its way.
+/// The components that dispatching a client's command may need.
 pub struct Dispatch<'a, D: Disk> {
     /// The core.
     pub core: &'a mut Core,
-    /// Who else runs commands.
+    /// The routes to other cores and nodes.
     pub routing: &'a mut Routing,
-    /// What runs them here.
+    /// Runs commands on this core.
     pub execution: &'a mut Execution<D>,
-    /// The way to other nodes.
+    /// The links to other nodes.
     pub links: &'a mut Links,
-    /// Who asks.
+    /// The client that sent the command.
     pub requester: &'a mut Requester,
 }
 
@@ -82,7 +82,7 @@ impl<D: Disk> Dispatch<'_, D> {
             client.has_written = true;
             promises.note_write();
             if self.core.cluster.is_cut_off {
-                // WAIT must not tell of nodes that were not there.
+                // WAIT must not count replicas that were unreachable.
                 let QuorumConfig { write, durable, .. } = self.core.cluster.quorums;
                 client.promised.lower(write, durable);
             }
@@ -112,7 +112,7 @@ impl<D: Disk> Dispatch<'_, D> {
     fn route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
         match row.route {
             Route::OneKey => match known.key {
-                // A SELECT may stand between the look ahead and this.
+                // A SELECT may have run since the look-ahead.
                 Some(key) if self.requester.client.database == Database::ZERO && !self.may_move(key.partition) => {
                     self.run_here(row, key, args);
                 }
@@ -226,7 +226,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
     }
 
-    /// Whether the client came to the wrong core for a partition, and may be told so again.
+    /// Whether the client may get a MOVED redirect: it came to the wrong core for the partition, and had none recently.
     #[inline]
     fn may_move(&self, partition: u16) -> bool {
         let (core, client) = (&*self.core, &self.requester.client);
@@ -236,7 +236,7 @@ impl<D: Disk> Dispatch<'_, D> {
             && !topology::is_owner(&core.cluster.view, &core.map, partition, core.number)
     }
 
-    /// The key of a command on one key of this core; `None` also where its stored name is another one.
+    /// The key of a single-key command, if this core owns it and stores it without a prefix.
     #[inline]
     pub fn own_key<'k>(&self, row: &Row, args: &[&'k [u8]]) -> Option<Key<'k>> {
         if row.route != Route::OneKey || !row.check_arity(args.len()) {
@@ -250,7 +250,7 @@ impl<D: Disk> Dispatch<'_, D> {
         (self.core.map.core_of(partition) == self.core.number).then(|| self.execution.key(key, partition))
     }
 
-    /// Several keys: a part of one key each, so that every part is a command that its core can run alone.
+    /// Splits a multi-key command into one single-key command per key, which its core can run by itself.
     fn route_keys(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) {
         let database = self.requester.client.database;
         if let Err(text) = check_keys(database, row, args) {
@@ -294,7 +294,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.core.counts.add(Metric::CoreForwards, u64::from(is_forwarded));
     }
 
-    /// A part of a command on several keys of this client is there already.
+    /// Fills in a part of this client's multi-key command that completed at once.
     fn fill(&mut self, gather: u32, part: u32, reply: &[u8]) {
         let Some(whole) = self.routing.fill(gather, part, reply) else { return };
         let ReplyTo::Session { slot, .. } = whole.to() else {
@@ -310,18 +310,18 @@ impl<D: Disk> Dispatch<'_, D> {
         promises.on_reply(replies, says);
     }
 
-    /// How much the client sees as one database.
+    /// The extent that the client sees as one database: a core, the node or the cluster.
     pub fn extent(&self) -> Extent {
         Extent::of(self.core.node.config.announce, self.requester.client.on_core_port)
     }
 
-    /// The cores of that, of a node alone.
+    /// The cores in the client's extent, on a standalone node.
     fn covered_cores(&self) -> std::ops::Range<u16> {
         let core = self.core.number;
         if self.extent() == Extent::Core { core..core + 1 } else { 0..self.core.map.cores() }
     }
 
-    /// Every core, or every one of these: each runs its part of the command. Gives the number of the gather, which no part has reached yet.
+    /// Runs a part of the command on each of `cores`. Returns the index of the gather, which no part has reached yet.
     pub fn route_every_core(
         &mut self,
         row: &'static Row,
@@ -342,7 +342,7 @@ impl<D: Disk> Dispatch<'_, D> {
         gather
     }
 
-    /// Gives a core of this node, be it this one, a command or its part of one.
+    /// Sends a command or a part of one to any core of this node, including this one.
     pub fn give(&mut self, core: u16, row: &'static Row, partition: u16, args: Args<'_>, to: ReplyTo) {
         let client = &self.requester.client;
         let ((protocol, asker), database) = (client.reply_as(), client.database);
@@ -437,7 +437,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.routing.scratch = out;
     }
 
-    /// Has the control plane carry out a wish, and answer.
+    /// Sends an admin request to the control plane, whose result becomes the reply.
     pub(super) fn operate(&mut self, wish: AdminRequest) {
         if !self.routing.may_operate() {
             return self.refuse(&NotDone::Busy.to_string());
@@ -467,7 +467,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
     }
 
-    /// Answers at once, in order.
+    /// Replies at once, in command order.
     pub fn reply(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.requester.answer(|_, out| {
             write(out);
@@ -475,12 +475,12 @@ impl<D: Disk> Dispatch<'_, D> {
         });
     }
 
-    /// Answers with an error that kept a command from running.
+    /// Rejects a command with an error reply.
     pub fn refuse(&mut self, text: &str) {
         self.refuse_with(|out| writer::error(out, text));
     }
 
-    /// The same, of an error that writes itself.
+    /// Like `refuse`, with a closure that writes the error.
     fn refuse_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.core.counts.add(Metric::CommandErrors, 1);
         transactions::on_refused(&mut self.requester.client);
@@ -493,12 +493,12 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 }
 
-/// What goes before a client's command to another core.
+/// The header of a client's command that is forwarded to another core.
 pub fn request_head(client: &ClientState, partition: u16) -> (RequestFlags, Asker) {
     (RequestFlags::new(client.protocol, partition).of(client.database), client.asker())
 }
 
-/// Bytes of a key at most, by whether it is stored as it is.
+/// The maximum key length, which depends on whether the key is stored without a prefix.
 fn key_bytes_max(is_plain: bool) -> usize {
     usize::from(u16::MAX) - if is_plain { 0 } else { Database::NAME_BYTES }
 }

@@ -5,14 +5,16 @@
 //!                 ◀── 0: acknowledged; more: ask again ◀──── the number of cores that still wait for a subscriber
 //! ```
 //!
-//! The receiver acknowledges only when it is asked. The probe is a PING behind the messages. A node that does not know it answers
-//! with an error, which acknowledges as well: that node has taken the messages from the link. The publisher's own node has a window
-//! too. While any window is full, a client whose next command publishes waits, and other clients go on.
+//! The receiver acknowledges only when it is probed. The probe is a PING behind the messages. A node that does not know
+//! probes replies with an error, which acknowledges as well: that node has taken the messages from the link. The
+//! publisher's own node has a window too. While any window is full, a client whose next command publishes waits, and
+//! other clients continue.
 //!
 //! A node that loses its link or leaves a probe unanswered is *unresponsive* until it answers one. Publishers do not wait for it,
 //! and messages that its link has no room for are dropped.
 //!
-//! Invariant: a full window has a probe under way, and stops being full when no reply comes within [`Window::timeout_us`].
+//! Invariant: a full window has a probe in flight, and stops being full if no reply comes within
+//! [`Window::timeout_us`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -39,16 +41,16 @@ use crate::shard::links::Links;
 const PROBE: Args<'static> = &[b"PING"];
 /// Set in the token of a probe, whose other bits are its position in the window. Tokens of other requests count up from 1.
 const PROBE_TOKEN: u64 = 1 << 63;
-/// Unacknowledged bytes from which on a probe is sent.
+/// A probe is sent once this many bytes are unacknowledged.
 const PROBE_BYTES: u64 = MESSAGES_WINDOW_BYTES / 4;
 /// Counted for each message beside its bytes, so that a window also bounds the number of frames in a link.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
-/// The least and the most time for the reply to a probe.
+/// The bounds of a probe's timeout.
 const TIMEOUT_MIN_US: u64 = 1_000_000;
 const TIMEOUT_MAX_US: u64 = 5_000_000;
 /// The time between two probes of an unresponsive node, when the first was lost with its link.
 const RETRY_LOST_US: u64 = 250_000;
-/// The same when it may still be answered.
+/// The same interval, when the first probe may still be answered.
 const RETRY_UNANSWERED_US: u64 = 30_000_000;
 
 /// Whether a request of another core or node is a probe. A client's PING never leaves its core.
@@ -70,7 +72,7 @@ pub(crate) fn cost_of(args: Args<'_>) -> usize {
 struct Window {
     sent: u64,
     acknowledged: u64,
-    /// The position of the probe that is under way.
+    /// The position of the probe in flight.
     probe: Option<u64>,
     /// When the last probe was sent.
     probed_us: u64,
@@ -84,13 +86,13 @@ impl Window {
         !self.is_unresponsive && self.sent - self.acknowledged >= MESSAGES_WINDOW_BYTES
     }
 
-    /// The time for the reply to the probe at `position`: a slow link gets a second for each window that is ahead of the probe.
+    /// The timeout of the probe at `position`. A slow link gets a second for each window that is ahead of the probe.
     fn timeout_us(&self, position: u64) -> u64 {
         let transfer_us = (position - self.acknowledged).saturating_mul(1_000_000) / MESSAGES_WINDOW_BYTES;
         (TIMEOUT_MIN_US + transfer_us).min(TIMEOUT_MAX_US)
     }
 
-    /// Begins a probe if one is due, and gives its token.
+    /// Begins a probe if one is due, and returns its token.
     fn next_probe(&mut self, now_us: u64) -> Option<u64> {
         let waited_us = now_us - self.probed_us;
         let is_due = match (self.probe, self.is_unresponsive) {
@@ -135,9 +137,9 @@ impl Window {
 /// The windows of one core.
 #[derive(Debug, Default)]
 pub(crate) struct Windows {
-    /// By the core that receives; for this node that is this core.
+    /// By receiving core. The window of this node is under this core.
     by_receiver: BTreeMap<PeerCore, Window>,
-    /// A window was full when it was last looked at.
+    /// A window was full at the last check.
     is_full: bool,
     /// A reply, a loss or a tick has come since [`Windows::work`].
     needs_work: bool,
@@ -170,7 +172,7 @@ impl Windows {
         self.is_full |= window.is_full();
     }
 
-    /// A probe was answered.
+    /// Handles the reply to a probe.
     pub(super) fn on_reply(&mut self, peer: PeerCore, token: u64, reply: &[u8]) {
         let Some(window) = self.by_receiver.get_mut(&peer) else { return };
         let Some(position) = window.probe.take_if(|position| PROBE_TOKEN | *position == token) else { return };
@@ -181,7 +183,7 @@ impl Windows {
         self.needs_work = true;
     }
 
-    /// A link to a node has ended, or none comes about.
+    /// Marks a node as unresponsive, because its link broke or cannot be established.
     pub(crate) fn on_lost(&mut self, node: NodeId) {
         for (_, window) in self.by_receiver.iter_mut().filter(|(peer, _)| peer.node == node) {
             (window.acknowledged, window.probe, window.is_unresponsive) = (window.sent, None, true);
@@ -189,7 +191,7 @@ impl Windows {
         }
     }
 
-    /// Time has passed.
+    /// Schedules a check of the timeouts.
     pub(crate) fn tick(&mut self) {
         self.needs_work |= !self.by_receiver.is_empty();
     }

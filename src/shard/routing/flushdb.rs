@@ -1,16 +1,19 @@
 //! FLUSHDB: deletes the keys of one database, and no others.
 //!
 //! ```text
-//! earlier replies are there ─▶ no other database has keys: everything goes at once, as with FLUSHALL
-//!                           └▶ SCAN ─▶ DEL of what was found ─▶ SCAN ─▶ … until there is nothing more
+//! earlier replies have come ─▶ no other database has keys: delete everything at once, as FLUSHALL does
+//!                           └▶ SCAN ─▶ DEL the keys found ─▶ SCAN ─▶ … until the walk ends
 //! ```
 //!
-//! Everything goes at once only from database 0, which is nearly always the only one. Each core that is alone decides that for itself, and
-//! the members of a cluster do so together ([`annulus_cluster::control_plane::flushall`]). Otherwise each key is deleted as by a client, so that its other
-//! owners learn of it. One owner may lack a key, so the walk is made once for each seat. What somebody writes meanwhile may stay.
-//! Deletes that end in doubt are repeated: during a rebalance a long walk nearly always meets a change of acceptors.
+//! The fast path applies only to database 0, which is nearly always the only one. On a standalone node each core
+//! decides on it by itself; the members of a cluster decide together ([`annulus_cluster::control_plane::flushall`]).
+//! Otherwise each key is deleted as a client would delete it, so that all its replicas get the tombstone. One replica
+//! may lack a key, so the walk is made once for each position in the preference list. Keys that are written meanwhile
+//! may survive. Deletes that end in doubt are retried: during a rebalance a long walk nearly always meets a change of
+//! acceptors.
 //!
-//! Invariant: nothing else of the client runs beside it, so its earlier writes are deleted, and its later ones are not.
+//! Invariant: no other command of the client runs concurrently, so its earlier writes are deleted and its later ones
+//! are not.
 
 use std::sync::Arc;
 
@@ -46,25 +49,25 @@ pub struct FlushDb {
     asker: Asker,
     database: Database,
     step: FlushDbStep,
-    /// Whose keys it walks over: the owners in this seat of their partitions.
+    /// The position in each partition's preference list of the replica whose keys it walks.
     replica: usize,
-    /// Those owners, and the number of the view that names them.
+    /// Those replicas, and the number of the view that they were taken from.
     coverage: Option<(u64, Arc<Coverage>)>,
-    /// The last SCAN reply, and how often its keys were deleted again.
+    /// The last SCAN reply. `repeats` counts the retries of its deletes.
     found: Vec<u8>,
     repeats: u8,
 }
 
-/// What it waits for.
+/// The result that a FLUSHDB waits for.
 #[derive(Clone, Copy)]
 enum FlushDbStep {
     /// Earlier replies of its client.
     Begins,
-    /// Whether everything has gone at once.
+    /// Whether the fast path has deleted everything.
     AtOnce,
     /// The next keys.
     Finds,
-    /// That they are deleted. It goes on from here; `None` at the end.
+    /// The deletes of those keys. The walk continues from this position; `None` at the end.
     Deletes(Option<Position>),
 }
 
@@ -94,7 +97,7 @@ impl<D: Disk> Dispatch<'_, D> {
 }
 
 impl Routing {
-    /// What a step of an emptying waited for has come. Gives the reply of one that has ended, and whom it is for.
+    /// Advances a FLUSHDB with the result of its current step. If it has ended, returns its destination and reply.
     pub(in crate::shard) fn on_flushdb_answer(
         &mut self,
         core: &mut Core,
@@ -138,7 +141,8 @@ impl Routing {
         (self.emptyings.remove(number).to, reply.to_vec())
     }
 
-    /// Has everything deleted if no other database has keys. The answer is 0 or OK where that is done, and else a number.
+    /// Tries the fast path: deletes everything if no other database has keys. The result is 0 or OK on success, and
+    /// otherwise another number.
     fn empty_at_once(&mut self, core: &mut Core, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
         let emptying = self.emptyings.get_mut(number);
         emptying.step = FlushDbStep::AtOnce;
@@ -165,7 +169,7 @@ impl Routing {
         None
     }
 
-    /// Looks for keys from a position on.
+    /// Scans for keys from a position on.
     fn find_next(
         &mut self,
         core: &mut Core,
@@ -178,7 +182,7 @@ impl Routing {
         let (protocol, asker, database) = (emptying.protocol, emptying.asker, emptying.database);
         let view = &core.cluster.view;
         if emptying.coverage.as_ref().is_none_or(|(number, _)| *number != view.number) {
-            // With a majority of the owners, the walks meet every acknowledged write.
+            // With a majority of the replicas, the walks meet every acknowledged write.
             let missing_max = if core.cluster.is_cut_off { view.copies } else { view.copies.saturating_sub(1) / 2 };
             let coverage = Coverage::of_replica(view, &core.map, emptying.replica, missing_max);
             emptying.coverage = coverage.map(|coverage| (view.number, Arc::new(coverage)));

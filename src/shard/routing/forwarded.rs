@@ -1,4 +1,4 @@
-//! Commands that come from another core of this node: from a message of the mesh to a request.
+//! Parses commands that another core of this node forwarded through the mesh.
 
 use annulus_engine::Key;
 use annulus_net::limits::Limits as RespLimits;
@@ -55,7 +55,8 @@ impl<'a> Forwarded<'a> {
     }
 }
 
-/// A parser for what other cores send, which was checked by them already. A unit may be as large as its transaction.
+/// A parser for commands from other cores, which have already validated them. A unit may be as large as its
+/// transaction.
 pub(in crate::shard) fn parser() -> Parser {
     Parser::new(RespLimits {
         bulk_bytes_max: annulus_net::limits::BULK_BYTES_CEILING,

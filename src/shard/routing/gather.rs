@@ -1,7 +1,7 @@
-//! Commands that are several: one part per key or per core, and one reply made of the parts' replies.
+//! Scatter-gather: a command is split into one part per key or per core, and the parts' replies are combined into one.
 //!
-//! Invariant: a gather ends when its last part has answered. If any has failed, the reply is an error, and it tells the worst: that
-//! something may have been written is never hidden behind a refusal, after which a client may send the whole command again.
+//! Invariant: a gather ends when its last part has replied. If any part failed, the reply is the worst error. A
+//! possible write is never hidden behind a refusal, after which a client might resend the whole command.
 
 use annulus_net::resp::{Protocol, reader, writer};
 
@@ -10,7 +10,7 @@ use crate::commands::table::Gather as Kind;
 use crate::shard::clients::replies::Says;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo};
 
-/// What is said of a command of which some keys were written, and others refused; behind it stands why.
+/// The error of a command that wrote some keys and was refused for others. The reason is appended.
 const HALF_DONE: &[u8] =
     b"-INDOUBT some keys of this command were written, others were refused: read before retrying. Refused with: ";
 
@@ -22,11 +22,11 @@ pub struct Gather {
     protocol: Protocol,
     parts: Vec<Option<ReplyBytes>>,
     missing: usize,
-    /// Where a choice among the parts begins.
+    /// The part at which a choice among the parts begins.
     first: usize,
-    /// What the whole reply begins with.
+    /// A prefix of the combined reply.
     head: Vec<u8>,
-    /// Parts write.
+    /// Whether the parts write.
     writes: bool,
 }
 
@@ -38,7 +38,7 @@ impl Gather {
         Self { kind, to, protocol, parts: vec![None; parts], missing: parts, first, head: Vec::new(), writes }
     }
 
-    /// Puts the beginning of a larger reply before what is gathered: the header of a map, say, and its first values.
+    /// Prepends the start of a larger reply to the gathered one, such as a map's header and its first values.
     pub fn put_before(&mut self, head: &[u8]) {
         assert_eq!(self.missing, self.parts.len(), "the beginning is known before a part has answered");
         self.head.extend_from_slice(head);
@@ -59,7 +59,7 @@ impl Gather {
         self.to
     }
 
-    /// How its replies are written.
+    /// The RESP version of its replies.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
@@ -78,7 +78,7 @@ impl Gather {
             out.extend_from_slice(doubt);
             return true;
         }
-        // What will not go away by itself says more than what may.
+        // A permanent error is more informative than a transient one.
         let error = failed().find(|error| !says_nothing_done(error)).unwrap_or(first);
         if self.writes && failed().count() < self.parts.len() {
             out.extend_from_slice(HALF_DONE);
@@ -93,14 +93,15 @@ impl Gather {
     pub fn finish(&self, out: &mut Vec<u8>) {
         assert_eq!(self.missing, 0, "every part has answered");
         let parts = || self.parts.iter().map(|part| part.as_deref().expect("every part has answered"));
-        // MGET shows what it can: Redis answers nil for what is no string, and an unreadable value is reported.
+        // MGET too: Redis replies nil for a value that is not a string, but an unreadable value is reported as an
+        // error.
         if self.write_worst(out) {
             return;
         }
         out.extend_from_slice(&self.head);
         match self.kind {
             Kind::Sum => {
-                // Another node may say any number.
+                // Another node may reply with any number, so the sum saturates.
                 let counts = parts().map(|part| reader::read_integer(part).unwrap_or(0));
                 writer::integer(out, counts.fold(0, i64::saturating_add));
             }
@@ -115,7 +116,7 @@ impl Gather {
                 items().for_each(|item| out.extend_from_slice(item));
             }
             Kind::AnyKey | Kind::AnyOr(_) => {
-                // Not always the first core's: RANDOMKEY would know only that core's keys.
+                // Start at a random part, or RANDOMKEY would return only the first core's keys.
                 let order = parts().cycle().skip(self.first).take(self.parts.len());
                 match (order.into_iter().find(|part| !is_null(part)), self.kind) {
                     (Some(part), _) => out.extend_from_slice(part),

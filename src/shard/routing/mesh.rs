@@ -1,10 +1,11 @@
-//! The queues between the cores of a node: bounded batches from every core to every other.
+//! The queues between the cores of a node: bounded single-producer, single-consumer rings of batches, from every core
+//! to every other.
 //!
-//! All requests that one turn has for another core travel as one [`Batch`], and so do the replies. Requests and replies have
-//! queues of their own, so that a core which cannot take more requests can still be answered.
+//! All requests that one event-loop iteration has for another core travel as one [`Batch`], and so do the replies.
+//! Requests and replies have separate queues, so that a core which accepts no more requests can still receive replies.
 //!
-//! A request is a RESP command behind a header with the sender's token, the reply's protocol, and who asks; a reply is RESP
-//! behind the token.
+//! A request is a RESP command behind a header with the sender's token, the reply's RESP version, and the client. A
+//! reply is RESP behind the token.
 //!
 //! Invariant: nothing else is shared between cores. A queue that is full delays its sender; nothing is dropped.
 
@@ -20,7 +21,7 @@ use crate::commands::consistency::Asker;
 use crate::limits;
 use crate::shard::execution::request::Reply;
 
-/// Requests or replies of one turn for one core.
+/// The requests or replies of one iteration for one core.
 #[derive(Debug, Default)]
 pub struct Batch {
     bytes: Vec<u8>,
@@ -30,7 +31,7 @@ const HEADER_BYTES: usize = 16;
 const DATABASE_SHIFT: u32 = 17;
 
 impl Batch {
-    /// Adds a message: `flags` is kept for the receiver. Nothing stays of one that comes later.
+    /// Adds a message, with `flags` for the receiver. A deferred reply is removed again.
     fn push(&mut self, token: u64, flags: u32, message: impl FnOnce(&mut Vec<u8>) -> Reply) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&token.to_le_bytes());
@@ -57,7 +58,7 @@ impl Batch {
         });
     }
 
-    /// Adds a reply that `write` appends, if it is there.
+    /// Adds the reply that `write` appends, unless it is deferred.
     pub fn push_reply(&mut self, token: u64, write: impl FnOnce(&mut Vec<u8>) -> Reply) {
         self.push(token, 0, write);
     }
@@ -98,38 +99,38 @@ impl Batch {
 /// A command for another core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// The sender's, for the reply.
+    /// The sender's token, which comes back with the reply.
     pub token: u64,
     /// How to run it.
     pub flags: RequestFlags,
-    /// For whom.
+    /// The client, and its consistency settings.
     pub asker: Asker,
     /// RESP.
     pub command: &'a [u8],
 }
 
-/// What the executing core must know of a request beside its bytes: from the lowest bit on whether RESP3 is wanted (1), the partition
-/// (16), the database (4). Nodes send each other the same.
+/// A request's metadata for the executing core. From the lowest bit up: RESP3 (1 bit), the partition (16), the database
+/// (4). Requests between nodes use the same format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestFlags(u32);
 
 impl RequestFlags {
-    /// Replies in this protocol; about this partition.
+    /// The flags of a request with this RESP version and partition.
     pub fn new(protocol: Protocol, partition: u16) -> Self {
         Self(u32::from(matches!(protocol, Protocol::Resp3)) | u32::from(partition) << 1)
     }
 
-    /// Of a command on all keys: on those of this database. A key says itself which one it is of.
+    /// Sets the database of a command on all keys. A single key encodes its own database.
     pub fn of(self, database: Database) -> Self {
         Self(self.0 & !(u32::MAX << DATABASE_SHIFT) | u32::from(database.number()) << DATABASE_SHIFT)
     }
 
-    /// As a number, for another node.
+    /// The wire format, for another node.
     pub fn to_bits(self) -> u32 {
         self.0
     }
 
-    /// The inverse; `None` of a number that no node sends.
+    /// The inverse of `to_bits`; `None` for invalid bits.
     pub fn from_bits(bits: u32) -> Option<Self> {
         let database = u8::try_from(bits >> DATABASE_SHIFT).ok().and_then(Database::new);
         database.map(|_| Self(bits))
@@ -146,22 +147,22 @@ impl RequestFlags {
         (self.0 >> 1) as u16
     }
 
-    /// Replies in this protocol.
+    /// The RESP version of the reply.
     pub fn protocol(self) -> Protocol {
         if self.0 & 1 == 1 { Protocol::Resp3 } else { Protocol::Resp2 }
     }
 }
 
-/// What travels between cores.
+/// A message between cores.
 #[derive(Debug)]
 pub enum Message {
-    /// Commands to run, or replies, by the queue it came through.
+    /// Requests or replies, depending on the queue.
     Batch(Batch),
-    /// A client that connected to the base port is this core's from now on.
+    /// Hands over a client that connected to the base port.
     Client(std::os::fd::OwnedFd),
 }
 
-/// Says whether a core sleeps, and how to wake it.
+/// Records whether a core sleeps, and how to wake it.
 #[derive(Debug)]
 pub struct Doorbell {
     asleep: AtomicBool,
@@ -174,7 +175,7 @@ impl Doorbell {
         Self { asleep: AtomicBool::new(false), address }
     }
 
-    /// To be called before sleeping, *then* the queues are looked at once more.
+    /// Call before sleeping, and *then* check the queues once more.
     pub fn about_to_sleep(&self) {
         self.asleep.store(true, Ordering::SeqCst);
         std::sync::atomic::fence(Ordering::SeqCst);
@@ -187,7 +188,7 @@ impl Doorbell {
         }
     }
 
-    /// To be called after something was put into a queue of the core: the address to wake, at most once per sleep.
+    /// Call after pushing to one of the core's queues. Returns the address to wake, at most once per sleep.
     pub fn must_ring(&self) -> Option<RingAddress> {
         std::sync::atomic::fence(Ordering::SeqCst);
         (self.asleep.load(Ordering::SeqCst) && self.asleep.swap(false, Ordering::SeqCst)).then_some(self.address)
@@ -200,12 +201,12 @@ struct Neighbour {
     requests_in: Consumer<Message>,
     replies_out: Producer<Message>,
     replies_in: Consumer<Message>,
-    /// Gathered in this turn.
+    /// The batches that this iteration collects.
     requests: Batch,
     replies: Batch,
     /// Emptied batches, to be filled again.
     spare: Vec<Vec<u8>>,
-    /// Entries that `requests_out` has been given so far.
+    /// The number of entries pushed to `requests_out` so far.
     requests_pushed: u64,
     /// Bytes of other nodes' published messages, by the number of the entry that has them, and their sum.
     published: VecDeque<(u64, usize)>,
@@ -255,12 +256,12 @@ impl Mesh {
         self.neighbours[usize::from(core)].as_mut().expect("a core sends to others only")
     }
 
-    /// The batch of requests that this turn gathers for a core.
+    /// The batch of requests that this iteration collects for a core.
     pub fn requests_to(&mut self, core: u16) -> &mut Batch {
         &mut self.neighbour(core).requests
     }
 
-    /// The batch of replies that this turn gathers for a core.
+    /// The batch of replies that this iteration collects for a core.
     pub fn replies_to(&mut self, core: u16) -> &mut Batch {
         &mut self.neighbour(core).replies
     }
@@ -277,7 +278,7 @@ impl Mesh {
         self.neighbours.iter().flatten().any(|neighbour| neighbour.requests.len() >= limits::MESH_BATCH_BYTES)
     }
 
-    /// Sends a message that is no batch; `false` when the queue is full.
+    /// Sends a message that is not a batch. Returns the message if the queue is full.
     pub fn send(&mut self, core: u16, message: Message) -> Result<(), Message> {
         let neighbour = self.neighbour(core);
         neighbour.requests_out.push(message).map_err(|rtrb::PushError::Full(message)| message)?;
@@ -304,8 +305,8 @@ impl Mesh {
         true
     }
 
-    /// Puts the gathered batches into the queues; calls `sent` for each core that got something. False when something did not
-    /// fit, which stays for the next turn.
+    /// Pushes the collected batches to the queues, and calls `sent` for each core that got one. Returns false if a
+    /// batch did not fit; it stays for the next iteration.
     pub fn flush(&mut self, mut sent: impl FnMut(u16)) -> bool {
         let mut fits = true;
         for core in self.others() {

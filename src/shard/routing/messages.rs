@@ -1,13 +1,13 @@
-//! Messages on their way from PUBLISH to all who subscribe, and the commands that subscribe.
+//! Pub/Sub routing: from PUBLISH to all subscribers, and the subscribe commands.
 //!
 //! ```text
-//! PUBLISH ─┬─ gather ─▶ each core of this node that has subscribers ─▶ its clients; the reply is how many they were
+//! PUBLISH ─┬─ gather ─▶ each core of this node that has subscribers ─▶ its clients; the reply is their count
 //!          └─ peers ──▶ one core of each other node ─▶ the cores there that have subscribers
 //! ```
 //!
-//! Nodes do not tell each other who subscribes to what: a subscription would else miss messages until all had heard of it. So every
-//! message goes to every node that answers. A message that does not arrive is not sent again. The reply does not wait for other
-//! nodes, but the next PUBLISH does when they are too far behind: see `flow_control`.
+//! Every message is broadcast to every reachable node. Nodes do not exchange subscriptions, because a new subscription
+//! would miss messages until all nodes knew of it. A lost message is not resent. The reply does not wait for other
+//! nodes, but the next PUBLISH does if they are too far behind: see `flow_control`.
 //!
 //! Invariant: a subscriber gets each message at most once, and those of one publisher in the order of their PUBLISH commands.
 
@@ -31,16 +31,17 @@ use crate::node::view::cluster_view::MemberView;
 use crate::node::view::coverage::Extent;
 use crate::peers::core_inbox::PeerCore;
 
-/// A number that is this far from the last one belongs to another life of the sender: each begins with a random one.
+/// A sequence number this far behind the last one belongs to a new run of the sender: each run starts at a random
+/// number.
 const NUMBERS_APART: u64 = 1 << 32;
 
-/// The order of messages between nodes. When a connection falters, those that were sent over it may arrive behind those that were
-/// sent later over another one.
+/// Sequence numbers that order messages between nodes. When a connection fails, its messages may arrive after those
+/// that were sent later over a new one.
 #[derive(Debug, Default)]
 pub struct Order {
     /// The number of the last message that this core sent.
     sent: Option<u64>,
-    /// The highest that came from each core of other nodes.
+    /// The highest number received from each core of other nodes.
     received: BTreeMap<PeerCore, u64>,
 }
 
@@ -52,7 +53,8 @@ impl Order {
         number
     }
 
-    /// Whether a message is newer than all that came from that core; one that is not would reach its subscribers twice or too late.
+    /// Whether a message is newer than all earlier ones from that core. Any other would be delivered twice or out of
+    /// order.
     pub fn is_newer(&mut self, peer: PeerCore, number: u64) -> bool {
         let last = self.received.get(&peer);
         let is_newer = last.is_none_or(|last| last.wrapping_sub(number) >= NUMBERS_APART);
@@ -67,7 +69,8 @@ impl<D: Disk> Dispatch<'_, D> {
     /// A command that publishes, subscribes or unsubscribes.
     pub(super) fn route_message(&mut self, row: &'static Row, args: Args<'_>) {
         let command = row.command().expect("refused rows were answered");
-        // Any node would serve channels of all slots. But a cluster client is to be told the same as by any other server.
+        // Any node could serve channels of all slots, but a cluster client should get the same error as from Redis
+        // Cluster.
         let mut slots = row.key_positions(args.len()).map(|at| slot::of_key(args[at]));
         if self.extent() != Extent::Cluster && slots.next().is_some_and(|first| slots.any(|slot| slot != first)) {
             return self.refuse("CROSSSLOT Keys in request don't hash to the same slot");
@@ -99,7 +102,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.routing.maybe_probe_locally(self.core);
     }
 
-    /// Sends what is published to one core of every other node.
+    /// Sends a published message to one core of every other node.
     fn publish_to_nodes(&mut self, args: Args<'_>) {
         let Self { core, routing, links, requester, .. } = self;
         if core.cluster.is_alone {
@@ -146,8 +149,8 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 }
 
-/// The core of another node that passes on what this core's clients publish: always the same, so that messages keep their order.
-/// `None` of a node that is no member any more, or does not know messages yet.
+/// The core of another node that relays this core's published messages. It is always the same, so that messages keep
+/// their order. `None` for a removed node, or one whose version has no Pub/Sub.
 pub(super) fn receiver(member: &MemberView, own_core: u16) -> Option<PeerCore> {
     let announced = member.announced.as_ref().filter(|announced| announced.version >= MESSAGES_SINCE_VERSION)?;
     let core = own_core.checked_rem(announced.cores)?;

@@ -13,8 +13,8 @@
 //! come. On a standalone node it also has when it ran on this core and only its reply waits for the log, so that a pipeline still
 //! shares one commit.
 //!
-//! Invariant: a command that has not taken effect has a reply slot, also under CLIENT REPLY OFF, and stands before the barriers of
-//! its class.
+//! Invariant: a command that has not taken effect has a reply slot, also under CLIENT REPLY OFF, and is before the
+//! barriers of its class.
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Disk;
@@ -98,7 +98,7 @@ struct Before {
 }
 
 impl<D: Disk> Dispatch<'_, D> {
-    /// Runs the client's next command, unless it has to wait: then nothing has happened, and the result says why.
+    /// Runs the client's next command. If it has to wait, it has no effect, and the result gives the reason.
     #[inline]
     pub(crate) fn run_in_order(&mut self, args: Args<'_>, mut known: Known<'_>) -> Blocked {
         known.row = known.row.or_else(|| table::resolve(args[0], args.get(1).copied()).ok());
@@ -139,10 +139,10 @@ impl<D: Disk> Dispatch<'_, D> {
         self.requester.client.order.unwrap_or(self.core.runtime.command_order)
     }
 
-    /// Why a command with these needs may not run now. Notes the barrier at which it waits.
+    /// Why a command with these needs may not run now. Records the barrier at which it waits.
     fn why_waiting(&mut self, needs: Needs, key: Option<&[u8]>) -> Blocked {
         let Requester { client, replies, barriers, .. } = &*self.requester;
-        // Each of these barriers stands at or behind the next.
+        // Each of these barriers is at or behind the next.
         let barrier = match needs {
             _ if self.order() == CommandOrder::Strict => Some(barriers.any),
             Needs { commands: true, .. } => Some(barriers.command),

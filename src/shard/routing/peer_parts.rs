@@ -1,12 +1,12 @@
-//! Parts of commands on all keys, over the links: those that other nodes' cores run for this one, and those that this one runs
-//! for them.
+//! Parts of whole-keyspace commands that go over the peer links: those that other nodes run for this core, and those
+//! that this core runs for them.
 //!
 //! ```text
 //! a client's command ─ ask ──▶ Command ─▶ begin: checked, run as this core's part
 //! its part's reply  ◀─ end ◀── Reply ◀─── answer
 //! ```
 //!
-//! Invariant: whoever waits for a part gets it, or an error when its deadline has come or its node is lost.
+//! Invariant: every requested part ends with its reply, or with an error when it times out or its node is lost.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::{Parser, writer};
@@ -25,16 +25,16 @@ use crate::shard::execution::request::ReplyTo;
 use crate::shard::links::Links;
 use crate::shard::slab::Slab;
 
-/// What a client is told when there is no room for the parts of its command.
+/// The error for a command whose parts would exceed the in-flight limit.
 pub const BUSY: &str = "BUSY this core waits for as many answers of other nodes as it may: send it again later";
 
-/// What this core has other nodes' cores do, and does for them.
+/// The command parts in flight between this core and other nodes, in both directions.
 pub struct PeerParts {
     asked: Asked,
-    /// Who asked, and by which token.
+    /// The requester and token of each part that this core runs.
     served: Slab<(PeerCore, u64)>,
     parser: Parser,
-    /// Of messages that nodes pass on to each other.
+    /// The sequence numbers of published messages between nodes.
     pub order: Order,
     /// Flow control of the messages that this core's clients publish.
     pub(crate) windows: Windows,
@@ -54,7 +54,7 @@ impl Default for PeerParts {
     }
 }
 
-/// Whole partitions are looked through, which takes as long as it takes.
+/// Whether a command scans whole partitions, and so needs a longer timeout.
 fn takes_long(command: Command) -> bool {
     matches!(command, Command::Keys | Command::ClusterCountKeysInSlot | Command::ClusterGetKeysInSlot)
 }
@@ -73,12 +73,12 @@ fn send(core: &Core, links: &mut Links, peer: PeerCore, channel: Channel, messag
 }
 
 impl PeerParts {
-    /// Whether so many more parts can be waited for.
+    /// Whether `parts` more parts may be in flight.
     pub fn has_room(&self, parts: usize) -> bool {
         self.asked.has_room(parts)
     }
 
-    /// Gives a core of another node a part of a command; there is room for it (asserted).
+    /// Sends a part of a command to a core of another node. There must be room for it (asserted).
     pub fn ask(
         &mut self,
         core: &Core,
@@ -91,7 +91,7 @@ impl PeerParts {
         self.ask_for(core, links, peer, (command, expected_of(command)), (flags, args), to);
     }
 
-    /// As [`PeerParts::ask`], where the command alone does not say what is expected.
+    /// As [`PeerParts::ask`], for a command that does not determine the expected reply by itself.
     pub fn ask_for(
         &mut self,
         core: &Core,
@@ -109,14 +109,14 @@ impl PeerParts {
         let token = self.asked.insert(Given { peer, to, expected, since_us, deadline_us });
         self.message.clear();
         remote::encode_command(&mut self.message, token, flags, args);
-        // If it does not leave, its node is lost with the end of the turn; or it has no room, and the asker is told soon.
+        // An unreachable node is reported lost at the end of the iteration. On a full link the part times out early.
         if !send(core, links, peer, Channel::Command, &self.message) {
             self.asked.end_early(token);
         }
     }
 
-    /// A core of another node has replied: whom that is for, and why the reply is no answer, if it is none. `None`: it comes too
-    /// late, or is no reply.
+    /// Handles a reply from another node. Returns its destination, and the reply or an error if it is not of the
+    /// expected kind. `None` if it is late, malformed or the reply to a probe.
     pub fn end<'m>(&mut self, peer: PeerCore, message: &'m [u8]) -> Option<(ReplyTo, Result<&'m [u8], String>)> {
         let (token, reply) = remote::decode_reply(message)?;
         if flow_control::is_probe_token(token) {
@@ -133,8 +133,9 @@ impl PeerParts {
         Some((given.to, Err(text)))
     }
 
-    /// A core of another node wants a part of a command run: which, and where its reply goes. `None`: it was refused, or it is a
-    /// message that comes too late. A message's token is its number, and its sender wants no reply.
+    /// Validates a part that another node requests, and returns it with the destination of its reply. `None` if it was
+    /// refused, or is a published message that is out of order. A message's token is its sequence number, and it gets
+    /// no reply.
     pub fn begin<'m>(
         &mut self,
         core: &Core,
@@ -160,7 +161,7 @@ impl PeerParts {
         }
     }
 
-    /// A part that another node's core asked for is done.
+    /// Sends the reply of a part that another node's core requested.
     pub fn answer(&mut self, core: &Core, links: &mut Links, part: u32, reply: &[u8]) {
         let asker = self.served.remove(part);
         if asker.0.node == core.cluster.view.own {
@@ -176,7 +177,7 @@ impl PeerParts {
         refuse(core, links, asker, &text);
     }
 
-    /// One of those who wait for a node that may have lost what it was sent, and what to tell them.
+    /// Takes the next part in flight to a lost node, and returns its destination and error.
     pub fn next_lost(&mut self, node: NodeId) -> Option<(ReplyTo, String)> {
         let given = self.asked.next_of(node)?;
         let core = given.peer.core;
@@ -185,7 +186,7 @@ impl PeerParts {
         Some((given.to, text))
     }
 
-    /// One of those whose deadline has come, and what to tell them.
+    /// Takes the next part that has timed out, and returns its destination and error.
     pub fn next_late(&mut self, now_us: u64) -> Option<(ReplyTo, String)> {
         let given = self.asked.next_late(now_us)?;
         let PeerCore { node, core } = given.peer;
@@ -193,12 +194,12 @@ impl PeerParts {
         Some((given.to, format!("NOQUORUM node {node} core {core} did not answer within {waited_ms} ms")))
     }
 
-    /// As if a core had asked for a part that is at work on; for [`PeerParts::answer`].
+    /// Registers a part as if `peer` had requested it, for [`PeerParts::answer`].
     pub fn serve(&mut self, peer: PeerCore, token: u64) -> u32 {
         self.served.insert((peer, token))
     }
 
-    /// Nothing is under way, neither for this node's clients nor for others.
+    /// Whether no part is in flight, in either direction.
     #[cfg(test)]
     pub fn is_idle(&self) -> bool {
         self.asked.is_empty() && self.served.is_empty()
@@ -214,6 +215,6 @@ fn refuse(core: &Core, links: &mut Links, asker: (PeerCore, u64), text: &str) {
 fn send_reply(core: &Core, links: &mut Links, (peer, token): (PeerCore, u64), reply: &[u8]) {
     let mut message = Vec::with_capacity(reply.len() + 8);
     remote::encode_reply(&mut message, token, reply);
-    // Whoever waits for it finds out by its deadline that it does not come.
+    // If the reply is lost, the requester times out.
     send(core, links, peer, Channel::Reply, &message);
 }

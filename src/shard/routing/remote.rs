@@ -1,14 +1,17 @@
-//! Parts of commands on all keys that cores of other nodes run for this one: how they travel, which may, and what is waited for.
+//! Parts of whole-keyspace commands that run on other nodes: their wire format, their validation, and the expected
+//! replies.
 //!
 //! ```text
 //!  Channel::Command    token u64 | flags u32 | RESP command
 //!  Channel::Reply      token u64 | RESP reply                       little-endian; the token is the asker's
 //! ```
 //!
-//! The flags are [`RequestFlags`]. Their partition is that of a command on a slot, and of SCAN says where the walk ends ([`step_until`]). What comes from another node is checked, for it may have another version, or a bug: neither a command nor a
-//! reply is taken that could not be what it is said to be.
+//! The flags are [`RequestFlags`]. Their partition field holds the partition of a command on a slot, or the end of a
+//! SCAN's walk ([`step_until`]). Commands and replies from another node are validated, because it may run another
+//! version or have a bug.
 //!
-//! Invariant: what is waited for is bounded, and each part of it ends once: with its reply, by its deadline, or with its node.
+//! Invariant: the parts in flight are bounded, and each ends once: with its reply, its timeout, or the loss of its
+//! node.
 
 mod asked;
 mod served;
@@ -35,7 +38,7 @@ pub fn encode_command(out: &mut Vec<u8>, token: u64, flags: RequestFlags, args: 
     args.iter().for_each(|arg| writer::bulk(out, arg));
 }
 
-/// Token, flags and command; `None` of what is none. The command was not looked at.
+/// Splits a message into token, flags and command; `None` if it is malformed. The command is not validated.
 pub fn decode_command(message: &[u8]) -> Option<(u64, RequestFlags, &[u8])> {
     let (token, rest) = message.split_first_chunk()?;
     let (bits, command) = rest.split_first_chunk()?;
@@ -48,13 +51,13 @@ pub fn encode_reply(out: &mut Vec<u8>, token: u64, reply: &[u8]) {
     out.extend_from_slice(reply);
 }
 
-/// Token and reply; `None` of what is none. The reply was not looked at.
+/// Splits a message into token and reply; `None` if it is malformed. The reply is not validated.
 pub fn decode_reply(message: &[u8]) -> Option<(u64, &[u8])> {
     let (token, reply) = message.split_first_chunk()?;
     Some((u64::from_le_bytes(*token), reply))
 }
 
-/// What a reply has to be, if it is no error.
+/// The expected kind of a reply, unless it is an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expected {
     /// A number of keys.
@@ -63,7 +66,7 @@ pub enum Expected {
     Keys,
     /// A key, or null.
     Key,
-    /// What a SCAN has found that goes on from here, up to that partition.
+    /// The result of a SCAN step.
     Step {
         /// Where it began.
         from: Position,
@@ -91,10 +94,10 @@ impl Expected {
     }
 }
 
-/// What one core has found for a SCAN on the base port.
+/// One core's result for a SCAN on the base port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StepReply<'a> {
-    /// Where the walk stands now: further than it was.
+    /// The new position of the walk, which is past the old one.
     pub reached: Position,
     /// Number of keys.
     pub found: usize,
@@ -102,7 +105,7 @@ pub struct StepReply<'a> {
     pub keys: &'a [u8],
 }
 
-/// Takes apart the reply to a SCAN that [`step_until`] says the end of; `None` of anything else, an error for example.
+/// Parses the reply to a SCAN step whose end was set by [`step_until`]; `None` for anything else, such as an error.
 pub fn read_step(reply: &[u8], from: Position, end: u32, form: CursorForm) -> Option<StepReply<'_>> {
     let mut parts = array_items(reply)?;
     let (Some(cursor), Some(keys), None) = (parts.next(), parts.next(), parts.next()) else { return None };

@@ -1,4 +1,5 @@
-//! Commands that are carried out in rounds of units: EXEC, WATCH, MSETNX. What one round has answered decides the next.
+//! Multi-round commands: EXEC, WATCH, MSETNX. A round runs units (commands on one key each), and its replies decide the
+//! next round.
 //!
 //! ```text
 //! a round: units ─▶ their cores ─▶ all have answered ─▶ the next round, or the reply
@@ -7,8 +8,8 @@
 //! * `transaction`: the rounds of EXEC and WATCH.
 //! * `new_keys`: the rounds of MSETNX.
 //!
-//! Invariant: a command that has begun goes through all its rounds, also when its client has gone. The client's next command waits for
-//! that, unless the first round is all that the command does.
+//! Invariant: a command that has begun completes all its rounds, even if its client disconnects. The client's next
+//! command waits for that, unless the command has only one round.
 
 mod new_keys;
 mod transaction;
@@ -33,10 +34,10 @@ use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
 use new_keys::NewKeys;
 use transaction::Plan;
 
-/// A command that is under way.
+/// A multi-round command in flight.
 pub struct Rounds {
     session: u32,
-    /// The place of its reply. A client that wants no reply has one too: it keeps the session.
+    /// Its reply slot. A client that wants no reply has one too, because the slot keeps the session alive.
     slot: u32,
     is_muted: bool,
     reply_as: (Protocol, Asker),
@@ -48,7 +49,7 @@ enum Job {
     NewKeys(NewKeys),
 }
 
-/// What follows a round.
+/// The step after a round.
 enum Next {
     Round(Vec<Unit>),
     End(Ending),
@@ -58,7 +59,8 @@ enum Next {
 #[derive(Default)]
 struct Ending {
     reply: Vec<u8>,
-    /// Commands without a key, which run now. The reply goes on with theirs, and with the bytes behind each.
+    /// Commands without a key, which run now. The reply continues with each one's reply, then with the bytes paired
+    /// with it.
     rest: Vec<(Packed, Vec<u8>)>,
     /// An error within the reply says that a write is in doubt.
     is_in_doubt: bool,
@@ -71,17 +73,17 @@ impl Next {
 }
 
 impl Routing {
-    /// All units of a round have answered.
+    /// Records that all units of a round have replied.
     pub(in crate::shard) fn end_round(&mut self, number: u32, replies: Vec<ReplyBytes>) {
         self.ended_rounds.push_back((number, replies));
     }
 
-    /// True when a command may go on with its next round.
+    /// Whether a command is ready for its next round.
     pub fn has_ended_round(&self) -> bool {
         !self.ended_rounds.is_empty()
     }
 
-    /// The next such command: its session, its number, and what the units have answered.
+    /// Takes the next completed round: the command's session and index, and the units' replies.
     pub(in crate::shard) fn next_ended_round(&mut self) -> Option<(u32, u32, Vec<ReplyBytes>)> {
         let (number, replies) = self.ended_rounds.pop_front()?;
         Some((self.rounds.get_mut(number).session, number, replies))
@@ -129,7 +131,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
     }
 
-    /// A round of the client's command has ended. After the last one, gives the reply and its place.
+    /// Continues the client's command after a round. After the last round, returns the destination and the reply.
     pub(in crate::shard) fn go_on(&mut self, number: u32, replies: Vec<ReplyBytes>) -> Option<(ReplyTo, Vec<u8>)> {
         let next = match &mut self.routing.rounds.get_mut(number).job {
             Job::Transaction(plan) => plan.next(replies, &mut self.requester.client),
@@ -151,7 +153,8 @@ impl<D: Disk> Dispatch<'_, D> {
         if ending.rest.is_empty() {
             return Some((to, if is_muted { Vec::new() } else { ending.reply }));
         }
-        // A published message may stand behind the reserved place by now, and must not come between the parts of the reply.
+        // A published message may be queued behind the reserved slot by now, and must not come between the parts of the
+        // reply.
         self.reply_in_parts(&ending, is_muted);
         Some((to, Vec::new()))
     }

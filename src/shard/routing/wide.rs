@@ -1,9 +1,9 @@
-//! Commands on all keys in a cluster: each partition is told of by the core that covers it.
+//! Whole-keyspace commands in a cluster: each partition is reported by the one core that covers it.
 //!
-//! Every core that covers something of what the client sees ([`Extent`]) is asked for its part. SCAN goes from core to core, in
-//! the order of the partitions ([`BaseScan`]); where the client sees one core it is that core's part alone.
+//! Every core that covers a partition in the client's [`Extent`] is asked for its part. SCAN goes from core to core in
+//! partition order ([`BaseScan`]). If the extent is one core, only that core's part runs.
 //!
-//! Invariant: a walk has one step under way, and ends with it or goes on.
+//! Invariant: a walk has exactly one step in flight.
 
 use std::sync::Arc;
 
@@ -30,12 +30,12 @@ use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyTo, Request};
 use crate::shard::links::Links;
 
-/// A SCAN on the base port, of which a step is under way.
+/// A SCAN on the base port, with one step in flight.
 pub struct Walk {
     scan: BaseScan,
-    /// As it was when the walk began: the next command goes by the new one.
+    /// The coverage when the walk began. The next command uses the current one.
     coverage: Arc<Coverage>,
-    /// What the step that is under way was asked for, and how its cursors are written.
+    /// The start, end and count of the step in flight. `form` is the encoding of its cursors.
     step: (Position, u32, usize),
     form: CursorForm,
     row: &'static Row,
@@ -51,7 +51,7 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// Over all keys of a database from a position on: looks at about so many, of all nodes or of one.
+    /// Creates a walk over a database from `position`. It examines about `count` keys, on all nodes or on `only`.
     pub fn new(
         row: &'static Row,
         (position, only, count): (Position, Option<NodeId>, usize),
@@ -89,7 +89,7 @@ impl Walk {
 }
 
 impl<D: Disk> Dispatch<'_, D> {
-    /// A command of which every core that covers something has a part.
+    /// Routes a command that has a part on every covering core.
     pub(super) fn route_wide(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) {
         if row.command() == Some(Command::FlushAll) {
             return match may_flush_with(&args[1..]) {
@@ -105,7 +105,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.route_every_core(row, kind, own, args);
     }
 
-    /// The same, of the whole cluster.
+    /// Like `route_wide`, when the extent is the whole cluster.
     fn route_to_all(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) {
         let coverage = Arc::clone(self.core.cluster.coverage().all());
         let cores = coverage.cores();
@@ -144,7 +144,8 @@ impl<D: Disk> Dispatch<'_, D> {
         }
     }
 
-    /// Whether so many cores of other nodes can be asked; else the client is told why not.
+    /// Checks that the command can be sent to `cores` cores of other nodes. Otherwise replies with an error and returns
+    /// `None`.
     fn may_ask(&mut self, row: &Row, cores: usize, args: Args<'_>) -> Option<Command> {
         let bytes: usize = args.iter().map(|arg| arg.len()).sum();
         let most = limits::REMOTE_COMMAND_BYTES_MAX;
@@ -174,7 +175,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let only = (extent == Extent::Node).then_some(self.core.cluster.view.own);
         let scan = BaseScan::new(position, only, options.count);
         if scan.next(&coverage) == (ScanStep::Done { cursor: 0 }) {
-            // This node is the primary of nothing from there on.
+            // This node is the primary of no partition from that position on.
             return self.reply(|out| out.extend_from_slice(b"*2\r\n$1\r\n0\r\n*0\r\n"));
         }
         let to = self.requester.reserve();
@@ -190,13 +191,13 @@ impl<D: Disk> Dispatch<'_, D> {
 }
 
 impl Routing {
-    /// Begins a walk; gives its reply if it has ended already, and whom that is for.
+    /// Begins a walk. If it ends at once, returns its destination and reply.
     pub(super) fn begin_walk(&mut self, core: &mut Core, links: &mut Links, walk: Walk) -> Option<(ReplyTo, Vec<u8>)> {
         let number = self.walks.insert(walk);
         self.step_walk(core, links, number)
     }
 
-    /// Asks the next core, or gives the reply of a walk that has ended, and whom it is for.
+    /// Sends the next step to its core. If the walk has ended, returns its destination and reply.
     fn step_walk(&mut self, core: &mut Core, links: &mut Links, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
         let walk = self.walks.get_mut(number);
         let (peer, from, end, count) = match walk.scan.next(&walk.coverage) {
@@ -235,7 +236,7 @@ impl Routing {
         None
     }
 
-    /// The core that was asked has answered. Gives the reply of a walk that has ended, and whom it is for.
+    /// Handles the reply to a step. If the walk has ended, returns its destination and reply.
     pub(in crate::shard) fn on_walk_answer(
         &mut self,
         core: &mut Core,
@@ -251,7 +252,7 @@ impl Routing {
         assert!(step.found == 0 || !step.keys.is_empty(), "keys that are counted are there");
         walk.found.extend_from_slice(step.keys);
         walk.found_count += step.found;
-        // Short of the end it has looked at all that it should.
+        // A step that stopped before its end has used up its count.
         let has_ended = step.reached == Position::at(end);
         walk.scan.on_answer(step.reached, if has_ended { step.found } else { count.max(step.found) });
         if walk.found.len() >= limits::SCAN_STEP_BYTES {

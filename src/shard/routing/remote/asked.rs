@@ -1,6 +1,6 @@
-//! What a core waits for other nodes with.
+//! The command parts that a core has in flight on other nodes.
 //!
-//! Invariant: a token is never given twice, so a reply that comes too late is nobody's.
+//! Invariant: a token is never reused, so a late reply matches no part.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +11,22 @@ use crate::limits;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::execution::request::ReplyTo;
 
-/// One part of a command that was given to another node's core.
+/// One part of a command that was sent to another node's core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Given {
-    /// Who is to run it.
+    /// The core that runs it.
     pub peer: PeerCore,
-    /// Who waits for it.
+    /// The destination of its reply.
     pub to: ReplyTo,
-    /// What its reply has to be.
+    /// The expected kind of reply.
     pub expected: Expected,
-    /// Since when, on the steady clock in microseconds.
+    /// When it was sent, on the steady clock in microseconds.
     pub since_us: u64,
-    /// Until when.
+    /// When it times out.
     pub deadline_us: u64,
 }
 
-/// See the module.
+/// The parts in flight, by token.
 #[derive(Debug, Default)]
 pub struct Asked {
     given: BTreeMap<u64, Given>,
@@ -34,12 +34,12 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// Whether so many more parts can be waited for.
+    /// Whether `parts` more parts may be in flight.
     pub fn has_room(&self, parts: usize) -> bool {
         self.given.len() + parts <= limits::REMOTE_ASKED_MAX
     }
 
-    /// Notes what is waited for, of which there is room (asserted); the token for its reply.
+    /// Registers a part, and returns the token for its reply. There must be room for it (asserted).
     pub fn insert(&mut self, given: Given) -> u64 {
         assert!(self.has_room(1), "whoever asks looks whether there is room");
         assert!(given.deadline_us > given.since_us, "a part has time to be answered in");
@@ -48,7 +48,7 @@ impl Asked {
         self.last_token
     }
 
-    /// That core has replied.
+    /// Takes the part that a reply belongs to, if it was sent to that core.
     pub fn replied(&mut self, peer: PeerCore, token: u64) -> Option<Given> {
         if self.given.get(&token)?.peer != peer {
             return None;
@@ -56,19 +56,19 @@ impl Asked {
         self.given.remove(&token)
     }
 
-    /// No reply will come to what is waited for under this token: its deadline has come.
+    /// Makes a part time out at once, because no reply will come.
     pub fn end_early(&mut self, token: u64) {
         if let Some(given) = self.given.get_mut(&token) {
             given.deadline_us = given.since_us;
         }
     }
 
-    /// One of those whose deadline has come.
+    /// Takes the next part that has timed out.
     pub fn next_late(&mut self, now_us: u64) -> Option<Given> {
         self.take(|given| given.deadline_us <= now_us)
     }
 
-    /// One of those that a node was given.
+    /// Takes the next part that was sent to a node.
     pub fn next_of(&mut self, node: NodeId) -> Option<Given> {
         self.take(|given| given.peer.node == node)
     }
@@ -78,12 +78,12 @@ impl Asked {
         self.given.remove(&token)
     }
 
-    /// Parts that are waited for.
+    /// The number of parts in flight.
     pub fn len(&self) -> usize {
         self.given.len()
     }
 
-    /// True when none is.
+    /// Whether no part is in flight.
     pub fn is_empty(&self) -> bool {
         self.given.is_empty()
     }

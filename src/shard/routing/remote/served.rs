@@ -1,6 +1,6 @@
-//! What a core runs for other nodes: which commands, and that they are whole.
+//! Validates the commands that a core runs for other nodes: only some are allowed, and they must be well-formed.
 //!
-//! Invariant: what was checked here meets no assertion of whoever runs it.
+//! Invariant: a command that passes these checks triggers no assertion when it runs.
 
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ use crate::node::slot;
 use crate::node::view::coverage::{CursorForm, Position};
 use crate::shard::routing::mesh::RequestFlags;
 
-/// A parser for what other nodes send. Only messages may be as long as it takes them.
+/// A parser for commands from other nodes. Only published messages may use its full size limit.
 pub fn parser() -> Parser {
     Parser::new(Limits {
         arguments_max: limits::REMOTE_ARGUMENTS_MAX,
@@ -32,10 +32,10 @@ const PEER: Limits = Limits {
     ..Limits::PRODUCTION
 };
 
-/// A command of another node, taken apart.
+/// A parsed command from another node.
 #[derive(Debug)]
 pub struct Part<'a> {
-    /// Which.
+    /// Its row in the command table.
     pub row: &'static Row,
     /// Its arguments, its name first.
     pub args: SmallVec<[&'a [u8]; 8]>,

@@ -1,12 +1,12 @@
-//! MSETNX: sets several keys if none of them is there.
+//! MSETNX: sets several keys if none of them exists.
 //!
 //! ```text
-//! is any there? ─▶ SETNX, key after key ─▶ 1
-//!       └▶ 0             └ somebody was faster ─▶ read what was set ─▶ delete it, if it is unchanged ─▶ 0
+//! does any exist? ─▶ SETNX, key after key ─▶ 1
+//!       └▶ 0             └ another client was first ─▶ read the keys set ─▶ delete them, if unchanged ─▶ 0
 //! ```
 //!
-//! All clients set keys in the order of their names, so of two that want the same keys one gets all. Others may see the first keys
-//! before the last are set, or before they are deleted again.
+//! All clients set keys in name order, so of two that want the same keys one gets all. Other clients may see the first
+//! keys before the last are set, or before they are rolled back.
 //!
 //! Invariant: no value of another client is replaced or deleted. Unless the reply is 1 or INDOUBT, none of the values stays.
 
@@ -28,19 +28,19 @@ const YES: &[u8] = b":1\r\n";
 const HALF_DONE: &[u8] =
     b"-INDOUBT some keys of this command were written, and could not be deleted again: read before retrying\r\n";
 
-/// See the module.
+/// An MSETNX in flight.
 pub(super) struct NewKeys {
     /// Stored names with their values, by name.
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
     step: NewKeysStep,
 }
 
-/// The round that runs.
+/// The current round.
 enum NewKeysStep {
     Looks,
-    /// The key with this number.
+    /// Sets the key with this index.
     Sets(usize),
-    /// With the reply for when nothing stays.
+    /// Reads the keys to roll back. Holds the reply for a complete rollback.
     Reads(ReplyBytes),
     Deletes(ReplyBytes),
 }
@@ -71,10 +71,10 @@ impl<D: Disk> Dispatch<'_, D> {
         if keys > limits::NEW_KEYS_MAX {
             return self.refuse(&format!("ERR {keys} keys in one MSETNX; at most {} are taken", limits::NEW_KEYS_MAX));
         }
-        // Of a key that is named twice the last value counts.
+        // If a key is named twice, the last value counts.
         let pairs: BTreeMap<_, _> =
             args[1..].chunks(2).map(|pair| (database.name(pair[0]), pair[1].to_vec())).collect();
-        // SETNX looks at the first key by itself.
+        // SETNX checks the first key by itself.
         let looks: Vec<Unit> = pairs.keys().skip(1).map(|name| unit(b"exists", name, &[])).collect();
         self.begin_rounds(
             Job::NewKeys(NewKeys { pairs: pairs.into_iter().collect(), step: NewKeysStep::Looks }),
@@ -85,7 +85,7 @@ impl<D: Disk> Dispatch<'_, D> {
 }
 
 impl NewKeys {
-    /// The round that ran has ended with these replies.
+    /// Decides the next step from the replies of the current round.
     pub(super) fn next(&mut self, replies: &[ReplyBytes]) -> Next {
         let mut said = replies.iter().map(|reply| only(reply));
         match &self.step {
@@ -127,7 +127,7 @@ impl NewKeys {
     }
 }
 
-/// The unit that deletes a key again, if it still has the value that was set.
+/// The unit that rolls back a key, if it still has the value that was set.
 fn take_back((name, value): &(Vec<u8>, Vec<u8>), read: &[u8]) -> Option<Unit> {
     let Ran::Done { version, replies } = Ran::of(read) else { return None };
     let mut delete = unit(b"del", name, &[]);

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //! 1  watched keys that are not written   have they changed?
-//! 2  the watched key that is written     its commands run if it has not changed: this decides
-//! 3  all other keys                      at once, each by itself
-//! 4  commands without a key              last, so that a message tells of what is stored
+//! 2  the watched key that is written     its commands run if it has not changed: this is the commit point
+//! 3  all other keys                      concurrently, each by itself
+//! 4  commands without a key              last, so that a published message follows the writes
 //! ```
 //!
 //! Most transactions have only round 3. A transaction that writes two watched keys is refused: the second could turn out to have changed
 //! when the first is written already.
 //!
-//! Invariant: when EXEC answers null, nothing was written.
+//! Invariant: when EXEC replies null, nothing was written.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -34,7 +34,7 @@ use crate::shard::routing::gather::Gather;
 const TWO_WATCHED: &str = "CROSSSLOT the transaction writes several keys that it watches, and two keys do not change as one; nothing was \
                            changed: keep both values in one key, or watch one key that every such transaction writes";
 
-/// A unit, and the place of a command in it.
+/// The index of a unit, and of a command in it.
 type Place = (usize, usize);
 
 /// Where the reply to one command comes from.
@@ -81,7 +81,7 @@ impl Units {
     }
 }
 
-/// Units that run side by side.
+/// Units that run concurrently.
 #[derive(Default)]
 struct Round {
     numbers: Vec<usize>,
@@ -90,27 +90,28 @@ struct Round {
     decides: bool,
 }
 
-/// What the units are run for.
+/// The command that the units belong to.
 enum Purpose {
     /// EXEC. The transaction's memory is counted until its end.
     Exec { _share: Share },
-    /// WATCH, or one read of watched keys: the versions of these units' keys are noted.
+    /// WATCH, or one read of watched keys: the versions of these units' keys are recorded.
     Watch(Vec<(usize, Vec<u8>)>),
 }
 
-/// A transaction that is under way.
+/// A transaction in flight.
 pub(super) struct Plan {
     purpose: Purpose,
     protocol: Protocol,
     sources: Vec<Source>,
-    /// The first one runs.
+    /// The remaining rounds. The first one is running.
     rounds: VecDeque<Round>,
     /// By unit.
     replies: Vec<ReplyBytes>,
 }
 
 impl<D: Disk> Dispatch<'_, D> {
-    /// Takes a checked command of a client that has a transaction or watches keys. False if the command runs as it always does.
+    /// Intercepts a checked command of a client that has a transaction or watches keys. Returns false if the command
+    /// should run normally.
     #[cold]
     pub(in crate::shard::routing) fn takes_into_transaction(&mut self, row: &'static Row, args: Args<'_>) -> bool {
         let command = row.command().expect("refused rows were answered");
@@ -158,8 +159,8 @@ impl<D: Disk> Dispatch<'_, D> {
         self.begin_watch(units.units, noted, Source::Known(writer::OK.to_vec()));
     }
 
-    /// Runs a read of watched keys so that their versions are compared. In a cluster two reads may hear different copies: without this
-    /// WATCH and EXEC could both see a write that the GET between them has missed.
+    /// Runs a read of watched keys so that their versions are compared. In a cluster two reads may reach different
+    /// replicas: without this, WATCH and EXEC could both see a write that the GET between them has missed.
     fn reads_watched(&mut self, row: &'static Row, args: Args<'_>) -> bool {
         let ClientState { database, transaction: Some(transaction), .. } = &self.requester.client else { return false };
         let is_read = row.has(flag::READONLY) && matches!(row.route, Route::OneKey | Route::Gather(_));
@@ -221,7 +222,8 @@ impl<D: Disk> Dispatch<'_, D> {
         self.begin_plan(Purpose::Exec { _share: share }, sources, rounds);
     }
 
-    /// Finds the place of a queued command. The error, for what only Annulus refuses, ends the transaction before anything is done.
+    /// Assigns a queued command to its units. An error is a refusal that Redis does not have, and aborts the
+    /// transaction before anything runs.
     fn place(
         &mut self,
         units: &mut Units,
@@ -265,7 +267,7 @@ impl<D: Disk> Dispatch<'_, D> {
 }
 
 impl Plan {
-    /// The round that ran has ended with these replies.
+    /// Decides the next step from the replies of the current round.
     pub(super) fn next(&mut self, replies: Vec<ReplyBytes>, client: &mut ClientState) -> Next {
         let round = self.rounds.pop_front().unwrap_or_default();
         assert_eq!(round.numbers.len(), replies.len(), "every unit answers");
