@@ -1,6 +1,6 @@
-//! What happens when, apart from packets: a queue over virtual time.
+//! The event queue, ordered by virtual time. Packets have their own queue in the network.
 //!
-//! Invariant: of two things at one instant the one that was entered first happens first.
+//! Invariant: events at the same instant happen in insertion order.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -33,7 +33,7 @@ impl<T> Ord for Entry<T> {
     }
 }
 
-/// Things to happen.
+/// A queue of scheduled events.
 pub struct Agenda<T> {
     entries: BinaryHeap<Reverse<Entry<T>>>,
     next_number: u64,
@@ -46,20 +46,20 @@ impl<T> Default for Agenda<T> {
 }
 
 impl<T> Agenda<T> {
-    /// Enters something.
+    /// Schedules an event.
     pub fn add(&mut self, at: Instant, what: T) {
         let number = self.next_number;
         self.next_number += 1;
         self.entries.push(Reverse(Entry { at, number, what }));
     }
 
-    /// When the next thing happens.
+    /// The time of the next event.
     #[must_use]
     pub fn next_due(&self) -> Option<Instant> {
         self.entries.peek().map(|Reverse(entry)| entry.at)
     }
 
-    /// The next thing.
+    /// Removes and returns the next event.
     pub fn take(&mut self) -> Option<(Instant, T)> {
         self.entries.pop().map(|Reverse(entry)| (entry.at, entry.what))
     }

@@ -1,4 +1,4 @@
-//! Sets of small numbers: which writes of a key were seen by which.
+//! Bit sets, which record the writes of a key that another write has seen.
 
 use smallvec::SmallVec;
 

@@ -1,6 +1,6 @@
 //! Many runs, on as many threads as there are processors; each run is on one thread and depends on its seed only.
 //!
-//! Invariant: what a campaign reports does not depend on the number of threads.
+//! Invariant: a campaign's summary does not depend on the number of threads.
 
 #[cfg(test)]
 mod tests;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::report::Summary;
 use crate::{Options, Report, run};
 
-/// Runs `count` seeds from `first` on; `each` is told of every run, in the order in which they end.
+/// Runs `count` seeds, starting at `first`. Calls `each` for every run, in order of completion.
 pub fn campaign(first: u64, count: u64, options: &Options, each: impl Fn(&Report) + Sync) -> Summary {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(0);

@@ -1,8 +1,8 @@
-//! What must hold: one file per promise, each a function of the model and of what was just observed.
+//! The properties that must hold, one file each. A checker is a function of the model and the latest observation.
 //!
-//! A violation ends the run; it names the promise, the key, and what was seen, and the run's story tells how it came to that.
+//! A violation ends the run. It names the property, the key and the observation; the run's trace shows how it arose.
 //!
-//! Invariant: a checker that compared nothing is reported as such, so that nobody takes silence for proof.
+//! Invariant: a checker that compared nothing is reported, so a vacuous pass is not mistaken for proof.
 
 pub mod acknowledged;
 pub mod answers;
@@ -30,40 +30,40 @@ use crate::bits::Bits;
 use crate::clock::Instant;
 use crate::model::{Acknowledged, KeyIndex, Model, OpId, Outcome, Storing, WriteIndex};
 
-/// What is promised.
+/// A guarantee that the simulator checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Promise {
     /// No acknowledged write is lost.
     Kept,
-    /// No value is invented; what was refused leaves nothing.
+    /// Every value was written by a client; a refused write leaves no trace.
     NothingInvented,
     /// A blind write is executed once.
     Once,
     /// A write is not executed after its deadline.
     InTime,
-    /// A write replaces what it has seen and nothing else.
+    /// A write supersedes exactly the versions that it has seen.
     Causality,
-    /// A session reads its writes.
+    /// Read-your-writes holds within a session.
     Sessions,
     /// Strict quorums see the latest acknowledged write.
     StrictReads,
-    /// After healing all owners agree, and nobody keeps hints.
+    /// After healing, all replicas agree and no hints remain.
     Convergence,
     /// Queues are bounded.
     Bounded,
     /// A request is answered once, and in time.
     Answers,
-    /// I1: an acknowledged write is on as many nodes as was asked for.
+    /// I1: an acknowledged write is on as many nodes as its quorum requires.
     Copies,
-    /// I2: a hint is forgotten when its target has it, and no copy that counts goes with it.
+    /// I2: a hint is dropped only once its target has the write, and the write stays on enough nodes.
     Hints,
-    /// I4: a dot is issued once, and is above what its write has seen.
+    /// I4: a dot is assigned once, and is above all that its write has seen.
     Dots,
     /// I8: damaged bytes are never returned and never replicated.
     Rot,
-    /// What has ended leaves.
+    /// Versions are purged after their purge time.
     Ends,
-    /// Of any two claimed writes of a key one has seen the other.
+    /// CASPaxos writes of a key are totally ordered: of any two, one has seen the other.
     Claims,
     /// The product's own assertions hold.
     Assertions,
@@ -74,7 +74,7 @@ pub enum Promise {
 }
 
 impl Promise {
-    /// All that runs of the protocol alone check.
+    /// The guarantees that protocol-only runs check.
     pub const ALL: [Promise; 17] = [
         Promise::Kept,
         Promise::NothingInvented,
@@ -95,7 +95,7 @@ impl Promise {
         Promise::Assertions,
     ];
 
-    /// In words.
+    /// The description used in reports.
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
@@ -122,26 +122,26 @@ impl Promise {
     }
 }
 
-/// A promise was broken.
+/// A violated guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The guarantee.
     pub promise: Promise,
-    /// Of which key, if of one.
+    /// The affected key, if any.
     pub key: Option<KeyIndex>,
-    /// What was seen.
+    /// The observation.
     pub text: String,
 }
 
 impl Violation {
-    /// A violation.
+    /// Creates a violation.
     #[must_use]
     pub fn new(promise: Promise, key: Option<KeyIndex>, text: String) -> Self {
         Self { promise, key, text }
     }
 }
 
-/// How often each promise was put to the test.
+/// The number of checks of each guarantee.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Compared([u64; Promise::ALL.len()]);
 
@@ -151,42 +151,42 @@ impl Compared {
         self.0[promise as usize] += count;
     }
 
-    /// Comparisons of a promise.
+    /// The number of checks of one guarantee.
     #[must_use]
     pub fn of(&self, promise: Promise) -> u64 {
         self.0[promise as usize]
     }
 
-    /// Adds those of another run.
+    /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Compared) {
         self.0.iter_mut().zip(other.0).for_each(|(count, other)| *count += other);
     }
 }
 
-/// The model, and how often it was asked.
+/// The model and the counts of checks against it.
 #[derive(Debug, Default)]
 pub struct Checkers {
-    /// What is true.
+    /// The ground truth.
     pub model: Model,
-    /// How often each promise was put to the test.
+    /// The number of checks of each guarantee.
     pub compared: Compared,
 }
 
-/// A client's answer as it arrives at the model.
+/// A reply to a client, as passed to the model.
 #[derive(Debug, Clone, Copy)]
 pub enum Told<'a> {
     /// Acknowledged.
     Written {
         /// The write.
         dot: Dot,
-        /// Which nodes own the key, one bit each.
+        /// The key's replicas, one bit per node.
         owners: u64,
     },
     /// Read.
     Found {
         /// All siblings and their context.
         object: &'a Object,
-        /// The coordinator says that there may be more.
+        /// The coordinator flagged the result as possibly stale.
         is_stale_possible: bool,
     },
     /// Not served.
@@ -207,7 +207,7 @@ impl Checkers {
         Ok(learnt)
     }
 
-    /// A core has this of a key now.
+    /// Checks a core's current versions of a key.
     pub fn on_state(
         &mut self,
         (node, at): (usize, Instant),
@@ -219,12 +219,12 @@ impl Checkers {
         self.check_history((node, at), key, &live, context)
     }
 
-    /// A write of the store is durable: the node has what these cover.
+    /// Records that a store write is durable: the node now covers `writes`.
     pub fn on_durable(&mut self, node: usize, home: Home, key: KeyIndex, writes: &Bits) {
         self.model.note_durable(node, home, key, writes);
     }
 
-    /// A node has forgotten hints of a key.
+    /// Checks a node's dropping of hints of a key.
     pub fn on_forgotten(
         &mut self,
         node: usize,
@@ -239,7 +239,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// A client is told something.
+    /// Checks a reply to a client.
     pub fn on_answer(&mut self, node: usize, at: Instant, op: OpId, told: Told<'_>) -> Result<(), Violation> {
         self.compared.add(Promise::Answers, answers::check(&mut self.model, op, &told)?);
         match told {
@@ -279,7 +279,7 @@ impl Checkers {
         let key = self.model.op(op).key;
         self.model.op_mut(op).outcome = Outcome::Found;
         self.check_object((node, at), key, object, &format!("#{op} reads"))?;
-        // Whoever is told that there may be more is not misled.
+        // A read that is flagged as possibly stale is exempt from read-your-writes.
         if !is_stale_possible {
             self.compared.add(Promise::Sessions, sessions::check(&self.model, op, object)?);
         }
@@ -287,7 +287,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// Values and history of an object that somebody has.
+    /// Checks the values and causal history of an object that a node holds or returns.
     pub fn check_object(
         &mut self,
         place: (usize, Instant),

@@ -1,10 +1,10 @@
-//! The clocks of a node: a wall clock that is wrong, jumps and drifts, and a steady one that only drifts.
+//! A node's clocks: a wall clock that is skewed, jumps and drifts, and a monotonic clock that only drifts.
 //!
-//! Invariant: the steady clock never goes backward while the node's process lives.
+//! Invariant: the monotonic clock never goes backward while the node's process lives.
 
 use annulus_cluster::data_plane::event::Now;
 
-/// Virtual time in microseconds since the run began: what no node can read.
+/// Virtual time in microseconds since the run began. Nodes cannot read it.
 pub type Instant = u64;
 
 /// A second of virtual time.
@@ -22,20 +22,20 @@ pub struct NodeClock {
     anchor: Instant,
     /// The wall clock then, in microseconds since the beginning.
     wall_us: i64,
-    /// The steady clock then.
+    /// The monotonic clock then.
     steady_us: u64,
-    /// How much too fast both run, in millionths.
+    /// The drift of both clocks, in parts per million; positive is fast.
     drift_ppm: i64,
 }
 
 impl NodeClock {
-    /// Clocks that are right, except that the steady one began somewhere.
+    /// Creates correct clocks. The monotonic clock starts at `steady_start_us`.
     #[must_use]
     pub fn new(steady_start_us: u64) -> Self {
         Self { anchor: 0, wall_us: 0, steady_us: steady_start_us, drift_ppm: 0 }
     }
 
-    /// What the node reads at an instant, which is not before the last change.
+    /// Reads both clocks at `instant`, which must not precede the last change.
     #[must_use]
     pub fn read(&self, instant: Instant) -> Now {
         let elapsed = self.elapsed(instant);
@@ -50,21 +50,21 @@ impl NodeClock {
         self.wall_us += by_ms * 1000;
     }
 
-    /// Lets both run too fast or too slow.
+    /// Sets the drift of both clocks.
     pub fn drift(&mut self, instant: Instant, drift_ppm: i64) {
         assert!(drift_ppm.abs() < 500_000, "a clock goes forward");
         self.rest(instant);
         self.drift_ppm = drift_ppm;
     }
 
-    /// The wall clock is right again, and runs so.
+    /// Resets the wall clock to the true time and ends the drift.
     pub fn correct(&mut self, instant: Instant) {
         self.rest(instant);
         self.drift_ppm = 0;
         self.wall_us = i64::try_from(instant).expect("a run is short");
     }
 
-    /// By how much the wall clock is ahead of the truth, in milliseconds.
+    /// How far the wall clock is ahead of the true time, in milliseconds.
     #[must_use]
     pub fn error_ms(&self, instant: Instant) -> i64 {
         let wall_us = self.wall_us + i64::try_from(self.elapsed(instant)).expect("a run is short");

@@ -1,10 +1,10 @@
 //! The production engine as a core's store, through the same adapter as in production, on a disk in memory with virtual time.
 //!
-//! Every operation of the disk takes its time, and so does every step of the engine's background work, whose steps, log writes
-//! and reads of several cores interleave. A crash keeps what has ended, tears what was in flight, and drops what was not
-//! synced as it likes; see [`annulus_engine::disk::memory`].
+//! Every disk operation and every step of background work takes virtual time, so the steps, log writes and reads of
+//! several cores interleave. A crash keeps completed writes, tears those in flight, and drops unsynced data at random;
+//! see [`annulus_engine::disk::memory`].
 //!
-//! Invariant: what ends when, and how, is a function of the disk's stream of chance.
+//! Invariant: the time and result of every completion are a function of the disk's random stream.
 
 mod disk;
 mod sizes;
@@ -32,20 +32,20 @@ use crate::clock::{Instant, MILLISECOND};
 use crate::node::{CoreStore, DiskCounts, Done, Troubles};
 use crate::seeds::Random;
 
-/// How long a write of the log takes on a good disk, on average.
+/// The mean duration of a log write on a healthy disk.
 const APPEND_US: u64 = 150;
 /// How long a read takes.
 const READ_US: u64 = 80;
-/// And a step of background work.
+/// How long a step of background work takes.
 const STEP_US: u64 = 60;
-/// How often the engine looks after itself.
+/// The interval of the engine's maintenance tick.
 const TICK: Instant = 20 * MILLISECOND;
-/// After so many of these what the engine has counted is added up.
+/// The engine's counters are collected once in this many ticks.
 const TICKS_PER_COUNT: u64 = 50;
-/// What checkers read by; the adapter's own tokens are above.
+/// The token of checkers' reads. The adapter's own tokens are higher.
 const CHECK_TOKEN: u64 = 1;
 
-/// What all cores of a node share.
+/// State shared by all cores of a node.
 #[derive(Debug)]
 struct Shared {
     troubles: Troubles,
@@ -73,7 +73,7 @@ pub struct EngineStore {
     next_tick: Instant,
     ticks: u64,
     bytes: LoadedBytes,
-    /// Of the engine's counts, what the shared ones have already.
+    /// The engine's counts that have already been added to the shared ones.
     counted: DiskCounts,
 }
 
@@ -83,7 +83,7 @@ impl EngineStore {
         Self { store, disk, shared, running, next_tick: 0, ticks: 0, bytes, counted }
     }
 
-    /// Gives everything that has begun since the last call an end.
+    /// Schedules the completion of all operations and work started since the last call.
     fn take_up(&mut self, instant: Instant) {
         let Self { store, disk, shared, running, .. } = self;
         let Shared { troubles, random, .. } = &mut *shared.borrow_mut();
@@ -138,7 +138,7 @@ impl EngineStore {
         }
     }
 
-    /// What is kept up to date write by write is what is built anew.
+    /// Asserts that the incrementally maintained Merkle trees equal rebuilt ones.
     fn check_trees(&self) {
         let engine = self.store.engine();
         for partition in engine.partitions() {
@@ -150,7 +150,7 @@ impl EngineStore {
         }
     }
 
-    /// Adds what the engine has counted since the last call to what the node counts.
+    /// Adds the engine's counts since the last call to the node's.
     fn count(&mut self) {
         self.check_trees();
         let counts = self.store.engine().statistics().counts;
@@ -274,7 +274,7 @@ impl CoreStore for EngineStore {
                 Ended::ClockKept => Done::ClockKept,
                 Ended::NeedIncarnation => Done::NeedIncarnation,
                 Ended::ReadOnly => Done::ReadOnly,
-                // Whoever waits for a commit here was told of his store.
+                // Every waiter for a commit has already received `Stored`.
                 Ended::Engine(Event::Durable(_) | Event::Failed(_)) => continue,
                 Ended::Engine(event) => panic!("nobody else asks the engine: {event:?}"),
             });

@@ -1,13 +1,13 @@
-//! Which faults there are, and when each comes to whom.
+//! Fault injection: the kinds of faults, and their random schedule and targets.
 //!
-//! Every run has a profile: each kind of fault is in it or not, as the seed says, so that over many seeds every combination
-//! comes up; a fault that needs the absence of another to do harm finds it. How often faults come and how long they last is
-//! the profile's too.
+//! The seed gives every run a profile that enables a random subset of the kinds (swarm testing, Groce et al. 2012).
+//! Over many seeds every combination occurs, including those in which a fault does harm only in the absence of another.
+//! The profile also sets the frequency and duration of faults.
 //!
-//! It only decides; [`crate::world::World`] carries out, spares what would destroy the last copy of a version, and counts
-//! what had an effect.
+//! This module only chooses faults. [`crate::world::World`] applies them, skips any that would destroy the last copy of
+//! a version, and counts those that had an effect.
 //!
-//! Invariant: kinds keep their numbers; new ones are added at the end, else saved seeds would show other runs.
+//! Invariant: kinds keep their numbers. New ones are appended, or saved seeds would produce different runs.
 
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::network::{Cut, Weather};
@@ -38,29 +38,29 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// A packet vanishes.
+    /// A packet is lost.
     Loss = "packets lost",
-    /// A packet comes twice.
+    /// A packet is delivered twice.
     Duplicate = "packets duplicated",
     /// A packet is overtaken.
     Reorder = "packets overtaken",
     /// A packet takes a hundred times as long.
     Late = "packets late",
-    /// The cluster falls into two parts.
+    /// A network partition splits the cluster in two.
     Split = "splits",
     /// A link is cut in one direction.
     OneWay = "one-way cuts",
     /// A link holds everything back for a while.
     Clog = "links clogged",
-    /// A node stands still, and goes on.
+    /// A node is paused and later resumes.
     Pause = "nodes paused",
-    /// A node takes long for everything.
+    /// A node handles every event slowly.
     Slow = "nodes slowed",
     /// A process is killed.
     Crash = "crashes",
-    /// A process is killed at a bad moment.
+    /// A process is killed at a critical moment.
     AimedCrash = "aimed crashes",
-    /// A process ends in order.
+    /// A process shuts down cleanly.
     Stop = "clean stops",
     /// A node starts with another number of cores.
     Recore = "restarts with other cores",
@@ -68,11 +68,11 @@ kinds! {
     Wipe = "disks replaced",
     /// A disk is slow.
     SlowDisk = "disks slowed",
-    /// A write of the log fails.
+    /// A log write fails.
     FailedAppend = "failed log writes",
     /// A read fails.
     FailedRead = "failed reads",
-    /// A disk is so full that it takes no new values, or nothing.
+    /// A disk is so full that it refuses new values, or all writes.
     FullDisk = "full disks",
     /// A bit of a file flips.
     Rot = "bits flipped",
@@ -82,21 +82,21 @@ kinds! {
     Jump = "clock jumps",
     /// A node's clocks run too fast or too slow.
     Drift = "clocks drifting",
-    /// A node takes another for dead that is not.
+    /// A failure detector wrongly reports a live node as down.
     FalseAlarm = "false alarms",
-    /// What a process has sent arrives when another life of it has begun.
+    /// Packets of a process' earlier life arrive after its restart.
     Afterlife = "packets from an earlier life",
-    /// A node stands still at a bad moment, and goes on.
+    /// A node is paused at a critical moment and later resumes.
     AimedPause = "aimed pauses",
-    /// A machine becomes a member.
+    /// A node joins the cluster.
     Join = "members that join",
-    /// A member is told to leave.
+    /// A member is decommissioned.
     Leave = "members that leave",
     /// A member gets another weight.
     Weigh = "weights changed",
     /// A member dies and is removed, and comes back with its disk.
     Remove = "dead members removed",
-    /// A machine burns: its node is removed and forgotten, and nothing of it comes back.
+    /// A machine is lost for good: its node is removed and forgotten.
     Forget = "burnt machines forgotten",
     /// A connection breaks. Only whole nodes have connections.
     Reset = "connections broken",
@@ -112,12 +112,12 @@ kinds! {
     ClusterRestore = "clusters restored",
 }
 
-/// Kinds, one bit each.
+/// A set of fault kinds, one bit each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kinds(pub u64);
 
 impl Kinds {
-    /// Every kind that the protocol alone can meet.
+    /// Every kind that applies to protocol-only runs.
     pub const ALL: Kinds = Kinds((1 << Kind::ALL.len()) - 1)
         .without(Kind::Reset)
         .without(Kind::AimedCut)
@@ -125,7 +125,7 @@ impl Kinds {
         .without(Kind::Restore)
         .without(Kind::Clone)
         .without(Kind::ClusterRestore);
-    /// Changes of who the members are.
+    /// Membership changes.
     pub const MOVES: Kinds = Kinds(
         1 << Kind::Join as u32
             | 1 << Kind::Leave as u32
@@ -133,10 +133,10 @@ impl Kinds {
             | 1 << Kind::Remove as u32
             | 1 << Kind::Forget as u32,
     );
-    /// Every kind while the members stay who they are.
+    /// `ALL` without membership changes.
     pub const STILL: Kinds = Kinds(Self::ALL.0 & !Self::MOVES.0);
 
-    /// Just these.
+    /// The set of the given kinds.
     #[must_use]
     pub const fn of(kinds: &[Kind]) -> Kinds {
         match kinds {
@@ -145,24 +145,24 @@ impl Kinds {
         }
     }
 
-    /// Each of them, in the order of their numbers.
+    /// Iterates over the kinds in numeric order.
     pub fn iter(self) -> impl Iterator<Item = Kind> {
         Kind::ALL.iter().copied().filter(move |kind| self.has(*kind))
     }
 
-    /// Without one.
+    /// This set without `kind`.
     #[must_use]
     pub const fn without(self, kind: Kind) -> Kinds {
         Kinds(self.0 & !(1 << kind as u32))
     }
 
-    /// The same, and members may change.
+    /// This set plus membership changes.
     #[must_use]
     pub const fn with_moves(self) -> Kinds {
         Kinds(self.0 | Self::MOVES.0)
     }
 
-    /// Whether members may change.
+    /// Whether the set includes a membership change.
     #[must_use]
     pub const fn has_moves(self) -> bool {
         self.0 & Self::MOVES.0 != 0
@@ -196,56 +196,56 @@ const EFFECTIVE: [Kind; 10] = [
     Kind::Drift,
 ];
 
-/// Kinds that are a link's weather: drawn together, and as often as any other kind.
+/// Per-packet link faults. They are drawn together, as often as one other kind.
 const WEATHER: [Kind; 4] = [Kind::Loss, Kind::Duplicate, Kind::Reorder, Kind::Late];
 
-/// A moment at which killing a process hurts, or stopping it for a while.
+/// A critical moment at which to kill or pause a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// It has stamped a write and sent it to others, and its own store has not confirmed it.
+    /// It has assigned a dot and sent the write to other nodes, but its own store has not confirmed it.
     SentBeforeAppend,
     /// One of its writes became durable: the last acknowledgement may still be on its way.
     Appended,
     /// It has just answered a client.
     Answered,
-    /// It has forgotten a hint.
+    /// It has dropped a hint.
     ForgotHint,
-    /// It has taken a hint.
+    /// It has stored a hint.
     TookHint,
-    /// It has asked its disk or others for something, and has stamped nothing yet.
+    /// It has sent a request to its disk or to other nodes, and has not assigned a dot yet.
     Asked,
 }
 
-/// Something to do to the cluster. Nodes are given by their place in the world, and durations say when it ends.
+/// A fault to apply. Nodes are given by their index in the world; a duration is the fault's length.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// A link's weather changes.
+    /// A link's packet fault rates change.
     Weather(usize, usize, Weather),
     /// Links are cut.
     Cut(Vec<(usize, usize)>, Cut, Instant),
     /// A link clogs.
     Clog(usize, usize, Instant),
-    /// A node stands still.
+    /// A node is paused.
     Pause(usize, Instant),
-    /// A node takes so long for every event.
+    /// A node takes the given time for every event.
     Slow(usize, Instant, Instant),
-    /// A process is killed, and starts again after a while, with so many cores.
+    /// A process is killed and later restarts, optionally with another core count.
     Crash(usize, Instant, Option<u16>),
     /// A process is killed at the next such moment.
     AimedCrash(usize, Moment, Instant),
-    /// A process dies, and again at the first such moment of its next life; each time it is back before what was on its way
-    /// to it has come. The requests of a short life have the numbers of the next one's.
+    /// A process is killed, and again at the first such moment after its restart. Each time it is back before the
+    /// packets in flight to it arrive. The short life's request ids recur in the next life.
     Relapse(usize, Moment, Instant),
-    /// A node stands still from the next such moment on.
+    /// A node is paused at the next such moment.
     AimedPause(usize, Moment, Instant),
-    /// A process ends in order, and starts again.
+    /// A process shuts down cleanly and restarts.
     Stop(usize, Instant, Option<u16>),
     /// A process is killed and its disk replaced.
     Wipe(usize, Instant),
-    /// The same at the next such moment, and the process is back before most others know: whoever asks it then is told of
-    /// nothing.
+    /// Like `Wipe`, but at the next such moment. The process is back before most nodes notice, so their reads find it
+    /// empty.
     AimedWipe(usize, Moment, Instant),
-    /// A disk has troubles.
+    /// A disk has the given faults.
     Disk(usize, Troubles, Instant),
     /// Bits flip on a disk, which is replaced after a while.
     Rot(usize, Instant),
@@ -255,17 +255,17 @@ pub enum Action {
     Jump(usize, i64),
     /// Clocks run at another speed.
     Drift(usize, i64),
-    /// The first takes the second for dead.
+    /// The first node wrongly considers the second down.
     FalseAlarm(usize, usize, Instant),
-    /// Somebody becomes a member.
+    /// A node joins the cluster.
     Join(usize),
-    /// A member is to leave.
+    /// A member is decommissioned.
     Leave(usize),
     /// A member gets another weight.
     Weigh(usize, u16),
     /// A process is killed, and its node removed from the cluster; it starts again after a while.
     Remove(usize, Instant),
-    /// A machine burns, and its node is removed and forgotten.
+    /// A machine is lost for good, and its node is removed and forgotten.
     Forget(usize),
 }
 
@@ -276,14 +276,14 @@ pub struct Faults {
     mean_gap: Instant,
     mean_length: Instant,
     worst: u64,
-    /// One fault of so many is a change of the members, beside those that come up among all kinds.
+    /// One fault in this many is a membership change, in addition to those drawn among all kinds.
     moving: Option<u64>,
     nodes: usize,
     random: Random,
 }
 
 impl Faults {
-    /// The faults of a seed for so many nodes, of `allowed` kinds only.
+    /// Draws a seed's fault profile for `nodes` nodes, from the `allowed` kinds.
     #[must_use]
     pub fn new(seed: u64, nodes: usize, allowed: Kinds) -> Self {
         let mut random = Random::new(seed, Consumer::Faults, 0);
@@ -292,7 +292,7 @@ impl Faults {
         if few {
             kinds.0 &= random.bits() & random.bits();
         }
-        // Something that has an effect by itself.
+        // Ensure at least one kind that has an effect by itself.
         if !EFFECTIVE.iter().any(|kind| kinds.has(*kind)) {
             let effective: Vec<Kind> = EFFECTIVE.iter().copied().filter(|kind| allowed.has(*kind)).collect();
             let kind = if effective.is_empty() { Kind::Crash } else { *random.pick(&effective) };
@@ -301,7 +301,7 @@ impl Faults {
         let mean_gap = *random.pick(&[40, 120, 400]) * MILLISECOND;
         let mean_length = *random.pick(&[50, 300, 1500]) * MILLISECOND;
         let worst = *random.pick(&[10, 50, 250]);
-        // Among two dozen kinds changes of the members are too rare to meet each other.
+        // Drawn among two dozen kinds, membership changes would rarely overlap.
         let moving = if allowed.has_moves() { *random.pick(&[None, Some(2), Some(5)]) } else { None };
         if moving.is_some() {
             kinds.0 |= allowed.0 & Kinds::MOVES.0;
@@ -405,7 +405,7 @@ impl Faults {
         if self.random.one_in(2) { Cut::Drops } else { Cut::Holds }
     }
 
-    /// Two parts, neither empty.
+    /// Partitions the network into two non-empty sides.
     fn split(&mut self, length: Instant) -> Action {
         let mut order: Vec<usize> = (0..self.nodes).collect();
         self.random.shuffle(&mut order);
@@ -414,7 +414,7 @@ impl Faults {
         Action::Cut(both.collect(), self.cut(), length)
     }
 
-    /// The weather of a link: only of kinds that this run has.
+    /// Draws a link's packet fault rates, for the kinds that this run has.
     fn weather(&mut self) -> Weather {
         let mut rate = |kind| if self.kinds.has(kind) { self.random.below(self.worst + 1) } else { 0 };
         Weather {
@@ -470,13 +470,13 @@ impl Injected {
         self.0[kind as usize]
     }
 
-    /// All of them.
+    /// The sum over all kinds.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.0.iter().sum()
     }
 
-    /// Adds those of another run.
+    /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Injected) {
         self.0.iter_mut().zip(other.0).for_each(|(count, other)| *count += other);
     }

@@ -1,18 +1,19 @@
-//! Whole clusters of the production protocol under virtual time and seeded faults.
+//! Deterministic simulation testing, in the style of FoundationDB: clusters of the production protocol run under
+//! virtual time and seeded faults.
 //!
 //! * [`run`]: one run, a function of its seed and its [`Options`]; [`campaign`]: many, on all processors.
-//! * [`world`]: nodes, cores, clients and what happens to them; [`network`], [`clock`], [`store`], [`engine_store`],
-//!   [`faults`]: their parts.
-//! * [`set`]: the test with one growing set; [`workload`]: what clients want; [`model`]: what is true; [`checkers`]: what
-//!   must hold; [`report`]: what came of it.
+//! * [`world`]: the simulated nodes, cores and clients; [`network`], [`clock`], [`store`], [`engine_store`],
+//!   [`faults`]: its parts.
+//! * [`set`]: the grow-only set workload; [`workload`]: the clients' operations; [`model`]: the ground truth;
+//!   [`checkers`]: the properties that must hold; [`report`]: the results.
 //!
 //! [`nodes`] runs whole nodes instead of the protocol alone: production shards and control planes, spoken to in RESP.
 //! [`scale`] measures the control plane alone, with up to a thousand nodes.
 //!
-//! A run has two phases. In the first everything goes wrong that the seed has chosen, and promises of safety are checked at
-//! every step. In the second nothing goes wrong any more, and the cluster has to become well again by itself.
+//! A run has two phases. The first injects the faults that the seed has chosen and checks safety at every step. The
+//! second injects none and checks liveness: the cluster must converge by itself.
 //!
-//! What it is not: no sockets, no kernel, no real disk, and no performance; processes that are killed are tested elsewhere.
+//! Sockets, the kernel, real disks and performance are not simulated. Other tests kill real processes.
 #![forbid(unsafe_code)]
 
 pub mod agenda;
@@ -52,7 +53,7 @@ use production::Production;
 use store::PlainDisk;
 use world::World;
 
-/// Runs a seed. A panic on the way counts as a broken promise, where panics unwind.
+/// Runs a seed. If panics unwind, a panic is reported as a violation.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Report {
     #[cfg(feature = "mutations")]

@@ -1,14 +1,15 @@
-//! What is true: every operation, every write that was ever stamped, what each had seen, and who has it.
+//! The ground truth: every operation, every write that was assigned a dot, the writes that each had seen, and the nodes
+//! that have it.
 //!
-//! The nodes know dots and contexts; the model knows histories. Of each write it keeps two sets of earlier writes of
-//! the key: what it *must* have seen (what its client was given, or what its coordinator held), and what it *may* have seen.
-//! A state of a key is right when it has replaced everything that a live write must have seen, and nothing that none may
-//! have seen. Deletes are writes.
+//! Nodes track causality with dotted version vectors; the model keeps explicit causal histories. For each write it
+//! keeps two sets of earlier writes of the key: those it *must* have seen (given to its client, or held by its
+//! coordinator), and those it *may* have seen. A state of a key is correct if it has superseded every write that a live
+//! write must have seen, and only writes that one may have seen. Deletes are writes.
 //!
-//! It is white-box where nothing else is exact: it learns of a write when its coordinator first stores it, together with
-//! what that core had of the key just before.
+//! The model is white-box where exactness requires it: it learns of a write when the coordinator first stores it,
+//! together with that core's versions of the key just before.
 //!
-//! Invariant: `may` of a write is closed (it holds what its members hold), and `must` is part of `may`.
+//! Invariant: a write's `may` is transitively closed, and `must` is a subset of `may`.
 
 mod copies;
 mod learn;
@@ -27,26 +28,26 @@ use crate::store::HINT_AGE_MS;
 pub use copies::Copies;
 pub use learn::Storing;
 
-/// What was deleted is remembered so long at least.
+/// Tombstones are kept at least this long.
 const FORGOTTEN_AFTER: Instant = HINT_AGE_MS * MILLISECOND / 2;
 
-/// An operation of a client, in the order in which they began.
+/// The id of a client operation, in order of invocation.
 pub type OpId = u32;
 /// A key of the run.
 pub type KeyIndex = u32;
-/// A write of a key, in the order in which they were stamped.
+/// The index of a write of a key, in order of dot assignment.
 pub type WriteIndex = u32;
 
-/// What somebody has seen of a key.
+/// A causal history: the writes of a key that a client or write has seen.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// Surely.
+    /// The writes that it has certainly seen.
     pub must: Bits,
-    /// Possibly.
+    /// The writes that it may have seen.
     pub may: Bits,
 }
 
-/// What an operation does.
+/// The type of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Reads.
@@ -60,40 +61,40 @@ pub enum Kind {
 /// How an operation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It has not.
+    /// Still in flight.
     Open,
     /// Acknowledged.
     Written(WriteIndex),
     /// Read.
     Found,
-    /// Refused, or in doubt.
+    /// Refused, or with an unknown outcome.
     Failed(Failure),
-    /// The connection broke, or the client waited long enough.
+    /// The connection broke, or the client timed out.
     Unknown,
 }
 
 /// An operation of a client.
 #[derive(Debug, Clone)]
 pub struct Op {
-    /// Whose.
+    /// The issuing client.
     pub client: usize,
-    /// Of which key.
+    /// The key.
     pub key: KeyIndex,
-    /// What it does.
+    /// Get, put or delete.
     pub kind: Kind,
-    /// What it writes: unique in the run.
+    /// The value to write, unique in the run.
     pub value: Vec<u8>,
     /// When that expires, in Unix milliseconds; 0 is never.
     pub expires_at_ms: u64,
-    /// What its context says that it has seen; `None` is a blind write.
+    /// The causal history of its context; `None` for a blind write.
     pub context: Option<Rc<Seen>>,
-    /// What the connection wrote to the key last.
+    /// The connection's last write of the key.
     pub own_last: Option<WriteIndex>,
-    /// Whether nothing stood beside that.
+    /// Whether that write had no siblings.
     pub own_is_alone: bool,
     /// Whether it may be executed more than once.
     pub is_repeatable: bool,
-    /// Answers that it wants.
+    /// The requested quorum.
     pub quorum: Quorum,
     /// When it began.
     pub invoked: Instant,
@@ -103,56 +104,56 @@ pub struct Op {
     pub node: usize,
     /// How it ended.
     pub outcome: Outcome,
-    /// How many answers came.
+    /// The number of replies received.
     pub answers: u32,
-    /// The writes that it became: one, if it was executed once.
+    /// The resulting writes: one, if it was executed once.
     pub writes: Vec<WriteIndex>,
 }
 
 /// When a write was acknowledged, and for which quorum.
 #[derive(Debug, Clone, Copy)]
 pub struct Acknowledged {
-    /// When the coordinator said so.
+    /// When the coordinator acknowledged it.
     pub at: Instant,
-    /// What the client had asked for.
+    /// The quorum that the client requested.
     pub quorum: Quorum,
 }
 
-/// A state has hidden a write that none of its live writes had seen.
+/// A state that treated a write as superseded although none of its live writes had seen it.
 #[derive(Debug, Clone)]
 pub struct Unjust {
-    /// Where.
+    /// The node that held the state.
     pub node: usize,
-    /// When.
+    /// The time of the observation.
     pub at: Instant,
     /// The writes that were live there.
     pub live: Vec<WriteIndex>,
 }
 
-/// A write that was stamped.
+/// A write that was assigned a dot.
 #[derive(Debug, Clone)]
 pub struct Write {
-    /// Its name.
+    /// The dot that identifies it.
     pub dot: Dot,
-    /// Whose; `None` for a delete that several operations may have made.
+    /// Its operation; `None` for a delete that could stem from several operations.
     pub op: Option<OpId>,
     /// Whether it deletes.
     pub is_tombstone: bool,
     /// When its value expires, in Unix milliseconds; 0 is never.
     pub expires_at_ms: u64,
-    /// Who stamped it.
+    /// The coordinator that assigned the dot.
     pub node: usize,
-    /// When.
+    /// When the dot was assigned.
     pub at: Instant,
-    /// What it had seen.
+    /// Its causal history.
     pub seen: Seen,
-    /// Itself, all that it has replaced, what that had replaced, and so on: see [`Model::replaced_by`].
+    /// The write itself and all that it has transitively superseded: see [`Model::replaced_by`].
     pub past: Bits,
     /// Whether and when it was acknowledged.
     pub acknowledged: Option<Acknowledged>,
-    /// The first state that hid it without a reason.
+    /// The first state that wrongly treated it as superseded.
     pub unjust: Option<Unjust>,
-    /// Who has it on stable storage.
+    /// The nodes that have it on stable storage.
     pub copies: Copies,
 }
 
@@ -165,7 +166,7 @@ pub struct KeyModel {
     pub partition: u16,
     /// Its keyed hash.
     pub hash: u128,
-    /// All that was stamped.
+    /// All writes that were assigned a dot.
     pub writes: Vec<Write>,
     by_dot: BTreeMap<Dot, WriteIndex>,
     deletes: Vec<OpId>,
@@ -201,7 +202,7 @@ impl KeyModel {
         self.all().filter(|(_, write)| context.covers(write.dot)).map(|(index, _)| index).collect()
     }
 
-    /// Everything that was seen by whoever has seen `writes`, themselves included.
+    /// The union of `writes` and their causal histories.
     #[must_use]
     pub fn closure(&self, writes: impl IntoIterator<Item = WriteIndex>) -> Seen {
         let mut seen = Seen::default();
@@ -215,11 +216,11 @@ impl KeyModel {
         seen
     }
 
-    /// These writes, all that they have replaced, and so on.
+    /// These writes and all that they have transitively superseded.
     #[must_use]
     pub fn past(&self, writes: impl IntoIterator<Item = WriteIndex>) -> Bits {
         let mut past = Bits::default();
-        // The past of a later write mostly has the earlier ones, and with them their past.
+        // Newest first: a later write's past usually includes the earlier writes and their pasts.
         for index in writes.into_iter().collect::<Vec<_>>().into_iter().rev() {
             if !past.has(index) {
                 past.add(&self.write(index).past);
@@ -234,32 +235,32 @@ impl KeyModel {
     }
 }
 
-/// What is true.
+/// The ground truth of a run.
 #[derive(Debug, Default)]
 pub struct Model {
     /// Virtual time.
     pub now: Instant,
-    /// Values expire in this run, and what has ended leaves.
+    /// Values expire in this run, and versions are purged.
     pub expires: bool,
-    /// All writes of this run claim their keys.
+    /// All writes of this run use CASPaxos.
     pub claims: bool,
     /// No wall clock jumps or drifts in this run: deadlines hold to the millisecond.
     pub clocks_are_right: bool,
-    /// Members come and go in this run.
+    /// Membership changes in this run.
     pub are_members_moving: bool,
-    /// From when to when some node did not know that a dead member was removed. That one may run again, and not know it either:
-    /// those who believe that it counts need not meet those who do not.
+    /// The intervals in which some node did not know of a dead member's removal. That member may restart without
+    /// knowing it either, so quorums that count it need not intersect those that do not.
     pub removals: Vec<(Instant, Instant)>,
     /// A FLUSHALL has deleted everything up to here.
     pub dead: Clock,
-    /// When a client was told that everything up to a clock is deleted.
+    /// Each FLUSHALL's time of acknowledgement, and the clock up to which it deleted.
     pub flushed: Vec<(Instant, Clock)>,
     ops: Vec<Op>,
     keys: Vec<KeyModel>,
     by_hash: BTreeMap<u128, KeyIndex>,
-    /// Dots by partition: whichever key has one, no other key of the partition has it.
+    /// The key of each dot, by partition. No two keys of a partition share a dot.
     by_partition: BTreeMap<(u16, Dot), KeyIndex>,
-    /// Every stamp, with the node and core that made it.
+    /// Every assigned dot, with the node and core that assigned it.
     stamps: BTreeSet<(usize, u16, Dot)>,
 }
 
@@ -273,7 +274,7 @@ impl Model {
         index
     }
 
-    /// A client begins an operation. The value of a put begins with the operation's number.
+    /// Records the invocation of an operation. A put's value must begin with the operation's id.
     pub fn invoke(&mut self, op: Op) -> OpId {
         let id = self.next_op();
         if op.kind == Kind::Put {
@@ -286,7 +287,7 @@ impl Model {
         id
     }
 
-    /// The number of the next operation.
+    /// The id of the next operation.
     #[must_use]
     pub fn next_op(&self) -> OpId {
         OpId::try_from(self.ops.len()).expect("a run has fewer operations")
@@ -339,15 +340,16 @@ impl Model {
         self.by_partition.get(&(partition, dot)).copied()
     }
 
-    /// Whether a write shows nothing, and may be gone: it deletes, its value has expired, or everything was deleted later. What it has replaced is not back all the
-    /// same: see [`crate::checkers::acknowledged::check_back`].
+    /// Whether a write shows no value and may be purged: it is a tombstone, has expired, or was deleted by FLUSHALL.
+    /// Its predecessors must still not reappear: see [`crate::checkers::acknowledged::check_back`].
     #[must_use]
     pub fn is_over(&self, key: KeyIndex, write: WriteIndex) -> bool {
         let write = self.key(key).write(write);
         self.expires && (write.is_tombstone || self.has_expired(write.expires_at_ms) || write.dot.clock <= self.dead)
     }
 
-    /// Whether a write may be gone without a trace: what has replaced it some time ago shows nothing, and all owners may have seen that.
+    /// Whether a write may be gone without a trace: a successor shows no value, and is old enough that all replicas may
+    /// have seen it.
     #[must_use]
     pub fn is_forgotten(&self, key: KeyIndex, write: WriteIndex) -> bool {
         let is_settled = |(index, new): &(WriteIndex, &Write)| {
@@ -355,12 +357,12 @@ impl Model {
                 new.acknowledged.is_some() || new.copies.any() | new.copies.wiped | new.copies.given_up != 0;
             is_stored && new.at + FORGOTTEN_AFTER <= self.now && self.is_over(key, *index)
         };
-        // Only a later write can have replaced it, and writes are numbered as they are first seen.
+        // Only a later write can supersede it, and writes are numbered as they are first seen.
         let mut later = (write..).zip(&self.key(key).writes[write as usize..]);
         self.expires && later.any(|new| new.1.past.has(write) && is_settled(&new))
     }
 
-    /// Whether an instant in Unix milliseconds has come, if it is one.
+    /// Whether an expiry time in Unix milliseconds has passed; 0 is never.
     #[must_use]
     pub fn has_expired(&self, expires_at_ms: u64) -> bool {
         (1..=START_UNIX_MS + self.now / MILLISECOND).contains(&expires_at_ms)
@@ -370,27 +372,28 @@ impl Model {
         &mut self.keys[key as usize].writes[write as usize]
     }
 
-    /// What a client has seen who was given this object.
+    /// The causal history of a client that has read this object.
     #[must_use]
     pub fn seen_in(&self, key: KeyIndex, object: &Object) -> Seen {
         let key = self.key(key);
         key.closure(key.known(object.siblings().iter().map(|sibling| sibling.dot)))
     }
 
-    /// The versions of an object, what these have replaced, what that had replaced, and so on.
+    /// The versions of an object and all that they have transitively superseded.
     ///
-    /// What a write has replaced is what it must have seen, and what its first object said that it replaces, as far as it may have seen
-    /// that. The second is needed where the model cannot tell what must have been seen, as of a plain delete that heard of versions from
-    /// owners which it need not have waited for. It loses no sight of a write that is lost: it is what the context of the write's own
-    /// object said as it left its coordinator, with no other sibling that could have replaced it instead. Wherever that object came, those
-    /// writes were hidden by it, and hiding what a write may not have seen is a violation by itself (`checkers::causality`).
+    /// A write supersedes the writes that it must have seen, plus those that its first object's context covered and
+    /// that it may have seen. The second set is needed where the model cannot determine the first, as for a plain
+    /// delete that learned of versions from replicas that it need not have waited for. This masks no lost write: the
+    /// context is that of the write's own object as it left the coordinator, with no other sibling that could have
+    /// superseded them instead. Wherever that object arrived it hid those writes, and hiding a write that it cannot
+    /// have seen is itself a violation (`checkers::causality`).
     #[must_use]
     pub fn replaced_by(&self, key: KeyIndex, object: &Object) -> Bits {
         self.key(key).past(self.seen_in(key, object).must.iter())
     }
 
-    /// The writes that a state of a key covers: those that its context names, and those that its versions have replaced. Once all owners
-    /// have forgotten these, no context names them any more.
+    /// The writes that a state of a key covers: those in its context, and those that its versions have superseded. Once
+    /// all replicas have purged the latter, no context covers them any more.
     #[must_use]
     pub fn covered_by(&self, key: KeyIndex, context: &Context, dots: impl IntoIterator<Item = Dot>) -> Bits {
         let known = self.key(key);
@@ -401,12 +404,12 @@ impl Model {
         covered
     }
 
-    /// What a client has seen who was given the context that a write of its own has left.
+    /// The causal history of a client that received the context resulting from its own write.
     #[must_use]
     pub fn seen_after(&self, op: OpId, (write, is_alone): (WriteIndex, bool), context: &Context) -> Seen {
         let op = self.op(op);
         if !is_alone {
-            // It is given back what it sent: it has not read what stands beside its write.
+            // The client gets back the context that it sent, because it has not read its write's siblings.
             return op.context.as_deref().cloned().unwrap_or_default();
         }
         let key = self.key(op.key);
@@ -415,7 +418,7 @@ impl Model {
         seen
     }
 
-    /// How a write is called in stories: by its operation.
+    /// A write's name in traces: the id of its operation.
     #[must_use]
     pub fn name(&self, key: KeyIndex, write: WriteIndex) -> String {
         let write = self.key(key).write(write);
@@ -426,37 +429,36 @@ impl Model {
         }
     }
 
-    /// Several writes, as stories call them.
+    /// The names of several writes in traces.
     #[must_use]
     pub fn names(&self, key: KeyIndex, writes: impl IntoIterator<Item = WriteIndex>) -> String {
         let names: Vec<String> = writes.into_iter().map(|write| self.name(key, write)).collect();
         if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
     }
 
-    /// A key's name in stories.
+    /// A key's name in traces.
     #[must_use]
     pub fn key_name(&self, key: KeyIndex) -> String {
         String::from_utf8_lossy(&self.key(key).bytes).into_owned()
     }
 }
 
-/// Deletes carry no value; what they carry is an instant of expiry, which means nothing for them: this late, and as much later
-/// as their operation's number says.
+/// A delete has no value, so its otherwise unused expiry time identifies it: this base plus the operation's id.
 const DELETE_EXPIRES_MS: u64 = 1 << 41;
 
-/// The instant of expiry of a delete.
+/// The expiry time that identifies a delete.
 #[must_use]
 pub fn expiry_of_delete(op: OpId) -> u64 {
     DELETE_EXPIRES_MS + u64::from(op)
 }
 
-/// The operation that a delete names.
+/// The operation that a delete's expiry time identifies.
 #[must_use]
 pub fn op_of_delete(expires_at_ms: u64) -> Option<OpId> {
     OpId::try_from(expires_at_ms.checked_sub(DELETE_EXPIRES_MS)?).ok()
 }
 
-/// The operation that a value names.
+/// The operation that a value identifies.
 #[must_use]
 pub fn op_of_value(value: &[u8]) -> Option<OpId> {
     value.first_chunk::<4>().map(|bytes| OpId::from_le_bytes(*bytes))

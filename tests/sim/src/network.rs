@@ -1,10 +1,10 @@
-//! The network between nodes: packets that take their time, get lost, come twice or in another order, links that let nothing
-//! through in one direction or both, that clog, or that are full.
+//! The simulated network. Packets are delayed, lost, duplicated or reordered. Links are cut in one or both directions,
+//! clogged, or full.
 //!
-//! It carries bytes and never looks into them. Where a link is cut, what is sent either vanishes or is held back until the
-//! cut is mended, as a connection that lives on would; then it comes at once or, if the connection broke, never.
+//! Payloads are opaque. A cut link either drops packets or, like a surviving connection, holds them until it is
+//! restored. Held packets are then delivered at once, or never if the connection broke.
 //!
-//! Invariant: what happens to a packet is a function of the seed, of the link's state, and of how many were sent before.
+//! Invariant: a packet's fate is a function of the seed, the link's state, and the number of packets sent before it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -12,23 +12,23 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use crate::clock::{Instant, MILLISECOND};
 use crate::seeds::Random;
 
-/// Packets that a link takes before it refuses more.
+/// The capacity of a link, in packets. A full link refuses more.
 pub const LINK_PACKETS_MAX: usize = 4096;
-/// What is on its way when all links are healed arrives within this.
+/// Packets in flight when the network heals arrive within this time.
 const HEALED_WITHIN: Instant = 50 * MILLISECOND;
 
-/// One message on its way.
+/// One message in flight.
 #[derive(Debug, Clone)]
 pub struct Packet {
-    /// The sending node, by its place in the world.
+    /// The sending node, by its index in the world.
     pub from: usize,
     /// The node that it is for.
     pub to: usize,
-    /// Names the core.
+    /// The partition, which selects the receiving core.
     pub partition: u16,
     /// The encoded message.
     pub bytes: Vec<u8>,
-    /// Which client's operation caused it, for the story and the model: no node sees this.
+    /// The client operation that caused it, for the trace and the model. No node sees this.
     pub cause: Option<u32>,
     /// Which life of the sender sent it.
     pub from_life: u32,
@@ -36,50 +36,50 @@ pub struct Packet {
     pub to_life: u32,
 }
 
-/// How bad a link is while it works, in thousandths.
+/// The packet fault rates of a working link, per mille.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Weather {
-    /// Packets that vanish.
+    /// Lost packets.
     pub loss: u64,
-    /// Packets that come twice.
+    /// Duplicated packets.
     pub duplicate: u64,
-    /// Packets that others overtake.
+    /// Reordered packets.
     pub reorder: u64,
-    /// Packets that take long.
+    /// Delayed packets.
     pub late: u64,
 }
 
-/// What was done to packets.
+/// Packet counts, by fate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Given to the network.
     pub sent: u64,
     /// Arrived.
     pub delivered: u64,
-    /// Vanished.
+    /// Lost at random.
     pub lost: u64,
-    /// Came once more.
+    /// Delivered twice.
     pub duplicated: u64,
     /// Overtaken.
     pub reordered: u64,
-    /// Took long.
+    /// Delayed.
     pub late: u64,
-    /// Vanished at a cut.
+    /// Dropped by a cut link.
     pub cut: u64,
     /// Held back by a cut.
     pub held: u64,
     /// Held back by a clogged link.
     pub clogged: u64,
-    /// Not taken by a full link.
+    /// Refused by a full link.
     pub refused: u64,
 }
 
 /// How a link is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
-    /// What is sent vanishes.
+    /// Packets are dropped.
     Drops,
-    /// What is sent waits.
+    /// Packets are held until the link is restored.
     Holds,
 }
 
@@ -89,7 +89,7 @@ struct Link {
     cut: Option<Cut>,
     held: VecDeque<Packet>,
     clogged_until: Instant,
-    /// The latest packet that was not overtaken arrives then.
+    /// The arrival time of the latest packet that was not reordered.
     last_due: Instant,
     in_flight: usize,
 }
@@ -130,7 +130,7 @@ impl Network {
         }
     }
 
-    /// Takes a packet; gives it back when the link is full.
+    /// Sends a packet, or returns it if the link is full.
     pub fn send(&mut self, now: Instant, packet: Packet) -> Result<(), Packet> {
         self.counts.sent += 1;
         let at = self.at(packet.from, packet.to);
@@ -167,7 +167,7 @@ impl Network {
         Some(packet)
     }
 
-    /// Sets how bad a link is.
+    /// Sets a link's packet fault rates.
     pub fn set_weather(&mut self, from: usize, to: usize, weather: Weather) {
         let at = self.at(from, to);
         self.links[at].weather = weather;
@@ -179,7 +179,7 @@ impl Network {
         self.links[at].cut = Some(cut);
     }
 
-    /// Mends a link; what it held back comes now, or never if `breaks`.
+    /// Restores a link. Held packets are delivered now, or dropped if `breaks`.
     pub fn mend(&mut self, now: Instant, from: usize, to: usize, breaks: bool) {
         let at = self.at(from, to);
         self.links[at].cut = None;
@@ -192,13 +192,13 @@ impl Network {
         }
     }
 
-    /// Nothing comes through a link before an instant; then everything does.
+    /// Delays all packets on a link until the given instant.
     pub fn clog(&mut self, from: usize, to: usize, until: Instant) {
         let at = self.at(from, to);
         self.links[at].clogged_until = self.links[at].clogged_until.max(until);
     }
 
-    /// All links work, and well: what is on its way comes soon, in its order.
+    /// Ends all link faults. Packets in flight arrive soon, in order.
     pub fn heal(&mut self, now: Instant) {
         let latest = now + HEALED_WITHIN;
         let due = self.due.drain().map(|Reverse((due, number))| Reverse((due.min(latest), number)));
@@ -214,19 +214,19 @@ impl Network {
         }
     }
 
-    /// Whether a packet that is sent now would come soon, chance aside.
+    /// Whether a packet sent now would arrive soon, random faults aside.
     #[must_use]
     pub fn passes(&self, now: Instant, from: usize, to: usize) -> bool {
         let link = &self.links[self.at(from, to)];
         link.cut.is_none() && link.clogged_until <= now
     }
 
-    /// How long a message takes that is not lost.
+    /// Draws the latency of a message.
     pub fn latency(&mut self) -> Instant {
         self.latency_min + self.random.waiting(self.latency_mean)
     }
 
-    /// What was done to packets so far.
+    /// The packet counts so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
@@ -252,7 +252,7 @@ impl Network {
         }
         if self.random.per_mille(weather.duplicate) {
             self.counts.duplicated += 1;
-            // Sent twice by somebody who waited for a receipt, or doubled on the way.
+            // Retransmitted by a sender that awaited an acknowledgement, or duplicated in transit.
             let long = if self.random.one_in(2) { self.random.waiting(self.late_mean) } else { 0 };
             let later = now + self.latency() + long;
             self.enqueue(later, at, packet.clone());

@@ -1,10 +1,10 @@
-//! What the world asks of a node: of its disk, which outlives its process, and of the stores and the protocol of its cores.
+//! The traits through which the world drives a node: its disk, which outlives its process, and each core's store and
+//! protocol.
 //!
-//! The world drives everything through these traits, so that a store that is nothing but maps and the production engine on a
-//! disk in memory run under the same clients, faults and checkers.
+//! They let a store of plain maps and the production engine on an in-memory disk run under the same clients, faults and
+//! checkers.
 //!
-//! Invariant: whatever a core's store reports as stored, it holds after every crash, unless a fault that the world counts
-//! damages it.
+//! Invariant: data that a store reports as stored survives every crash, unless an injected fault damages it.
 
 use std::rc::Rc;
 
@@ -20,7 +20,7 @@ use crate::clock::Instant;
 use crate::ring::Ring;
 use crate::seeds::Random;
 
-/// What became of something that a core's store was asked for.
+/// A completion from a core's store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Done {
     /// A write has ended.
@@ -38,47 +38,47 @@ pub enum Done {
         home: Home,
         /// The key's bytes; empty where there is nothing.
         key: Vec<u8>,
-        /// Their hash; as asked for where there are none.
+        /// The key's hash; the requested hash if the key is absent.
         hash: u128,
-        /// The encoded object; empty where there is none; `None` when the disk did not tell.
+        /// The encoded object; empty if there is none; `None` if the disk read failed.
         object: Option<Vec<u8>>,
     },
     /// A read of records has ended.
     RecordsRead {
         /// From the effect.
         token: StoreToken,
-        /// One batch; `None` when the disk did not tell.
+        /// One batch; `None` if the disk read failed.
         records: Option<Vec<u8>>,
         /// Where the next one begins.
         next: Option<u64>,
     },
-    /// A batch of another node's records has ended.
+    /// Storing a batch of another node's records has ended.
     RecordsTaken {
         /// From the effect.
         token: StoreToken,
-        /// Whether all that was lacking is stored.
+        /// Whether all missing records are now stored.
         is_taken: bool,
     },
-    /// A log write has ended that a promise may have waited for.
+    /// A log write has ended that a Paxos promise may have waited for.
     ClockKept,
-    /// An own write failed: this node needs a new incarnation before it stamps again.
+    /// A write coordinated here failed: the node needs a new incarnation before it assigns more dots.
     NeedIncarnation,
-    /// The disk failed so badly that nothing more is written before the process has started again.
+    /// The disk has failed: the store is read-only until the process restarts.
     ReadOnly,
 }
 
-/// What is wrong with a node's disk just now.
+/// The current faults of a node's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Troubles {
-    /// Everything takes so many times as long.
+    /// The factor by which every operation is slowed.
     pub slowness: u64,
-    /// The next write of a log fails.
+    /// The next log write fails.
     pub fails_append: bool,
     /// Reads fail.
     pub fails_reads: bool,
-    /// So full that new values are not welcome; merges are still taken.
+    /// So full that new values are refused; merges are still accepted.
     pub no_writes: bool,
-    /// So full that nothing is taken.
+    /// So full that all writes are refused.
     pub read_only: bool,
 }
 
@@ -88,7 +88,7 @@ impl Troubles {
         Troubles { slowness: 1, fails_append: false, fails_reads: false, no_writes: false, read_only: false };
 }
 
-/// What faults of a disk really did.
+/// Counts of a disk's faults and of its engines' activity.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiskCounts {
     /// Log writes that failed.
@@ -107,22 +107,22 @@ pub struct DiskCounts {
     pub ghosts: u64,
     /// Damaged bytes that a checksum has shown.
     pub rot_found: u64,
-    /// Drains of an engine's log that ended well.
+    /// Successful flushes of an engine's write-ahead log.
     pub drains: u64,
     /// Compactions of whole partitions.
     pub compactions: u64,
     /// Merges that waited for a record from the disk.
     pub merge_reads: u64,
-    /// Writes that found no room at once.
+    /// Writes that stalled for lack of room.
     pub stalls: u64,
     /// Records that were read from the disk.
     pub disk_reads: u64,
-    /// Times that the scrub has looked at everything.
+    /// Completed scrub cycles.
     pub scrubs: u64,
 }
 
 impl DiskCounts {
-    /// Adds those of another disk.
+    /// Adds the counts of another disk.
     pub fn add(&mut self, other: &DiskCounts) {
         self.failed_appends += other.failed_appends;
         self.failed_reads += other.failed_reads;
@@ -146,11 +146,11 @@ impl DiskCounts {
 pub struct Opening {
     /// How many cores there are now.
     pub cores: u16,
-    /// Who stamps.
+    /// The actor of new dots.
     pub actor: Actor,
-    /// Who would have, if an earlier start of this process was interrupted.
+    /// The actor of an earlier, interrupted start, if one is simulated.
     pub interrupted: Option<Actor>,
-    /// Every stamp is above it.
+    /// Every new dot is above this clock.
     pub clock: Clock,
     /// The node's clocks.
     pub now: Now,
@@ -163,19 +163,19 @@ pub trait Disk {
     /// Whether bits of it can flip.
     const ROTS: bool;
 
-    /// An empty disk of a node of a cluster with so many partitions.
+    /// Creates an empty disk for a cluster with `partitions` partitions.
     fn new(partitions: u16, random: Random) -> Self;
-    /// Opens the stores of all cores on what is there.
+    /// Opens the stores of all cores from the disk's contents.
     fn open(&mut self, opening: Opening) -> Vec<Self::Core>;
-    /// The process ends without a word: what was not confirmed may be gone.
+    /// Crashes the process. Unconfirmed writes may be lost.
     fn crash(&mut self, cores: Vec<Self::Core>);
     /// The disk is replaced by an empty one. The node is down.
     fn wipe(&mut self);
-    /// What is wrong with it from now on.
+    /// Sets the disk's faults from now on.
     fn set_troubles(&mut self, troubles: Troubles);
-    /// Lets bits flip; how many did.
+    /// Flips random bits and returns how many.
     fn rot(&mut self) -> u64;
-    /// What faults did so far.
+    /// The counts so far.
     fn counts(&self) -> DiskCounts;
 }
 
@@ -193,29 +193,29 @@ pub trait CoreStore: Store {
     fn forget(&mut self, home: Home, key: &Key<'_>, dot: Dot);
     /// Carries out [`annulus_cluster::data_plane::effect::Effect::Drop`].
     fn drop_partition(&mut self, partition: PartitionId);
-    /// Stamps above a clock from now on; the newest stamp so far.
+    /// Assigns dots above `clock` from now on. Returns the newest clock assigned so far.
     fn stamp_above(&mut self, clock: Clock) -> Clock;
-    /// Everything up to a clock is dead.
+    /// Deletes all versions up to `clock` (FLUSHALL).
     fn flush_to(&mut self, clock: Clock);
-    /// Ends a turn: what was stored is on its way to the disk.
+    /// Ends an event-loop iteration and submits its writes to the disk.
     fn end_turn(&mut self, instant: Instant, now: Now);
-    /// When something ends next.
+    /// The time of the next completion.
     fn next_due(&self) -> Option<Instant>;
-    /// What was due by now has ended.
+    /// Completes all operations that are due.
     fn advance(&mut self, instant: Instant, now: Now);
-    /// What became of what was asked for.
+    /// Returns the next completion, if any.
     fn next_done(&mut self) -> Option<Done>;
-    /// Stamps by another actor from now on.
+    /// Assigns dots as another actor from now on.
     fn adopt(&mut self, actor: Actor);
-    /// Whether nothing is under way.
+    /// Whether nothing is in flight.
     fn is_idle(&self) -> bool;
-    /// What is there of a key, for checkers.
+    /// The stored object of a key, for checkers.
     fn object(&mut self, home: Home, key: &Key<'_>) -> Option<Object>;
-    /// The root of a partition's hash tree, where there are trees.
+    /// The root of a partition's Merkle tree, if the store has trees.
     fn root(&self, partition: u16) -> Option<u128>;
 }
 
-/// What a core's protocol is made with.
+/// The parameters of a core's protocol.
 #[derive(Debug, Clone)]
 pub struct Setup {
     /// Its node.
@@ -224,35 +224,35 @@ pub struct Setup {
     pub core: u16,
     /// How many the node has.
     pub cores: u16,
-    /// Who owns what, and who has it.
+    /// The ring and the replica states.
     pub known: Rc<Known>,
-    /// The nodes that answer bundles of questions, and how many cores each has as far as this one knows.
+    /// The nodes that support batched digest reads, with their core counts as known to this node.
     pub bundles_for: Vec<(NodeId, u16)>,
     /// Its limits.
     pub limits: Limits,
     /// Differs from that of every other life of the node.
     pub life: u32,
-    /// The actor, if this life goes on stamping with one of an earlier life.
+    /// The actor, if this life keeps that of an earlier life.
     pub earlier_actor: Option<Actor>,
 }
 
-/// What a node knows of who shall own what, and of who holds it.
+/// A node's view of the ring and the replica states.
 #[derive(Debug, Clone)]
 pub struct Known {
-    /// Who shall own what.
+    /// The ring, which names the target replicas.
     pub ring: Rc<Ring>,
-    /// Who holds what.
+    /// The nodes that hold each partition, and their states.
     pub holdings: ReplicaStates,
 }
 
-/// What a message says: words, the writes that it carries, words.
+/// A message's description for the trace: text, the writes that it carries, more text.
 #[derive(Debug, Clone, Default)]
 pub struct Described {
-    /// What it asks or tells.
+    /// The text before the writes.
     pub before: String,
     /// The writes that it is about, if it carries any states.
     pub dots: Option<Vec<Dot>>,
-    /// What else.
+    /// The text after the writes.
     pub after: String,
 }
 
@@ -262,38 +262,38 @@ pub trait Protocol<S: Store> {
     fn new(setup: Setup) -> Self;
     /// One event in, effects out.
     fn on_event(&mut self, now: Now, event: Event<'_>, store: &mut S, effects: &mut Effects);
-    /// The node knows something else of who owns or holds what, and has decided on the core's reports up to a number.
+    /// Applies a new ring or new replica states. The node has processed the core's reports up to number `decided`.
     fn follow(&mut self, now: Now, known: Rc<Known>, decided: u64, store: &mut S, effects: &mut Effects);
-    /// Requests that are under way and repairs, hints and the like that wait: what has to be bounded.
+    /// The work in flight (requests, repairs, hints and the like), which must be bounded.
     fn load(&self) -> Load;
-    /// Whether reads wait for the end of a turn.
+    /// Whether digest reads are being batched until the end of the event-loop iteration.
     fn gathers_questions(&self) -> bool;
-    /// Whether the next life may go on stamping as this actor.
+    /// Whether the next life may keep assigning dots as this actor.
     fn may_keep_actor(&self, actor: Actor) -> bool;
-    /// What its exchanges came to so far.
+    /// Its anti-entropy counts so far.
     fn exchanges(&self) -> ExchangeCounts;
-    /// What its refilling came to so far.
+    /// Its catch-up counts so far.
     fn refilling(&self) -> RefillCounts;
-    /// The writes that a message tells of, if it is an answer to a question.
+    /// The writes that a message reports, if it is a reply to a read.
     fn told(bytes: &[u8]) -> Vec<Dot>;
-    /// What a message says, for the story.
+    /// Describes a message for the trace.
     fn describe(bytes: &[u8]) -> Described;
 }
 
-/// How much a core has under way.
+/// A core's work in flight.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Load {
     /// Requests that it coordinates.
     pub requests: usize,
     /// Operations that it does for other coordinators.
     pub operations: usize,
-    /// Hints that it is handing over.
+    /// Hints that it is handing off.
     pub hints_in_flight: usize,
-    /// Exchanges that it has begun: they go on for ever.
+    /// Anti-entropy exchanges that it has started. They continue even without requests.
     pub exchanges: usize,
 }
 
-/// What a core's exchanges came to.
+/// A core's counts of anti-entropy exchanges.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ExchangeCounts {
     /// Begun.
@@ -304,16 +304,16 @@ pub struct ExchangeCounts {
     pub differing: u64,
     /// Not answered, or refused.
     pub failed: u64,
-    /// Begun because of a copy that nobody kept a hint of.
+    /// Begun because a replica missed a write and no hint was kept.
     pub of_dirty: u64,
     /// Keys compared.
     pub keys: u64,
-    /// Objects that came because this core lacked some of them.
+    /// Objects received because this core lacked some of their versions.
     pub objects: u64,
 }
 
 impl ExchangeCounts {
-    /// Adds what has come to `now` since `before`.
+    /// Adds the increase from `before` to `now`.
     pub fn add(&mut self, now: &ExchangeCounts, before: &ExchangeCounts) {
         self.begun += now.begun - before.begun;
         self.equal += now.equal - before.equal;
@@ -325,19 +325,19 @@ impl ExchangeCounts {
     }
 }
 
-/// What a core's refilling came to, after its node's disk was lost.
+/// A core's counts of catch-up after its node's disk was lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RefillCounts {
-    /// Times that what it told of a key did not count as an owner's word.
+    /// Its replies that did not count as a replica's.
     pub uncounted: u64,
-    /// Partitions that are whole again.
+    /// Partitions that are complete again.
     pub partitions: u64,
-    /// Batches of records that it has taken.
+    /// Batches of records received.
     pub batches: u64,
 }
 
 impl RefillCounts {
-    /// Adds what has come to `now` since `before`.
+    /// Adds the increase from `before` to `now`.
     pub fn add(&mut self, now: &RefillCounts, before: &RefillCounts) {
         self.uncounted += now.uncounted - before.uncounted;
         self.partitions += now.partitions - before.partitions;

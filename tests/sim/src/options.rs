@@ -1,11 +1,11 @@
-//! What a run is asked to be.
+//! The options of a run.
 
 use annulus_cluster::base::mutation::Mutation;
 
 use crate::faults::{Kind, Kinds};
 use crate::shape::Work;
 
-/// What nodes keep their objects in.
+/// The store that the nodes use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreKind {
     /// Maps: fast, and the reference.
@@ -25,27 +25,27 @@ impl StoreKind {
     }
 }
 
-/// Where the seed decides, one run in so many is over the engine.
+/// If the seed chooses the store, one run in this many uses the engine.
 const ENGINE_ONE_IN: u64 = 2;
 
-/// Options of a run: with the seed, all that it depends on.
+/// The options of a run. Together with the seed they determine it.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Kinds of faults that it may have.
     pub kinds: Kinds,
     /// Whole nodes run, and not the protocol alone. Their seed chooses the workload, and the store is the engine.
     pub whole_nodes: bool,
-    /// What clients do.
+    /// The clients' workload.
     pub work: Work,
-    /// Values expire, and every node knows that versions end.
+    /// Values expire, and every node supports purge times.
     pub expires: bool,
-    /// Clients claim what they write.
+    /// Clients write with CASPaxos.
     pub claims: bool,
-    /// Whether the story is kept.
+    /// Whether the readable trace is kept.
     pub keeps_story: bool,
     /// A deliberate bug.
     pub mutation: Option<Mutation>,
-    /// What the nodes keep their objects in; `None`: as the seed says.
+    /// The nodes' store; `None` lets the seed choose.
     pub store: Option<StoreKind>,
 }
 
@@ -56,13 +56,13 @@ impl Options {
         Self { kinds: crate::nodes::KINDS, whole_nodes: true, ..Self::default() }
     }
 
-    /// The kinds of faults of a run on disks that rot, or do not.
+    /// The fault kinds of a run, excluding bit rot unless its disks support that.
     #[must_use]
     pub fn kinds_on(&self, rots: bool) -> Kinds {
         if rots { self.kinds } else { self.kinds.without(Kind::Rot) }
     }
 
-    /// What the nodes of a seed keep their objects in. Deliberate bugs are the protocol's, or the plain store's.
+    /// The store for a seed. Deliberate bugs are in the protocol or the plain store, so they default to that store.
     #[must_use]
     pub fn store_of(&self, seed: u64) -> StoreKind {
         let is_real = self.mutation.is_none() && seed.is_multiple_of(ENGINE_ONE_IN);
@@ -71,11 +71,11 @@ impl Options {
     }
 }
 
-/// Where values expire, clients of one run in so many over the engine also want everything deleted.
+/// If values expire, clients also send FLUSHALL in engine runs whose seed is a multiple of this.
 const FLUSHES_ONE_IN: u64 = 4;
 
 impl Options {
-    /// Whether clients of a seed want everything deleted now and then.
+    /// Whether the clients of a seed send FLUSHALL occasionally.
     #[must_use]
     pub fn flushes(&self, seed: u64) -> bool {
         let is_wanted = seed.is_multiple_of(FLUSHES_ONE_IN) || self.mutation.is_some_and(Mutation::is_of_flushes);

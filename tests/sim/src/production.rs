@@ -1,8 +1,8 @@
 //! The production protocol as the world drives it: a shard, and the ring as that core sees it.
 //!
-//! It is not the control plane: which ring the node has heard of is what the world says, and who answers what its detector says.
+//! The control plane is not run: the world supplies the node's ring and its failure detector's verdicts.
 //!
-//! Invariant: what a shard is told of the ring changes between events only.
+//! Invariant: a shard's view of the ring changes only between events.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -19,7 +19,7 @@ use annulus_object::{Dot, Object};
 use crate::node::{Described, ExchangeCounts, Known, Load, Protocol, RefillCounts, Setup};
 use crate::ring::place_of;
 
-/// Who owns and holds what, and who answers.
+/// A core's view of the ring, the replica states and node liveness.
 struct View {
     own: NodeId,
     known: Rc<Known>,
@@ -29,7 +29,7 @@ struct View {
 }
 
 impl View {
-    /// All answer.
+    /// Creates a view in which all nodes are up.
     fn new(own: NodeId, known: Rc<Known>, bundles_for: Vec<(NodeId, u16)>) -> Self {
         let up = known.ring.nodes().collect();
         let table =

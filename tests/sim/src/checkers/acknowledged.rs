@@ -1,5 +1,5 @@
-//! No acknowledged write is lost: as long as disks survive, some node has it, or something that replaces it, on stable
-//! storage; and in the end every owner has.
+//! Durability: no acknowledged write is lost. As long as disks survive, some node has the write or a successor on
+//! stable storage, and eventually every replica does.
 
 use annulus_object::Object;
 
@@ -11,12 +11,12 @@ fn lost(model: &Model, key: KeyIndex, write: WriteIndex, how: &str) -> Violation
     Violation::new(Promise::Kept, Some(key), text)
 }
 
-/// Whether nobody need have a write any more.
+/// Whether a write may legitimately be absent from every node.
 pub fn may_be_gone(model: &Model, key: KeyIndex, write: WriteIndex) -> bool {
     model.is_over(key, write) || model.is_forgotten(key, write)
 }
 
-/// Each of these writes, if it was acknowledged, is still on some disk. Gives how many were looked at.
+/// Checks that each acknowledged write among `writes` is still on some disk. Returns the number checked.
 pub fn check_copies(model: &Model, key: KeyIndex, writes: impl Iterator<Item = WriteIndex>) -> Result<u64, Violation> {
     let mut compared = 0;
     for index in writes {
@@ -31,20 +31,20 @@ pub fn check_copies(model: &Model, key: KeyIndex, writes: impl Iterator<Item = W
     Ok(compared)
 }
 
-/// An acknowledged write of which a node has deleted its copy, while fewer others seem to have it than its client had asked for.
+/// An acknowledged write that a node has deleted, and that now appears to be on fewer nodes than its write quorum.
 #[derive(Debug, Clone, Copy)]
 pub struct Doubt {
     /// Its key.
     pub key: KeyIndex,
     write: WriteIndex,
-    /// Who has it, and who had it on a disk that was lost, one bit each.
+    /// The nodes that have it, and (`wiped`) those that had it on a lost disk, one bit each.
     kept: u64,
     wiped: u64,
     wanted: u32,
 }
 
-/// A node deletes all that it has of a partition, because others keep it: each acknowledged write is left on as many nodes as its client
-/// had asked for. Gives how many were looked at, and those of which that is in doubt.
+/// A node drops a partition after handoff: each acknowledged write must remain on W nodes. Returns the number of writes
+/// checked, and those for which this is in doubt.
 pub fn give_up(model: &mut Model, node: usize, partition: u16) -> (u64, Vec<Doubt>) {
     let (mut compared, mut doubts) = (0, Vec::new());
     for key in model.keys_of(partition) {
@@ -68,7 +68,8 @@ pub fn give_up(model: &mut Model, node: usize, partition: u16) -> (u64, Vec<Doub
     (compared, doubts)
 }
 
-/// What replaced such a write is there as well, as in [`check_owner`]. `objects`: what the other nodes have of the key.
+/// Resolves a doubt by also counting nodes that hold a successor of the write, as in [`check_owner`]. `objects` are the
+/// other nodes' objects for the key.
 pub fn check_doubt(model: &Model, doubt: Doubt, node: usize, objects: &[(usize, Object)]) -> Result<(), Violation> {
     let has_replaced = |(_, object): &&(usize, Object)| model.replaced_by(doubt.key, object).has(doubt.write);
     let replaced = objects.iter().filter(has_replaced).fold(0, |bits, (other, _)| bits | 1 << other);
@@ -86,8 +87,8 @@ impl Doubt {
     }
 }
 
-/// In the end an owner shows no value that an acknowledged write had replaced, whether that is still there or not. Gives how many
-/// values were looked at.
+/// Final check against resurrection: a replica holds no value that an acknowledged write superseded, even if that write
+/// has since been purged. Returns the number of values checked.
 pub fn check_back(model: &Model, key: KeyIndex, node: usize, object: &Object) -> Result<u64, Violation> {
     let known = model.key(key);
     let live: Vec<WriteIndex> = known.known(object.siblings().iter().map(|sibling| sibling.dot)).collect();
@@ -103,10 +104,10 @@ pub fn check_back(model: &Model, key: KeyIndex, node: usize, object: &Object) ->
     Ok(live.len() as u64)
 }
 
-/// In the end an owner has every acknowledged write of a key, or what replaced it. Gives how many were compared.
+/// Final check: a replica has every acknowledged write of a key, or a successor. Returns the number checked.
 ///
-/// What replaced it need not say so: a connection's own last write counts as seen by its dot alone, and a node that has lost
-/// its disk knows no more of it. What that one had replaced in its turn, the model knows.
+/// The successor's context need not cover the write: a connection's last write counts as seen by its dot alone, and a
+/// node that has lost its disk knows only that dot. The model knows the transitive predecessors.
 pub fn check_owner(model: &Model, key: KeyIndex, node: usize, object: &Object) -> Result<u64, Violation> {
     let mut compared = 0;
     let seen = model.replaced_by(key, object);

@@ -1,13 +1,13 @@
-//! A request is answered once, with what it asked for, and not long after its deadline.
+//! A request gets exactly one reply, of the right kind, and at most shortly after its deadline.
 
 use super::{Promise, Told, Violation};
 use crate::clock::{Instant, MILLISECOND};
 use crate::model::{Kind, Model, OpId};
 
-/// How long after its deadline a core may still take to say so: a few ticks.
+/// How long after the deadline a core may take to report a timeout: a few ticks.
 pub const GRACE: Instant = 100 * MILLISECOND;
 
-/// An answer arrives. Gives 1.
+/// Checks a reply. Returns 1, the number of checks.
 pub fn check(model: &mut Model, op: OpId, told: &Told<'_>) -> Result<u64, Violation> {
     let known = model.op_mut(op);
     known.answers += 1;
@@ -30,7 +30,7 @@ pub fn check(model: &mut Model, op: OpId, told: &Told<'_>) -> Result<u64, Violat
     Ok(1)
 }
 
-/// A node that was up all the time and never paused has let a request go unanswered.
+/// Checks how long a request has gone unanswered by a node that was up and unpaused throughout.
 pub fn check_silence(model: &Model, op: OpId, waited: Instant, deadline: Instant) -> Result<u64, Violation> {
     if waited <= deadline + GRACE {
         return Ok(1);

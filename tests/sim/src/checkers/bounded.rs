@@ -1,11 +1,11 @@
-//! Queues are bounded: a core never has more under way than its limits say, and once all is quiet it has nothing.
+//! Queues are bounded: a core's work in flight never exceeds its limits, and is zero once the cluster is quiescent.
 
 use annulus_cluster::base::limits::Limits;
 
 use super::{Promise, Violation};
 use crate::node::Load;
 
-/// Checks what a core has under way. Gives 1.
+/// Checks a core's work in flight against its limits. Returns 1, the number of checks.
 pub fn check(node: usize, core: u16, load: Load, limits: &Limits, targets: usize) -> Result<u64, Violation> {
     let most = [
         ("requests", load.requests, limits.requests_max),
@@ -22,9 +22,9 @@ pub fn check(node: usize, core: u16, load: Load, limits: &Limits, targets: usize
     }
 }
 
-/// A core that nobody asks anything any more is idle.
+/// Checks that a core is idle once requests have stopped.
 pub fn check_idle(node: usize, core: u16, load: Load) -> Result<u64, Violation> {
-    // Owners compare what they have whether anybody asks or not.
+    // Anti-entropy runs even without requests.
     if (Load { exchanges: 0, ..load }) == Load::default() {
         return Ok(1);
     }

@@ -1,5 +1,5 @@
-//! A write replaces what it has seen, and only that: a state never holds a write beside one that has seen it, and never hides
-//! an acknowledged write that none of its live writes has seen.
+//! Causality: a write supersedes exactly the versions that it has seen. A state never holds a write beside one that has
+//! seen it, and its context never covers an acknowledged write that none of its siblings has seen.
 
 use annulus_object::Context;
 
@@ -7,7 +7,8 @@ use super::acknowledged::may_be_gone;
 use super::{Promise, Violation};
 use crate::model::{KeyIndex, Model, WriteIndex};
 
-/// Checks a state of a key. Gives how many pairs were compared, and the writes that it hides without a reason.
+/// Checks a state of a key. Returns the number of pairs compared, and the writes that the context covers although no
+/// sibling has seen them.
 pub fn check_state(
     model: &Model,
     key: KeyIndex,
@@ -17,12 +18,13 @@ pub fn check_state(
     let known = model.key(key);
     let covered = || (0..known.count()).filter(|write| context.covers(known.write(*write).dot));
     if live.is_empty() && covered().any(|write| !may_be_gone(model, key, write)) {
-        // Deletes are writes: whatever replaces something is there itself, until it goes by itself.
+        // Deletes are writes: a superseding version is itself present until it is purged.
         let text = format!("nothing is left of {}, and nothing has replaced it: {context:?}", model.key_name(key));
         return Err(Violation::new(Promise::Causality, Some(key), text));
     }
     let seen = known.closure(live.iter().copied());
-    // What is over may be gone where it was replaced, and still be here: then its successor does not name it.
+    // A deleted or expired version may have been purged at its successor's coordinator but not yet here. The
+    // successor's context then does not cover it.
     for &old in live.iter().filter(|old| !model.is_over(key, **old)) {
         if let Some(&new) = live.iter().find(|new| known.write(**new).seen.must.has(old)) {
             let (old, new) = (model.name(key, old), model.name(key, new));
@@ -37,7 +39,7 @@ pub fn check_state(
     Ok((pairs, unjust))
 }
 
-/// An acknowledged write was not hidden anywhere without a reason.
+/// Checks that no state has wrongly treated an acknowledged write as superseded.
 pub fn check_kept(model: &Model, key: KeyIndex, write: WriteIndex) -> Result<u64, Violation> {
     let known = model.key(key).write(write);
     let (Some(_), Some(unjust)) = (known.acknowledged, &known.unjust) else {

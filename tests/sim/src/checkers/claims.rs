@@ -1,11 +1,11 @@
-//! Where every write claims its key, the acknowledged writes of a key are one story: of any two, one has seen the other. So nobody's lock is
-//! given to another, and no increment is lost or repeated.
+//! If every write uses CASPaxos, a key's acknowledged writes are totally ordered: of any two, one has seen the other.
+//! So no lock is granted twice, and no increment is lost or repeated.
 
 use super::acknowledged::may_be_gone;
 use super::{Promise, Violation};
 use crate::model::{KeyIndex, Model, WriteIndex};
 
-/// A claimed write was acknowledged. Gives with how many others it was compared.
+/// Checks an acknowledged CASPaxos write. Returns the number of writes that it was compared with.
 pub fn check(model: &Model, key: KeyIndex, write: WriteIndex) -> Result<u64, Violation> {
     let known = model.key(key);
     let mut compared = 0;
@@ -21,7 +21,8 @@ pub fn check(model: &Model, key: KeyIndex, write: WriteIndex) -> Result<u64, Vio
     Ok(compared)
 }
 
-/// No state has two claimed writes side by side: the older one ended in doubt, and would be shown once the newer is deleted or has expired.
+/// Checks that CASPaxos writes are never siblings. The older one, whose outcome was unknown, would become visible once
+/// the newer is deleted or has expired.
 pub fn check_alone(model: &Model, key: KeyIndex, live: &[WriteIndex]) -> Result<(), Violation> {
     if live.len() <= 1 {
         return Ok(());

@@ -1,8 +1,8 @@
-//! After healing all owners agree: the same versions, equal roots of their hash trees, no hints left anywhere, and every node
+//! Convergence: after healing, all replicas have the same versions and Merkle roots, no hints remain, and every node
 //! reads the same.
 //!
-//! What an owner has seen of versions that are gone may be more than what another has: it is in no tree, so no exchange finds
-//! it. Should such a version still come from somewhere, the owner that takes it differs by it, and the exchange finds that.
+//! Contexts may still differ in superseded versions: the Merkle trees do not cover them, so anti-entropy does not find
+//! the difference. If such a version still arrives, the replica that accepts it differs, and anti-entropy finds that.
 
 use annulus_object::{Actor, Object, Sibling};
 
@@ -13,17 +13,17 @@ fn disagree(key: Option<KeyIndex>, text: String) -> Violation {
     Violation::new(Promise::Convergence, key, text)
 }
 
-/// All owners have the same versions of a key. Gives how many were compared.
+/// Checks that all replicas have the same versions of a key. Returns the number of comparisons.
 pub fn check_objects(model: &Model, key: KeyIndex, objects: &[(usize, Object)]) -> Result<u64, Violation> {
     let Some(((first, wanted), others)) = objects.split_first() else { return Ok(0) };
     let held = |object: &Object| {
         let live = model.key(key).known(object.siblings().iter().map(|sibling| sibling.dot));
         format!("{} (context {:?})", model.names(key, live), object.context())
     };
-    // Where members speak an older version, only who stamped a version may know that it ends.
+    // With members on an older protocol version, only a version's coordinator may know its purge time.
     let end_of = |sibling: &Sibling| if model.expires { sibling.ends_at_ms } else { 0 };
     let says = |it: &Sibling| (it.expires_at_ms, it.value.clone(), it.value_dot, end_of(it));
-    // One owner may have dropped a value when it had expired everywhere, and another still has it.
+    // One replica may already have dropped an expired value that another still has.
     let has_dropped =
         |one: &Sibling, other: &Sibling| one.value.is_none() && model.expires && model.has_expired(other.expires_at_ms);
     let is_same = |(one, other): (&Sibling, &Sibling)| {
@@ -43,7 +43,7 @@ pub fn check_objects(model: &Model, key: KeyIndex, objects: &[(usize, Object)]) 
     }
 }
 
-/// All owners' trees of a partition have the same root. Gives how many were compared.
+/// Checks that all replicas of a partition have the same Merkle root. Returns the number of comparisons.
 pub fn check_roots(partition: u16, roots: &[(usize, u128)]) -> Result<u64, Violation> {
     let Some(((first, wanted), others)) = roots.split_first() else { return Ok(0) };
     match others.iter().find(|(_, root)| root != wanted) {
@@ -55,7 +55,8 @@ pub fn check_roots(partition: u16, roots: &[(usize, u128)]) -> Result<u64, Viola
     }
 }
 
-/// A core that left a copy to an exchange has begun one because of it: its owners need not wait for their turn. Gives 1.
+/// Checks that a core that left a write to anti-entropy has started an exchange for it, ahead of the schedule.
+/// Returns 1.
 pub fn check_left(node: usize, core: u16, has_left_some: bool, begun: u64) -> Result<u64, Violation> {
     if !has_left_some || begun > 0 {
         return Ok(1);
@@ -64,7 +65,7 @@ pub fn check_left(node: usize, core: u16, has_left_some: bool, begun: u64) -> Re
     Err(disagree(None, text))
 }
 
-/// An owner has nothing that ended before an instant. Gives how many versions were looked at.
+/// Checks that a replica has no version with a purge time before `before_ms`. Returns the number of checks.
 pub fn check_ended(
     model: &Model,
     key: KeyIndex,
@@ -82,7 +83,7 @@ pub fn check_ended(
     }
 }
 
-/// An owner has nothing that deletes, but for what was stamped by a clock that was ahead. Gives how many versions were looked at.
+/// Checks that a replica has no tombstones, except those dated by a clock that was ahead. Returns the number of checks.
 pub fn check_forgotten(model: &Model, key: KeyIndex, node: usize, object: &Object) -> Result<u64, Violation> {
     let is_due = |sibling: &&Sibling| model.has_expired(sibling.dot.clock.unix_ms()) && sibling.value.is_none();
     match object.siblings().iter().find(is_due) {
@@ -95,8 +96,9 @@ pub fn check_forgotten(model: &Model, key: KeyIndex, node: usize, object: &Objec
     }
 }
 
-/// The owner that looks after the floor tells of nothing that was replaced, but where the newest version was stamped by a clock that was
-/// ahead. Another owner may have heard of more, and forgets that with the next floor. Gives how many entries of the context were looked at.
+/// Checks that the replica that advances the GC horizon has no context entries for superseded versions, unless the
+/// newest version was dated by a clock that was ahead. Other replicas may keep more until the next horizon. Returns the
+/// number of entries checked.
 pub fn check_short(model: &Model, key: KeyIndex, node: usize, object: &Object) -> Result<u64, Violation> {
     let entries = object.context().entries();
     let is_here = |actor: Actor| object.siblings().iter().any(|sibling| sibling.dot.actor == actor);
@@ -111,7 +113,7 @@ pub fn check_short(model: &Model, key: KeyIndex, node: usize, object: &Object) -
     }
 }
 
-/// Nobody keeps hints. Gives 1.
+/// Checks that a node has no hints left. Returns 1.
 pub fn check_hints(node: usize, left: usize) -> Result<u64, Violation> {
     if left == 0 { Ok(1) } else { Err(disagree(None, format!("n{node} still keeps {left} hints"))) }
 }

@@ -1,10 +1,10 @@
-//! I1: when a write is acknowledged, W distinct nodes have it on stable storage, as owners or with a hint; PW of them are
-//! owners. (Every store of the simulator is synchronous, so what a node has is durable and DW adds nothing to W.)
+//! I1: when a write is acknowledged, W distinct nodes have it on stable storage, as replicas or as hints; PW of them
+//! are replicas. (The simulator's stores are synchronous, so every stored write is durable and DW adds nothing to W.)
 
 use super::{Promise, Violation};
 use crate::model::{KeyIndex, Model, WriteIndex};
 
-/// Checks a write that is being acknowledged. Gives how many copies were counted.
+/// Checks a write that is being acknowledged. Returns the number of nodes that have it.
 pub fn check(model: &Model, key: KeyIndex, write: WriteIndex, owners: u64) -> Result<u64, Violation> {
     let known = model.key(key).write(write);
     let Some(acknowledged) = known.acknowledged else { return Ok(0) };

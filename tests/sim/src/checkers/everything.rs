@@ -6,7 +6,7 @@ use super::{Promise, Violation};
 use crate::clock::Instant;
 use crate::model::{KeyIndex, Model, Write};
 
-/// A client was told that everything up to a clock is deleted, after it had waited so long.
+/// Checks and records an acknowledged FLUSHALL, which ran from `began` to `ended` and deleted all writes up to `clock`.
 pub fn note(model: &mut Model, (began, ended): (Instant, Instant), clock: Clock) -> Result<(), Violation> {
     let is_left = |write: &Write| write.acknowledged.is_some_and(|it| it.at < began) && write.dot.clock > clock;
     check(model, is_left, "was acknowledged before everything was deleted, and is left")?;
@@ -14,7 +14,7 @@ pub fn note(model: &mut Model, (began, ended): (Instant, Instant), clock: Clock)
     Ok(())
 }
 
-/// In the end nothing is dead that came later. Gives how many writes were looked at.
+/// Final check: no FLUSHALL covers a write that began after it. Returns the number of writes checked.
 pub fn check_later(model: &Model) -> Result<u64, Violation> {
     let is_dead = |write: &Write| {
         let began = write.op.map(|op| model.op(op).invoked);
@@ -36,7 +36,7 @@ fn check(model: &Model, is_wrong: impl Fn(&Write) -> bool, how: &str) -> Result<
     Ok(compared)
 }
 
-/// In the end an owner has nothing that is dead. Gives how many versions were looked at.
+/// Final check: a replica has no version that a FLUSHALL deleted. Returns the number of versions checked.
 pub fn check_gone(model: &Model, key: KeyIndex, node: usize, object: &Object) -> Result<u64, Violation> {
     match object.siblings().iter().find(|sibling| sibling.dot.clock <= model.dead) {
         None => Ok(object.siblings().len() as u64),

@@ -1,5 +1,5 @@
-//! I2: a node forgets a hint only when its target, or an owner that replaced the target, has it on stable storage; and the
-//! hand-over leaves an acknowledged write on as many nodes as its client had asked for.
+//! I2, hinted handoff: a node drops a hint only when the target, or a replica that replaced the target, has it on
+//! stable storage. After the handoff an acknowledged write is still on W nodes.
 
 use annulus_cluster::base::ids::Home;
 use annulus_cluster::data_plane::store::Versions;
@@ -9,7 +9,8 @@ use super::{Promise, Violation};
 use crate::bits::Bits;
 use crate::model::{KeyIndex, Model, WriteIndex};
 
-/// A node has forgotten `gone` of a key and has `left` now; any of `targets` should have it. Gives how many were compared.
+/// Checks a node that has dropped the hinted versions `gone` and keeps `left`: one of `targets` must have them. Returns
+/// the number checked.
 pub fn forget(
     model: &mut Model,
     node: usize,
@@ -20,7 +21,7 @@ pub fn forget(
     let known = model.key(key);
     let live: Vec<WriteIndex> = known.known(gone.siblings.iter().map(|version| version.dot)).collect();
     for &index in &live {
-        // It may have confirmed, and its disk been replaced since.
+        // The target may have acknowledged the hint and then lost its disk.
         let copies = known.write(index).copies;
         if (copies.owned | copies.wiped) & targets == 0 && !may_be_gone(model, key, index) {
             let name = model.name(key, index);

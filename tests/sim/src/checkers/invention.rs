@@ -1,5 +1,5 @@
-//! Nothing is invented: every value that anybody stores or reads was written by a client to that key, under one dot, and a
-//! write that was refused appears nowhere.
+//! No value is invented: every stored or returned value was written by a client to that key, under one dot, and a
+//! refused write appears nowhere.
 
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_object::{Dot, Object};
@@ -11,7 +11,7 @@ fn invented(key: KeyIndex, text: String) -> Violation {
     Violation::new(Promise::NothingInvented, Some(key), text)
 }
 
-/// The writes of dots that somebody holds.
+/// Maps the dots that a node holds to writes. An unknown dot is a violation.
 pub fn known(model: &Model, key: KeyIndex, dots: &[Dot], node: usize) -> Result<Vec<WriteIndex>, Violation> {
     let find = |dot: &Dot| {
         let found = model.key(key).find(*dot);
@@ -20,7 +20,8 @@ pub fn known(model: &Model, key: KeyIndex, dots: &[Dot], node: usize) -> Result<
     dots.iter().map(find).collect()
 }
 
-/// Each sibling has the value that its dot names, or none any more where that has expired. Gives how many were compared.
+/// Checks that each sibling has the value written under its dot, or none if that has expired. Returns the number
+/// checked.
 pub fn check_values(model: &Model, key: KeyIndex, object: &Object, who: &str) -> Result<u64, Violation> {
     for sibling in object.siblings() {
         let Some(index) = model.key(key).find(sibling.dot) else {
@@ -40,7 +41,7 @@ pub fn check_values(model: &Model, key: KeyIndex, object: &Object, who: &str) ->
     Ok(object.siblings().len() as u64)
 }
 
-/// The dot that a client is told is that of its own write.
+/// Checks that the dot returned to a client belongs to that client's write.
 pub fn check_written(model: &Model, op: OpId, dot: Dot) -> Result<WriteIndex, Violation> {
     let known = model.op(op);
     let Some(index) = model.key(known.key).find(dot) else {
@@ -57,7 +58,7 @@ pub fn check_written(model: &Model, op: OpId, dot: Dot) -> Result<WriteIndex, Vi
     Err(invented(known.key, format!("#{op} is told the dot of another write, {}", model.name(known.key, index))))
 }
 
-/// What is refused has left nothing.
+/// Checks that a refused operation wrote nothing.
 pub fn check_refused(model: &Model, op: OpId, failure: Failure) -> Result<(), Violation> {
     let known = model.op(op);
     if failure == Failure::InDoubt || known.writes.is_empty() {

@@ -1,12 +1,12 @@
-//! I8: damaged bytes are neither returned nor replicated. Whatever a store hands out or a message carries decodes, and holds
-//! the values that were written ([`super::invention`] compares these); here the bytes themselves are checked.
+//! I8: corrupt bytes are neither returned nor replicated. Every object from a store or in a message must decode, which
+//! is checked here, and hold the values that were written, which [`super::invention`] checks.
 
 use annulus_object::Object;
 
 use super::{Promise, Violation};
 use crate::model::KeyIndex;
 
-/// Bytes that a store gave out or a client was sent: an object.
+/// Decodes an object that a store returned or a client received.
 pub fn decode(bytes: &[u8], key: Option<KeyIndex>, who: &str) -> Result<Object, Violation> {
     if bytes.is_empty() {
         return Ok(Object::default());

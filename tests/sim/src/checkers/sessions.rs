@@ -1,4 +1,4 @@
-//! A session reads its writes: an answer holds, or has replaced, what the same connection wrote to the key last.
+//! Read-your-writes: a read returns the same connection's last write of the key, or a successor.
 
 use annulus_object::Object;
 
@@ -6,7 +6,7 @@ use super::acknowledged::may_be_gone;
 use super::{Promise, Violation};
 use crate::model::{Model, OpId};
 
-/// Checks what a read has found. Gives how many writes were compared.
+/// Checks a read's result. Returns the number of writes checked.
 pub fn check(model: &Model, op: OpId, object: &Object) -> Result<u64, Violation> {
     let known = model.op(op);
     let Some(own) = known.own_last else { return Ok(0) };

@@ -1,9 +1,8 @@
-//! Strict quorums read the latest acknowledged write: where owners alone count, and those that acknowledged a write and those
-//! that are asked must have one in common (PR + PW > N), an answer holds or has replaced every write that was acknowledged
-//! before the read began.
+//! Strict quorums: if only replicas count and the read and write quorums intersect (PR + PW > N), a read returns or
+//! supersedes every write that was acknowledged before it began.
 //!
-//! It is promised for stable rings, and a node that has lost its disk counts for nothing until it is refilled (rule S11); writes
-//! that lost more than one of their copies are left out.
+//! This is guaranteed for stable rings. A node that has lost its disk does not count until it has caught up (rule S11).
+//! Writes that were on more than one lost disk are exempt.
 
 use annulus_object::Object;
 
@@ -11,13 +10,14 @@ use super::acknowledged::may_be_gone;
 use super::{Promise, Violation};
 use crate::model::{Model, OpId};
 
-/// Checks what a read has found. Gives how many writes were compared.
+/// Checks a read's result. Returns the number of writes checked.
 pub fn check(model: &Model, op: OpId, object: &Object) -> Result<u64, Violation> {
     let known = model.op(op);
     let settled = model.settled_before(known.key, known.invoked, known.quorum.pr, known.quorum.n);
     let mut covered =
         model.covered_by(known.key, object.context(), object.siblings().iter().map(|sibling| sibling.dot));
-    // A new owner that has the newest version asks for no older one, so its context need not name all that was replaced.
+    // A new replica that has the newest version fetches no older one, so its context need not cover all superseded
+    // versions.
     covered.add(&model.replaced_by(known.key, object));
     let mut compared = 0;
     for index in settled.must.iter() {

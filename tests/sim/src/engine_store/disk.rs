@@ -1,7 +1,7 @@
-//! A node's disk under its engines.
+//! The simulated disk that a node's engines share.
 //!
-//! Invariant: nothing but rot damages what was reported as stored; an engine that finds damage where no bit was flipped is a
-//! broken promise.
+//! Invariant: only bit rot damages data that was reported as stored. If an engine finds corruption although no bit was
+//! flipped, the run fails.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -21,9 +21,9 @@ use crate::seeds::Random;
 use crate::store::core_of;
 use crate::world::HASH_KEY;
 
-/// Bits that flip at once, at most.
+/// The maximum number of bits flipped by one fault.
 const FLIPS_MAX: u64 = 30;
-/// After so many calls of the disk at most a start is interrupted.
+/// An interrupted start makes at most this many disk calls.
 const INTERRUPTED_CALLS_MAX: u64 = 400;
 /// More than any run fills.
 const AMPLE_BYTES: u64 = 1 << 40;
@@ -35,7 +35,7 @@ pub struct EngineDisk {
     sizes: Sizes,
     partitions: u16,
     layout: u32,
-    /// Cores of the layout, once there was one.
+    /// The core count of the current log layout; `None` before the first start.
     cores: Option<u16>,
     is_rotten: bool,
 }
@@ -79,7 +79,7 @@ impl EngineDisk {
         EngineStore::new(ReplicaStore::new(engine, Durability::Sync), disk, Rc::clone(&self.shared))
     }
 
-    /// A start that a crash ends after some calls of the disk.
+    /// Starts the engines and crashes after a random number of disk calls.
     fn interrupt(&mut self, opening: &Opening, migrate_from: Option<(u32, u16)>) {
         self.shared.borrow_mut().counts.interrupted += 1;
         let mut calls = self.shared.borrow_mut().random.below(INTERRUPTED_CALLS_MAX);
@@ -98,7 +98,7 @@ impl EngineDisk {
         self.end_abruptly();
     }
 
-    /// The process alone is gone, or the machine has stopped.
+    /// Simulates either a process kill or a machine crash.
     fn end_abruptly(&mut self) {
         if self.shared.borrow_mut().random.one_in(3) { self.disk.stop() } else { self.disk.crash() }
     }
@@ -108,7 +108,7 @@ impl EngineDisk {
         AMPLE_BYTES - self.disk.space().expect("nothing fails here").available_bytes
     }
 
-    /// Makes it as large as its troubles say.
+    /// Sets the disk's capacity according to its current faults.
     fn resize(&self) {
         let Troubles { no_writes, read_only, .. } = self.shared.borrow().troubles;
         let used = self.used_bytes();
@@ -120,7 +120,7 @@ impl EngineDisk {
     }
 }
 
-/// Removes the logs of all layouts but the one in force.
+/// Removes the logs of all layouts except `layout`.
 pub(crate) fn remove_layouts_but(disk: &MemoryDisk, layout: u32) {
     let good = "a good disk removes what is there";
     let kept = format!("{}/", layout_directory(layout));
@@ -146,7 +146,7 @@ impl Disk for EngineDisk {
     }
 
     fn open(&mut self, opening: Opening) -> Vec<EngineStore> {
-        // A start on a disk that is full or fails is another test's.
+        // Starting on a full or failing disk is tested elsewhere.
         self.disk.set_total_bytes(AMPLE_BYTES);
         self.disk.set_pauses(false);
         let before = self.cores.replace(opening.cores);
@@ -204,7 +204,7 @@ pub(crate) fn flip_bits(disk: &MemoryDisk, random: &mut Random) -> u64 {
         let path = random.pick(&paths);
         let bytes = disk.contents(path);
         let offset = random.index(bytes.len());
-        // Most of a file is zeros that nobody reads.
+        // Most of a file is zeros that are never read.
         let written = (offset..bytes.len()).chain(0..offset).find(|offset| bytes[*offset] != 0);
         if let Some(offset) = written {
             disk.flip_bit(path, offset, u32::try_from(random.below(8)).expect("a bit of a byte"));

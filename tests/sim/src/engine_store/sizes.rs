@@ -1,7 +1,7 @@
-//! How large an engine is in the simulator: so small that a run of some seconds fills its log, drains it, compacts its
-//! partitions and reads from its disk.
+//! The engine's sizes in the simulator: so small that a run of a few seconds fills and flushes the write-ahead log,
+//! compacts partitions and reads from disk.
 //!
-//! Invariant: sizes are valid, and a function of the disk's stream of chance.
+//! Invariant: sizes are valid, and a function of the disk's random stream.
 
 use annulus_engine::Limits;
 

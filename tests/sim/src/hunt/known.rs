@@ -1,9 +1,9 @@
-//! The seeds that caught each deliberate bug once, so that every change can ask whether they still do, without a hunt.
+//! A known failing seed for each deliberate bug (mutation), so that every change can be checked without a new search.
 //!
-//! `known_seeds.txt` beside the crate's manifest has a bug and its seed on every line; `--hunt --remember` writes it. A change of
-//! the protocol or of the simulator makes other runs of the seeds: then a hunt finds new ones.
+//! Each line of `known_seeds.txt`, beside the crate's manifest, has a bug and its seed; `--hunt --remember` writes the
+//! file. A change to the protocol or the simulator changes what a seed does, so new seeds must then be found.
 //!
-//! Invariant: a seed counts only if the same run without the bug keeps every promise.
+//! Invariant: a seed counts only if the same run passes without the bug.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use crate::Options;
 
 const KNOWN: &str = include_str!("../../known_seeds.txt");
 
-/// Why a bug is not known.
+/// Why a bug has no working seed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
     /// The file has no line for it.
@@ -50,7 +50,7 @@ pub fn replay(mutation: Mutation, options: &Options) -> Result<Hunted, Unknown> 
     }
 }
 
-/// Writes what a hunt of all bugs has found over the file; needs the sources.
+/// Overwrites the file with the seeds from a search for all bugs. Needs the source tree.
 pub fn remember(hunted: &[Hunted]) -> std::io::Result<PathBuf> {
     let mut text = String::new();
     for (mutation, seed) in hunted.iter().filter_map(|it| Some((it.mutation, it.caught.as_ref()?.0))) {

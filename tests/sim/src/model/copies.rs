@@ -1,43 +1,43 @@
-//! Who has a write on stable storage, and what it would mean to destroy a disk.
+//! Tracks which nodes have a write on stable storage, and which writes destroying a disk would lose.
 //!
-//! Invariant: a bit says that the node holds the write, or something that replaces it, durably; it goes only when the copy
-//! was given away or destroyed.
+//! Invariant: a set bit means that the node durably holds the write or a successor. It is cleared only when that copy
+//! is handed off or destroyed.
 
 use annulus_cluster::base::ids::Home;
 
 use super::{KeyIndex, Model, Outcome, Write, WriteIndex};
 use crate::bits::Bits;
 
-/// Nodes by their place in the world, one bit each.
+/// A set of nodes, one bit per index in the world.
 pub type Nodes = u64;
 
-/// Who has a write durably.
+/// The nodes that have a write durably.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Copies {
-    /// As owners.
+    /// Have it as replicas.
     pub owned: Nodes,
-    /// For others.
+    /// Have it as a hint.
     pub hinted: Nodes,
     /// Had it on a disk that is gone.
     pub wiped: Nodes,
-    /// Of these, such as went on for a while on a disk some of whose bits had flipped.
+    /// Those of `wiped` that kept running for a while on a disk with flipped bits.
     pub rotten: Nodes,
-    /// Had it as owners, and have handed their partition over.
+    /// Had it as replicas, and have handed off the partition.
     pub given_up: Nodes,
 }
 
 impl Copies {
-    /// Who has it in any way.
+    /// The nodes that have it as replicas or as a hint.
     #[must_use]
     pub fn any(self) -> Nodes {
         self.owned | self.hinted
     }
 
-    /// Whether, as far as it is for lost disks, whoever of `n` owners counts still tells of the write, once `kept` owners had it.
+    /// Whether, despite lost disks, a read quorum of `n` replicas still returns a write that `kept` replicas had.
     ///
-    /// With one disk lost: its node counts for nothing until it was found equal with so many others that every majority less
-    /// itself has one among them (rule S11). With several lost nothing is promised, nor where a majority never had the write. A
-    /// disk that rots is not known to be lost, and its node goes on counting.
+    /// With one disk lost, its node does not count until it was found equal to enough others that every majority, less
+    /// itself, includes one of them (rule S11). Nothing is guaranteed if several are lost, or if a majority never had
+    /// the write. A disk with bit rot is not known to be lost, so its node still counts.
     #[must_use]
     pub fn are_told_of(self, kept: u8, n: u8) -> bool {
         let is_made_good = self.wiped.is_power_of_two() && self.rotten == 0 && kept > n / 2;
@@ -46,7 +46,7 @@ impl Copies {
 }
 
 impl Model {
-    /// A node has something durably that covers these writes.
+    /// Records that a node durably covers these writes.
     pub fn note_durable(&mut self, node: usize, home: Home, key: KeyIndex, writes: &Bits) {
         for index in writes.iter() {
             let copies = &mut self.write_mut(key, index).copies;
@@ -57,7 +57,7 @@ impl Model {
         }
     }
 
-    /// A node keeps of the key's hints only what covers `left`.
+    /// Records that a node's remaining hints of the key cover only `left`.
     pub fn note_forgotten(&mut self, node: usize, key: KeyIndex, left: &Bits) {
         let count = self.key(key).count();
         for index in (0..count).filter(|index| !left.has(*index)) {
@@ -65,9 +65,9 @@ impl Model {
         }
     }
 
-    /// The writes that would be gone if a node's disk were: those that may have been acknowledged and that no other owner has.
-    /// Hints on others do not count: one that this node has confirmed may be forgotten the moment after. Nor does what
-    /// `doubtful` nodes have.
+    /// Finds a write that would be lost with a node's disk: one that may have been acknowledged and that no other
+    /// replica has. Hints on other nodes do not count, because one that this node has acknowledged may be dropped at
+    /// any moment. Copies on `doubtful` nodes do not count either.
     #[must_use]
     pub fn only_on(&self, node: usize, doubtful: Nodes) -> Option<(KeyIndex, WriteIndex)> {
         let bit: Nodes = 1 << node;
@@ -77,7 +77,7 @@ impl Model {
                 let is_refused = write.op.is_some_and(|op| is_refused(self.op(op).outcome));
                 write.copies.any() & bit != 0 && write.copies.owned & !(bit | doubtful) == 0 && !is_refused
             };
-            // What shows nothing is needed while it alone keeps something from coming back.
+            // A tombstone or expired write is needed while it alone prevents a resurrection.
             let is_elsewhere = |write: &Write| write.copies.owned & !(bit | doubtful) != 0;
             let is_hidden = |old: WriteIndex| model.all().any(|(_, new)| new.seen.must.has(old) && is_elsewhere(new));
             let hides = |index: WriteIndex| {
@@ -88,7 +88,7 @@ impl Model {
         })
     }
 
-    /// Bits of a node's disk have flipped, and its process goes on: nothing on it is a copy any more.
+    /// Records bit rot on the disk of a node that keeps running: no data on it counts as a copy any more.
     pub fn note_rotten(&mut self, node: usize) {
         let bit: Nodes = 1 << node;
         for write in self.keys.iter_mut().flat_map(|key| &mut key.writes) {
@@ -97,7 +97,7 @@ impl Model {
         self.note_wiped(node);
     }
 
-    /// A node's disk is gone.
+    /// Records the loss of a node's disk.
     pub fn note_wiped(&mut self, node: usize) {
         let bit: Nodes = 1 << node;
         for write in self.keys.iter_mut().flat_map(|key| &mut key.writes) {
@@ -111,7 +111,7 @@ impl Model {
     }
 }
 
-/// The client was told that nothing had happened.
+/// Whether the reply guaranteed that the operation had no effect.
 #[must_use]
 pub fn is_refused(outcome: Outcome) -> bool {
     use annulus_cluster::data_plane::effect::Failure;

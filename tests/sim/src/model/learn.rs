@@ -1,10 +1,10 @@
 //! How the model learns of a write: when its coordinator first stores it.
 //!
-//! What the write had seen follows from its operation and from what that core held of the key just before. A delete carries no
-//! value; it is told by its instant of expiry or, where a store does not keep that, by which deletes of the key are still without a
-//! write.
+//! The write's causal history follows from its operation and from that core's versions of the key just before. A delete
+//! has no value. It is identified by its expiry time or, if the store does not keep that, among the key's deletes that
+//! have no write yet.
 //!
-//! Invariant: a dot becomes known once, with one value, and only if a core has stamped it.
+//! Invariant: a dot becomes known once, with one value, and only if a core has assigned it.
 
 use annulus_cluster::base::ids::Home;
 use annulus_cluster::data_plane::store::Versions;
@@ -17,33 +17,33 @@ use crate::checkers::acknowledged::may_be_gone;
 use crate::checkers::{Promise, Violation};
 use crate::clock::{Instant, MILLISECOND};
 
-/// How long after its deadline a write may be stamped where all clocks are right: deadlines travel in milliseconds.
+/// How long after its deadline a write may get a dot when all clocks are correct: deadlines are sent in milliseconds.
 const LATE_MAX: Instant = 5 * MILLISECOND;
 
 /// A core is about to merge an object into its store.
 pub struct Storing<'a> {
-    /// When.
+    /// The virtual time.
     pub at: Instant,
     /// Which node.
     pub node: usize,
     /// Which of its cores.
     pub core: u16,
-    /// Of which key.
+    /// The key.
     pub key: KeyIndex,
-    /// As owner or for another.
+    /// Whether it is stored as a replica or as a hint.
     pub home: Home,
-    /// What the core had of the key when the event came, in all homes.
+    /// The core's versions of the key when the event arrived, in all homes.
     pub before: &'a [(Home, Versions)],
-    /// What it has now, something else that the same event has stored included.
+    /// Its versions now, including any stored earlier by the same event.
     pub meanwhile: &'a [(Home, Versions)],
-    /// What it was told that others have of it.
+    /// The writes of the key that other nodes have reported to it.
     pub heard: &'a Bits,
-    /// What it merges.
+    /// The object to merge.
     pub object: &'a Object,
 }
 
 impl Model {
-    /// A core has stamped. It never does the same twice.
+    /// Records that a core has assigned a dot. Assigning it twice is a violation.
     pub fn note_stamp(&mut self, node: usize, core: u16, dot: Dot) -> Result<(), Violation> {
         if self.stamps.insert((node, core, dot)) {
             return Ok(());
@@ -51,7 +51,7 @@ impl Model {
         Err(Violation::new(Promise::Dots, None, format!("core {core} of n{node} stamped {dot:?} twice")))
     }
 
-    /// Learns what is new in an object; every sibling's dot is known afterwards.
+    /// Records the new writes in an object. Afterwards every sibling's dot is known.
     pub fn learn(&mut self, storing: &Storing<'_>) -> Result<Vec<WriteIndex>, Violation> {
         let mut learnt = Vec::new();
         for sibling in storing.object.siblings() {
@@ -65,7 +65,8 @@ impl Model {
     fn learn_write(&mut self, storing: &Storing<'_>, sibling: &Sibling) -> Result<WriteIndex, Violation> {
         let dot = sibling.dot;
         let broken = |promise, text: String| Err(Violation::new(promise, Some(storing.key), text));
-        // A claimed write has the clock of its coordinator's stamp, and is the only one of its key at that clock.
+        // A CASPaxos write has the clock of a dot that its proposer assigned, and is its key's only write at that
+        // clock.
         let is_claimed = dot.actor == Actor::CLAIMS;
         let stamp_of = |actor| (storing.node, storing.core, Dot::new(dot.clock, actor));
         let last = if is_claimed { Actor::from_raw(u64::MAX) } else { dot.actor };
@@ -86,7 +87,7 @@ impl Model {
         if let Some(op) = op {
             self.note_executed(storing, op, index)?;
         }
-        // Of what may be gone nobody need have told.
+        // A write that may have been purged need not have been reported to the coordinator.
         let is_there = |dot: Dot| storing.before.iter().any(|(_, versions)| versions.has_sibling(dot));
         let is_told = |index: &WriteIndex| {
             !may_be_gone(self, storing.key, *index) || is_there(self.key(storing.key).write(*index).dot)
@@ -117,7 +118,7 @@ impl Model {
         Ok(index)
     }
 
-    /// What the object says that its only version has replaced, of what that may have seen; nothing where there are several.
+    /// The writes that the object's context covers and its only version may have seen; empty if it has siblings.
     fn replaced_in(&self, storing: &Storing<'_>, seen: &Seen) -> Bits {
         let is_alone = storing.object.siblings().len() == 1;
         let covered = is_alone.then(|| self.key(storing.key).covered(storing.object.context()));
@@ -180,13 +181,13 @@ impl Model {
         Ok(())
     }
 
-    /// What a write has seen that one of `candidates` makes now at a core.
+    /// The causal history of a write that one of `candidates` is now making at a core.
     fn seen_by(&self, storing: &Storing<'_>, candidates: &[OpId]) -> Seen {
         let each = candidates.iter().map(|op| self.seen_by_op(storing, *op));
         let mut all = each.collect::<Vec<_>>().into_iter();
         let mut seen = all.next().expect("a write has a candidate");
         for other in all {
-            // Of several, what is certain is what none contradicts: nothing is claimed.
+            // With several candidates, no write counts as certainly seen.
             seen.must = Bits::default();
             seen.may.add(&other.may);
         }
@@ -197,8 +198,8 @@ impl Model {
         let op = self.op(op);
         let key = self.key(storing.key);
         let own = key.closure(op.own_last);
-        // The connection's own last dot counts as seen; what that had seen itself does not travel with it.
-        // Where something stood beside it, only whoever holds it can count it as seen: a context has no place for it.
+        // The connection's last dot counts as seen, but its causal history is not sent with it. If that write had
+        // siblings, only a node that holds it can count it as seen: a context cannot represent it.
         let is_counted = |own: &WriteIndex| {
             let dot = key.write(*own).dot;
             op.own_is_alone || storing.before.iter().any(|(_, versions)| versions.context.covers(dot))
@@ -228,9 +229,9 @@ impl Model {
         seen
     }
 
-    /// What must be seen by whoever asks `readers` owners at an instant: all writes that were acknowledged before by so many
-    /// owners that one of them is asked. Writes so many of whose copies were destroyed that nobody who counts need have heard of
-    /// them are left out; so is everything while not all know of a removal.
+    /// The writes that a read of `readers` replicas at `at` must see: those acknowledged earlier by an intersecting
+    /// quorum. Excludes writes that lost so many copies that no counting replica need have them, and all writes while a
+    /// removal is not known to every node.
     #[must_use]
     pub fn settled_before(&self, key: KeyIndex, at: Instant, readers: u8, n: u8) -> Seen {
         let key = self.key(key);
