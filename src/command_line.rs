@@ -1,7 +1,7 @@
 //! The command line: flags in, an [`Invocation`] with a complete, validated [`Config`] out. It starts nothing.
 //!
-//! Names and meaning of commands, flags and exit codes are stable: 0 done, 1 failed while running, 2 wrong flags or
-//! configuration, 3 the preflight refused, 4 cannot go on as a member of its cluster.
+//! The names and meaning of commands, flags and exit codes are stable: 0 done, 1 failed while running, 2 wrong flags or
+//! configuration, 3 the preflight check failed, 4 cannot continue as a member of its cluster.
 //!
 //! Invariant: a flag only ever sets the key of the configuration that has its name, so file and flags cannot drift apart.
 
@@ -25,18 +25,18 @@ use crate::config::{Config, Environment, Raw, Sources};
 
 pub use crate::boot::exit::{EXIT_FAILED, EXIT_NO_MEMBER, EXIT_PREFLIGHT, EXIT_USAGE};
 
-/// What the user wants.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub enum Invocation {
     /// Run a node.
     Serve(Box<Config>),
-    /// Only the preflight of that node.
+    /// Run only the preflight check of that node.
     Check(Box<Config>),
-    /// Ask a running node.
+    /// Send an admin request to a running node.
     Admin(Question),
-    /// Make a data directory of a snapshot, or a part of one.
+    /// Restore a snapshot, or one partition of it, into a data directory.
     Restore(Restore),
-    /// Make a data directory of a snapshot, for a node of a new cluster.
+    /// Restore a snapshot into a data directory, for a node of a new cluster.
     RestoreAsNewCluster {
         /// The snapshot's directory.
         snapshot: PathBuf,
@@ -47,9 +47,9 @@ pub enum Invocation {
     },
     /// Ask a running node for its status, and fail unless every replica works.
     CheckStatus(Question),
-    /// Let a node that does not run go on without files that are missing in its data directory.
+    /// Let a stopped node start without files that are missing from its data directory.
     ForgetMissing(PathBuf),
-    /// Run a local cluster, or tell a running one.
+    /// Run a local cluster, or send a command to a running one.
     Dev(crate::command_line::dev::Request),
     /// Print the version.
     Version,
@@ -64,7 +64,7 @@ pub enum Invocation {
 /// Nothing to run: the text for the user (help included) and the exit code.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// What to print, possibly several lines, without a final line break.
+    /// The text to print, possibly several lines, without a final line break.
     pub text: String,
     /// 0 for help, which goes to standard output; everything else goes to standard error.
     pub code: u8,

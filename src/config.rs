@@ -1,12 +1,11 @@
 //! The configuration of one node: one typed [`Config`], read from one TOML file, overridden by flags, validated once.
 //!
-//! It is not consulted through text after that: what a key means is decided here, and every other module gets numbers.
-//! What may change while the node runs is the small copy in [`RuntimeConfig`]; [`runtime`] names its parameters as Redis
-//! does.
+//! Keys are parsed only here; every other module gets typed values. [`RuntimeConfig`] holds the few settings that may
+//! change while the node runs, and [`runtime`] gives them their Redis names.
 //!
-//! Invariant: a `Config` that exists is consistent — every value is in its range, ports neither overlap nor overflow, and a
-//! node that others can reach has a password or was told to do without. Errors name the key and where it was given: file
-//! and line, or the flag.
+//! Invariant: every `Config` is consistent. Each value is in its range, ports neither overlap nor overflow, and a node
+//! that other machines can reach has a password or `insecure`. Errors name the key and its origin: file and line, or
+//! the flag.
 
 mod cluster;
 pub mod cores;
@@ -40,7 +39,7 @@ pub use source::{ConfigError, Origin, Raw, Sources};
 
 use limits::ConfigLimits as Limits;
 
-/// What CLUSTER replies announce as a node of the cluster.
+/// The unit that CLUSTER replies announce as a Redis Cluster node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Announce {
     /// Every core, with its own id and port: cluster clients land on the owning core.
@@ -51,12 +50,12 @@ pub enum Announce {
     Off,
 }
 
-/// What a node does while fewer nodes answer than R or W ask for.
+/// The behaviour of a node in a network partition, while fewer nodes are reachable than R or W require.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WhenCutOff {
-    /// It refuses.
+    /// It refuses the requests.
     Refuse,
-    /// It goes on with those that answer, be it itself alone.
+    /// It serves with the reachable nodes, even if that is only itself.
     Serve,
 }
 
@@ -64,20 +63,20 @@ pub enum WhenCutOff {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
 
-/// Everything that was decided before the node starts. Sizes are bytes, of the whole node unless said otherwise.
+/// The settings that are fixed before the node starts. Sizes are in bytes and per node, unless stated otherwise.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Absolute path of the data directory.
     pub data: PathBuf,
-    /// Where every client may connect; the other ports follow from it (see [`Ports`]).
+    /// The base address for clients. The other ports follow from it (see [`Ports`]).
     pub listen: SocketAddr,
     /// CPU number that each core is pinned to; the length is the number of cores, at least one.
     pub cores: Vec<usize>,
-    /// What a reply promises.
+    /// The durability that a write's reply guarantees.
     pub durability: Durability,
     /// Longest time until a write is durable with [`Durability::Interval`].
     pub interval: Duration,
-    /// Cache of values.
+    /// Size of the value cache.
     pub cache_bytes: u64,
     /// Limit of index, cache and buffers together.
     pub memory_limit_bytes: u64,
@@ -85,38 +84,38 @@ pub struct Config {
     pub hot_log_bytes: Option<u64>,
     /// Where health and metrics are served; `None` = nowhere.
     pub http: Option<SocketAddr>,
-    /// Listening beyond loopback without a password is wanted.
+    /// Allows listening beyond loopback without a password.
     pub insecure: bool,
-    /// Name or address that CLUSTER replies give; `None` = the address that the client reached.
+    /// The host in CLUSTER replies; `None` = the address that the client reached.
     pub announce_host: Option<String>,
-    /// Port that clients reach as the base port, where something stands between; core k is on this plus 1 plus k.
+    /// The base port as clients reach it through NAT or a proxy; core k is on this plus 1 plus k.
     pub announce_port: Option<u16>,
-    /// What CLUSTER replies announce.
+    /// The unit that CLUSTER replies announce.
     pub announce: Announce,
-    /// The cluster that the node belongs to; `None`: it is alone for ever.
+    /// The cluster that the node belongs to; `None`: it is always standalone.
     pub cluster: Option<ClusterConfig>,
-    /// How many copies there are of a key, and how many have to answer.
+    /// The replication factor and the default quorums.
     pub quorums: QuorumConfig,
-    /// What happens where too few nodes answer.
+    /// The behaviour while too few nodes are reachable.
     pub when_cut_off: WhenCutOff,
     /// Partitions of the key space (Q); fixed when a cluster is founded.
     pub partitions: u32,
-    /// How long a SIGTERM may take to drain.
+    /// How long a graceful shutdown (SIGTERM) may take.
     pub shutdown_timeout: Duration,
     /// How long an executor's task may run before it should yield.
     pub preempt_timer: Duration,
     /// Every core's executor has a synthetic background task that is always runnable, for measurements.
     pub background_load: bool,
-    /// The kernel moves the cores' threads between CPUs, of which `cores` only says how many.
+    /// The kernel may move the cores' threads between CPUs; `cores` then gives only their number.
     pub unpinned: bool,
-    /// Start values of what may change while the node runs.
+    /// The initial values of the settings that may change while the node runs.
     pub runtime: RuntimeConfig,
     /// Where each key was given, for the listing; sorted by key.
     origins: Vec<(&'static str, Origin)>,
 }
 
 impl Config {
-    /// Decides every key from `sources` (flags over file over default) and checks how they relate.
+    /// Resolves every key from `sources` (flags over file over default), and validates the whole.
     pub fn build(sources: &Sources, environment: &Environment) -> Result<Self, ConfigError> {
         let cores = sources.get("cores", |raw| cores::parse(&raw.text()?, &environment.affinity))?;
         let cores = cores.unwrap_or_else(|| environment.default_cores().to_vec());
@@ -169,7 +168,7 @@ impl Config {
         u16::try_from(self.cores.len()).expect("validated: at most CORES_MAX cores")
     }
 
-    /// The base port as clients are told of it.
+    /// The base port that is announced to clients.
     pub fn announced_port(&self) -> u16 {
         self.announce_port.unwrap_or(self.listen.port())
     }
@@ -196,7 +195,7 @@ impl Config {
         is_loopback(self.listen.ip())
     }
 
-    /// Logs the effective configuration, one line a section, each value that was not a default marked by where it is from.
+    /// Logs the effective configuration, one line per section, with the origin of each value that is not a default.
     pub fn log(&self) {
         for (section, text) in listing::sections(self) {
             tracing::info!(target: "annulus::config", "configuration [{section}] {text}");

@@ -1,7 +1,7 @@
-//! `annulus admin`: asks a running node one of the questions of DYN.ADMIN, and prints the answer as tables or as JSON.
+//! `annulus admin`: sends a DYN.ADMIN request to a running node, and prints the reply as tables or as JSON.
 //!
-//! It knows no subcommand: what is asked is passed on, and the reply is shown by its shape. So a node can be asked whatever it
-//! serves, and a new subcommand needs nothing here, unless its answer takes long.
+//! It knows no subcommand: the request is passed on, and the reply is rendered by its shape. So a new subcommand needs
+//! no change here, unless it needs the long timeout.
 //!
 //! Invariant: the password is neither an argument nor printed.
 
@@ -24,7 +24,7 @@ use value::Value;
 /// The variable that holds the password when no file is named.
 pub const PASSWORD_VARIABLE: &str = "ANNULUS_PASSWORD";
 
-/// What to ask whom.
+/// An admin request, and the node to send it to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Question {
     /// `HOST:PORT`.
@@ -37,7 +37,7 @@ pub struct Question {
     pub words: Vec<String>,
 }
 
-/// Why there is no answer.
+/// Why an admin request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
     /// The password cannot be read.
@@ -45,34 +45,34 @@ pub enum AdminError {
     PasswordFile {
         /// Which file.
         path: PathBuf,
-        /// What the system says.
+        /// The cause.
         error: io::Error,
     },
-    /// Nobody is there.
+    /// The connection could not be established.
     #[error("{endpoint} cannot be reached: {error}")]
     Connect {
-        /// Whom.
+        /// The node's address.
         endpoint: String,
-        /// What the system says.
+        /// The cause.
         error: io::Error,
     },
-    /// The conversation broke off.
+    /// The connection broke or timed out.
     #[error("{endpoint} does not answer: {error}")]
     Exchange {
-        /// Whom.
+        /// The node's address.
         endpoint: String,
-        /// What the system says.
+        /// The cause.
         error: io::Error,
     },
-    /// Whoever is there speaks something else.
+    /// The server does not speak RESP.
     #[error("{endpoint} does not speak the Redis protocol: {error}")]
     Protocol {
-        /// Whom.
+        /// The server's address.
         endpoint: String,
-        /// What is wrong with its bytes.
+        /// The parse error.
         error: ReplyError,
     },
-    /// The node wants a password, or another one.
+    /// The password is missing or wrong.
     #[error("{0} (give the password with --password-file or in {PASSWORD_VARIABLE})")]
     Password(String),
     /// The node answers with an error.
@@ -90,13 +90,13 @@ impl AdminError {
     }
 }
 
-/// Asks, and gives what to print.
+/// Sends the request, and returns the text to print.
 pub fn run(question: &Question) -> Result<String, AdminError> {
     let answer = ask(question, ANSWER_TIMEOUT)?;
     Ok(if question.json { answer.to_json() } else { table::render(&answer) })
 }
 
-/// Asks for the status. Gives what to print, and whether every key has all of its replicas in working order.
+/// Requests the status. Returns the text to print, and whether every key has all of its replicas in working order.
 pub fn check(question: &Question) -> Result<(String, bool), AdminError> {
     let status = ask(question, CHECK_TIMEOUT)?;
     let field = |name| Some(status.field("safety")?.field(name)?.shown());
@@ -130,7 +130,7 @@ fn ask(question: &Question, timeout: Duration) -> Result<Value, AdminError> {
         client.be_patient()?;
     }
     if begins_with(&["leave", "remove", "apply"]) {
-        // How far it has come: the first line of STATUS, whenever that is another one.
+        // Show progress: print the first line of STATUS whenever it changes.
         let mut said = String::new();
         client.ask_and_watch(&command, &mut || {
             let status = greet().and_then(|mut client| client.ask(&[b"DYN.ADMIN", b"STATUS"]));

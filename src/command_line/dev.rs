@@ -1,17 +1,17 @@
-//! `annulus dev`: a cluster of real processes of this binary on one machine, and failures by hand.
+//! `annulus dev`: a cluster of real processes of this binary on one machine, with manual fault injection.
 //!
 //! ```text
-//! annulus dev ──┬─ node-0 … node-N   children, each with a directory and a log; Ctrl-C ends them in order
+//! annulus dev ──┬─ node-0 … node-N   children, each with a directory and a log; Ctrl-C stops them gracefully
 //!               ├─ relay             every link between two nodes goes through it
-//!               ├─ status            one thread per node asks it how it stands
+//!               ├─ status            one thread per node polls its status
 //!               └─ control ◀──────── annulus dev kill|pause|cut|slow|heal N, annulus-load torture --faults
 //! ```
 //!
-//! [`plan`] places the nodes, `supervisor` runs them, [`relay`] fails between them, `control` takes commands, `state` is
-//! the file by which they are found.
+//! [`plan`] assigns the nodes' addresses, `supervisor` runs them, [`relay`] injects network faults, `control` accepts
+//! commands, and `state` is the file that records the running cluster.
 //!
-//! Invariant: only processes that this process started are ended, and none outlives it unless it is killed itself; those are
-//! ended by the next one in the same directory.
+//! Invariant: only processes that `annulus dev` started are stopped. None outlives it unless it is killed itself; the
+//! next run in the same directory stops those.
 
 pub mod command;
 mod control;
@@ -27,19 +27,19 @@ use std::path::{Path, PathBuf};
 use command::Command;
 use plan::Options;
 
-/// Why there is no local cluster, or why it was not told.
+/// Why a local cluster could not be started or controlled.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
-    /// An option cannot be.
+    /// An option is invalid.
     #[error("{0}")]
     Usage(String),
-    /// Another process has the directory.
+    /// Another process has locked the directory.
     #[error("{0}")]
     Held(String),
     /// There is no local cluster to talk to.
     #[error("no `annulus dev` runs in {}; is --dir the one that it was started with?", .0.display())]
     NotRunning(PathBuf),
-    /// Anything else, in words.
+    /// Any other failure, with its message.
     #[error("{0}")]
     Failed(String),
 }
@@ -54,21 +54,21 @@ impl DevError {
     }
 }
 
-/// What the user wants.
+/// The action that `annulus dev` was asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Run a local cluster until Ctrl-C.
     Run(Options),
-    /// Tell a running one.
+    /// Send a command to a running one.
     Tell {
         /// Its directory.
         directory: PathBuf,
-        /// What.
+        /// The command.
         command: Command,
     },
 }
 
-/// Does it; what it has to say goes to standard output on the way.
+/// Carries out a request, and prints its progress to standard output.
 pub fn run(request: &Request) -> Result<(), DevError> {
     match request {
         Request::Run(options) => supervisor::run(options),

@@ -11,7 +11,7 @@ use crate::command_line::dev::Request;
 use crate::command_line::dev::command::{Command, Direction};
 use crate::command_line::dev::plan::Options;
 
-/// Where a local cluster is kept unless told.
+/// The default directory of a local cluster.
 const DIRECTORY: &str = "./annulus-dev";
 
 #[derive(Debug, Args)]
@@ -76,7 +76,7 @@ struct Which {
 }
 
 impl DevFlags {
-    /// What is wanted.
+    /// The request that these flags express.
     pub(super) fn request(self) -> Request {
         let Self { told, nodes, dir, base_port, cores, direct, flags } = self;
         let Some(told) = told else {

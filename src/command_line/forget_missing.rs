@@ -1,4 +1,4 @@
-//! `annulus admin forget-missing`: a node on its own goes on without files that it had, and that will not come back.
+//! `annulus admin forget-missing`: lets a standalone node start without files that are lost for good.
 //!
 //! Invariant: the next start takes a new incarnation, because acknowledged writes may have been in those files.
 
@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::boot::check::DataLock;
 use crate::node_meta::{self, MetaFile, inventory};
 
-/// Notes that what is missing stays away, and gives what to print. Errors: why nothing was changed.
+/// Records the missing files as given up, and returns the text to print. An error explains why nothing was changed.
 pub fn run(data: &Path) -> Result<String, String> {
     let shown = data.display();
     let failed = |error: std::io::Error| format!("{shown}: {error}");

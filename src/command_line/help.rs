@@ -63,6 +63,6 @@ fn page(text: &str) -> io::Result<bool> {
         // The reader may quit before the end.
         let _ = input.write_all(text.as_bytes());
     }
-    // With these codes the shell says that it could not start the program.
+    // With these codes the shell reports that it could not start the program.
     Ok(!matches!(child.wait()?.code(), Some(126 | 127)))
 }

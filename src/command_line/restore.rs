@@ -1,12 +1,13 @@
-//! `annulus admin restore`: a snapshot becomes a data directory, or one of its partitions becomes part of one again.
+//! `annulus admin restore`: restores a snapshot as a data directory, or one of its partitions into an existing
+//! directory.
 //!
 //! It works on directories that no node has open, and copies: nothing of the snapshot is changed or shared.
 //!
-//! What it is not: it is not made in an instant that a crash would respect. A whole restore that was interrupted leaves a
-//! directory that no node takes; one of a partition can be done again.
+//! A restore is not crash-atomic. An interrupted full restore leaves a directory that no node accepts. An interrupted
+//! partition restore can be repeated.
 //!
-//! Invariant: the snapshot is looked through before anything is written, and the next start takes a new incarnation, because
-//! acknowledged writes that came after the snapshot may be lost.
+//! Invariant: the snapshot is checked before anything is written. The next start takes a new incarnation, because
+//! writes that were acknowledged after the snapshot may be lost.
 
 mod cluster;
 mod newest;
@@ -31,45 +32,45 @@ use source::Source;
 /// Directory of the partition files.
 const PARTITIONS: &str = "partitions";
 
-/// What to restore where.
+/// The source and target of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restore {
     /// The snapshot's directory.
     pub snapshot: PathBuf,
     /// The data directory.
     pub data: PathBuf,
-    /// One partition, into the directory of a node that does not run; `None`: everything, into one that is empty or not there.
+    /// One partition, into the directory of a stopped node; `None`: everything, into an empty or new directory.
     pub partition: Option<u16>,
 }
 
-/// Why nothing was restored, or not everything.
+/// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// There is none, or it is not whole.
+    /// The snapshot is missing or incomplete.
     #[error("{}: this is no complete snapshot: {what}", .path.display())]
     NoSnapshot {
-        /// Where.
+        /// The snapshot's directory.
         path: PathBuf,
-        /// What is missing or wrong.
+        /// The missing or wrong part.
         what: String,
     },
     /// A manifest cannot be used.
     #[error("{}: {error}", .path.display())]
     Manifest {
-        /// Which one.
+        /// The manifest's path.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: ManifestError,
     },
-    /// What is in a file is not what should be.
+    /// A file's contents are damaged.
     #[error("{}: {what}", .path.display())]
     Damaged {
         /// Which file.
         path: PathBuf,
-        /// What is wrong.
+        /// The damage.
         what: String,
     },
-    /// The data directory cannot take it.
+    /// The data directory is not a valid target.
     #[error("{0}")]
     Target(String),
     /// The file system failed.
@@ -77,7 +78,7 @@ pub enum RestoreError {
     Io {
         /// Which file or directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
 }
@@ -90,7 +91,7 @@ fn target(error: impl std::fmt::Display) -> RestoreError {
     RestoreError::Target(error.to_string())
 }
 
-/// Restores, and gives what to print.
+/// Runs a restore, and returns the text to print.
 pub fn run(restore: &Restore) -> Result<String, RestoreError> {
     let source = Source::open(&restore.snapshot)?;
     match restore.partition {
@@ -99,7 +100,7 @@ pub fn run(restore: &Restore) -> Result<String, RestoreError> {
     }
 }
 
-/// Restores a snapshot as a node of a new cluster with this name, and gives what to print.
+/// Restores a snapshot as a node of a new cluster with this name, and returns the text to print.
 pub fn run_as_new_cluster(snapshot: &Path, data: &Path, name: &str) -> Result<String, RestoreError> {
     restore_all(&Source::open(snapshot)?, data, Some(name))
 }
@@ -119,7 +120,7 @@ fn restore_all(source: &Source, data: &Path, new_cluster: Option<&str>) -> Resul
     }
     let _lock = DataLock::acquire(data).map_err(target)?;
     let layout = source.meta.layout;
-    // The log's directories first: with them and without `node.meta` no node starts here.
+    // Create the log directories first: a node refuses to start in a directory that has them but no `node.meta`.
     let logs = (0..source.meta.cores).map(|core| data.join(log_directory(layout, core)));
     let directories: Vec<PathBuf> = logs.chain([data.join(PARTITIONS)]).collect();
     for directory in &directories {

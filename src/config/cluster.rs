@@ -1,12 +1,11 @@
-//! What makes a node one of a cluster: the cluster's name and secret, where others are, and how many copies of a key there are.
+//! The cluster settings: name, secret, seeds, replication factor and quorums.
 //!
-//! **Seeds** are written as clients see them, HOST:P with the P of the other node's `listen`: the one address of a node that
-//! its operator knows by heart, and the same that everything else on the command line means. Its peers are found at P+10000. A
-//! node that was given another `peer-listen` port is named as that port minus 10000; so any can be named, and `peer-listen` is
-//! above 10000.
+//! **Seeds** are written as clients see them: HOST:P, with the P of the other node's `listen`. That is the address
+//! which operators know, and which the rest of the command line uses. The peer port is P+10000. A node with another
+//! `peer-listen` port is named by that port minus 10000, so `peer-listen` must be above 10000.
 //!
-//! Invariant: a `ClusterConfig` that exists has a name and a file with the secret, and can be reached by an address that is no
-//! wildcard; no quorum is larger than the copies.
+//! Invariant: every `ClusterConfig` has a name and a secret file, and announces an address that is not a wildcard. No
+//! quorum is larger than the replication factor.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -20,24 +19,24 @@ use super::limits::ConfigLimits as Limits;
 use super::source::{ConfigError, Raw, Sources};
 use super::{Durability, parse};
 
-/// Which cluster, and how it is found.
+/// The cluster that a node belongs to, and how the node finds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterConfig {
     /// Its name: 1 to 64 printable ASCII characters.
     pub name: String,
     /// Holds one secret or two, see [`crate::node::files::secrets`].
     pub secret_file: PathBuf,
-    /// Other nodes, any of which tells of all.
+    /// Other nodes, any one of which is enough to discover the rest.
     pub seeds: Vec<Seed>,
-    /// So many empty nodes found the cluster together.
+    /// The number of empty nodes that create the cluster together.
     pub found: Option<u8>,
-    /// What this node fails together with; `None`: whatever the map says.
+    /// This node's failure domain; `None`: as in the membership map.
     pub zone: Option<Zone>,
     /// Where other nodes connect, TCP and UDP. Links to others are dialled from its address.
     pub peer_listen: SocketAddr,
-    /// Under which address others reach that, where something stands between: a translated address, a proxy.
+    /// The address at which other nodes reach `peer_listen`, through NAT or a proxy.
     pub peer_announce: Option<Endpoint>,
-    /// A member that does not answer for so long is removed, and others own what it had; `None`: only when told.
+    /// A member that is unreachable for this long is removed, and the cluster rebalances; `None`: only on request.
     pub replace_dead_after: Option<Duration>,
 }
 
@@ -50,19 +49,19 @@ pub struct Seed {
     pub port: u16,
 }
 
-/// How many copies there are of a key, and how many of them have to answer, unless a request says otherwise. What is in force is
-/// capped by the number of members.
+/// Dynamo's N, R and W (DeCandia et al. 2007, section 4.5), plus DW, for requests that do not override them. The
+/// effective values are capped by the number of members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QuorumConfig {
-    /// N, the same on every node.
+    /// N, the replication factor; the same on every node.
     pub copies: u8,
-    /// R: so many tell of a read.
+    /// R: the replicas that must answer a read.
     pub read: u8,
-    /// W: so many have a write.
+    /// W: the replicas that must acknowledge a write.
     pub write: u8,
-    /// DW: so many of them on stable storage.
+    /// DW: how many of those must have it on stable storage.
     pub durable: u8,
-    /// After this a request is answered in any case.
+    /// The request timeout.
     pub deadline: Duration,
 }
 
@@ -117,7 +116,7 @@ impl ClusterConfig {
         Ok(Some(Self { name, secret_file, seeds, found, zone, peer_listen, peer_announce, replace_dead_after }))
     }
 
-    /// Checks that other nodes can be told where this one is.
+    /// Checks that the node has an address to announce to other nodes.
     pub(super) fn validate_host(&self, announce_host: Option<&str>) -> Result<(), String> {
         let is_told = announce_host.is_some() || self.peer_announce.is_some();
         if !is_told && self.peer_listen.ip().is_unspecified() {
@@ -160,7 +159,7 @@ impl QuorumConfig {
         let majority = copies / 2 + 1;
         let read = within("read-quorum", 1, copies, "the number of copies")?.unwrap_or(majority);
         let write = within("write-quorum", 1, copies, "the number of copies")?.unwrap_or(majority);
-        // Without `sync` a reply promises nothing of the disk on one node either.
+        // Without `sync`, a reply does not guarantee durability on a single node either.
         let default = if durability == Durability::Sync { write } else { 0 };
         let durable = within("durable-quorum", 0, copies, "the number of copies")?.unwrap_or(default);
         let deadline = sources.get("deadline", parse::duration)?.unwrap_or(Limits::DEADLINE);
@@ -178,7 +177,7 @@ impl QuorumConfig {
 }
 
 impl QuorumConfig {
-    /// What is in force where there are so many copies: as many as there are members for, never by who answers.
+    /// The effective values for `copies` replicas. That number depends on the members, never on which are reachable.
     pub fn capped(self, copies: usize) -> Self {
         let copies = u8::try_from(copies).unwrap_or(u8::MAX).min(self.copies);
         let of = |count: u8| count.min(copies);
@@ -187,7 +186,7 @@ impl QuorumConfig {
 }
 
 impl QuorumConfig {
-    /// What is asked for while so many nodes answer at all, itself included: no more than these.
+    /// The quorums capped by the number of reachable nodes, including this one.
     pub fn among(self, answering: usize) -> Self {
         let answering = u8::try_from(answering).unwrap_or(u8::MAX).max(1);
         let of = |count: u8| count.min(answering);
@@ -210,7 +209,7 @@ fn name(raw: &Raw) -> Result<String, String> {
     Ok(text)
 }
 
-/// `off`, or how long.
+/// `off`, or a duration.
 fn replace_dead_after(raw: &Raw) -> Result<Option<Duration>, String> {
     if raw.text()?.eq_ignore_ascii_case("off") {
         return Ok(None);

@@ -3,10 +3,10 @@
 //! Invariant: the result is not empty, ascending for a count and `all`, in the order given for a list, without repeats, and
 //! within the affinity mask.
 
-/// Highest CPU number that is understood.
+/// Highest CPU number that is accepted.
 const CPU_MAX: usize = 8191;
 
-/// Reads `text` against the CPUs that the process may use. A plain number is a count; a list has a comma or a dash
+/// Parses `text` against the CPUs that the process may use. A plain number is a count; a list has a comma or a dash
 /// (`3,` or `3-3` is CPU 3 alone).
 pub fn parse(text: &str, affinity: &[usize]) -> Result<Vec<usize>, String> {
     assert!(!affinity.is_empty());
@@ -64,7 +64,7 @@ pub fn format(cpus: &[usize]) -> String {
     if is_list(&text) { text } else { format!("{text},") }
 }
 
-/// Whether `text` names CPUs, and not only their number.
+/// Whether `text` is a list of CPUs rather than a count.
 pub(super) fn is_list(text: &str) -> bool {
     text.contains([',', '-'])
 }

@@ -1,38 +1,38 @@
-//! What the machine offers: the CPUs that this process may use and how much of their time, and the memory that its cgroup or the
-//! machine has.
+//! The machine's resources: the CPUs that this process may use, its CPU quota, and the memory of its cgroup or the
+//! machine.
 //!
 //! Read once at start, from `/proc` and `/sys`; tests give other roots.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What defaults are derived from.
+/// The resources that defaults are derived from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Environment {
     /// CPU numbers of the affinity mask, ascending, not empty.
     pub affinity: Vec<usize>,
-    /// CPU time that the cgroup grants, in thousandths of a CPU; `None` for as much as there is.
+    /// CPU time that the cgroup grants, in thousandths of a CPU; `None` for no quota.
     pub cpu_quota: Option<u64>,
     /// Memory of the cgroup, or of the machine when that is less.
     pub memory_bytes: u64,
 }
 
 impl Environment {
-    /// Asks the kernel. Errors: no affinity or no memory size can be read, in words.
+    /// Queries the kernel. Fails with a message if the affinity or the memory size cannot be read.
     pub fn detect() -> Result<Self, String> {
         let (proc, cgroup) = (Path::new("/proc"), Path::new("/sys/fs/cgroup"));
         let memory_bytes = memory_bytes(proc, cgroup)?;
         Ok(Self { affinity: affinity()?, cpu_quota: least_limit(proc, cgroup, "cpu", cpu_limit), memory_bytes })
     }
 
-    /// The CPUs to use where nothing else is said: all, or so many that the cgroup lets each run all the time. A core that is held
-    /// back holds up all others.
+    /// The default CPUs: all, or as many as the cgroup's quota lets run all the time. A throttled core delays all
+    /// others.
     pub fn default_cores(&self) -> &[usize] {
         let granted = self.cpu_quota.map_or(usize::MAX, |quota| usize::try_from(quota / 1000).unwrap_or(usize::MAX));
         &self.affinity[..granted.clamp(1, self.affinity.len())]
     }
 
-    /// That many hundredths of the memory, rounded down to a whole MiB when there is one.
+    /// `percent` of the memory, rounded down to whole MiB if it is at least 1 MiB.
     pub(super) fn memory_share(&self, percent: u64) -> u64 {
         assert!(percent <= 100);
         let bytes = u128::from(self.memory_bytes) * u128::from(percent) / 100;
@@ -63,9 +63,9 @@ fn machine_bytes(proc: &Path) -> Result<u64, String> {
     kib.map(|kib| kib * 1024).ok_or_else(|| "/proc/meminfo names no MemTotal".to_owned())
 }
 
-/// The least limit on the way from the process's cgroup to the root, for version 2 (`0::/path`) and version 1 (`N:memory:/path`).
-/// `read` takes it from one directory, and is told whether that is of version 2. A path that is not visible from here ends at the
-/// root.
+/// The lowest limit from the process's cgroup up to the root, for version 2 (`0::/path`) and version 1
+/// (`N:memory:/path`). `read` gets a directory and whether it is version 2, and returns its limit. If the path is not
+/// visible from here, the root's limit applies.
 fn least_limit(proc: &Path, cgroup: &Path, controller: &str, read: impl Fn(&Path, bool) -> Option<u64>) -> Option<u64> {
     let text = fs::read_to_string(proc.join("self/cgroup")).ok()?;
     let mut least: Option<u64> = None;
@@ -91,14 +91,14 @@ fn memory_limit(directory: &Path, is_new: bool) -> Option<u64> {
     fs::read_to_string(directory.join(file)).ok()?.trim().parse().ok()
 }
 
-/// Thousandths of a CPU: so many microseconds may be used in each period.
+/// The CPU quota in thousandths of a CPU: the allowed microseconds divided by the period.
 fn cpu_limit(directory: &Path, is_new: bool) -> Option<u64> {
     let read = |file: &str| fs::read_to_string(directory.join(file)).ok();
     let text = match is_new {
         true => read("cpu.max")?,
         false => format!("{} {}", read("cpu.cfs_quota_us")?.trim(), read("cpu.cfs_period_us")?.trim()),
     };
-    // No number, or a negative one, is no limit.
+    // `max` or a negative number means no limit.
     let (quota, period) = text.trim().split_once(' ')?;
     let (quota, period): (u64, u64) = (quota.parse().ok()?, period.parse().ok()?);
     quota.checked_mul(1000)?.checked_div(period)

@@ -7,9 +7,9 @@ pub(super) struct Key {
     pub(super) name: &'static str,
     /// Under which heading it is printed.
     pub(super) section: &'static str,
-    /// In the file it may be an array, of which a flag takes the elements with commas between them.
+    /// The value may be an array in the file, and a comma-separated list in a flag.
     pub(super) is_list: bool,
-    /// What the manual says, in Markdown.
+    /// Its description in the manual, in Markdown.
     pub(super) meaning: &'static str,
     /// The default in words, where it is absent or depends on the machine or on other keys.
     pub(super) default: Option<&'static str>,
@@ -214,7 +214,7 @@ pub(super) fn similar(name: &str) -> Option<&'static str> {
     closest.filter(|(distance, _)| *distance <= 2).map(|(_, name)| name)
 }
 
-/// Insertions, deletions and replacements between two short names.
+/// The Levenshtein distance between two short names.
 pub(crate) fn distance(left: &str, right: &str) -> usize {
     let right: Vec<u8> = right.bytes().collect();
     let mut row: Vec<usize> = (0..=right.len()).collect();

@@ -9,76 +9,76 @@ const MIB: u64 = 1024 * 1024;
 pub struct ConfigLimits;
 
 impl ConfigLimits {
-    /// Data directory unless told.
+    /// Default data directory.
     pub const DATA: &'static str = "./annulus-data";
-    /// Where clients connect unless told.
+    /// Default client address.
     pub const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7379);
-    /// Most cores of a node: core ports must stay below the HTTP port.
+    /// Maximum number of cores of a node: core ports must stay below the HTTP port.
     pub const CORES_MAX: usize = 1024;
-    /// HTTP is on the base port plus this, unless told.
+    /// By default HTTP is on the base port plus this.
     pub const HTTP_PORT_OFFSET: u16 = 2000;
     /// Peers are on the base port plus this.
     pub const PEER_PORT_OFFSET: u16 = 10_000;
 
-    /// Most bytes of a cluster's name.
+    /// Maximum length of a cluster's name.
     pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
-    /// Most seeds: a node needs one that answers.
+    /// Maximum number of seeds. A node needs only one that answers.
     pub const SEEDS_MAX: usize = 32;
-    /// Most nodes that found a cluster together; more can join it.
+    /// Maximum number of nodes that create a cluster together; more can join it.
     pub const FOUNDERS_MAX: u8 = 64;
-    /// `copies` unless told.
+    /// Default `copies`, the replication factor.
     pub const COPIES: u8 = 3;
-    /// `deadline` unless told.
+    /// Default `deadline`, the request timeout.
     pub const DEADLINE: Duration = Duration::from_secs(1);
-    /// Least `deadline`: below it a sync to a disk is no answer any more.
+    /// Minimum `deadline`: below it a disk sync would time out.
     pub const DEADLINE_MIN: Duration = Duration::from_millis(10);
     /// Largest `deadline`.
     pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
-    /// The shortest `replace-dead-after`: a machine that starts anew takes that long.
+    /// The shortest `replace-dead-after`: a reboot takes that long.
     pub const REPLACE_MIN: Duration = Duration::from_secs(60);
     /// The longest `replace-dead-after`.
     pub const REPLACE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
-    /// Share of the cgroup's or machine's memory.
+    /// Default `memory-limit`, in percent of the cgroup's or machine's memory.
     pub const MEMORY_LIMIT_PERCENT: u64 = 80;
     /// Least `memory-limit` of a core: its ring's buffers, frames in flight and a little data.
     pub const MEMORY_CORE_BYTES_MIN: u64 = 16 * MIB;
-    /// The cache is `memory-limit` divided by this, unless told.
+    /// By default the cache is `memory-limit` divided by this.
     pub const CACHE_SHARE: u64 = 4;
-    /// Least hot log of a node when it is chosen for the user.
+    /// Minimum hot log of a node when its size is chosen automatically.
     pub const HOT_LOG_BYTES_MIN_AUTO: u64 = 256 * MIB;
     /// Least hot log of a core: four of the smallest segments.
     pub const HOT_LOG_CORE_BYTES_MIN: u64 = 16 * MIB;
     /// Largest hot log of a core.
     pub const HOT_LOG_CORE_BYTES_MAX: u64 = 8 * 1024 * MIB;
 
-    /// `interval` unless told.
+    /// Default `interval`.
     pub const INTERVAL: Duration = Duration::from_millis(100);
     /// Least `interval`.
     pub const INTERVAL_MIN: Duration = Duration::from_millis(10);
     /// Largest `interval`.
     pub const INTERVAL_MAX: Duration = Duration::from_secs(1);
-    /// `shutdown-timeout` unless told.
+    /// Default `shutdown-timeout`.
     pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
     /// Least `shutdown-timeout`.
     pub const SHUTDOWN_MIN: Duration = Duration::from_millis(100);
     /// Largest `shutdown-timeout`.
     pub const SHUTDOWN_MAX: Duration = Duration::from_secs(600);
-    /// `preempt-timer` unless told.
+    /// Default `preempt-timer`.
     pub const PREEMPT_TIMER: Duration = Duration::from_micros(250);
     /// Least `preempt-timer`: far below it the executor does nothing but switch.
     pub const PREEMPT_MIN: Duration = Duration::from_micros(100);
     /// Largest `preempt-timer`: above it background work shows in the latency of clients.
     pub const PREEMPT_MAX: Duration = Duration::from_millis(10);
 
-    /// Partitions unless told.
+    /// Default number of partitions.
     pub const PARTITIONS: u32 = 1024;
-    /// Most partitions: one per slot of Redis Cluster.
+    /// Maximum number of partitions: one per slot of Redis Cluster.
     pub const PARTITIONS_MAX: u32 = 16_384;
 
-    /// `maxclients` unless told.
+    /// Default `maxclients`.
     pub const MAXCLIENTS: u32 = 10_000;
-    /// Most clients.
+    /// Largest `maxclients`.
     pub const MAXCLIENTS_MAX: u32 = 1_000_000;
     /// Descriptors that a node needs beside its clients' and its cores'.
     pub const DESCRIPTORS_RESERVED: u64 = 256;
@@ -86,37 +86,37 @@ impl ConfigLimits {
     pub const DESCRIPTORS_PER_CORE: u64 = 320;
     /// Descriptors of a partition: its file, and the one that a compaction replaces it by.
     pub const DESCRIPTORS_PER_PARTITION: u64 = 2;
-    /// `tcp-keepalive` in seconds unless told.
+    /// Default `tcp-keepalive`, in seconds.
     pub const TCP_KEEPALIVE_S: u32 = 300;
     /// Largest `timeout` and `tcp-keepalive`, in seconds.
     pub const SECONDS_MAX: u32 = 31_536_000;
-    /// `proto-max-bulk-len` unless told.
+    /// Default `proto-max-bulk-len`.
     pub const BULK_BYTES: u64 = 16 * MIB;
     /// Least `proto-max-bulk-len`.
     pub const BULK_BYTES_MIN: u64 = MIB;
     /// Largest `proto-max-bulk-len`.
     pub const BULK_BYTES_MAX: u64 = 32 * MIB;
-    /// Bytes waiting for a client beyond which it is cut off at once, unless told.
+    /// Default hard output limit: a client above it is disconnected at once.
     pub const OUTPUT_HARD_BYTES: u64 = 256 * MIB;
-    /// Bytes waiting for a client beyond which it is cut off after a while, unless told.
+    /// Default soft output limit: a client that stays above it is disconnected.
     pub const OUTPUT_SOFT_BYTES: u64 = 64 * MIB;
-    /// That while, in seconds.
+    /// How long a client may stay above the soft limit.
     pub const OUTPUT_SOFT_SECONDS: u32 = 60;
-    /// The same three of a client that has subscribed to messages, as Redis has them.
+    /// Default hard output limit of a subscriber. The three subscriber defaults are those of Redis.
     pub const SUBSCRIBER_HARD_BYTES: u64 = 32 * MIB;
-    /// Beyond this it is cut off after a while.
+    /// Default soft output limit of a subscriber.
     pub const SUBSCRIBER_SOFT_BYTES: u64 = 8 * MIB;
-    /// That while, in seconds.
+    /// How long a subscriber may stay above the soft limit.
     pub const SUBSCRIBER_SOFT_SECONDS: u32 = 60;
     /// Largest hard limit.
     pub const OUTPUT_BYTES_MAX: u64 = 4096 * MIB;
-    /// `slowlog-log-slower-than` in microseconds unless told.
+    /// Default `slowlog-log-slower-than`, in microseconds.
     pub const SLOWLOG_US: i64 = 10_000;
-    /// `busy-reply-threshold` unless told.
+    /// Default `busy-reply-threshold`.
     pub const SCRIPT_MS: u32 = 50;
-    /// Largest `busy-reply-threshold`: a script has to end while its claim of the key holds.
+    /// Largest `busy-reply-threshold`: a script has to end while its CASPaxos prepare is still valid.
     pub const SCRIPT_MS_MAX: u32 = 250;
-    /// `slowlog-max-len` unless told.
+    /// Default `slowlog-max-len`.
     pub const SLOWLOG_ENTRIES: u32 = 128;
     /// Largest `slowlog-max-len`.
     pub const SLOWLOG_ENTRIES_MAX: u32 = 16_384;

@@ -1,4 +1,4 @@
-//! The effective configuration as text: what the node prints at start.
+//! The effective configuration as text, which the node logs at startup.
 
 use super::keys::KEYS;
 use super::{ClusterConfig, Config, Origin, OutputLimit, cores, parse};
@@ -35,7 +35,7 @@ pub struct Setting {
     pub section: &'static str,
     /// Its default, in Markdown.
     pub default: String,
-    /// What it does, in Markdown.
+    /// Its description, in Markdown.
     pub meaning: &'static str,
 }
 

@@ -1,6 +1,7 @@
-//! Values from text: sizes, durations, addresses, names. Pure but for the resolution of host names and of relative paths.
+//! Parses values from text: sizes, durations, addresses, names. Pure except for resolving host names and relative
+//! paths.
 //!
-//! Errors are sentences about the value; the caller adds key and place.
+//! Errors are sentences about the value; the caller adds the key and its origin.
 
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use super::runtime::{CommandOrder, LogLevel, OutputLimit};
 use super::source::Raw;
 use super::{Announce, Durability, WhenCutOff};
 
-/// A number with at most nine decimals, and what follows it; `None` where none begins the text.
+/// Parses a leading number with at most nine decimals. Returns its digits, their divisor, and the rest in lower case.
 fn decimal(text: &str) -> Option<(u128, u128, String)> {
     let text = text.trim();
     let end = text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
@@ -121,7 +122,8 @@ pub(super) fn boolean(raw: &Raw) -> Result<bool, String> {
     }
 }
 
-/// HOST:PORT, where the host is an address or a name that resolves; its first address that this machine has counts.
+/// HOST:PORT, where the host is an address or a name that resolves. The first address that is local to this machine
+/// wins.
 pub(super) fn address(raw: &Raw) -> Result<SocketAddr, String> {
     let text = raw.text()?;
     let refusal = |why: &str| format!("`{text}` is not HOST:PORT, for example 127.0.0.1:7379 or [::1]:7379{why}");
@@ -172,8 +174,8 @@ pub(super) fn path(raw: &Raw) -> Result<PathBuf, String> {
     absolute(&raw.text()?)
 }
 
-/// Makes a path absolute without touching the file system. `~` is the home directory, as in a shell, which does not see what
-/// stands in a file or in quotes.
+/// Makes a path absolute without touching the file system. `~` is expanded here, because the shell does not expand it
+/// in a file or in quotes.
 pub(super) fn absolute(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() || text.contains('\0') {
         return Err("the path is empty or holds a zero byte".to_owned());

@@ -1,4 +1,4 @@
-//! Which port is whose: P for every client, core k on P+1+k, HTTP on P+2000 unless told, peers on P+10000 unless told.
+//! The port layout: P for all clients, P+1+k for core k, and by default P+2000 for HTTP and P+10000 for peers.
 //!
 //! Invariant: no two of them are the same, and all fit 16 bits.
 
@@ -12,11 +12,11 @@ pub struct Ports {
     listen: SocketAddr,
     cores: u16,
     http: Option<SocketAddr>,
-    /// Where peers connect; `None` of a node without a cluster.
+    /// The peer address; `None` for a node without a cluster.
     peers: Option<SocketAddr>,
 }
 
-/// Ports that cannot be: which key to change, and why.
+/// An invalid port layout: the key to change, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortConflict {
     pub(super) key: &'static str,
@@ -65,7 +65,7 @@ impl Ports {
         Ok(ports)
     }
 
-    /// Where every client may connect.
+    /// The base address, for all clients.
     pub fn base(&self) -> SocketAddr {
         self.listen
     }
@@ -81,13 +81,13 @@ impl Ports {
         self.http
     }
 
-    /// Where other nodes connect, TCP and UDP: of a node without a cluster where they would.
+    /// The peer address, TCP and UDP. A node without a cluster returns the default, which it does not bind.
     pub fn peers(&self) -> SocketAddr {
         let default = || SocketAddr::new(self.listen.ip(), self.listen.port() + ConfigLimits::PEER_PORT_OFFSET);
         self.peers.unwrap_or_else(default)
     }
 
-    /// Every TCP address that is bound, with what it is for.
+    /// Every TCP address that is bound, with its purpose.
     pub fn bound(&self) -> Vec<(String, SocketAddr)> {
         let mut bound = vec![("clients".to_owned(), self.listen)];
         bound.extend((0..self.cores).map(|core| (format!("core {core}"), self.core(core))));

@@ -1,7 +1,7 @@
-//! What may change while the node runs: a small plain copy that every core holds, and its parameters by Redis' names.
+//! The settings that may change while the node runs. Every core holds its own copy.
 //!
-//! Changing it here changes nothing by itself: whoever serves CONFIG SET hands the new copy to the cores. [`parameters`]
-//! says which names exist, which of them can be set, and why others cannot.
+//! A change here has no effect by itself: the CONFIG SET handler passes the new copy to the cores. [`parameters`] lists
+//! the Redis names, which of them can be set, and why others cannot.
 
 pub mod parameters;
 #[cfg(test)]
@@ -15,9 +15,9 @@ use super::source::{ConfigError, Raw, Sources};
 /// Values that may change while the node runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuntimeConfig {
-    /// What clients must give to AUTH; `None` = nothing.
+    /// The password for AUTH; `None` = no password.
     pub requirepass: Option<Password>,
-    /// Clients connected at once, of the whole node.
+    /// Maximum number of connected clients, for the whole node.
     pub maxclients: u32,
     /// Seconds after which an idle client is disconnected; 0 = never.
     pub timeout_s: u32,
@@ -27,13 +27,13 @@ pub struct RuntimeConfig {
     pub bulk_bytes_max: u64,
     /// When a client that does not read is disconnected.
     pub output_limit: OutputLimit,
-    /// The same of a client that has subscribed to messages, if that is less; 0 as `hard_bytes` = as other clients.
+    /// The output limit of a subscriber, if it is lower; `hard_bytes` of 0 = the same as other clients.
     pub subscriber_limit: OutputLimit,
-    /// Commands that answer with a value and replace it are served although a key has several copies: as two steps.
+    /// Read-modify-write commands are served even without a majority, as a separate read and write.
     pub relaxed_commands: bool,
     /// The order of a connection's commands, unless the connection asks for another.
     pub(crate) command_order: CommandOrder,
-    /// Milliseconds after which a script is ended.
+    /// The timeout of a script, in milliseconds.
     pub script_ms_max: u32,
     /// Commands that took at least this many microseconds are kept in the slow log; below 0 = none.
     pub slowlog_slower_than_us: i64,
@@ -41,7 +41,7 @@ pub struct RuntimeConfig {
     pub slowlog_entries_max: u32,
     /// Latency of every command is measured.
     pub latency_tracking: bool,
-    /// What is logged.
+    /// The lowest severity that is logged.
     pub log_level: LogLevel,
 }
 
@@ -60,7 +60,7 @@ pub struct OutputLimit {
 /// The order in which the pipelined commands of one connection take effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandOrder {
-    /// Commands on one key keep their order. Commands on different keys run side by side, with few exceptions.
+    /// Commands on one key keep their order. Commands on different keys run concurrently, with few exceptions.
     Key,
     /// Each command waits until all earlier ones have taken effect.
     Strict,
@@ -86,15 +86,15 @@ impl CommandOrder {
 /// The least severity that is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogLevel {
-    /// Only what needs somebody.
+    /// Events that need an operator.
     Error,
-    /// And what may need somebody.
+    /// Also events that may need an operator.
     Warn,
-    /// And what the node does.
+    /// Also the node's normal activity.
     Info,
-    /// And why.
+    /// Also the reasons for it.
     Debug,
-    /// And every step.
+    /// Also every step.
     Trace,
 }
 
@@ -161,7 +161,7 @@ impl RuntimeConfig {
         })
     }
 
-    /// Checks the ranges; an error names the configuration key and what is wrong.
+    /// Checks the ranges. An error names the configuration key and the problem.
     pub(super) fn validate(&self) -> Result<(), (&'static str, String)> {
         let within = |key: &'static str, value: u64, low: u64, high: u64| match (low..=high).contains(&value) {
             true => Ok(()),
@@ -187,7 +187,7 @@ impl RuntimeConfig {
         within("subscriber-output-buffer-limit", subscriber.soft_bytes, 0, soft_most)
     }
 
-    /// How much may wait for a client.
+    /// The output buffer limit of a client.
     pub fn output_limit_of(&self, is_subscriber: bool) -> OutputLimit {
         let is_lower = (1..self.output_limit.hard_bytes).contains(&self.subscriber_limit.hard_bytes);
         if is_subscriber && is_lower { self.subscriber_limit } else { self.output_limit }
@@ -195,7 +195,7 @@ impl RuntimeConfig {
 }
 
 impl OutputLimit {
-    /// Reads `HARD` or `HARD SOFT SECONDS`.
+    /// Parses `HARD` or `HARD SOFT SECONDS`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
         let hard_bytes = parse::bytes_text(words.first()?)?;

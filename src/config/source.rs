@@ -1,6 +1,6 @@
-//! Where values come from: a TOML file and flags, each value with its origin. Nothing here knows what a key means.
+//! The sources of values: a TOML file and flags, each value with its origin. This module does not interpret keys.
 //!
-//! Invariant: every key that is held is one of the table; flags replace what the file says.
+//! Invariant: every key that is held is in the key table, and flags override the file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -37,7 +37,7 @@ pub enum Raw {
     Boolean(bool),
 }
 
-/// A bad configuration: which key, where it was given, what is wrong and what would be right.
+/// A configuration error: the key, its origin, the problem and the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     key: String,
@@ -138,7 +138,7 @@ impl Raw {
         }
     }
 
-    /// An array of strings as one string with commas, or what [`Raw::from_toml`] reads.
+    /// Like [`Raw::from_toml`], but also accepts an array of strings, which it joins with commas.
     fn from_toml_list(value: &DeValue<'_>) -> Result<Self, String> {
         let DeValue::Array(array) = value else { return Self::from_toml(value) };
         let texts = array.iter().map(|element| Self::from_toml(element.get_ref())?.text());

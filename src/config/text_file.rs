@@ -1,20 +1,20 @@
-//! Text files as people save them: with a byte-order mark, in UTF-16, with the line ends of any system.
+//! Decodes text files as editors save them: with a byte-order mark, in UTF-16, with any system's line endings.
 //!
-//! Invariant: a file that is read is the text that its author saw; every other one is refused with the reason.
+//! Invariant: a file decodes to the text that its author saw, or is refused with the reason.
 
-/// What UTF-8 begins with in some editors. It is no part of the text.
+/// The byte-order mark that some editors put before UTF-8. It is not part of the text.
 pub const MARK: &str = "\u{feff}";
 
-/// Why bytes are no text.
+/// Why a file could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoText {
     /// A legacy encoding, most likely.
     #[error("line {line} is not UTF-8: save the file as UTF-8")]
     Encoding {
-        /// From 1.
+        /// The line number, from 1.
         line: usize,
     },
-    /// UTF-16 that is cut or damaged, or does not say that it is.
+    /// UTF-16 that is truncated, damaged, or lacks its byte-order mark.
     #[error("it looks like UTF-16, but not all of it can be read: save the file as UTF-8")]
     Utf16,
 }
@@ -24,7 +24,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // No text has zero bytes; ASCII in UTF-16 has one in two.
+        // Text has no zero bytes, but in UTF-16 every other byte of ASCII is zero.
         _ if bytes.contains(&0) => Err(NoText::Utf16),
         _ => match std::str::from_utf8(bytes) {
             Ok(text) => Ok(text.strip_prefix(MARK).unwrap_or(text).to_owned()),
@@ -42,7 +42,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NoText> {
     String::from_utf16(&units).ok().filter(|_| rest.is_empty()).ok_or(NoText::Utf16)
 }
 
-/// What is wrong with a line that word processors have made nicer, if anything.
+/// A hint for a line that contains a word processor's typographic quotes or no-break spaces.
 pub fn typography(line: &str) -> Option<String> {
     let odd =
         line.chars().find(|char| matches!(char, '“' | '”' | '„' | '‟' | '‘' | '’' | '‚' | '«' | '»' | '\u{a0}'))?;

@@ -13,15 +13,15 @@ use super::value::Value;
 
 /// How long connecting may take, for each address of the host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the node may be silent before it has answered.
+/// The timeout for a reply.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for `status --check`: a monitor has to learn soon that the node is frozen.
+/// The timeout for `status --check`: a monitor has to learn soon that the node is frozen.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
-/// The same when the node does something that takes as long as its disk needs to copy the log.
+/// The timeout for requests that copy data, and so take as long as the disk needs.
 const LONG_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// Between two looks at how far that has come.
+/// The interval between progress polls during such a request.
 const WATCH_EVERY: Duration = Duration::from_secs(5);
-/// Bytes of one reply at most.
+/// Maximum size of one reply.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// A connection.
@@ -33,27 +33,27 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Connects to `HOST:PORT`, by whichever of the host's addresses answers. The node may be silent for `timeout`.
+    /// Connects to `HOST:PORT`, by whichever of the host's addresses answers. `timeout` applies to reads and writes.
     pub fn connect(endpoint: &str, timeout: Duration) -> Result<Self, AdminError> {
         let stream = connect(endpoint, timeout);
         let stream = stream.map_err(|error| AdminError::Connect { endpoint: endpoint.to_owned(), error })?;
         Ok(Self { endpoint: endpoint.to_owned(), stream, timeout, received: Vec::new() })
     }
 
-    /// Lets what is asked next take long.
+    /// Switches to the long timeout.
     pub fn be_patient(&mut self) -> Result<(), AdminError> {
         self.timeout = LONG_TIMEOUT;
         self.stream.set_read_timeout(Some(self.timeout)).map_err(|error| self.broken(error))
     }
 
-    /// Sends a command and gives its reply; an error reply is an error.
+    /// Sends a command and returns its reply. An error reply becomes an `Err`.
     pub fn ask(&mut self, arguments: &[&[u8]]) -> Result<Value, AdminError> {
         self.send(arguments)?;
         let reply = self.read_reply(None)?;
         Self::judge(&reply)
     }
 
-    /// The same; `watch` is called every few seconds until the reply comes.
+    /// Like `ask`, but calls `watch` every few seconds until the reply comes.
     pub fn ask_and_watch(&mut self, arguments: &[&[u8]], watch: &mut dyn FnMut()) -> Result<Value, AdminError> {
         self.send(arguments)?;
         self.stream.set_read_timeout(Some(WATCH_EVERY)).map_err(|error| self.broken(error))?;

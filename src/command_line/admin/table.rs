@@ -1,7 +1,8 @@
-//! A reply as tables, by its shape: a map is a line for each field, a list of maps a table with a column for each, and what
-//! holds either gets a heading.
+//! Renders a reply by its shape: a map as one line per field, a list of maps as a table with one column per field, and
+//! a nested map or list under a heading.
 //!
-//! Invariant: every value of the reply is printed, or said in words that come with it; what does not fit the shape is a cell of JSON.
+//! Invariant: every value of the reply is printed, or replaced by the summary text that comes with it. A value that
+//! does not fit the shape becomes a cell of JSON.
 
 use super::value::Value;
 
@@ -19,7 +20,7 @@ pub(super) fn render(value: &Value) -> String {
 fn blocks_of(value: &Value, blocks: &mut Vec<String>) {
     match value {
         Value::Map(fields) => {
-            // A map that says the same in words is printed as these, before everything else.
+            // A map with a `text` field is printed as that summary, before everything else.
             let (said, others): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, value)| value.field("text").is_some());
             blocks.extend(said.iter().filter_map(|(_, value)| value.field("text")).map(Value::shown));
             let (nested, plain): (Vec<_>, Vec<_>) = others.into_iter().partition(|(_, value)| is_nested(value));
@@ -46,7 +47,7 @@ fn is_nested(value: &Value) -> bool {
     matches!(value, Value::Map(_) | Value::List(_))
 }
 
-/// One row a map, one column for every field that any of them has.
+/// One row per map, and one column for every field that any of them has.
 fn table(items: &[Value]) -> String {
     let fields = |item: &'_ Value| match item {
         Value::Map(fields) => fields.clone(),
@@ -67,14 +68,14 @@ fn table(items: &[Value]) -> String {
             columns.iter().map(cell).collect()
         })
         .collect();
-    // Numbers are compared by their ends.
+    // Numbers are right-aligned.
     let is_number = |at: usize| rows.iter().all(|row| matches!(row[at], Value::Integer(_) | Value::Number(_)));
     let right: Vec<bool> = (0..columns.len()).map(is_number).collect();
     let cells = rows.iter().map(|row| row.iter().map(Value::shown).collect());
     aligned(std::iter::once(columns).chain(cells).collect(), &right)
 }
 
-/// Rows whose cells stand below each other; columns that `right` names end at the same place.
+/// Aligns rows in columns. The columns that `right` flags are right-aligned.
 fn aligned(rows: Vec<Vec<String>>, right: &[bool]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width_of = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();

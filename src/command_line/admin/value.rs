@@ -9,9 +9,9 @@ use annulus_net::resp::reader;
 /// One reply, or a part of one.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
-    /// Nothing.
+    /// RESP null.
     Null,
-    /// Yes or no.
+    /// A boolean.
     Flag(bool),
     /// A whole number.
     Integer(i64),
@@ -26,7 +26,7 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// A complete reply, whose end [`reader::reply_end`] has found; what is nested in it is bounded by that.
+    /// Parses a complete reply. [`reader::reply_end`] has found its end, and has bounded its nesting.
     pub fn read(reply: &[u8]) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let line = || text(reply[1..].strip_suffix(b"\r\n").unwrap_or_default());
@@ -48,13 +48,13 @@ impl Value {
         }
     }
 
-    /// What a map has under a name.
+    /// The value of a map's field.
     pub fn field(&self, name: &str) -> Option<&Self> {
         let Self::Map(fields) = self else { return None };
         fields.iter().find(|(other, _)| other == name).map(|(_, value)| value)
     }
 
-    /// A single value as a cell of a table shows it; what holds others, as JSON.
+    /// The value as a table cell. Lists and maps are shown as JSON.
     pub fn shown(&self) -> String {
         match self {
             Self::Null => "-".to_owned(),
@@ -65,7 +65,7 @@ impl Value {
         }
     }
 
-    /// In one line.
+    /// The value as JSON, in one line.
     pub fn to_json(&self) -> String {
         let mut out = String::new();
         self.write_json(&mut out);
@@ -77,7 +77,7 @@ impl Value {
             Self::Null => out.push_str("null"),
             Self::Flag(flag) => out.push_str(if *flag { "true" } else { "false" }),
             Self::Integer(number) => out.push_str(&number.to_string()),
-            // JSON has neither infinities nor what is no number.
+            // JSON has neither infinities nor NaN.
             Self::Number(text) if text.parse().is_ok_and(f64::is_finite) => out.push_str(text),
             Self::Number(text) | Self::Text(text) => write_text(out, text),
             Self::List(items) => {

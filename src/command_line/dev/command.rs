@@ -1,6 +1,6 @@
-//! What a local cluster can be told while it runs: one line of words.
+//! The fault commands that a running local cluster accepts, one line each.
 //!
-//! Invariant: what is printed is read back as the same.
+//! Invariant: a printed command parses back to the same command.
 
 use std::fmt;
 use std::str::FromStr;
@@ -24,15 +24,15 @@ pub enum Command {
     Kill(usize),
     /// SIGSTOP.
     Pause(usize),
-    /// Its links to all other nodes hold everything back.
+    /// A network partition: its links to all other nodes pass nothing.
     Cut(usize, Direction),
-    /// Its links are late by so long.
+    /// Its links add this latency.
     Slow(usize, Duration),
     /// Undoes all of these.
     Heal(usize),
 }
 
-/// The longest that a link is slow.
+/// The maximum added latency.
 const SLOW_MS_MAX: u64 = 60_000;
 
 impl Command {

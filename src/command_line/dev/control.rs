@@ -1,4 +1,4 @@
-//! How a running local cluster is told what to do: a loopback port, one line in, one line out.
+//! The control port of a running local cluster: on loopback, one line in, one line out.
 //!
 //! ```text
 //! TOKEN kill 2          ok
@@ -17,13 +17,13 @@ use super::DevError;
 use super::command::Command;
 use super::state::State;
 
-/// For a line, either way. A node that is healed may have to start first.
+/// The timeouts of a request and its reply. A reply may have to wait for a healed node to start.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
-/// Of a line.
+/// Maximum length of a line.
 const LINE_BYTES_MAX: u64 = 4096;
 
-/// Takes commands until the process ends. `carry_out` does them, one at a time.
+/// Accepts commands until the process ends. `carry_out` runs them, one at a time.
 pub(super) fn serve(
     listener: TcpListener,
     token: String,
@@ -52,7 +52,7 @@ fn answer(mut stream: TcpStream, token: &str, carry_out: &dyn Fn(Command) -> Res
     }
 }
 
-/// Tells the local cluster of a directory to do something, and waits until it is done.
+/// Sends a command to the local cluster of a directory, and waits until it is done.
 pub(super) fn tell(directory: &Path, command: Command) -> Result<(), DevError> {
     let none = || DevError::NotRunning(directory.to_owned());
     let state = State::read(directory).map_err(|error| DevError::Failed(error.to_string()))?.ok_or_else(none)?;

@@ -1,4 +1,4 @@
-//! Where each node of a local cluster is, and with which flags it runs. Pure.
+//! The addresses and flags of each node of a local cluster. Pure.
 //!
 //! ```text
 //! node i   clients 127.0.0.1:P+100·i, HTTP there plus 2000
@@ -13,26 +13,26 @@ use std::path::{Path, PathBuf};
 use super::DevError;
 use super::relay::RelayedNode;
 
-/// Most nodes: HTTP of the first is 2000 above its clients, where node 20 would be.
+/// Maximum number of nodes: the first node's HTTP port is 2000 above its client port, where node 20 would be.
 pub const NODES_MAX: u16 = 16;
-/// Most cores of a node: its ports end before the next node's.
+/// Maximum number of cores of a node: its ports must end before the next node's.
 pub const CORES_MAX: u16 = 90;
 /// From a node's ports to the next node's.
 const PORT_STEP: u16 = 100;
-/// From the port of clients to the one that is announced to peers.
+/// The offset from the client port to the announced peer port.
 const FRONT_OFFSET: u16 = 10_000;
-/// From that to the one where the node itself listens for peers.
+/// The offset from the announced peer port to the one that the node itself listens on.
 const REAL_OFFSET: u16 = 10_000;
 /// Hot log of a core: a local cluster holds little, and starts often.
 const HOT_LOG_CORE_MIB: u64 = 64;
-/// Memory of a node, and the most of the machine's for all of them together, in percent.
+/// The memory bounds per core, and the percentage of the machine's memory that all nodes share.
 const MEMORY_MIB_MIN: u64 = 64;
 const MEMORY_MIB_MAX: u64 = 2048;
 const MEMORY_PERCENT: u64 = 50;
 /// The cluster's name.
 const CLUSTER: &str = "dev";
 
-/// What was asked for.
+/// The options of `annulus dev`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
     /// How many nodes.
@@ -50,7 +50,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Whether nodes get this flag from who started the cluster.
+    /// Whether the user passed this flag for the nodes.
     pub fn is_given(&self, flag: &str) -> bool {
         self.flags.iter().any(|given| given.split('=').next() == Some(flag))
     }
@@ -65,13 +65,13 @@ pub struct NodePlan {
     pub listen: SocketAddr,
     /// For peers: where it listens, and what it announces. The same without relays.
     pub peers: RelayedNode,
-    /// Its data.
+    /// Its data directory.
     pub data: PathBuf,
-    /// What it prints.
+    /// Its log file.
     pub log: PathBuf,
 }
 
-/// Places the nodes. Errors say which option cannot be.
+/// Assigns the nodes' addresses and paths. An error names the invalid option.
 pub fn nodes(options: &Options) -> Result<Vec<NodePlan>, DevError> {
     let refuse = |text: String| Err(DevError::Usage(text));
     if options.nodes == 0 || options.nodes > NODES_MAX {
@@ -142,7 +142,7 @@ pub fn arguments(
         pairs.push(("--peer-announce", node.peers.front.to_string()));
     }
     let is_given = |flag: &str| options.is_given(flag);
-    // Who says which CPUs means them.
+    // A user who passes `--cores` wants those CPUs.
     let unpinned = (!is_given("--cores") && !is_given("--unpinned")).then(|| "--unpinned".to_owned());
     let own = pairs.into_iter().filter(|(flag, _)| !is_given(flag));
     let own = own.flat_map(|(flag, value)| [flag.to_owned(), value]).chain(unpinned);

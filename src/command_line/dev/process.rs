@@ -2,7 +2,7 @@
 //!
 //! It ends with this process, also when that one is killed.
 //!
-//! Invariant: a signal goes only to a child that was not waited for, so its id cannot be another's.
+//! Invariant: a signal goes only to a child that has not been reaped, so its pid cannot have been reused.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -29,7 +29,7 @@ pub(super) struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Starts this very binary with these arguments; what it prints is appended to `log`.
+    /// Starts this binary with these arguments, and appends its output to `log`.
     pub fn start(arguments: &[String], log: &Path) -> io::Result<Self> {
         let output = OpenOptions::new().create(true).append(true).open(log)?;
         let mut command = Command::new(std::env::current_exe()?);
@@ -43,7 +43,7 @@ impl NodeProcess {
         Ok(Self { child, mark, ended: None, log: log.to_owned() })
     }
 
-    /// What to find it by, while it runs.
+    /// Its pid and start time, while it runs.
     pub fn mark(&mut self) -> Option<ProcessMark> {
         if self.ended().is_some() { None } else { self.mark }
     }

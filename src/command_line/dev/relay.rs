@@ -1,8 +1,8 @@
-//! Relays that stand between the nodes of a local cluster and can be told to fail: cut one way or both, slow.
+//! Fault-injecting proxies between the nodes of a local cluster: one-way or two-way partitions, and added latency.
 //!
-//! A node announces one endpoint to all others, so whoever dials it dials the same address; yet a cut is between two nodes, and
-//! may be of one direction. What tells dialler from dialler is the source address. So every node has a loopback address of its
-//! own, which costs no privilege on Linux, and binds it whenever it dials or sends to another node:
+//! A node announces one endpoint to all others, but a cut is between two nodes, and may be one-way. The relay
+//! identifies the sender by its source address. So every node has its own loopback address, which needs no privilege on
+//! Linux, and binds it whenever it dials or sends to another node:
 //!
 //! ```text
 //! node i   listens for peers on A(i):R(i), dials from A(i); announces A(i):F(i), where its relay listens
@@ -11,14 +11,15 @@
 //!   node i ── UDP from A(i):R(i) ──▶ A(j):F(j) ┄ sent on from A(i):F(i) ┄▶ A(j):R(j)
 //! ```
 //!
-//! A datagram that is sent on comes from the endpoint that its sender announces, so an answer to where it came from passes the
-//! relays again, the other way. A source that is no node's counts as outside: of it only what holds for the node that it calls.
+//! A forwarded datagram comes from the endpoint that its sender announces, so a reply to its source passes the relays
+//! again. A source that is not a node counts as outside: only the faults of the destination node apply to it.
 //!
-//! * **cut** on TCP holds bytes back, ends of streams included, as lost packets would; what is held arrives when the link is
-//!   mended. Datagrams are dropped.
-//! * **slow** delays bytes by once to twice the time, since a stream that waits does not read on; datagrams by the time.
+//! * **cut** on TCP holds back bytes and the end of the stream, as lost packets would. They arrive when the link is
+//!   healed. Datagrams are dropped.
+//! * **slow** delays bytes by one to two times the delay, because a waiting stream does not read ahead, and datagrams
+//!   by exactly the delay.
 //!
-//! Invariant: a relay changes no byte and no order of a stream.
+//! Invariant: a relay changes neither the bytes of a stream nor their order.
 
 mod datagrams;
 mod faults;
@@ -34,13 +35,13 @@ use std::time::Duration;
 
 use faults::Faults;
 
-/// How often a thread that waits looks whether it should end.
+/// How often a waiting thread checks whether it should stop.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Where one node is.
+/// The peer addresses of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RelayedNode {
-    /// What it announces: the relay listens there, TCP and UDP.
+    /// The announced address. The relay listens there, TCP and UDP.
     pub front: SocketAddr,
     /// Where it listens for peers itself. It dials from this address.
     pub real: SocketAddr,
@@ -62,7 +63,7 @@ struct Shared {
 }
 
 impl Relay {
-    /// Binds every front and begins. Errors name the address that cannot be bound.
+    /// Binds every front address and starts relaying. An error names the address that cannot be bound.
     pub fn start(nodes: &[RelayedNode]) -> io::Result<Self> {
         let named = |address: SocketAddr| {
             move |error: io::Error| io::Error::new(error.kind(), format!("relay at {address}: {error}"))
@@ -95,22 +96,22 @@ impl Relay {
         Ok(relay)
     }
 
-    /// Cuts, or mends, what goes from one node to another.
+    /// Cuts or heals the direction from one node to another.
     pub fn cut_link(&self, from: usize, to: usize, is_cut: bool) {
         self.shared.faults.cut_link(from, to, is_cut);
     }
 
-    /// Cuts what goes out of a node, or into it, or both.
+    /// Cuts a node's outgoing traffic, its incoming traffic, or both.
     pub fn cut_node(&self, node: usize, outwards: bool, inwards: bool) {
         self.shared.faults.cut_node(node, outwards, inwards);
     }
 
-    /// Delays whatever goes out of a node or into it.
+    /// Delays all traffic to and from a node.
     pub fn slow_node(&self, node: usize, delay: Duration) {
         self.shared.faults.slow_node(node, delay);
     }
 
-    /// Ends what [`Relay::cut_node`], [`Relay::slow_node`] and [`Relay::cut_link`] did to a node; cuts of other nodes stay.
+    /// Undoes [`Relay::cut_node`], [`Relay::slow_node`] and [`Relay::cut_link`] for a node. Cuts of other nodes stay.
     pub fn heal_node(&self, node: usize) {
         self.shared.faults.heal_node(node);
     }
@@ -132,7 +133,7 @@ impl Shared {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Waits while nothing passes; false when the relay ends.
+    /// Waits while the link is cut. Returns false if the relay stops.
     fn wait_passage(&self, from: Option<usize>, to: Option<usize>) -> bool {
         while !self.is_stopped() {
             if self.faults.passes(from, to) {

@@ -1,6 +1,7 @@
-//! `dev.json`: what a running local cluster leaves for who wants to talk to it, and for the next one in the same directory.
+//! `dev.json`: the state file of a running local cluster, for control clients and for the next run in the same
+//! directory.
 //!
-//! Invariant: a process is named by its id and the instant at which it began, because ids are given out again.
+//! Invariant: a process is identified by its pid and its start time, because pids are reused.
 
 use std::fs;
 use std::io::{self, Write};
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-/// Of the file.
+/// The file's format version.
 const FORMAT: u64 = 1;
 const FILE_NAME: &str = "dev.json";
 
@@ -19,7 +20,7 @@ const FILE_NAME: &str = "dev.json";
 pub struct ProcessMark {
     /// Its id.
     pub id: u32,
-    /// When it began, in the kernel's ticks since the machine did.
+    /// Its start time, in clock ticks since boot.
     pub began: u64,
 }
 
@@ -34,14 +35,14 @@ pub struct NodeState {
     pub process: Option<ProcessMark>,
 }
 
-/// What is in the file.
+/// The contents of the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct State {
-    /// Who runs the cluster.
+    /// The supervisor process.
     pub parent: ProcessMark,
-    /// Where commands are taken.
+    /// The address that accepts commands.
     pub control: SocketAddr,
-    /// Goes before each: only who can read this file may give one.
+    /// Precedes each command, so that only a user who can read this file may send one.
     pub token: String,
     /// By number.
     pub nodes: Vec<NodeState>,
@@ -51,7 +52,7 @@ impl ProcessMark {
     /// The process with this id, if there is one.
     pub fn of(id: u32) -> Option<Self> {
         let text = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-        // The name is in parentheses and may hold anything; the state follows, and 19 fields later the beginning.
+        // The name is in parentheses and may hold anything. The state follows, and 19 fields later the start time.
         let (_, rest) = text.rsplit_once(')')?;
         let mut fields = rest.split_whitespace();
         let state = fields.next()?;
@@ -92,7 +93,7 @@ impl State {
         Self::from_json(&value).map(Some).ok_or_else(|| named(&"it is not of this version of `annulus dev`"))
     }
 
-    /// Writes the file whole, readable by its owner alone.
+    /// Replaces the file atomically. Only its owner can read it.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
         let path = path(directory);
         let fresh = path.with_extension("json.new");

@@ -1,6 +1,6 @@
-//! How the nodes stand: asked by one thread each, shown as a table.
+//! The nodes' status: polled by one thread each, and shown as a table.
 //!
-//! Invariant: a node that does not answer holds up nobody but its own thread, and its last answer is never shown as of now.
+//! Invariant: an unresponsive node blocks only its own thread, and its stale status is never shown as current.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -11,19 +11,19 @@ use serde_json::Value;
 
 use crate::command_line::admin::{self, Question};
 
-/// Between two questions.
+/// The polling interval.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// An answer is of now for so long.
+/// A status counts as current for this long.
 const FRESH: Duration = Duration::from_secs(2);
 
-/// What a node said last.
+/// The status that a node last reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Standing {
     /// `ready`, `loading`, …
     pub phase: String,
     /// Members that own partitions.
     pub members: u64,
-    /// Of them, those that it takes for up.
+    /// How many of those it considers up.
     pub members_up: u64,
     /// Keys that it holds.
     pub keys: u64,
@@ -33,14 +33,14 @@ pub(super) struct Standing {
 
 type Answer = Option<(Instant, Standing)>;
 
-/// Asks every node again and again.
+/// Polls every node.
 #[derive(Debug)]
 pub(super) struct Watch {
     answers: Arc<Vec<Mutex<Answer>>>,
 }
 
 impl Standing {
-    /// Of the reply to DYN.ADMIN STATUS. A node that says nothing of members is alone.
+    /// Parses the reply to DYN.ADMIN STATUS. A node that reports no members is standalone.
     fn of(reply: &Value) -> Option<Self> {
         let node = &reply["node"];
         let number = |name: &str| node[name].as_u64().unwrap_or(1);
@@ -54,7 +54,7 @@ impl Standing {
         })
     }
 
-    /// Asks the node now; `None` while it loads, or when nobody answers.
+    /// Queries the node now; `None` if it is loading or does not reply.
     pub fn ask(endpoint: SocketAddr) -> Option<Self> {
         let words = vec!["status".to_owned()];
         let question = Question { endpoint: endpoint.to_string(), password_file: None, json: true, words };
@@ -69,7 +69,7 @@ impl Standing {
 }
 
 impl Watch {
-    /// Begins; the threads end with the process.
+    /// Starts polling. The threads end with the process.
     pub fn start(endpoints: &[SocketAddr]) -> std::io::Result<Self> {
         let answers: Arc<Vec<Mutex<Answer>>> = Arc::new(endpoints.iter().map(|_| Mutex::new(None)).collect());
         for (number, endpoint) in endpoints.iter().enumerate() {
@@ -87,7 +87,7 @@ impl Watch {
         Ok(Self { answers })
     }
 
-    /// What a node said just now, if it did.
+    /// A node's status, if it is current.
     pub fn of(&self, node: usize) -> Option<Standing> {
         let answer = self.answers[node].lock().expect("no thread panics with it");
         answer.as_ref().filter(|(at, _)| at.elapsed() < FRESH).map(|(_, standing)| standing.clone())
@@ -101,13 +101,13 @@ pub(super) struct Row {
     pub listen: SocketAddr,
     /// Its process, while there is one.
     pub process: Option<u32>,
-    /// What was done to it.
+    /// Its injected faults.
     pub fault: String,
-    /// What it said just now.
+    /// Its current status.
     pub standing: Option<Standing>,
 }
 
-/// The table, one line for each node below a head.
+/// The table: a header, then one line per node.
 pub(super) fn table(rows: &[Row]) -> String {
     let mut text = format!(
         "{:<5} {:<22} {:>8}  {:<10} {:>8} {:>9}  {}\n",

@@ -1,7 +1,7 @@
-//! Runs the nodes of a local cluster: starts them, does to them what it is told, ends them.
+//! Supervises the nodes of a local cluster: starts them, injects faults on command, and stops them.
 //!
-//! Order: take the directory → end what an earlier one left there → look that ports are free → relay → nodes → control → wait
-//! until all are Active → watch until Ctrl-C → end the nodes.
+//! Order: lock the directory → stop an earlier run's leftover nodes → check that the ports are free → relay → nodes →
+//! control → wait until all are Active → monitor until Ctrl-C → stop the nodes.
 //!
 //! Invariant: a fault that was reported as done is in force, and `heal` undoes every fault of its node.
 
@@ -27,16 +27,16 @@ use super::{DevError, control, failed};
 use crate::boot::check::DataLock;
 use crate::config::Environment;
 
-/// A node ends within this after SIGTERM, or is killed.
+/// A node that has not exited this long after SIGTERM is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-/// A node that is started again serves within this.
+/// The timeout for a restarted node to serve.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two looks at the nodes.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(100);
-/// Between two tables.
+/// The refresh interval of the status table.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// The nodes and what is wrong with them.
+/// The nodes and their injected faults.
 struct Cluster {
     options: Options,
     plan: Vec<NodePlan>,
@@ -52,7 +52,7 @@ struct Member {
     process: Option<NodeProcess>,
     is_paused: bool,
     links: Vec<Command>,
-    /// That it ended by itself was said.
+    /// Its exit was already reported, or was intended.
     is_mourned: bool,
 }
 
@@ -130,7 +130,7 @@ impl Cluster {
         self.state.write(&self.options.directory)
     }
 
-    /// Does what it is told; an error says why not.
+    /// Carries out a fault command.
     fn carry_out(&mut self, command: Command) -> Result<(), String> {
         let node = command.node();
         if node >= self.nodes.len() {
@@ -175,8 +175,8 @@ impl Cluster {
         self.store()
     }
 
-    /// Mends links, lets a paused node go on, starts one that is down and waits until it serves: a connection to a node that
-    /// loads may be let go unanswered.
+    /// Restores the node's links and resumes it if it is paused. If it is down, starts it and waits until it serves: a
+    /// loading node may close a connection without a reply.
     fn heal(&mut self, node: usize) -> io::Result<()> {
         if let Some(relay) = &self.relay {
             relay.heal_node(node);
@@ -204,7 +204,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends every node, all at the same time.
+    /// Stops all nodes concurrently.
     fn stop(&mut self) {
         let mut running: Vec<_> = self.nodes.iter_mut().filter_map(Member::running).collect();
         for process in &mut running {
@@ -228,7 +228,7 @@ impl Cluster {
         rows
     }
 
-    /// Nodes that ended and were not told to, each once, with what they said last.
+    /// Reports each node that exited unexpectedly, once, with the tail of its log.
     fn mourn(&mut self) -> Vec<String> {
         let mut ended = Vec::new();
         for (number, member) in self.nodes.iter_mut().enumerate() {
@@ -250,7 +250,7 @@ impl Member {
     }
 }
 
-/// Waits until every node serves and sees all others; false when it is to stop before.
+/// Waits until every node serves and sees all others. Returns false if `stop` is set first.
 fn wait_complete(shared: &Mutex<Cluster>, watch: &Watch, stop: &AtomicBool) -> Result<bool, DevError> {
     let lock = || shared.lock().expect("no thread panics with it");
     let nodes = lock().plan.len();
@@ -270,7 +270,7 @@ fn wait_complete(shared: &Mutex<Cluster>, watch: &Watch, stop: &AtomicBool) -> R
     Ok(false)
 }
 
-/// Shows how the nodes stand until it is to stop.
+/// Shows the nodes' status until `stop` is set.
 fn attend(shared: &Mutex<Cluster>, watch: &Watch, stop: &AtomicBool) -> Result<(), DevError> {
     let is_terminal = io::stdout().is_terminal();
     let mut shown_lines = 0;
@@ -283,7 +283,7 @@ fn attend(shared: &Mutex<Cluster>, watch: &Watch, stop: &AtomicBool) -> Result<(
         }
         if is_terminal && Instant::now() >= next {
             let text = table(&cluster.rows(watch));
-            // Over the table before, unless something was printed below it.
+            // Overwrite the previous table, unless something was printed below it.
             let up = if shown_lines > 0 { format!("\x1b[{shown_lines}A\x1b[J") } else { String::new() };
             let _ = write!(io::stdout().lock(), "{up}{text}");
             let _ = io::stdout().flush();

@@ -1,8 +1,8 @@
 //! A snapshot's view of its cluster: the members, and the state of each replica.
 //!
-//! Every restored replica is partial until it was compared with the others: snapshots of two nodes are never of one instant,
-//! so a quorum of them may lack an acknowledged write that the third has. The members that have not come yet are in the map,
-//! and tombstone GC waits for them.
+//! Every restored replica is partial until it was compared with the others: two nodes' snapshots are never of the same
+//! instant, so a quorum of them may lack an acknowledged write that the third has. Members that are not restored yet
+//! are in the map, and tombstone GC waits for them.
 
 use std::path::Path;
 
@@ -15,14 +15,14 @@ use crate::node::files::replica_states_file;
 use crate::node::files::secrets::name_hash;
 use crate::node_meta::{Loss, NodeMeta};
 
-/// What a snapshot's node becomes.
+/// The identity and membership map of the restored node.
 pub(super) struct Member {
     pub(super) meta: NodeMeta,
     map: Option<Membership>,
 }
 
 impl Member {
-    /// Reads and checks; writes nothing.
+    /// Reads and checks them, without writing.
     pub(super) fn of(source: &Source, new_cluster: Option<&str>) -> Result<Self, RestoreError> {
         let path = source.root.join(members_file::FILE_NAME);
         let damaged = |error: members_file::MembersError| RestoreError::Damaged { path, what: error.to_string() };
@@ -53,13 +53,13 @@ impl Member {
         let holdings = source.root.join(replica_states_file::FILE_NAME);
         match std::fs::metadata(&holdings) {
             Ok(found) => copy(&holdings, &data.join(replica_states_file::FILE_NAME), found.len(), found.len()),
-            // The node bootstraps then.
+            // Without that file the node bootstraps.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(at(&holdings)(error)),
         }
     }
 
-    /// What the operator has to know.
+    /// Advice for the operator, if any.
     pub(super) fn advice(&self, new_cluster: Option<&str>) -> Option<String> {
         match (&self.map, new_cluster) {
             (None, _) if self.meta.cluster.has_others => Some(

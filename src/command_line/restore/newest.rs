@@ -1,9 +1,9 @@
-//! What a snapshot's records say of each key of a partition, and which of them says it all.
+//! Finds the newest state of each key among a snapshot's records of a partition.
 //!
-//! A record is a key's whole state: of two, the one counts that includes the other. Where neither does, what both say together
-//! counts, and is written as one record.
+//! A record is a key's whole state. Of two records, the one that causally includes the other wins. Concurrent records
+//! are merged, and written as one.
 //!
-//! Invariant: the order in which records are noted makes no difference.
+//! Invariant: the result does not depend on the order in which records are noted.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -12,30 +12,30 @@ use annulus_engine::record::Kind;
 use annulus_engine::{Key, RecordRef, Versions, object_record};
 use annulus_object::{Clock, Dot, Object, ObjectView, Version};
 
-/// What a key's records say, by its hash.
+/// The merged versions of each key, by its hash.
 #[derive(Debug, Default)]
 pub(super) struct Newest {
     keys: HashMap<u128, State>,
 }
 
-/// Nearly every key has one version, whose writer had seen nothing but what its dot and a floor imply.
+/// Nearly every key has one version, whose context is only its dot and a floor.
 #[derive(Debug, PartialEq)]
 enum State {
     Plain(Dot, Clock),
-    /// One record says this.
+    /// One record holds all these versions.
     Whole(Box<Versions>),
-    /// Several say it together.
+    /// These versions are the merge of several records.
     Parts(Box<Versions>),
 }
 
-/// What a record is.
+/// How a record relates to its key's newest state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Taken {
-    /// All that there is of its key.
+    /// It is the whole state.
     Whole,
-    /// A part of it.
+    /// It is one of several records to merge.
     Part,
-    /// An older one, or one that was taken before.
+    /// It is superseded, or a duplicate.
     Not,
 }
 
@@ -49,7 +49,7 @@ impl State {
 
     fn versions(&self) -> Versions {
         match self {
-            // Whether it deletes makes no difference to what includes what.
+            // Being a tombstone does not affect causal inclusion.
             Self::Plain(dot, floor) => {
                 let mut context = annulus_object::Context::with_floor(*floor);
                 context.insert(*dot);
@@ -61,7 +61,7 @@ impl State {
 }
 
 impl Newest {
-    /// Takes note of a record.
+    /// Merges a record's versions into its key's state.
     pub(super) fn note(&mut self, record: &RecordRef<'_>) {
         let found = State::of(record);
         let mut known = match self.keys.entry(record.hash()) {
@@ -83,7 +83,7 @@ impl Newest {
         }
     }
 
-    /// What a record is of what was noted; no record is the whole of a key twice.
+    /// Classifies a record against the noted state. Returns `Whole` at most once per key.
     pub(super) fn take(&mut self, record: &RecordRef<'_>) -> Taken {
         match self.keys.entry(record.hash()) {
             Entry::Vacant(_) => Taken::Not,
@@ -104,13 +104,13 @@ impl Newest {
         self.keys.len()
     }
 
-    /// Whether every key was taken whole.
+    /// Whether every key that needs no merge has been taken.
     pub(super) fn is_empty(&self) -> bool {
         self.keys.values().all(|state| matches!(state, State::Parts(_)))
     }
 }
 
-/// One record of all that several records of a key say; `None` where that is too long.
+/// Merges several records of a key into one; `None` if that is too long.
 pub(super) fn joined_record(records: &[Vec<u8>]) -> Option<Vec<u8>> {
     let first = RecordRef::checked_before(&records[0]);
     let mut joined = Object::default();

@@ -1,12 +1,12 @@
-//! One partition of a snapshot, added to what a stopped node has of it.
+//! Merges one partition of a snapshot into a stopped node's data.
 //!
-//! What the snapshot holds of the partition, in its runs and in its log, is written as new runs behind those that are there;
-//! the next start merges all of them as it always does. So a newer write wins, and a delete wins whose tombstone is still
-//! there; what was deleted since the snapshot and whose tombstone is gone comes back, and so does what a FLUSHALL deleted whose
-//! mark is gone, unless other members of a cluster know of it.
+//! The snapshot's records of the partition, from its runs and its log, are written as new runs behind the existing
+//! ones, and the next start merges them as usual. So a newer write wins, and so does a delete whose tombstone still
+//! exists. A key that was deleted since the snapshot comes back if its tombstone was purged. So does a key that a
+//! FLUSHALL deleted if the flush marker is gone, unless other members of a cluster know that marker.
 //!
-//! Invariant: a key has one record in the new runs, which says all that the snapshot has of it, and none that the snapshot's own
-//! FLUSHALL deleted.
+//! Invariant: a key has one record in the new runs, with its whole state in the snapshot. Records that the snapshot's
+//! own FLUSHALL deleted are left out.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use super::{PARTITIONS, RestoreError, at, sync_directory, target};
 use crate::boot::check::DataLock;
 use crate::node_meta::{self, Loss, MetaFile, NodeMeta, inventory};
 
-/// A new file is begun when one is so long.
+/// A new file is started at this size.
 const FILE_BYTES_MAX: u64 = 192 << 20;
 
 /// Where a run of the snapshot is.
@@ -32,12 +32,12 @@ struct Run {
     trailer: Trailer,
 }
 
-/// What the snapshot has of a partition.
+/// The snapshot's runs and log segments for a partition.
 struct Wanted<'a> {
     partition: u16,
     runs: Vec<Run>,
     segments: Vec<(PathBuf, u64)>,
-    /// Everything up to it was deleted.
+    /// The flush marker: all versions up to it were deleted.
     mark: Clock,
     source: &'a Source,
 }
@@ -56,7 +56,7 @@ pub(super) fn restore(source: &Source, data: &Path, partition: u16) -> Result<St
     let wanted = Wanted::find(source, partition)?;
     let newest = wanted.newest()?;
     let present = Present::find(data, &meta, partition)?;
-    // Before anything is there that could be stamped upon.
+    // Force a new incarnation before any restored record exists that new dots could build on.
     meta.clean = false;
     meta.note_loss(Loss::Restored);
     file.save(&meta).map_err(target)?;
@@ -148,7 +148,7 @@ impl<'a> Wanted<'a> {
         Ok(newest)
     }
 
-    /// Writes the newest records; gives the number of files.
+    /// Writes the newest records, and returns the number of files.
     fn write(&self, data: &Path, meta: &NodeMeta, present: &Present, newest: Newest) -> Result<u64, RestoreError> {
         let mut out = Runs { data, meta, present, partition: self.partition, files: 0, run: None };
         let (mut left, mut parts) = (newest, Vec::new());
@@ -214,9 +214,9 @@ impl Runs<'_> {
     }
 }
 
-/// What the data directory has of the partition.
+/// The partition's existing files in the data directory.
 struct Present {
-    /// The newest number of a file.
+    /// The highest file number.
     number: u64,
     /// The sequence of the newest run that counts.
     sequence: u64,
@@ -225,7 +225,7 @@ struct Present {
 impl Present {
     fn find(data: &Path, meta: &NodeMeta, partition: u16) -> Result<Self, RestoreError> {
         let tails = tails(data, meta)?;
-        // As recovery judges: a run does not count while the log replays what it was drained from.
+        // As in recovery: a run does not count while the log still replays the segments that it was flushed from.
         let is_interrupted = |run: &Trailer| {
             run.drained.is_some_and(|drained| {
                 let mut of_log = tails.iter().filter(|tail| {

@@ -1,6 +1,6 @@
-//! Records where they lie: in the runs of partition files, and in the frames of a log's segments. And new runs of them.
+//! Reads records from the runs of partition files and the frames of log segments, and writes new runs.
 //!
-//! Invariant: a record that is given out was checked, by its own checksum or by its frame's.
+//! Invariant: every record that is returned was verified, by its own checksum or by its frame's.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Write};
@@ -24,8 +24,8 @@ fn damaged(path: &Path, what: impl Into<String>) -> RestoreError {
     RestoreError::Damaged { path: path.to_owned(), what: what.into() }
 }
 
-/// The runs of the first `bytes` of a partition file, newest first; with `may_be_torn` what lies behind the last one is passed
-/// over, as an interrupted append leaves it.
+/// The runs in the first `bytes` of a partition file, newest first. With `may_be_torn`, a torn append after the last
+/// run is skipped.
 pub(super) fn runs(path: &Path, bytes: u64, may_be_torn: bool) -> Result<Vec<Trailer>, RestoreError> {
     let file = File::open(path).map_err(at(path))?;
     let mut runs: Vec<Trailer> = Vec::new();
@@ -46,7 +46,7 @@ pub(super) fn runs(path: &Path, bytes: u64, may_be_torn: bool) -> Result<Vec<Tra
     Ok(runs)
 }
 
-/// Gives every record of a run to `take`, with where it lies.
+/// Passes every record of a run to `take`.
 pub(super) fn of_run(
     path: &Path,
     run: &Trailer,
@@ -68,7 +68,7 @@ pub(super) fn of_run(
     Ok(())
 }
 
-/// A file from a byte on.
+/// Reads a file from an offset on.
 struct From<'a> {
     file: &'a File,
     at: u64,
@@ -82,7 +82,7 @@ impl Read for From<'_> {
     }
 }
 
-/// What the frames of a segment say of the log.
+/// The result of scanning a segment's frames.
 pub(super) struct Scanned {
     pub(super) header: SegmentHeader,
     /// The log's beginning, as the last good frame has it; `None` without one.
@@ -91,7 +91,7 @@ pub(super) struct Scanned {
     pub(super) end: u64,
 }
 
-/// Gives every record of a segment's good frames to `take`; `None` for a file that is no segment in use.
+/// Passes every record of a segment's good frames to `take`; `None` if the file is not a segment in use.
 pub(super) fn of_segment(
     path: &Path,
     take: &mut impl FnMut(&RecordRef<'_>) -> Result<(), RestoreError>,
@@ -126,7 +126,7 @@ pub(super) struct NewRun {
 }
 
 impl NewRun {
-    /// A file of that name, which must be free.
+    /// Creates the file, which must not exist.
     pub(super) fn create(path: PathBuf, header: PartitionFileHeader) -> Result<Self, RestoreError> {
         let file = File::options().write(true).create_new(true).open(&path).map_err(at(&path))?;
         let mut buffer = vec![0; RUN_BLOCK_BYTES];
@@ -146,7 +146,7 @@ impl NewRun {
         Ok(())
     }
 
-    /// Ends the run, and makes the file durable but for its name.
+    /// Ends the run and syncs the file. The caller syncs the directory.
     pub(super) fn seal(mut self, sequence: u64) -> Result<u64, RestoreError> {
         let records_bytes = self.end - BLOCK;
         let fields = RunFields {
@@ -157,7 +157,7 @@ impl NewRun {
             sequence,
             replaces_below: 0,
         };
-        // The ending pads by where the records end in their block.
+        // The ending's padding depends on where the records end in their block.
         let in_block = usize::try_from(self.end % BLOCK).expect("less than a block");
         let mut ending = AlignedBuffer::default();
         ending.resize_zeroed(in_block);

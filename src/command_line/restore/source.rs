@@ -1,6 +1,6 @@
-//! A snapshot as it is found: who it is of, every core's manifest, and files that are there and long enough.
+//! Opens a snapshot: its node's identity, every core's manifest, and a check that its files exist and are long enough.
 //!
-//! Invariant: what was opened is complete as far as names and lengths tell; what is in the files is not looked at here.
+//! Invariant: an opened snapshot is complete by file names and lengths. File contents are not checked here.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Looks through a snapshot.
+    /// Opens and checks a snapshot.
     pub(super) fn open(root: &Path) -> Result<Self, RestoreError> {
         let none = |what: String| RestoreError::NoSnapshot { path: root.to_owned(), what };
         if !root.join(node_meta::FILE_NAME).exists() {

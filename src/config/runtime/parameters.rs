@@ -1,6 +1,8 @@
-//! CONFIG GET and CONFIG SET: the parameters by Redis' names, each with how it is read and how, or why not, it is set.
+//! CONFIG GET and CONFIG SET: the parameters by their Redis names, each with its getter, and its setter or the reason
+//! why it has none.
 //!
-//! Pure: [`set`] gives a new [`RuntimeConfig`] or an error text, all or nothing; handing it to the cores is the caller's.
+//! This module is pure: [`set`] returns a new [`RuntimeConfig`] or an error text, all or nothing. The caller passes it
+//! to the cores.
 
 use annulus_object::Database;
 
@@ -11,9 +13,9 @@ use super::{CommandOrder, LogLevel, OutputLimit, RuntimeConfig};
 /// How a parameter can be changed.
 #[derive(Clone, Copy)]
 enum Change {
-    /// At any time, by this function: value in, change or Redis' text out.
+    /// At any time, by this function. Its error is Redis' text.
     Hot(fn(&mut RuntimeConfig, &str) -> Result<(), String>),
-    /// Only to what it is already; the text says what to do instead.
+    /// Only to its current value. The text explains the alternative.
     Fixed(&'static str),
     /// Never while running.
     Immutable,
@@ -146,7 +148,7 @@ pub fn is_hot(name: &str) -> bool {
     find(name).is_some_and(|parameter| matches!(parameter.change, Change::Hot(_)))
 }
 
-/// Sets all `pairs`, or none: the new values, or the whole error reply without its leading dash.
+/// Sets all `pairs`, or none. Returns the new values, or the whole error reply without its leading dash.
 pub fn set(config: &Config, runtime: &RuntimeConfig, pairs: &[(&[u8], &[u8])]) -> Result<RuntimeConfig, String> {
     let mut changed = runtime.clone();
     let mut seen: Vec<&'static str> = Vec::with_capacity(pairs.len().min(PARAMETERS.len()));
@@ -234,7 +236,7 @@ fn set_maxclients(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String
     let wanted = read_count(value, 1, Limits::MAXCLIENTS_MAX)?;
     let descriptors = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
     let possible = descriptors.saturating_sub(Limits::DESCRIPTORS_RESERVED);
-    // The number in force was accepted before, whatever the limit.
+    // A value up to the current one was accepted before, whatever the descriptor limit.
     if wanted > runtime.maxclients && u64::from(wanted) > possible {
         return Err(format!(
             "The operating system is not able to handle the specified number of clients, try with {possible}"
@@ -265,7 +267,7 @@ fn set_command_order(runtime: &mut RuntimeConfig, value: &str) -> Result<(), Str
 fn set_log_level(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String> {
     let wanted = value.to_ascii_lowercase();
     let named = |level: &LogLevel| level.redis_name() == wanted;
-    // `debug` means the most there is, as in Redis; our own names are understood too.
+    // `debug` is the most verbose level, as in Redis. Our own names are accepted too.
     let found = LogLevel::ALL
         .into_iter()
         .find(named)
@@ -281,7 +283,7 @@ fn output_limit_text(runtime: &RuntimeConfig) -> String {
     format!("normal {} slave 0 0 0 pubsub {}", text(runtime.output_limit), text(runtime.subscriber_limit))
 }
 
-/// Groups of `CLASS HARD SOFT SECONDS`; replicas do not exist here, so their limits are read and dropped.
+/// Parses groups of `CLASS HARD SOFT SECONDS`. Redis' replica clients do not exist here, so their limits are ignored.
 fn set_output_limit(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String> {
     let words: Vec<&str> = value.split_ascii_whitespace().collect();
     let (groups, rest) = words.as_chunks::<4>();

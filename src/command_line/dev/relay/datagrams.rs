@@ -1,4 +1,4 @@
-//! UDP: each datagram to a node's front is sent on to the node from the front of its sender.
+//! The UDP relay: each datagram to a node's front address is forwarded to the node from its sender's front address.
 //!
 //! Invariant: a delayed datagram is sent at its time or dropped; never more than [`WAITING_MAX`] wait.
 
@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use super::{LOOK, Shared};
 
-/// Delayed datagrams of one node.
+/// Maximum number of delayed datagrams per node.
 const WAITING_MAX: usize = 4096;
 /// The largest datagram there is.
 const DATAGRAM_BYTES_MAX: usize = 64 << 10;
 
-/// What waits, by its time and a number.
+/// Delayed datagrams, by due time and sequence number.
 type Waiting = BTreeMap<(Instant, u64), (Option<usize>, Vec<u8>)>;
 
 /// Forwards datagrams to one node until the relay ends.

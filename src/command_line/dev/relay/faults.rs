@@ -1,6 +1,6 @@
-//! What is wrong with which link, read by every thread of a relay without a lock.
+//! The injected faults of each link, which every relay thread reads without a lock.
 //!
-//! Invariant: a link passes only when its two nodes and the link itself are whole.
+//! Invariant: a link passes traffic only if neither it nor one of its two nodes is cut.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    /// Everything is whole.
+    /// No faults.
     pub fn none(nodes: usize) -> Self {
         Self {
             nodes: (0..nodes).map(|_| NodeFaults::default()).collect(),
@@ -67,7 +67,7 @@ impl Faults {
         !(out || into || between)
     }
 
-    /// How late what goes from one to the other arrives.
+    /// The added latency from one to the other.
     pub fn delay(&self, from: Option<usize>, to: Option<usize>) -> Duration {
         let of = |node: Option<usize>| node.map_or(0, |node| self.nodes[node].delay_us.load(Ordering::Acquire));
         Duration::from_micros(of(from).max(of(to)))

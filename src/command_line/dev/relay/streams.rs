@@ -1,6 +1,8 @@
-//! TCP: each connection is joined with one of our own to the node itself, and a thread for each direction carries bytes.
+//! The TCP relay: each connection is paired with a new one to the node itself, and one thread per direction copies
+//! bytes.
 //!
-//! Invariant: a thread ends when its stream has, when the relay ends, or, where bytes are held back, when they may pass again.
+//! Invariant: a thread ends when its stream or the relay does. If the link is cut, it sees the stream's end only after
+//! the link is healed.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -10,14 +12,14 @@ use std::time::Duration;
 
 use super::{LOOK, Shared, spawn};
 
-/// Connections of all relays together; one more is closed.
+/// Maximum number of connections over all relays. Further ones are closed.
 const STREAMS_MAX: usize = 512;
-/// Carried at a time.
+/// The size of the copy buffer.
 const PART_BYTES: usize = 64 << 10;
-/// Between two looks for connections.
+/// The polling interval for new connections.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(2);
 
-/// Takes the connections to one node's front until the relay ends.
+/// Accepts connections to one node's front address until the relay ends.
 pub(super) fn accept(shared: &Arc<Shared>, listener: &TcpListener, to: usize) {
     while !shared.is_stopped() {
         let Ok((stream, source)) = listener.accept() else {
@@ -42,7 +44,7 @@ pub(super) fn accept(shared: &Arc<Shared>, listener: &TcpListener, to: usize) {
 
 /// Dials the node and carries both directions; returns when both have ended.
 fn join(shared: &Arc<Shared>, dialled: TcpStream, from: Option<usize>, to: usize) -> io::Result<()> {
-    // A cut link would lose the first packet of a connection: nobody is dialled until it is mended.
+    // A cut link would lose the SYN, so the node is not dialled until the link is healed.
     if !shared.wait_passage(from, Some(to)) || !shared.wait_passage(Some(to), from) {
         return Ok(());
     }

@@ -1,6 +1,6 @@
-//! The directory of a local cluster: what an earlier one left, the secret, and whether the ports are free.
+//! Prepares the directory of a local cluster: an earlier run's leftovers, the secret, and a check for free ports.
 //!
-//! Invariant: a process that an earlier one left is ended only while it is still that process.
+//! Invariant: a leftover process is stopped only if its pid has not been reused.
 
 use std::fs;
 use std::io::{self, Write};
@@ -17,7 +17,7 @@ use super::super::{DevError, failed};
 
 /// Holds the cluster's secret.
 const SECRET_FILE: &str = "secret";
-/// HTTP is so far above clients.
+/// The offset of the HTTP port from the client port.
 const HTTP_OFFSET: u16 = 2000;
 
 /// Ends the nodes that an earlier `annulus dev`, killed, left behind. Refuses a directory with another number of nodes.
@@ -59,7 +59,7 @@ fn end(mark: ProcessMark, timeout: Duration) -> io::Result<()> {
     if mark.is_alive() { Err(io::Error::other("it does not end")) } else { Ok(()) }
 }
 
-/// Names the first port that is taken, and what it is for.
+/// Checks that all ports are free. The error names the first that is taken, and its purpose.
 pub(super) fn probe_ports(plan: &[NodePlan], options: &Options) -> Result<(), DevError> {
     for node in plan {
         let own = |offset| SocketAddr::new(node.listen.ip(), node.listen.port() + offset);
@@ -76,7 +76,7 @@ pub(super) fn probe_ports(plan: &[NodePlan], options: &Options) -> Result<(), De
     Ok(())
 }
 
-/// The file with the secret, made when it is not there.
+/// The secret file, which is created if it does not exist.
 pub(super) fn secret(directory: &Path) -> Result<PathBuf, DevError> {
     let path = directory.join(SECRET_FILE);
     let write = || -> io::Result<()> {
@@ -87,7 +87,7 @@ pub(super) fn secret(directory: &Path) -> Result<PathBuf, DevError> {
         }
     };
     write().map_err(|error| failed(&path, &error))?;
-    // Nodes are started in this process' directory, yet the path shall mean the same whatever that is.
+    // Nodes inherit this process's working directory, but the path should not depend on it.
     fs::canonicalize(&path).map_err(|error| failed(&path, &error))
 }
 
@@ -98,7 +98,7 @@ pub(super) fn random_text() -> io::Result<String> {
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Removes what only a running cluster has.
+/// Removes the state file of a cluster that has stopped.
 pub(super) fn forget(directory: &Path) {
     let _ = fs::remove_file(state::path(directory));
 }
