@@ -1,11 +1,12 @@
-//! Starting and ending a node: preflight, identity, one thread per core, recovery on every core, then serving.
+//! Startup and shutdown of a node: preflight, identity, one thread per core, recovery on every core, then serving.
 //!
-//! Order, each step only after the one before has succeeded: lock the directory → preflight → bind the ports, and tell who
-//! comes that the node loads → identity (`node.meta`, or which cluster there is; a new incarnation after any unclean end is
-//! durable before anything is stamped) → recover every core → store the layout → control plane → serve → drain → mark the end
-//! as clean.
+//! Each step runs only after the one before has succeeded: lock the directory → preflight → bind the ports, and reply
+//! LOADING to clients → identity (from `node.meta` or the seeds; after an unclean shutdown a new incarnation is made
+//! durable before any dot is assigned) → recover every core → store the layout → control plane → serve → graceful
+//! shutdown → record the clean shutdown.
 //!
-//! Invariant: `node.meta` says "clean" only while no process runs, and only after every core has everything durable.
+//! Invariant: `node.meta` records "clean" only while no process runs, and only after every core has made everything
+//! durable.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -58,14 +59,14 @@ use self::loading::{Greeter, Loading};
 use self::membership::{Member, PeerSockets, Running};
 use identity::{OldLayout, identify, remove_layouts_but, save, take_incarnation};
 
-/// How long a port may stay in use before that is an error, and how often it is tried.
+/// How long binding retries a port that is in use, and at which interval.
 const BIND_TIMEOUT: Duration = Duration::from_secs(3);
 const BIND_RETRY: Duration = Duration::from_millis(20);
 
-/// Why a node did not start, or ended badly.
+/// Why a node failed to start, or failed while running.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
-    /// The preflight found what must be mended first.
+    /// The preflight check failed.
     #[error("{0}")]
     Preflight(String),
     /// The data directory cannot be used.
@@ -79,16 +80,16 @@ pub enum BootError {
     Core {
         /// Which core.
         core: u16,
-        /// What happened.
+        /// The cause.
         error: String,
     },
-    /// The cluster's secret cannot be had.
+    /// The cluster's secret cannot be read.
     #[error("{0}")]
     Secret(String),
-    /// It ran, and cannot go on as a member of its cluster.
+    /// The node ran, but cannot continue as a member of its cluster.
     #[error("{0}")]
     NoMember(Fatal),
-    /// Anything else of the system's.
+    /// Any other operating system error.
     #[error("{0}")]
     System(String),
 }
@@ -105,13 +106,13 @@ impl BootError {
     }
 }
 
-/// What a core tells the booting thread.
+/// A core's report to the boot thread.
 enum Report {
     Recovered { core: u16, clock: Clock, damaged: bool },
     Ended { core: u16, result: Result<Ended, String> },
 }
 
-/// Runs a node until it has drained.
+/// Runs a node until it has shut down.
 pub fn serve(config: Config) -> Result<(), BootError> {
     core::prepare_process();
     let log = logging::install(config.runtime.log_level).map_err(BootError::System)?;
@@ -155,7 +156,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     meta.clock = meta.clock.max(clock.raw());
     save(&meta_file, |stored| stored.clock = meta.clock)?;
     if damaged {
-        // Rule: an actor that may have lost what it acknowledged never stamps again.
+        // Rule: an actor that may have lost acknowledged writes never assigns a dot again.
         let actor = take_incarnation(&meta_file)().map_err(BootError::Data)?;
         tracing::warn!(incarnation = actor.incarnation(), "a new incarnation, because acknowledged data was damaged");
         node.replace_actor(actor);
@@ -164,7 +165,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
             node.refilling.note(stored.cluster.is_refilling);
         })?;
     }
-    // The new layout is stored: what the old one holds is in it.
+    // The new layout is stored, and holds all data of the old one.
     files.remove_layouts_but(meta.layout);
     remove_layouts_but(&node.config, meta.layout)?;
     let links = links.zip(peer_listener).map(|(links, listener)| links.start(&node, listener)).transpose()?;
@@ -184,7 +185,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     told.or_else(|error| anew::maybe_begin(error, &is_asked_to_stop))
 }
 
-/// Locks the data directory, and looks whether a node can run here.
+/// Locks the data directory, and runs the preflight check.
 fn preflight(config: &Config) -> Result<DataLock, BootError> {
     let lock = DataLock::acquire(&config.data).map_err(|error| BootError::Data(error.to_string()))?;
     let report = check::run(config, check::Ports::Skip);
@@ -212,11 +213,11 @@ fn store_end(meta: &SharedMeta, ended: &Ended) -> Result<(), BootError> {
     Ok(())
 }
 
-/// Everything that is bound.
+/// All bound sockets.
 struct Sockets {
     base: OwnedFd,
     cores: Vec<OwnedFd>,
-    /// Of a node of a cluster.
+    /// `None` for a node without a cluster.
     peers: Option<PeerSockets>,
 }
 
@@ -241,7 +242,7 @@ fn bind(config: &Config) -> Result<Sockets, BootError> {
     Ok(Sockets { base, cores, peers })
 }
 
-/// What the control plane begins with, of a node of a cluster, and where its peers connect.
+/// The control plane's start state and the peer listener, if the node has a cluster.
 fn member(
     node: &Node,
     secrets: Option<ClusterSecrets>,
@@ -256,8 +257,8 @@ fn member(
     (Some(Member { secrets, gossip: peers.gossip, inbox, map, address }), Some(peers.listener))
 }
 
-/// Binds, and waits a little for a port that a process which was just killed still has: the kernel closes the sockets of a
-/// ring some moments after its process has gone.
+/// Binds, and retries briefly if a process that was just killed still holds the port: the kernel closes an io_uring's
+/// sockets shortly after its process has exited.
 fn bind_patiently<T>(bind: impl Fn() -> std::io::Result<T>) -> std::io::Result<T> {
     let deadline = std::time::Instant::now() + BIND_TIMEOUT;
     loop {
@@ -282,7 +283,7 @@ fn answer_while_loading(
     loading.map(Arc::new).map_err(failed)
 }
 
-/// Goes on from [`Phase::Loading`]. The one way to do so: cores begin to accept when the phase changes.
+/// Leaves [`Phase::Loading`]. This is the only way to do so: cores begin to accept clients when the phase changes.
 fn leave_loading(node: &Node, loading: &Loading, phase: Phase) {
     loading.stop();
     node.enter(phase);
@@ -317,7 +318,7 @@ fn is_hangup_ignored() -> bool {
     ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 != 0)
 }
 
-/// Whoever asks by a signal has the node drain; says later whether anybody has.
+/// Starts a graceful shutdown on a signal or when the parent exits. The returned flag is set once a signal has come.
 fn watch_signals(node: &Arc<Node>, loading: &Arc<Loading>) -> Result<Arc<AtomicBool>, BootError> {
     use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
     let hangup = (!is_hangup_ignored()).then_some(SIGHUP);
@@ -342,7 +343,7 @@ fn watch_signals(node: &Arc<Node>, loading: &Arc<Loading>) -> Result<Arc<AtomicB
     Ok(is_asked)
 }
 
-/// What every core is started with.
+/// The start parameters that all cores share.
 #[derive(Clone)]
 struct Start {
     node: Arc<Node>,
@@ -387,7 +388,7 @@ fn start_cores(
     Ok(threads)
 }
 
-/// Waits until every core has recovered: above all their clocks, and whether one has met damage.
+/// Waits until every core has recovered. Returns their highest clock, and whether any found damage.
 fn wait_recovered(reports: &Receiver<Report>, cores: u16) -> Result<(Clock, bool), BootError> {
     let (mut clock, mut damaged) = (Clock::ZERO, false);
     for _ in 0..cores {
@@ -408,7 +409,7 @@ fn wait_recovered(reports: &Receiver<Report>, cores: u16) -> Result<(Clock, bool
 
 /// Serves until every core has ended.
 fn run(node: &Arc<Node>, reports: &Receiver<Report>, files: &mut Files) -> Result<Ended, BootError> {
-    // Not when it was asked to stop while it loaded.
+    // The phase is not `Ready` if the node was asked to stop while it loaded.
     if node.phase() == Phase::Ready {
         print_ready(node);
     }
@@ -428,7 +429,7 @@ fn run(node: &Arc<Node>, reports: &Receiver<Report>, files: &mut Files) -> Resul
     Ok(ended)
 }
 
-/// The one line that says where the node serves.
+/// Prints the `ready` line with the node's addresses.
 fn print_ready(node: &Node) {
     let config = &node.config;
     let host = node.listen.ip();
@@ -449,6 +450,6 @@ fn print_ready(node: &Node) {
         config.data.display()
     );
     let mut out = std::io::stdout().lock();
-    // Whoever started the node may have closed its standard output.
+    // The parent may have closed the node's standard output.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }

@@ -1,6 +1,7 @@
-//! Beginning anew as another node: one that came as a stranger, and was a member before it lost its disk (`control::former`).
+//! Re-executes the process under its former node id: the node joined as a new one, but was a member before it lost its
+//! disk (`control::former`).
 //!
-//! Invariant: nothing of the node runs any more, and `node.meta` has its other number.
+//! Invariant: no part of the node runs any more, and `node.meta` already has the former id.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::BootError;
 use crate::control::Fatal;
 
-/// Why the node has ended, unless it is to be another one: then its process begins anew.
+/// Re-executes the process if the error means that the node takes its former id back. Otherwise returns the error.
 pub(super) fn maybe_begin(error: BootError, is_asked_to_stop: &AtomicBool) -> Result<(), BootError> {
     if !matches!(error, BootError::NoMember(Fatal::Returns(_))) {
         return Err(error);
@@ -18,7 +19,7 @@ pub(super) fn maybe_begin(error: BootError, is_asked_to_stop: &AtomicBool) -> Re
         return Ok(());
     }
     let mut arguments = std::env::args_os();
-    // Also where the file was replaced by a newer one meanwhile.
+    // This works even if the executable was replaced by a newer one meanwhile.
     let mut program = Command::new("/proc/self/exe");
     if let Some(name) = arguments.next() {
         program.arg0(name);

@@ -1,4 +1,5 @@
-//! What a node waits for before it can load anything, and what HTTP tells of it from its very start.
+//! The startup status: the condition that a node waits for before it can load, and the health that HTTP reports from
+//! the start.
 //!
 //! Invariant: nothing is awaited any more when the cores begin to load.
 
@@ -10,37 +11,37 @@ use crate::node::telemetry::http::Status;
 use crate::node::telemetry::metrics::NodeMetrics;
 use crate::node::{Node, Phase};
 
-/// What is waited for, in words; clones share it.
+/// A description of the awaited condition. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Awaited(Arc<Mutex<Option<Arc<str>>>>);
 
 impl Awaited {
-    /// Waits for that from now on, or for nothing.
+    /// Sets or clears the description.
     pub fn set(&self, text: Option<String>) {
         *self.0.lock().expect("a panic ends the process") = text.map(Arc::from);
     }
 
-    /// What there is to say of it.
+    /// The description, while something is awaited.
     pub fn get(&self) -> Option<Arc<str>> {
         self.0.lock().expect("a panic ends the process").clone()
     }
 }
 
-/// The health of a node that may not know yet who it is.
+/// The health of a node that may not know its identity yet.
 #[derive(Debug)]
 pub(super) struct Health {
-    /// Once it knows.
+    /// Set once the identity is known.
     pub node: OnceLock<Arc<Node>>,
-    /// Of its cores, whether they run yet or not.
+    /// The metrics of its cores, whether they run yet or not.
     pub metrics: Arc<NodeMetrics>,
-    /// How much was loaded.
+    /// The progress of recovery.
     pub progress: Arc<Progress>,
-    /// What it waits for before that.
+    /// The condition that it waits for before recovery.
     pub awaited: Awaited,
 }
 
 impl Health {
-    /// Of a node with so many cores that has just begun.
+    /// The initial health of a node with `cores` cores.
     pub fn new(cores: u16) -> Arc<Self> {
         let metrics = NodeMetrics::new(cores);
         Arc::new(Self { node: OnceLock::new(), metrics, progress: Arc::default(), awaited: Awaited::default() })

@@ -3,7 +3,7 @@
 //! `annulus check` prints it; `serve` runs it first, holding the data directory's lock and without trying the ports, which it
 //! is about to bind itself. It changes nothing but the soft descriptor limit, and leaves nothing behind.
 //!
-//! Invariant: a test that fails says what to do about it.
+//! Invariant: every failed test has a remedy.
 
 pub mod data_lock;
 mod storage;
@@ -36,13 +36,13 @@ pub enum Verdict {
 /// One test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What was tested.
+    /// The subject of the test.
     pub name: &'static str,
     /// How it ended.
     pub verdict: Verdict,
-    /// What was found; for a failure, the cause.
+    /// The observation; for a failure, the cause.
     pub text: String,
-    /// What to do; never empty for a failure.
+    /// The remedy; never empty for a failure.
     pub remedy: String,
 }
 
@@ -53,7 +53,7 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-/// Whether the tests include what a running node holds itself: its ports and the lock of its data directory.
+/// Whether to test the resources that a running node holds itself: its ports and the lock of its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ports {
     /// Yes: `annulus check`.
@@ -90,13 +90,13 @@ impl Report {
         self.verdict() == Verdict::Fail
     }
 
-    /// What prevents a node from running, for a message.
+    /// Only the failed tests, for an error message.
     pub fn failures(&self) -> Self {
         let failed = |finding: &&Finding| finding.verdict == Verdict::Fail;
         Self { findings: self.findings.iter().filter(failed).cloned().collect() }
     }
 
-    /// Logs what could be better, one line a test. Failures are the caller's to report.
+    /// Logs the warnings, one line per test. The caller reports failures.
     pub fn log_warnings(&self) {
         for finding in self.findings.iter().filter(|finding| finding.verdict == Verdict::Warn) {
             let Finding { name, text, remedy, .. } = finding;
@@ -120,7 +120,7 @@ impl Finding {
 }
 
 impl fmt::Display for Report {
-    /// One line a test, and one with the remedy below what is not as it should be.
+    /// One line per test, with the remedy below each warning or failure.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for finding in &self.findings {
             let mark = match finding.verdict {
@@ -150,7 +150,7 @@ fn port(whose: &str, address: SocketAddr, bind: impl FnOnce(SocketAddr) -> io::R
     }
 }
 
-/// What to say when `address` cannot be bound; also for `serve`, when it finds out itself.
+/// The finding for an address that cannot be bound. `serve` also uses it when its own bind fails.
 pub fn bind_failure(name: &'static str, whose: &str, address: SocketAddr, error: &io::Error) -> Finding {
     let number = address.port();
     match error.kind() {
@@ -179,7 +179,7 @@ pub fn bind_failure(name: &'static str, whose: &str, address: SocketAddr, error:
     }
 }
 
-/// Ports that the kernel gives to outgoing connections: any program on the machine may have one when the node starts.
+/// Warns of ports in the kernel's ephemeral range: any program on the machine may hold one when the node starts.
 fn lent_ports(config: &Config, settings: &Path) -> Option<Finding> {
     let read = |file: &str| std::fs::read_to_string(settings.join(file)).ok();
     let range = read("ip_local_port_range")?;
@@ -208,7 +208,7 @@ fn lent_ports(config: &Config, settings: &Path) -> Option<Finding> {
     (!ports.is_empty()).then(|| Finding::warn("lent ports", text, remedy))
 }
 
-/// The cluster's secret, without showing it.
+/// Checks the cluster's secret, without showing it.
 fn secret(cluster: &ClusterConfig) -> Finding {
     let (name, path) = ("secret", cluster.secret_file.display());
     match ClusterSecrets::read(&cluster.secret_file, &cluster.name) {

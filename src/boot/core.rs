@@ -1,5 +1,5 @@
-//! Starting one core: its thread, its executor, its ring, recovery, and then the driver until the node has drained; the one
-//! place that starts executors.
+//! Starts one core: its thread, its executor, its io_uring, recovery, and then the driver until shutdown. No other
+//! place starts executors.
 //!
 //! Invariant: a core serves only after every core has recovered and their clocks are stored.
 
@@ -32,17 +32,17 @@ use crate::shard::{Life, Shard};
 const EXECUTOR_IO_BYTES: usize = 1 << 20;
 /// Entries of each of an executor's own rings.
 const EXECUTOR_RING_ENTRIES: usize = 64;
-/// How often a core that has recovered looks whether the others have.
+/// How often a recovered core checks whether the others have recovered.
 const LOADING_POLL: Duration = Duration::from_millis(1);
 
-/// Asks the system for what every executor needs, while the process has one thread.
+/// Does the process-wide setup for the executors, while the process still has one thread.
 pub(super) fn prepare_process() {
     glommio::early_init();
     // This signal would end the process at a write beyond `ulimit -f`. Once it is caught, only the write fails.
     let _ = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, Arc::default());
 }
 
-/// What one core is started with.
+/// The start parameters of one core.
 pub(super) struct CoreStart {
     pub start: Start,
     pub mesh: Mesh,
@@ -58,7 +58,7 @@ impl CoreStart {
         let core = self.mesh.core();
         let sender = self.start.sender.clone();
         panics::enter_core(core);
-        // Before the executor exists: it may sleep beside its very first task.
+        // Attach before the executor exists: it may sleep during its very first task.
         self.gate.attach();
         let _watchdog = annulus_script::Watchdog::start().inspect_err(|error| {
             tracing::warn!(core, %error, "no CPU timer: a script on large values can outlast busy-reply-threshold; raise `ulimit -i`");
@@ -78,7 +78,7 @@ impl CoreStart {
             Ok(executor) => executor.run(self.serve()),
             Err(error) => Err(format!("its executor does not start: {error}")),
         };
-        // Nobody listens any more when another core failed first.
+        // The receiver is gone if another core failed first.
         let _ = sender.send(Report::Ended { core, result });
     }
 
@@ -125,7 +125,7 @@ impl CoreStart {
     }
 }
 
-/// A number that no core of a cluster ever had, but by an accident of 64 bits.
+/// A random session id, unique in the cluster barring a 64-bit collision.
 fn session() -> Result<u64, String> {
     getrandom::u64().map_err(|error| format!("no random bytes: {error}"))
 }

@@ -1,6 +1,7 @@
-//! The files that the node has: listed while it runs, for the next start to compare, and looked at now and then.
+//! The inventory of the node's files: kept while it runs, checked periodically, and compared at the next start.
 //!
-//! Invariant: the list begins before the first core opens its store, and is complete when the last one has ended.
+//! Invariant: the inventory starts before the first core opens its store, and is complete when the last core has
+//! stopped.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -14,20 +15,20 @@ use crate::node_meta::SharedMeta;
 use crate::node_meta::inventory::Inventory;
 use crate::peers::core_inbox::CoreEvent;
 
-/// How often some of the files are looked for, and how many: all of a node with ten thousand in two minutes.
+/// The interval between checks, and the files per check: ten thousand files take about two minutes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOKS: usize = 100;
 
-/// The list, of a node that keeps anything.
+/// The file inventory. A node with memory durability has none.
 pub(super) struct Files {
     inventory: Option<SharedInventory>,
     meta: SharedMeta,
-    /// The log says that one is gone: once, not with every look.
+    /// A missing file has been logged. That happens once, not at every check.
     has_told: bool,
 }
 
 impl Files {
-    /// Lists what is there. Errors: the data directory cannot be read.
+    /// Lists the existing files. Fails if the data directory cannot be read.
     pub fn begin(config: &Config, meta: &SharedMeta) -> Result<Self, BootError> {
         let begin = || Inventory::begin(&config.data, &meta.lock().expect("a panic ends the process").1);
         let failed = |error: std::io::Error| BootError::Data(format!("{}: {error}", config.data.display()));
@@ -36,29 +37,30 @@ impl Files {
         Ok(Self { inventory, meta: Arc::clone(meta), has_told: false })
     }
 
-    /// Changes the list, if there is one.
+    /// Changes the inventory, if there is one.
     fn with<T>(&self, change: impl FnOnce(&mut Inventory) -> T) -> Option<T> {
         self.inventory.as_ref().map(|inventory| change(&mut inventory.lock().expect("a panic ends the process")))
     }
 
-    /// The logs of all layouts but one are about to go.
+    /// Drops the logs of all layouts but one from the inventory, before they are deleted.
     pub fn remove_layouts_but(&self, kept: u32) {
         self.with(|inventory| inventory.remove_layouts_but(kept));
     }
 
-    /// A node that nobody heard has taken a new generation while it ran. Until the list is of that one, it says nothing.
+    /// Follows a new generation that the node took while it ran, because no peer heard it. An inventory of another
+    /// generation is ignored.
     fn follow_generation(&self) {
         let generation = self.meta.lock().expect("a panic ends the process").1.cluster.generation;
         self.with(|inventory| inventory.go_on_as(generation));
     }
 
-    /// For the cores' disks.
+    /// The shared inventory, for the cores' disks.
     pub fn inventory(&self) -> Option<SharedInventory> {
         self.inventory.clone()
     }
 
-    /// The next report of a core. Meanwhile it looks whether the files are still there: when one is not, what the node would write
-    /// from then on may go nowhere, and no core takes a write any more.
+    /// Waits for the next report of a core, and meanwhile checks that the files still exist. If one is missing, all
+    /// cores refuse writes, because those might be lost.
     pub fn watch(&mut self, node: &Node, reports: &Receiver<Report>) -> Option<Report> {
         loop {
             match reports.recv_timeout(LOOK_EVERY) {
@@ -76,13 +78,13 @@ impl Files {
                 );
             }
             for core in node.inboxes.iter().filter_map(|inbox| inbox.get()) {
-                // A core whose inbox is full is told with the next look.
+                // If a core's inbox is full, the next check repeats the event.
                 let _ = core.send(CoreEvent::RefuseWrites);
             }
         }
     }
 
-    /// Completes the list: no core runs any more.
+    /// Completes the inventory, after all cores have stopped.
     pub fn end(self) {
         self.follow_generation();
         self.with(Inventory::end);

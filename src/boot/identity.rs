@@ -1,8 +1,8 @@
-//! Who the node is on this start: `node.meta` opened or founded, a new incarnation where the last run may have lost
-//! something, and which layout of the log is in force.
+//! The node's identity for this run: opens or creates `node.meta`, takes a new incarnation if the last run may have
+//! lost writes, and picks the log layout.
 //!
-//! Invariant: whatever is stamped is stamped by an actor that is stored durably, and that no earlier run may have used for
-//! something that was lost.
+//! Invariant: dots are assigned only under an actor that is stored durably, and that no earlier run may have used for a
+//! lost write.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ pub(super) fn save(meta: &SharedMeta, change: impl FnOnce(&mut NodeMeta)) -> Res
     node_meta::save(meta, change).map_err(|error| BootError::Data(error.to_string()))
 }
 
-/// Opens or founds the node, takes a new incarnation where the last run may have lost something, and notes that it runs. With an
-/// empty directory and seeds it waits until one of them says which cluster there is.
+/// Opens or creates the node's identity, takes a new incarnation if the last run may have lost writes, and records that
+/// the node runs. With an empty directory and seeds, it waits until a seed identifies the cluster.
 pub(super) fn identify(
     config: &Config,
     secrets: Option<&ClusterSecrets>,
@@ -56,7 +56,7 @@ pub(super) fn identify(
             meta.partitions, config.partitions
         )));
     }
-    // Rule S1: whoever may have lost what it acknowledged never stamps as the same actor again.
+    // Rule S1: a node that may have lost acknowledged writes never assigns dots as the same actor again.
     let forgets = |durability| durability == Some(Durability::Memory);
     let may_have_lost = !meta.clean || lacks_files || forgets(meta.durability) || forgets(Some(config.durability));
     if !founded && may_have_lost {
@@ -76,7 +76,7 @@ pub(super) fn identify(
         meta.note_loss(loss);
     }
     if config.durability != Durability::Memory {
-        // Whoever finds `node.meta` of a node that keeps anything, but not this, knows that something is missing.
+        // A later start that finds the `node.meta` of a durable node, but not this, knows that files are missing.
         inventory::prepare(&config.data).map_err(|error| unreadable(config, &error))?;
     }
     let migrate_from = (has_log && meta.cores != cores).then_some((meta.layout, meta.cores));
@@ -87,7 +87,7 @@ pub(super) fn identify(
     remove_layouts_but(config, meta.layout)?;
     meta.cores = cores;
     if migrate_from.is_some() {
-        // Stored only when every core has what was other cores' before.
+        // The new layout is stored only when every core has taken over its data from the old one.
         meta.layout += 1;
         tracing::info!(
             before = migrate_from.map(|(_, cores)| cores),
@@ -100,13 +100,13 @@ pub(super) fn identify(
     Ok((file, meta, migrate_from))
 }
 
-/// Whether files are missing that the node had. A node on its own does not come here then (`check::storage`): nobody could give
-/// back what they held.
+/// Whether files that the node had are missing. A standalone node has then already failed the preflight
+/// (`check::storage`), because no replica could restore their data.
 fn lacks_files(config: &Config, meta: &NodeMeta) -> Result<bool, BootError> {
     let lack = inventory::lack(&config.data, meta).map_err(|error| unreadable(config, &error))?;
     match lack.is_nothing() || meta.cluster.has_others {
         true => Ok(!lack.is_nothing()),
-        // Removed since the preflight has looked.
+        // The files were removed after the preflight.
         false => Err(BootError::Data(format!("part of {} is missing: {}", config.data.display(), lack.text()))),
     }
 }
@@ -115,12 +115,12 @@ fn unreadable(config: &Config, error: &std::io::Error) -> BootError {
     BootError::Data(format!("{}: {error}", config.data.display()))
 }
 
-/// Whether the directory's cluster is the configured one. Errors: what is wrong, and what to do.
+/// Checks that the directory belongs to the configured cluster. An error gives the problem and the remedy.
 fn recognise(meta: &mut NodeMeta, config: &Config) -> Result<(), String> {
     let directory = config.data.display();
     let was_in_one = meta.cluster.name_hash != [0; 8];
     let Some(ClusterConfig { name, seeds, found, .. }) = &config.cluster else {
-        // What others have must not be written anew here as if nobody else had it.
+        // A cluster's data must not be written in standalone mode, as if it had no other replicas.
         return match meta.cluster.has_others || meta.cluster.founding > 0 {
             true => Err(format!(
                 "{directory} is of a node of a cluster: give --cluster and --secret-file, or another --data"
@@ -151,7 +151,7 @@ fn recognise(meta: &mut NodeMeta, config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// The layouts of which there is a log.
+/// The layouts that have a log directory.
 pub(super) fn log_layouts(config: &Config) -> Result<Vec<(u32, std::path::PathBuf)>, BootError> {
     let failed = |error| unreadable(config, &error);
     let mut layouts = Vec::new();

@@ -1,16 +1,16 @@
-//! How a node with an empty directory comes to a cluster: it founds one, alone or with others, or asks its seeds which one there
-//! is, before anything is stored.
+//! Cluster discovery for a node with an empty directory. Before it stores anything, it creates a cluster, alone or with
+//! others, or gets the cluster's identity from a seed.
 //!
 //! ```text
 //! empty ─┬─ neither seeds nor found ──▶ a cluster of one, with an id and a hash key of its own
-//!        ├─ found ──▶ each seed is asked once ─┬─ one tells of a cluster ──▶ as below
+//!        ├─ found ──▶ each seed is asked once ─┬─ one reports a cluster ──▶ as below
 //!        │                                     └─ none does ──▶ id and hash key follow from name and secret
-//!        └─ seeds ──▶ asked until one tells which cluster, and who this node was, if it lost its disk
+//!        └─ seeds ──▶ asked until one reports the cluster, and this node's former id if it lost its disk
 //! ```
 //!
-//! Who was a member, and came as a new node because nobody could tell it so, finds out later: see `control::former`.
+//! A former member that joins as a new node, because no seed recognised it, learns its id later: see `control::former`.
 //!
-//! Invariant: nothing is stored before it is known to which cluster it belongs: the hash key is in every file.
+//! Invariant: nothing is stored before the cluster is known, because the hash key is in every file.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -26,58 +26,58 @@ use crate::node::files::secrets::{ClusterSecrets, name_hash};
 use crate::node::view::announced::announced;
 use crate::node_meta::{ClusterMeta, MetaError, NodeMeta};
 
-/// Between two rounds of questions to all seeds: at first, and at most.
+/// The initial and maximum backoff between rounds over all seeds.
 const ROUND_MIN: Duration = Duration::from_millis(200);
 const ROUND_MAX: Duration = Duration::from_secs(2);
-/// Between two lines of the log for each seed: at first, and at most.
+/// The initial and maximum interval between log lines for each seed.
 const LINE_MIN: Duration = Duration::from_secs(3);
 const LINE_MAX: Duration = Duration::from_secs(300);
 
-/// Who asks.
+/// The node that asks for an introduction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applicant {
-    /// A number for this one question, until the node has its own.
+    /// A provisional node id, until the node knows its own.
     pub node: NodeId,
     /// Hash of the cluster's name.
     pub name_hash: [u8; 8],
-    /// Where others will reach its peers' port: who was there before may be this node.
+    /// Its peer address. A former member at that address may be this node.
     pub peers: Endpoint,
-    /// From which address it asks.
+    /// The source address of its connection.
     pub source: IpAddr,
     /// Partitions of the key space.
     pub partitions: u32,
-    /// Copies of a key.
+    /// The replication factor.
     pub copies: u8,
 }
 
-/// What a node that asked is told.
+/// A seed's reply to an introduction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Introduced {
-    /// Which cluster.
+    /// The cluster's id.
     pub cluster_id: [u8; 16],
     /// The key of the hash over keys.
     pub hash_key: [u8; 16],
-    /// The clock of the node that told it, in Unix milliseconds: what is stamped here is above (rule S6).
+    /// The seed's clock, in Unix milliseconds. This node assigns dots above it (rule S6).
     pub clock_ms: u64,
-    /// Who was at the very place where this node is, and does not answer any more.
+    /// The unreachable member that had this node's address, if any.
     pub known: Option<KnownNode>,
 }
 
-/// Who this node was before it lost its disk.
+/// This node's identity before it lost its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KnownNode {
-    /// Its number.
+    /// Its node id.
     pub node: NodeId,
-    /// The greatest incarnation that anybody knows of.
+    /// Its highest known incarnation.
     pub incarnation: u16,
-    /// The greatest generation that anybody knows of.
+    /// Its highest known generation.
     pub generation: u32,
 }
 
-/// Asks the node at an address which cluster it is of; waits a few seconds at most. Errors: why it did not tell, in words.
+/// Asks the node at an address for its cluster's identity, with a timeout of a few seconds. The error is a message.
 pub(super) type Introduce<'a> = dyn Fn(&Applicant, SocketAddr) -> Result<Introduced, String> + 'a;
 
-/// Who a node with an empty directory is. Errors: the system gives no random bytes.
+/// The identity of a node with an empty directory. Fails if the system gives no random bytes.
 pub(super) fn newcomer(
     config: &Config,
     cluster: &ClusterConfig,
@@ -111,7 +111,8 @@ pub(super) fn newcomer(
                     meta.cluster.founding = 0;
                     settle(&mut meta, introduced)?;
                 }
-                // Another founder that still waits, or one of a cluster that was founded just so: its map tells.
+                // The seed is another waiting founder, or its cluster was founded with the same id. Its map shows
+                // which.
                 Some(_) | None => tracing::info!(name = cluster.name, nodes = count, "founding a cluster"),
             }
         }
@@ -120,7 +121,7 @@ pub(super) fn newcomer(
     Ok(meta)
 }
 
-/// For clients and operators, while no seed has told.
+/// The status text for clients and operators while no seed has answered.
 fn waiting_text(cluster: &ClusterConfig) -> String {
     let seeds: Vec<String> = cluster.seeds.iter().map(Seed::to_string).collect();
     let (name, seeds) = (&cluster.name, seeds.join(", "));
@@ -129,13 +130,13 @@ fn waiting_text(cluster: &ClusterConfig) -> String {
     )
 }
 
-/// The node is one of the cluster that it was told of, and if it was there before, who it was.
+/// Adopts the cluster's identity from a seed, and the node's former id if it had one.
 fn settle(meta: &mut NodeMeta, introduced: Introduced) -> Result<(), MetaError> {
     let Introduced { cluster_id, hash_key, clock_ms, known } = introduced;
     (meta.cluster_id, meta.hash_key) = (cluster_id, hash_key);
     meta.clock = Clock::from_unix_ms(clock_ms, 0).raw();
     meta.cluster.has_others = true;
-    // Who has used every incarnation comes back as a new node.
+    // A node that has used up its incarnations comes back as a new node.
     let Some(known) = known.filter(|known| known.incarnation < u16::MAX && known.generation < u32::MAX) else {
         return Ok(());
     };
@@ -148,7 +149,7 @@ fn settle(meta: &mut NodeMeta, introduced: Introduced) -> Result<(), MetaError> 
     Ok(())
 }
 
-/// Asking the seeds.
+/// A round of requests to the seeds.
 struct Round<'a> {
     cluster: &'a ClusterConfig,
     applicant: Applicant,
@@ -157,7 +158,7 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Asks every seed once; the first that tells ends it. Each that does not is given to `failed`, with why.
+    /// Asks every seed once, until one answers. Each that fails is passed to `failed`, with the reason.
     fn ask(&mut self, failed: &mut dyn FnMut(&Seed, String)) -> Option<Introduced> {
         for seed in &self.cluster.seeds {
             let addresses = control::resolve_all(&seed.host, seed.peer_port(), self.is_ipv4);
@@ -169,7 +170,7 @@ impl Round<'_> {
         None
     }
 
-    /// Asks at each address of one seed. Errors: why the last one did not tell.
+    /// Asks at each address of one seed. Fails with the last address's error.
     fn ask_at(&self, addresses: &[SocketAddr]) -> Result<Introduced, String> {
         let mut told = Err("it is this node itself".to_owned());
         for address in addresses.iter().filter(|address| !self.is_own(**address)) {
@@ -185,7 +186,8 @@ impl Round<'_> {
         address == listen || (listen.ip().is_unspecified() && address.port() == listen.port() && is_local())
     }
 
-    /// Asks until one tells, for as long as it takes, and says now and then who does not and why.
+    /// Retries with backoff until a seed answers, without a timeout. Periodically logs each failing seed and the
+    /// reason.
     fn ask_until_told(&mut self) -> Introduced {
         tracing::info!(name = self.cluster.name, "asking the seeds for the cluster");
         let (mut pause, mut line) = (ROUND_MIN, LINE_MIN);

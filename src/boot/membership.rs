@@ -1,6 +1,7 @@
-//! The part of starting and ending that is of a cluster: its secrets, its sockets, its stored map, the control plane's thread.
+//! The cluster part of startup and shutdown: secrets, peer sockets, the stored membership map, and the control plane's
+//! thread.
 //!
-//! Invariant: the control plane begins when the node has recovered, so that whom others hear of can serve; its first view is
+//! Invariant: the control plane starts after recovery, so a node that others hear from can serve. Its first view is
 //! published before any core serves.
 
 use std::net::{SocketAddr, UdpSocket};
@@ -23,37 +24,38 @@ use crate::node::view::announced::announced;
 use crate::node::{Node, Phase};
 use crate::node_meta::{NodeMeta, SharedMeta};
 
-/// How long a member that is back may wait for the others to answer before it serves, and how often it looks. Those that answer
-/// do so within a round trip or two; whom it answers itself meanwhile waits for it, so it must not take long.
+/// How long a restarted member waits to hear from the others before it serves, and the polling interval. Live members
+/// answer within a round trip or two. The wait must be short, because peers that already see this node as up wait for
+/// it.
 const HEARING_TIMEOUT: Duration = Duration::from_millis(100);
 const HEARING_LOOK: Duration = Duration::from_millis(1);
 
-/// Where peers come: bound before the node knows who it is.
+/// The peer sockets, which are bound before the node knows its identity.
 pub(super) struct PeerSockets {
-    /// Takes connections.
+    /// Accepts peer links.
     pub listener: OwnedFd,
-    /// Takes datagrams.
+    /// Receives gossip datagrams.
     pub gossip: UdpSocket,
 }
 
-/// What the control plane is started with, but for what only the running node has.
+/// The control plane's start state, apart from the running node itself.
 pub(super) struct Member {
     pub secrets: ClusterSecrets,
     pub gossip: UdpSocket,
     pub inbox: ControlInbox,
     pub map: Membership,
-    /// Where others reach this node's peers' port.
+    /// This node's peer address, as other nodes reach it.
     pub address: SocketAddr,
 }
 
-/// The cluster's secrets, of a node that is in one.
+/// The cluster's secrets, if the node has a cluster.
 pub(super) fn secrets(config: &Config) -> Result<Option<ClusterSecrets>, BootError> {
     let read = |cluster: &ClusterConfig| ClusterSecrets::read(&cluster.secret_file, &cluster.name);
     let secrets = config.cluster.as_ref().map(read).transpose();
     secrets.map_err(|error| BootError::Secret(error.to_string()))
 }
 
-/// The map that was stored. One that cannot be read is set aside: the seeds know.
+/// The stored membership map. An unreadable one is set aside, and the seeds supply a new one.
 pub(super) fn stored_map(config: &Config) -> Result<Membership, BootError> {
     match members_file::read(&config.data) {
         Ok(map) => Ok(map.unwrap_or_default()),
@@ -67,19 +69,19 @@ pub(super) fn stored_map(config: &Config) -> Result<Membership, BootError> {
     }
 }
 
-/// Whether the engine may count on it that nobody else has versions of its keys, or will.
+/// Whether the node is standalone: the engine may assume that no other node has, or will have, versions of its keys.
 pub(super) fn is_alone(meta: &NodeMeta, map: &Membership) -> bool {
     let own = NodeId::new(meta.node_id);
     !meta.cluster.has_others && meta.cluster.founding == 0 && map.stamps().all(|(node, _)| node == own)
 }
 
-/// Where others reach this node. If that is a name, the control plane goes on looking it up, also where it does not exist yet.
+/// This node's peer address. If it is a host name, the control plane keeps resolving it, even if it does not exist yet.
 pub(super) fn own_address(config: &Config, cluster: &ClusterConfig) -> SocketAddr {
     let literal = || announced(config, 1, 1).peers.literal().unwrap_or(cluster.peer_listen);
     OwnAddress::new(config, 0).map_or_else(literal, OwnAddress::at_start)
 }
 
-/// What an operator has set of the control plane's paces.
+/// The control plane's limits, with the configured `replace-dead-after`.
 fn limits(config: &Config) -> ControlLimits {
     let after = config.cluster.as_ref().and_then(|cluster| cluster.replace_dead_after);
     let micros = |after: Duration| u64::try_from(after.as_micros()).expect("at most some days");
@@ -93,7 +95,7 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Starts it. A node that cannot be a member any more is told to drain.
+    /// Starts the control plane. If the node can no longer be a member, it is shut down gracefully.
     pub(super) fn start(
         member: Member,
         node: &Arc<Node>,
@@ -103,7 +105,7 @@ impl Running {
         let fatal = Arc::new(OnceLock::new());
         let (noted, of_node, of_loading) = (Arc::clone(&fatal), Arc::clone(node), Arc::clone(loading));
         let on_fatal = Box::new(move |fatal: Fatal| {
-            // The first one says it.
+            // Only the first fatal error is reported.
             let _ = noted.set(fatal);
             leave_loading(&of_node, &of_loading, Phase::Draining);
         });
@@ -124,8 +126,7 @@ impl Running {
         Ok(Self { thread, fatal })
     }
 
-    /// Waits until every other member answers, for a while at most: a client that came before would be told that there are too
-    /// few.
+    /// Waits, up to a timeout, until every other member has answered. An earlier client would get a quorum error.
     pub(super) fn wait_heard(&self, node: &Node) {
         let deadline = Instant::now() + HEARING_TIMEOUT;
         if node.founding().is_some() {
@@ -142,7 +143,7 @@ impl Running {
         }
     }
 
-    /// Tells the others that the node goes. Errors: it could not go on as a member.
+    /// Announces the shutdown to the other members. Fails if the node could not continue as a member.
     pub(super) fn end(self) -> Result<(), BootError> {
         self.thread.leave();
         self.fatal.get().map_or(Ok(()), |fatal| Err(BootError::NoMember(fatal.clone())))

@@ -1,8 +1,9 @@
 //! Keeps a node from starting on a copy of a running member's data directory.
 //!
-//! The directory says where its node last announced itself. A process that answers there under the same node number is
-//! the original, and its refusal of the handshake puts a line into its log too. If the original is down, the copy cannot
-//! be told from a node that has moved. If it is only out of reach, the members refuse the copy: see [`annulus_cluster::control_plane::failure_detector::Twin`].
+//! The directory records where its node last announced itself. A process that answers there with the same node id is
+//! the original, and it logs its refusal of the handshake too. If the original is down, the copy is indistinguishable
+//! from a node that has moved. If it is only unreachable, the members refuse the copy: see
+//! [`annulus_cluster::control_plane::failure_detector::Twin`].
 //!
 //! Invariant: this runs before the node binds its own ports, and writes nothing.
 
@@ -21,7 +22,7 @@ use crate::node::view::announced::announced;
 use crate::node_meta;
 use crate::peers::HandshakeFailed;
 
-/// Addresses of the old name that are tried.
+/// Maximum number of the old host name's addresses that are tried.
 const ADDRESSES_MAX: usize = 4;
 
 /// Errors: another process runs as this directory's node. Later steps report files that cannot be read.

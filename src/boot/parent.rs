@@ -1,4 +1,4 @@
-//! A node that ends with the process that started it, however that one ends: also by `kill -9`, which lets nobody clean up.
+//! Stops a node when its parent process exits, even by `kill -9`, which allows no cleanup.
 //!
 //! The parent holds the other end of the node's standard input and writes nothing. When the parent has gone, the kernel closes it.
 

@@ -1,6 +1,6 @@
-//! Handshakes with other nodes, from a node's start to its end: whom it asks as a newcomer, who may link with it, whom it dials.
+//! Peer handshakes: a new node's introduction to its seeds, and the acceptor and dialer of a running node.
 //!
-//! Invariant: nobody is linked before every core can be told of it, and nobody while the node loads or drains.
+//! Invariant: no link is made before every core can receive it, nor while the node loads or shuts down.
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
@@ -21,7 +21,7 @@ use crate::peers::core_inbox::CoreSender;
 use crate::peers::dialer::{self, Dialer};
 use crate::peers::{HandshakeContext, HandshakeCounters, HandshakeFailed, Offered};
 
-/// Asks a node which cluster it is of, by a handshake.
+/// Returns a function that asks a node for its cluster's identity, by a handshake.
 pub(super) fn introducer(
     secrets: Option<&ClusterSecrets>,
 ) -> impl Fn(&Applicant, SocketAddr) -> Result<Introduced, String> {
@@ -70,13 +70,13 @@ pub(super) fn ask_for_introduction(
     dialer::introduce(&context, address)
 }
 
-/// What links are made with, of a node of a cluster.
+/// The handshake context of a node that has a cluster.
 pub(super) struct Links {
     context: Arc<HandshakeContext>,
 }
 
 impl Links {
-    /// `None` of a node without a cluster.
+    /// `None` for a node without a cluster.
     pub(super) fn of(node: &Arc<Node>, meta: &NodeMeta, secrets: Option<&ClusterSecrets>) -> Option<Self> {
         let secrets = secrets?;
         let peers = announced(&node.config, meta.incarnation, meta.cores).peers;
@@ -95,7 +95,8 @@ impl Links {
         };
         let of_node = Arc::clone(node);
         let gate = move || match of_node.phase() {
-            // Peers are taken when every core has recovered; what they send meanwhile waits until the cores serve, very soon.
+            // Peers are accepted once every core has recovered. Their messages wait the short time until the cores
+            // serve.
             Phase::Loading | Phase::Ready => Gate::Open,
             Phase::Draining => Gate::Draining,
         };
@@ -112,7 +113,7 @@ impl Links {
         Some(Self { context: Arc::new(context) })
     }
 
-    /// Links are made and taken from now on: every core has its inbox.
+    /// Starts dialling and accepting links. Every core must have its inbox.
     pub(super) fn start(self, node: &Arc<Node>, listener: OwnedFd) -> Result<RunningLinks, BootError> {
         let inbox =
             |core: &std::sync::OnceLock<CoreSender>| core.get().expect("a core that has recovered has one").clone();
@@ -127,7 +128,8 @@ impl Links {
     }
 }
 
-/// Who of the cluster was at that place and does not answer: a newcomer from there is that node without its disk.
+/// The unreachable member that announced this address, if any. A new node at that address is that member without its
+/// disk.
 fn known_at(node: &Node, host: &str, port: u16) -> Option<handshake::KnownNode> {
     let view = node.view.get();
     let is_there =
@@ -135,11 +137,11 @@ fn known_at(node: &Node, host: &str, port: u16) -> Option<handshake::KnownNode> 
     let mut gone = view.members.iter().filter(|member| member.node != view.own && !member.is_up);
     let member = gone.find(|member| member.announced.as_ref().is_some_and(|announced| is_there(&announced.peers)))?;
     let incarnation = member.announced.as_ref().map_or(0, |announced| announced.incarnation);
-    // Should it have used greater ones than are known here, the cluster tells it so as soon as it is heard.
+    // If it has used higher numbers than are known here, the cluster corrects it as soon as it hears from it.
     Some(handshake::KnownNode { node: member.node.raw(), incarnation, generation: 0 })
 }
 
-/// The threads that make and take links; they end with it.
+/// The dialer and acceptor threads. They stop when this is dropped.
 pub(super) struct RunningLinks {
     acceptor: Option<Acceptor>,
     dialer: Dialer,

@@ -1,7 +1,7 @@
 //! One process per data directory: an exclusive lock on `<data>/lock`, held as long as the process lives.
 //!
-//! The kernel releases it whatever way the process ends; the file itself stays and means nothing. What is written in it, the
-//! holder's process id, is only for the message to who comes second.
+//! The kernel releases the lock however the process ends; the file stays and means nothing. It contains the holder's
+//! pid, only for the error message of a second process.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -21,7 +21,7 @@ pub struct DataLock {
     _file: File,
 }
 
-/// Why the lock cannot be had.
+/// Why the lock cannot be taken.
 #[derive(Debug)]
 pub enum LockError {
     /// Another process has it, with that id if it could be read.
@@ -35,7 +35,7 @@ pub enum LockError {
     Io {
         /// Which file or directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
 }
@@ -67,7 +67,8 @@ impl DataLock {
     }
 }
 
-/// Makes a directory and what is above it, with durable names: a power cut must not take them with all that is inside.
+/// Creates a directory and its ancestors, and syncs their parents: a power cut must not lose them with all their
+/// contents.
 fn create_durably(directory: &Path) -> io::Result<()> {
     let new: Vec<&Path> =
         directory.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
@@ -75,7 +76,7 @@ fn create_durably(directory: &Path) -> io::Result<()> {
     for path in new {
         let above = path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
         match File::open(above).and_then(|above| above.sync_all()) {
-            // Whoever may write into a directory need not be able to open it.
+            // A user who may write into a directory may still be unable to open it.
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
             _ => {}
         }

@@ -25,7 +25,7 @@ struct Block([u8; BLOCK_BYTES]);
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Space {
     pub(super) total: u64,
-    /// For this user.
+    /// Available to this user.
     pub(super) available: u64,
 }
 
@@ -34,7 +34,7 @@ pub(super) fn findings(config: &Config, ports: Ports) -> Vec<Finding> {
     if ports == Ports::Probe {
         findings.push(lock(DataLock::probe(&config.data)));
     }
-    // What is not there yet will be created in the nearest directory that is.
+    // A missing directory will be created in its nearest existing ancestor.
     let Some(directory) = nearest_directory(&config.data) else {
         let text = format!("no part of {} is a directory", config.data.display());
         findings.push(Finding::fail("data directory", text, "choose another with --data"));
@@ -75,7 +75,7 @@ fn writable(config: &Config, directory: &Path) -> Finding {
     let name = "data directory";
     let path = directory.join(format!(".annulus-check-{}", std::process::id()));
     let (plain, direct) = (try_block(&path, 0), try_block(&path, libc::O_DIRECT | libc::O_DSYNC));
-    // Whatever happened, nothing stays; if it was never created there is nothing to say.
+    // Always remove the file. An error means that it was never created.
     let _ = fs::remove_file(&path);
     let shown = directory.display();
     match (plain, direct) {
@@ -119,7 +119,7 @@ fn try_block(path: &Path, flags: i32) -> io::Result<()> {
     }
 }
 
-/// A file system whose files do not outlive the machine's or the container's run.
+/// Warns of a file system whose files do not outlive the machine's or the container's run.
 fn transient(config: &Config, directory: &Path) -> Option<Finding> {
     let kind = u32::try_from(statfs(directory).ok()?.f_type).ok()?;
     let (is, ends) = match kind {
@@ -133,14 +133,14 @@ fn transient(config: &Config, directory: &Path) -> Option<Finding> {
     is_kept.then(|| Finding::warn("file system", text, "use a directory on a disk, or on a volume, with --data"))
 }
 
-/// Whether something in the data directory is the node's. The first directory of a file system has a `lost+found`, which is the
-/// system's.
+/// Whether an entry of the data directory belongs to the node. The root of a file system also has the system's
+/// `lost+found`.
 pub(super) fn is_of_node(name: &OsStr) -> bool {
     const BEGINNINGS: [&str; 6] = ["node.meta", "members", "inventory", "lock", "partitions", "log-"];
     name.to_str().is_some_and(|name| BEGINNINGS.iter().any(|beginning| name.starts_with(beginning)))
 }
 
-/// Something of the node's in the data directory that this user may not read and write.
+/// A file or directory of the node that this user may not read and write.
 fn forbidden(directory: &Path) -> io::Result<Option<PathBuf>> {
     let mut directories = vec![directory.to_owned()];
     while let Some(inside) = directories.pop() {
@@ -162,7 +162,7 @@ fn forbidden(directory: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Whether everything is there that the node had, and may be used.
+/// Checks that all of the node's files exist and are accessible.
 fn files(directory: &Path, meta: &NodeMeta) -> Finding {
     let name = "files";
     if let Ok(Some(path)) = forbidden(directory) {
@@ -208,13 +208,14 @@ fn format(meta: Result<Option<NodeMeta>, MetaError>) -> Finding {
     }
 }
 
-/// What a new node writes before it serves: one segment of each core's log, and as much again to begin with.
+/// The space that a new node needs: one segment of each core's log, and as much again for its first writes.
 fn needed_bytes(config: &Config, is_new: bool) -> u64 {
     let is_logged = config.durability != Durability::Memory;
     if is_new && is_logged { config.hot_log_bytes_per_core(0) / 4 * config.cores.len() as u64 } else { 0 }
 }
 
-/// A mark counts when both the share and the bytes say so: a large disk that is 93 % full still has room.
+/// A disk watermark applies only if both the percentage and the free bytes cross it: a large disk that is 93 % full
+/// still has room.
 pub(super) fn disk_space(space: Space, needed: u64) -> Finding {
     let name = "disk space";
     let used = space.total.saturating_sub(space.available);

@@ -27,7 +27,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     findings
 }
 
-/// Raises the descriptor limit to its hard limit and gives what is in force; `u64::MAX` for none.
+/// Raises the descriptor limit to its hard limit, and returns the effective limit; `u64::MAX` for none.
 pub fn raise_descriptor_limit() -> u64 {
     let before = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: before.maximum, maximum: before.maximum });
