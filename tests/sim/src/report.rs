@@ -1,6 +1,6 @@
-//! What became of runs: what was injected, done and compared; what was violated; and the line that repeats it.
+//! The results of runs: counts of faults, operations and checks, any violation, and the command that reproduces it.
 //!
-//! Invariant: a run that injected, acknowledged or compared nothing is no success: [`Report::gates`] says so.
+//! Invariant: a run that injected, acknowledged or compared nothing does not pass: see [`Report::gates`].
 
 use std::fmt::Write as _;
 
@@ -12,12 +12,11 @@ use crate::node::{DiskCounts, ExchangeCounts, RefillCounts};
 use crate::nodes::NodeTally;
 use crate::options::{Options, StoreKind};
 
-/// Names of failures, each at its place.
+/// The names of failures, indexed by `place_of`.
 pub const FAILURES: [&str; 7] =
     ["no replicas", "in doubt", "read timeout", "too many siblings", "busy", "not coordinating", "too large"];
 
-/// Where a failure is counted. It says so of every one by itself, so that another one in the protocol's list cannot be taken for
-/// its neighbour.
+/// The index of a failure's counter. The match is explicit, so that a new variant cannot shift the others.
 const fn place_of(failure: Failure) -> usize {
     match failure {
         Failure::NoReplicas => 0,
@@ -30,10 +29,10 @@ const fn place_of(failure: Failure) -> usize {
     }
 }
 
-/// What was done.
+/// The activity counts of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Things that happened.
+    /// Events simulated.
     pub events: u64,
     /// Packets sent.
     pub packets: u64,
@@ -43,31 +42,31 @@ pub struct Tally {
     pub acknowledged: u64,
     /// Reads answered.
     pub read: u64,
-    /// Of these, such as may be stale.
+    /// Those of the reads that were flagged as possibly stale.
     pub stale_possible: u64,
-    /// Operations that failed, by how: see [`FAILURES`].
+    /// Failed operations, by kind: see [`FAILURES`].
     pub failed: [u64; FAILURES.len()],
-    /// Operations whose client learnt nothing.
+    /// Operations whose client got no reply.
     pub unknown: u64,
-    /// Writes stamped.
+    /// Writes that were assigned a dot.
     pub stamps: u64,
-    /// Of these, by a fallback.
+    /// Those of the dots that a fallback node assigned (sloppy quorum).
     pub fallback_stamps: u64,
-    /// Hints that were handed over and forgotten.
+    /// Hints that were handed off and dropped.
     pub hints_forgotten: u64,
     /// New incarnations that a failed append made necessary.
     pub incarnations: u64,
-    /// Copies that nobody keeps a hint of.
+    /// Replica writes that were left to anti-entropy, without a hint.
     pub dirty: u64,
-    /// What exchanges came to.
+    /// Anti-entropy counts.
     pub exchanges: ExchangeCounts,
-    /// What refilling came to.
+    /// Catch-up counts.
     pub refilling: RefillCounts,
-    /// Nodes that had back all that a lost disk had.
+    /// Nodes that completed catch-up after losing a disk.
     pub refilled: u64,
-    /// Times that everything was deleted, and a client was told.
+    /// Acknowledged FLUSHALL commands.
     pub flushed: u64,
-    /// Copies of partitions that were handed over and deleted.
+    /// Partition replicas that were handed off and deleted.
     pub dropped: u64,
     /// Disks that were spared because they had the last copy of something.
     pub spared: u64,
@@ -77,7 +76,7 @@ pub struct Tally {
     pub ghosts: u64,
     /// Processes that were started again because their disk had failed too often.
     pub read_only: u64,
-    /// What disks and stores counted.
+    /// The counts of disks and stores.
     pub disks: DiskCounts,
     /// Reads that found siblings.
     pub conflicts: u64,
@@ -85,14 +84,14 @@ pub struct Tally {
     pub siblings_max: u64,
     /// The most packets that a link held.
     pub link_depth_max: u64,
-    /// Elements added to the set, and lost.
+    /// Elements whose addition to the set was acknowledged.
     pub set_added: u64,
     /// Elements whose addition was acknowledged and that are gone.
     pub set_lost: u64,
 }
 
 impl Tally {
-    /// An operation failed.
+    /// Counts a failed operation.
     pub fn count_failure(&mut self, failure: Failure) {
         self.failed[place_of(failure)] += 1;
     }
@@ -129,37 +128,37 @@ impl Tally {
     }
 }
 
-/// What became of one run.
+/// The result of one run.
 #[derive(Debug, Clone)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// What the nodes kept their objects in, and whether that was asked for and not the seed's choice.
+    /// The nodes' store, and whether the options chose it rather than the seed.
     pub store: (StoreKind, bool),
-    /// Whether members came and went.
+    /// Whether membership changes were enabled.
     pub is_moving: bool,
-    /// Values have expired in it.
+    /// Whether values expired.
     pub expires: bool,
-    /// Whether all writes claimed their keys.
+    /// Whether all writes used CASPaxos.
     pub claims: bool,
-    /// Of everything that happened.
+    /// The trace hash.
     pub hash: u64,
     /// Faults that had an effect.
     pub injected: Injected,
-    /// What was done.
+    /// The activity counts.
     pub tally: Tally,
-    /// What was done, where whole nodes ran.
+    /// The activity counts of a whole-node run.
     pub nodes: Option<NodeTally>,
-    /// What was compared.
+    /// The number of checks of each guarantee.
     pub compared: Compared,
-    /// The first broken promise.
+    /// The first violation.
     pub violation: Option<Violation>,
-    /// The story, if one was kept: of the violated key, else all of it.
+    /// The readable trace, if kept: that of the violation's key, or else all of it.
     pub story: String,
 }
 
 impl Report {
-    /// Why the run proves nothing, if so.
+    /// Returns an error if the run was vacuous: it injected, acknowledged or checked nothing.
     pub fn gates(&self) -> Result<(), String> {
         if let Some(nodes) = &self.nodes {
             return nodes.run_gates();
@@ -178,7 +177,7 @@ impl Report {
         must.iter().find(|(count, _)| *count == 0).map_or(Ok(()), |(_, what)| Err((*what).to_owned()))
     }
 
-    /// The line that repeats the run.
+    /// The command line that reproduces the run.
     #[must_use]
     pub fn repeat(&self) -> String {
         if self.nodes.is_some() {
@@ -192,7 +191,7 @@ impl Report {
         format!("cargo run -p sim -- --seed {}{store}{moving}{expiring}{claiming} --story", self.seed)
     }
 
-    /// Whether the run is a success; else why not.
+    /// Why the run failed; `None` if it passed.
     #[must_use]
     pub fn verdict(&self) -> Option<String> {
         match (&self.violation, self.gates()) {
@@ -203,24 +202,24 @@ impl Report {
     }
 }
 
-/// What became of many runs.
+/// The combined results of many runs.
 #[derive(Debug, Default)]
 pub struct Summary {
-    /// How many.
+    /// The number of runs.
     pub runs: u64,
-    /// Of these, over the engine.
+    /// The number of runs on the engine.
     pub engine_runs: u64,
     /// Faults that had an effect.
     pub injected: Injected,
-    /// What was done.
+    /// The activity counts.
     pub tally: Tally,
-    /// What was done, where whole nodes ran.
+    /// The activity counts of whole-node runs.
     pub nodes: Option<NodeTally>,
-    /// What was compared.
+    /// The number of checks of each guarantee.
     pub compared: Compared,
-    /// Those that failed, with why, by seed.
+    /// The failed seeds, sorted, each with its reason.
     pub failures: Vec<(u64, String)>,
-    /// All hashes together: of all runs in any order.
+    /// The combined trace hash, independent of the order of runs.
     pub hash: u64,
 }
 
@@ -241,8 +240,8 @@ impl Summary {
         }
     }
 
-    /// Why the campaign proves nothing, if so: with a hundred runs or more every kind of fault must have had an effect, and
-    /// every promise must have been put to the test.
+    /// Returns an error if the campaign's coverage is insufficient. With a hundred runs or more, every kind of fault
+    /// must have had an effect and every guarantee must have been checked.
     pub fn gates(&self, options: &Options) -> Result<(), String> {
         if self.runs < 100 {
             return Ok(());
@@ -251,7 +250,7 @@ impl Summary {
             return nodes.campaign_gates(options.kinds, &self.injected);
         }
         let kinds = options.kinds_on(options.store != Some(StoreKind::Plain));
-        // Most clocks have to be right where values expire, so few runs have wrong ones.
+        // Expiry needs a majority of correct clocks, so few such runs have clock faults.
         let is_rare = |kind: Kind| options.expires && matches!(kind, Kind::Jump | Kind::Drift);
         let is_idle = |kind: &&Kind| kinds.has(**kind) && !is_rare(**kind) && self.injected.of(**kind) == 0;
         let idle = Kind::ALL.iter().filter(is_idle);
@@ -283,7 +282,7 @@ impl Summary {
                 (self.engine_runs, "no run was over the engine"),
                 (disks.drains, "no engine drained its log"),
                 (disks.compactions, "no engine compacted a partition"),
-                // Claimed writes never stand side by side, so no merge needs a value.
+                // CASPaxos writes are never siblings, so no merge needs a value.
                 (disks.merge_reads + u64::from(options.claims), "no merge waited for the disk"),
                 (disks.disk_reads, "no record was read from a disk"),
                 (disks.rot_found, "no damage was found on a disk"),
@@ -301,7 +300,7 @@ impl Summary {
         untested.map_or(Ok(()), |promise| Err(format!("never compared: {}", promise.text())))
     }
 
-    /// In words.
+    /// The summary as text.
     #[must_use]
     pub fn text(&self) -> String {
         self.nodes.map_or_else(|| self.protocol_text(), |nodes| nodes.text(&self.injected))

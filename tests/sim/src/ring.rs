@@ -1,6 +1,6 @@
-//! Who owns what: the ring that production makes of members with weights and zones drawn by seed.
+//! The production ring, built from members whose weights and zones the seed draws.
 //!
-//! Invariant: nodes are named by their place in the world here; node `i` has the id `i + 1`.
+//! Invariant: nodes are named by their index in the world here; node `i` has the id `i + 1`.
 
 use annulus_cluster::base::ids::{NodeId, PartitionId};
 use annulus_cluster::control_plane::membership::{Announced, Endpoint, Membership, ReplicaSummary, Role, Weight, Zone};
@@ -11,26 +11,26 @@ use annulus_object::Clock;
 
 use crate::seeds::{Consumer, Random};
 
-/// One ring of a run: the first, or what changes of the members have made of it.
+/// One ring of a run: the initial one, or the result of membership changes.
 #[derive(Debug, Clone)]
 pub struct Ring {
-    /// Which of the run's rings, from 0 on.
+    /// The ring's sequence number in the run, starting at 0.
     number: u32,
     /// Every node, member or not.
     nodes: Vec<Member>,
     /// The members, one bit each.
     members: u64,
     copies: u8,
-    /// What every node announces to speak.
+    /// The protocol version that every node announces.
     version: u32,
-    /// As operators have written it.
+    /// The membership map as operators have written it.
     map: Membership,
     placed: Placed,
     owners: Vec<Vec<usize>>,
 }
 
 impl Ring {
-    /// The first ring of a seed: of all nodes but the last `spares`.
+    /// The initial ring of a seed. All nodes but the last `spares` are members.
     #[must_use]
     pub fn new(seed: u64, partitions: u16, (nodes, spares): (usize, usize), owners: usize, version: u32) -> Self {
         let mut random = Random::new(seed, Consumer::Placement, 0);
@@ -66,8 +66,8 @@ impl Ring {
         Self { number, nodes, members, copies, version, map, placed, owners }
     }
 
-    /// The next ring: `node` has another role or weight, as an operator writes at a clock. `None` where nothing changes, or too few
-    /// would be left for all copies.
+    /// The ring after an operator changes `node`'s role or weight at `clock`. `None` if nothing changes, or fewer than
+    /// N members would remain.
     #[must_use]
     pub fn changed(&self, node: usize, role: Option<Role>, weight: Option<u16>, clock: Clock) -> Option<Self> {
         let is_member = role.map_or(self.has(node), |role| role == Role::Active);
@@ -90,7 +90,7 @@ impl Ring {
             .then(|| Self::of((self.number + 1, self.version), nodes, members, (self.partitions(), self.copies), map))
     }
 
-    /// The next ring: nobody knows a node any more. `None` where too few would be left for all copies.
+    /// The ring after `node` is forgotten. `None` if fewer than N members would remain.
     #[must_use]
     pub fn without(&self, node: usize, clock: Clock) -> Option<Self> {
         let members = self.members & !(1 << node);
@@ -107,7 +107,7 @@ impl Ring {
         &self.map
     }
 
-    /// The same with what nodes announce: when, their incarnations, and what they hold.
+    /// The membership map plus the nodes' announcements: clock, incarnation and replica summary.
     #[must_use]
     pub fn map_with(&self, holdings: impl Iterator<Item = (usize, (Clock, u16), ReplicaSummary)>) -> Membership {
         let mut map = self.map.clone();
@@ -118,7 +118,7 @@ impl Ring {
         map
     }
 
-    /// Which of the run's rings this is: later ones have greater numbers.
+    /// The ring's sequence number in the run; later rings have greater numbers.
     #[must_use]
     pub fn number(&self) -> u32 {
         self.number
@@ -141,19 +141,19 @@ impl Ring {
         self.nodes.iter().map(|node| node.node)
     }
 
-    /// As production has it.
+    /// The production placement.
     #[must_use]
     pub fn placed(&self) -> &Placed {
         &self.placed
     }
 
-    /// The owners, the best first.
+    /// A partition's target replicas, in preference order.
     #[must_use]
     pub fn owners(&self, partition: PartitionId) -> &[usize] {
         &self.owners[usize::from(partition)]
     }
 
-    /// The owners, one bit each.
+    /// A partition's target replicas, one bit each.
     #[must_use]
     pub fn owner_bits(&self, partition: PartitionId) -> u64 {
         self.owners(partition).iter().fold(0, |bits, node| bits | 1 << node)
@@ -166,7 +166,7 @@ impl Ring {
     }
 }
 
-/// A node that is in the map for the first time says what it speaks, where that matters.
+/// Announces the protocol version of a node that is new to the map, if that version matters.
 fn introduce(map: &mut Membership, node: usize, clock: Clock, version: u32) {
     let is_known = map.get(node_id(node)).is_some_and(|entry| entry.announced().is_some());
     if version >= ENDS_SINCE_VERSION && !is_known {
@@ -188,7 +188,7 @@ pub fn node_id(node: usize) -> NodeId {
     NodeId::new(node as u64 + 1)
 }
 
-/// The place of a node in the world.
+/// The index of a node in the world.
 #[must_use]
 pub fn place_of(id: NodeId) -> usize {
     usize::try_from(id.raw() - 1).expect("a world is small")

@@ -1,11 +1,12 @@
-//! How the control plane grows with the cluster: up to a thousand nodes of the production failure detector, gossip and
+//! Measures how the control plane scales: up to a thousand nodes run the production failure detector, gossip and
 //! membership exchange under virtual time.
 //!
-//! Every node is a [`annulus_cluster::control_plane::node::ControlNode`] with its own map, in which everybody is Active. The network delays and loses by seed ([`world`]). Of each size are measured ([`measure`]): bytes per
-//! node and second while nothing happens, the time until a death is noticed, and the time until all maps agree after a node
-//! has come and after an entry has changed.
+//! Every node is a [`annulus_cluster::control_plane::node::ControlNode`] with its own map, in which all nodes are
+//! Active. The seed determines network delay and loss ([`world`]). For each size, [`measure`] finds the idle traffic
+//! per node and second, the time to detect a crash, and the time until all maps converge after a join and after a
+//! changed entry.
 //!
-//! What it is not: cores, disks and clients take no part, and a node never runs late unless it is told to stall.
+//! Cores, disks and clients are not simulated, and a node runs late only if it is made to stall.
 //!
 //! Invariant: the same options give the same numbers, wall time excepted.
 
@@ -23,19 +24,19 @@ pub use report::{Report, Row};
 /// What to measure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
-    /// Everything that is left to chance follows from it.
+    /// The seed of all randomness.
     pub seed: u64,
-    /// Nodes of the clusters, ascending.
+    /// The cluster sizes, ascending.
     pub sizes: Vec<usize>,
     /// Datagrams that are lost, of a million.
     pub loss_per_million: u64,
-    /// How long nothing happens while gossip is counted.
+    /// How long idle gossip traffic is measured.
     pub quiet_s: u64,
-    /// Deaths, joins and changes, each.
+    /// The number of crashes, of joins and of changes.
     pub rounds: usize,
-    /// Paces as for a cluster of so many members, however many there are: to see what they are good for.
+    /// Paces the control plane for at most this many members, whatever the real size, to show the effect of pacing.
     pub paced_for: Option<usize>,
-    /// One node in a hundred, another one each time, stalls for so long, all the time.
+    /// The length of a stall. At any time, a changing one percent of the nodes is stalled.
     pub stall_s: u64,
 }
 

@@ -1,19 +1,19 @@
-//! Chance: one stream of it for every consumer, all of them functions of the run's seed.
+//! Randomness: one stream per consumer, all derived from the run's seed.
 //!
-//! Each consumer draws from a stream of its own, so that one more draw in the network changes no client's choices. Only whole
-//! numbers are computed, so that every machine draws the same.
+//! With separate streams, an extra draw in the network changes no client's choices. Only integer arithmetic is used, so
+//! that every machine draws the same.
 //!
-//! Invariant: consumers keep their numbers; new ones are added at the end, else saved seeds would show other runs.
+//! Invariant: consumers keep their numbers. New ones are appended, or saved seeds would produce different runs.
 
-/// Who draws.
+/// The consumer of a random stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u64)]
 pub enum Consumer {
     /// How many nodes, cores, clients and keys there are, and which limits they have.
     Shape = 1,
-    /// What becomes of packets.
+    /// Packet latencies and faults.
     Network = 2,
-    /// Which faults, when and to whom.
+    /// The kinds, times and targets of faults.
     Faults = 3,
     /// A client's operations; one stream per client.
     Workload = 4,
@@ -21,21 +21,21 @@ pub enum Consumer {
     Clock = 5,
     /// A node's disk; one stream per node.
     Disk = 6,
-    /// Who takes whom for dead.
+    /// The failure detector's lost probes.
     Detector = 7,
-    /// Who owns what.
+    /// The members' weights and zones.
     Placement = 8,
     /// How long a core takes for what it does.
     Turns = 9,
-    /// How many nodes are no members at first, and when each node hears of changes.
+    /// The number of initial non-members, and when each node learns of membership changes.
     Members = 10,
     /// How long a client's values live; one stream per client.
     Lifetimes = 11,
-    /// When clients want everything deleted, and when each node hears of it.
+    /// When clients send FLUSHALL, and when each node learns of it.
     Everything = 12,
 }
 
-/// A stream of chance (SplitMix64).
+/// A pseudorandom stream (SplitMix64).
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
@@ -100,14 +100,15 @@ impl Random {
         unreachable!("a number below the sum falls on a weight")
     }
 
-    /// Puts a list in any order.
+    /// Shuffles a list (Fisher-Yates).
     pub fn shuffle<T>(&mut self, list: &mut [T]) {
         for index in (1..list.len()).rev() {
             list.swap(index, self.index(index + 1));
         }
     }
 
-    /// Nearly exponential with this mean: a waiting time. Its logarithm is piecewise linear, in whole numbers.
+    /// A waiting time with this mean, almost exponentially distributed. The logarithm is a piecewise linear integer
+    /// approximation.
     pub fn waiting(&mut self, mean: u64) -> u64 {
         const LN_2: u128 = 45_426;
         let bits = self.bits() | 1;

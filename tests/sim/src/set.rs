@@ -1,8 +1,8 @@
-//! The set test: five clients add elements to one set, each by reading it, adding one and writing it with the context that it
-//! was given, while the network splits again and again. Every element whose addition was acknowledged has to be there in the end.
+//! The set test, as in Jepsen: five clients add elements to one set by read-modify-write with the context that they
+//! read, under repeated network partitions. Every acknowledged element must be present in the end.
 //!
-//! It is held twice with the same splits: with readers that take all siblings together, which loses nothing, and with readers
-//! that keep the newest and drop the others, as last-writer-wins does, which shows what that costs.
+//! It runs twice with the same partitions. Readers either take the union of all siblings, which loses nothing, or keep
+//! only the newest, which shows how much last-writer-wins loses.
 //!
 //! Invariant: both runs are functions of the seed, and only acknowledged additions are counted.
 
@@ -13,15 +13,15 @@ use crate::report::Report;
 use crate::shape::{Resolution, Work};
 use crate::{Options, run};
 
-/// Splits alone: they are what makes siblings.
+/// Only network partitions, which are what creates siblings.
 pub const SPLITS: Kinds = Kinds(1 << Kind::Split as u32);
 
-/// One way to read siblings, and what came of it.
+/// The results for one way of resolving siblings.
 #[derive(Debug)]
 pub struct Row {
-    /// How siblings were read.
+    /// How siblings were resolved.
     pub resolution: Resolution,
-    /// Of every seed.
+    /// One report per seed.
     pub reports: Vec<Report>,
 }
 
@@ -46,7 +46,7 @@ impl Row {
     }
 }
 
-/// Runs both for so many seeds from `first` on, with so many additions each.
+/// Runs both resolutions for `count` seeds starting at `first`, with `adds` additions each.
 #[must_use]
 pub fn compare(first: u64, count: u64, adds: u32, kinds: Kinds) -> [Row; 2] {
     [Resolution::Union, Resolution::Newest].map(|resolution| {
@@ -55,7 +55,7 @@ pub fn compare(first: u64, count: u64, adds: u32, kinds: Kinds) -> [Row; 2] {
     })
 }
 
-/// Both as a table.
+/// Formats the results as a table.
 #[must_use]
 pub fn table(rows: &[Row]) -> String {
     let mut out = String::from(

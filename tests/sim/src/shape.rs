@@ -1,4 +1,4 @@
-//! What a run is made of: how many nodes, cores, clients and keys, how fast everything is, and which limits hold.
+//! A run's configuration: the numbers of nodes, cores, clients and keys, its timing, and its limits.
 //!
 //! Invariant: a shape is a function of the seed and the options; limits in it are valid.
 
@@ -8,35 +8,35 @@ use annulus_cluster::data_plane::event::Quorum;
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::seeds::{Consumer, Random};
 
-/// What clients do.
+/// The clients' workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
-    /// Everything, over few hot and many cold keys.
+    /// All kinds of operations, over few hot and many cold keys.
     Mixed,
     /// All add elements to one set: read, add, write with the context that was read.
     Set {
-        /// How many elements are added in all, and acknowledged.
+        /// The total number of acknowledged additions.
         adds: u32,
-        /// What a client makes of siblings.
+        /// How a client resolves siblings.
         resolution: Resolution,
     },
 }
 
-/// What a client makes of siblings when it reads.
+/// How a client resolves siblings when it reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resolution {
-    /// It takes all of them together.
+    /// It takes their union.
     Union,
-    /// It takes the newest for the value and drops the others: what last-writer-wins does.
+    /// It keeps the newest and drops the others, like last-writer-wins.
     Newest,
 }
 
-/// The size of everything.
+/// The sizes, timing and limits of a run.
 #[derive(Debug, Clone)]
 pub struct Shape {
     /// Nodes.
     pub nodes: usize,
-    /// Of these, the last ones that are no members at first.
+    /// How many of the last nodes are not members initially.
     pub spares: usize,
     /// Cores of each.
     pub cores: Vec<u16>,
@@ -52,9 +52,9 @@ pub struct Shape {
     pub hot_share: u64,
     /// How likely each operation is: see [`crate::workload::Choice`].
     pub weights: [u32; 8],
-    /// What most operations ask for.
+    /// The quorum of most operations.
     pub quorum: Quorum,
-    /// Operations that ask for something else, in thousandths.
+    /// Operations with a random quorum, in thousandths.
     pub other_quorums: u64,
     /// Mean pause of a client between operations.
     pub think: Instant,
@@ -62,19 +62,19 @@ pub struct Shape {
     pub deadline: Instant,
     /// How long faults go on.
     pub faulty_for: Instant,
-    /// How long the cluster has to become well again.
+    /// How long the cluster may take to converge.
     pub heal_for: Instant,
     /// Least and mean additional latency of a packet.
     pub latency: (Instant, Instant),
     /// Longest value.
     pub value_bytes_max: u64,
-    /// What clients do.
+    /// The clients' workload.
     pub work: Work,
     /// Values expire.
     pub expires: bool,
-    /// Clients claim what they write.
+    /// Clients write with CASPaxos.
     pub claims: bool,
-    /// The protocol's.
+    /// The protocol's limits.
     pub limits: Limits,
 }
 
@@ -118,7 +118,7 @@ impl Shape {
             claims: false,
             limits: limits(&mut random),
         };
-        // Somebody reads, and somebody writes.
+        // Ensure some reads and some writes.
         shape.weights[0] += 3;
         shape.weights[1] += 3;
         if let Work::Set { .. } = work {
@@ -126,7 +126,7 @@ impl Shape {
             (shape.hot_keys, shape.cold_keys, shape.other_quorums) = (1, 1, 0);
             shape.quorum = Quorum { n: 3, r: 2, w: 2, pr: 0, pw: 0, dw: 2 };
             (shape.think, shape.deadline) = (15 * MILLISECOND, 300 * MILLISECOND);
-            // At most: until all is added.
+            // An upper bound: the run ends once all elements are added.
             shape.faulty_for = 600 * SECOND;
             shape.limits = Limits::default();
         }
@@ -134,21 +134,21 @@ impl Shape {
         shape
     }
 
-    /// The same with some more nodes, which may become members.
+    /// Adds spare nodes, which may join later.
     #[must_use]
     pub fn with_spares(mut self, seed: u64) -> Self {
         self.spares = Random::new(seed, Consumer::Members, 0).index(4);
         self.nodes += self.spares;
         self.cores.resize(self.nodes, 2);
-        // Where members stay, nothing is moved in batches.
+        // Batch transfer is enabled only in runs with membership changes.
         self.limits.batches_read_max = 2;
         self.limits.filling_objects_per_second = 10 * self.limits.exchange_objects_per_second;
-        // Nor do batches take long.
+        // This keeps batches short.
         self.limits.object_bytes_max = 1 << 20;
         self
     }
 
-    /// Whether owners that have missed a write learn of it by reads: their turn to be compared does not come in this run.
+    /// Whether replicas that missed a write depend on read repair, because no anti-entropy exchange is due in this run.
     #[must_use]
     pub fn needs_reads(&self) -> bool {
         self.limits.exchange_interval_us > self.heal_for
@@ -160,7 +160,7 @@ impl Shape {
     }
 }
 
-/// Default, strict, lax, or lopsided, for so many copies.
+/// Draws a default, strict, weak or asymmetric quorum for `n` replicas.
 fn quorum(random: &mut Random, n: u8) -> Quorum {
     let most = n / 2 + 1;
     let quorums = [

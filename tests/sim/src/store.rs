@@ -1,10 +1,10 @@
-//! A node's disk and stores that are nothing but maps: the honest reference that the protocol first runs against.
+//! The plain store: a reference implementation of a node's disk and stores, made of maps.
 //!
-//! Writes are grouped as in production: one write of the log in flight per core, everything that came meanwhile waits for the
-//! next. A crash loses what waits and either keeps or loses the write in flight as a whole. A write that failed may be back
-//! after a restart.
+//! It uses group commit like production: each core has one log write in flight, and later writes wait for the next. A
+//! crash loses the waiting writes, and keeps or loses the one in flight as a whole. A failed write may reappear after a
+//! restart.
 //!
-//! Invariant: what is visible of a key is the merge of what the disk has and of every write under way (rule S2).
+//! Invariant: a key's visible state is the merge of its state on disk and every write in flight (rule S2).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,18 +32,18 @@ mod lookup;
 use batches::Batch;
 use trees::{PlainTrees, hashes_told_as};
 
-/// Sorted by key first, so that all that a node has of a key lies together.
+/// Sorted by key first, so that all of a node's entries for a key are adjacent.
 type Place = (u128, Home);
 
 /// The least and the largest of all homes.
 const FIRST_HOME: Home = Home::Owned(0);
 const LAST_HOME: Home = Home::Hinted { partition: PartitionId::MAX, target: NodeId::new((1 << 48) - 1) };
 
-/// An instant has passed everywhere so long after the clocks of most members came to it; in engines as well.
+/// An instant counts as passed everywhere this long after a majority of clocks reach it. Engines use the same value.
 pub(crate) const PASSED_AFTER_MS: u64 = 1_000;
-/// Hints that are older are not taken; in engines as well.
+/// Older hints are refused. Engines use the same value.
 pub(crate) const HINT_AGE_MS: u64 = 1_000;
-/// How long a write of the log takes on a good disk, on average.
+/// The mean duration of a log write on a healthy disk.
 const APPEND_US: u64 = 150;
 /// How long a read takes.
 const READ_US: u64 = 80;
@@ -57,11 +57,11 @@ struct Kept {
 #[derive(Debug)]
 struct State {
     objects: BTreeMap<Place, Kept>,
-    /// Writes that failed, and yet are on the disk; and hints that were forgotten.
+    /// Failed writes that reached the disk anyway, and dropped hints. A restart may recover them.
     ghosts: Vec<(Place, Kept)>,
     /// After a start clocks are at or above this.
     ceiling: Clock,
-    /// Up to which clock it was told that there are no hints of a partition's keys.
+    /// The hint watermark reported for each partition.
     lows: BTreeMap<PartitionId, Clock>,
     /// Cores of the process that ran last.
     cores: u16,
@@ -71,14 +71,14 @@ struct State {
 }
 
 impl State {
-    /// Whether others were told that a hint is gone.
+    /// Whether a hint is at or below the reported hint watermark.
     fn has_told(&self, (_, home): Place, object: &Object) -> bool {
         let low = self.lows.get(&home.partition()).filter(|_| matches!(home, Home::Hinted { .. }));
         low.is_some_and(|low| object.latest().is_some_and(|latest| latest.dot.clock <= *low))
     }
 
     fn keep(&mut self, place: Place, kept: Kept) {
-        // Forgotten while it was under way.
+        // Dropped while it was in flight.
         if kept.object.is_empty() {
             return;
         }
@@ -94,7 +94,8 @@ impl State {
     }
 }
 
-/// Merges, but where nothing would be left: then each side has let go of what the other still has, which goes by itself.
+/// Merges, unless no sibling would remain. In that case each side has purged a version that the other still has and
+/// will purge itself.
 fn take_in(there: &mut Object, object: Object) {
     let before = there.clone();
     there.merge(object);
@@ -116,7 +117,7 @@ pub struct PlainDisk {
 
 impl Disk for PlainDisk {
     type Core = PlainStore;
-    // Maps do not.
+    // Maps have no bytes to corrupt.
     const ROTS: bool = false;
 
     fn new(partitions: u16, random: Random) -> Self {
@@ -145,7 +146,7 @@ impl Disk for PlainDisk {
             }
         }
         if state.cores != opening.cores {
-            // What one core has told does not hold for the hints of another.
+            // One core's hint watermark does not hold for the hints of another.
             state.lows.clear();
             state.cores = opening.cores;
         }
@@ -187,7 +188,7 @@ impl Disk for PlainDisk {
         let mut state = self.state.borrow_mut();
         for core in cores {
             state.counts.lost_in_crash += core.waiting.len() as u64;
-            // A frame is there as a whole or not at all.
+            // A frame is atomic: it survives whole or not at all.
             let survives = state.random.one_in(2);
             let counts = &mut state.counts;
             *(if survives { &mut counts.kept_in_crash } else { &mut counts.lost_in_crash }) +=
@@ -219,7 +220,7 @@ impl Disk for PlainDisk {
     }
 }
 
-/// Which core has one of so many partitions: each has a range of them.
+/// The core that serves a partition. Each core has a contiguous range.
 #[must_use]
 pub fn core_of(partition: PartitionId, partitions: u16, cores: u16) -> u16 {
     annulus_object::core_among(partition, partitions.into(), cores)
@@ -266,20 +267,20 @@ pub struct PlainStore {
     done: VecDeque<Done>,
     /// All instants up to this one have passed everywhere.
     passed_ms: u64,
-    /// Nothing that is visible ends before.
+    /// A lower bound on the purge times of visible versions.
     next_end_ms: u64,
-    /// About the time.
+    /// The approximate current time.
     now_ms: u64,
     floors: BTreeMap<PartitionId, Clock>,
 }
 
-/// When the first sibling of an object ends.
+/// The earliest purge time of an object's siblings.
 fn first_end_ms(object: &Object) -> u64 {
     object.siblings().iter().map(|sibling| sibling.ends_at_ms).filter(|ends| *ends > 0).min().unwrap_or(u64::MAX)
 }
 
 impl PlainStore {
-    /// Lets go of all siblings that have ended.
+    /// Purges all siblings whose purge time has passed.
     fn end_passed(&mut self) {
         if self.next_end_ms > self.passed_ms {
             return;
@@ -334,7 +335,7 @@ impl PlainStore {
         self.forget_if_settled(place);
     }
 
-    /// The tree has of a key what is visible.
+    /// Updates the Merkle tree with a key's visible state.
     fn follow(&mut self, (hash, home): Place) {
         if let Home::Owned(partition) = home {
             self.trees.set(partition, hash, self.visible.get(&(hash, home)).map(|kept| &kept.object), None);
@@ -349,7 +350,7 @@ impl PlainStore {
         }
     }
 
-    /// After a failure: what the disk has, and what is still under way.
+    /// Rebuilds a key's visible state from the disk and the writes in flight, after a failure.
     fn look_again(&mut self, place: Place) {
         self.hide(place);
         let durable = self.disk.borrow().objects.get(&place).cloned();
@@ -359,7 +360,7 @@ impl PlainStore {
         all.into_iter().for_each(|kept| self.show(place, kept));
     }
 
-    /// The place of what may be known by a part of its hash only.
+    /// Finds the entry of a key that may be known only by a truncated hash.
     fn find(&self, (hash, home): Place) -> Place {
         let hashes = hashes_told_as(hash);
         let mut found = self.visible.range((*hashes.start(), FIRST_HOME)..=(*hashes.end(), LAST_HOME));
@@ -435,7 +436,7 @@ impl CoreStore for PlainStore {
     }
 
     fn start_load(&mut self, token: StoreToken, home: Home, key: &Key<'_>, _now: Now) {
-        // Its time comes with the end of the turn.
+        // The completion is scheduled at the end of the event-loop iteration.
         let place = if key.bytes.is_empty() { self.find((key.hash, home)) } else { (key.hash, home) };
         self.loads.push_back(Reading { due: Instant::MAX, token, place });
     }
@@ -453,10 +454,10 @@ impl CoreStore for PlainStore {
         self.hide(place);
         let state = &mut *self.disk.borrow_mut();
         if let Some(kept) = state.objects.remove(&place).filter(|_| state.lows.contains_key(&home.partition())) {
-            // Forgetting is not written.
+            // Dropping a hint is not logged, so a restart may recover it.
             state.ghosts.push((place, kept));
         }
-        // What is under way would bring it back.
+        // A write in flight would bring the hint back.
         for write in self.waiting.iter_mut().chain(&mut self.writing).filter(|write| write.place == place) {
             write.kept.object = Object::default();
         }
@@ -479,7 +480,7 @@ impl CoreStore for PlainStore {
             load.due = instant + state.random.waiting(READ_US) * slowness;
         }
         for batch in self.batches.iter_mut().filter(|batch| batch.due == Instant::MAX) {
-            // A slow disk still ends its batch within the time that a run has for healing.
+            // Even a slow disk must complete the batch within the run's healing time.
             batch.due = instant + (state.random.waiting(batch.mean_us()) * slowness).min(30 * crate::clock::SECOND);
         }
         if self.writing.is_empty() && !self.waiting.is_empty() {

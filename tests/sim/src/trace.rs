@@ -1,6 +1,6 @@
-//! What happened in a run: a hash of all of it, and on request the story in words.
+//! The trace of a run: a hash of all events, and on request a readable log (the "story").
 //!
-//! Invariant: the hash depends on what happened and on nothing else; whether a story is kept does not change it.
+//! Invariant: the hash depends only on the events. Keeping the story does not change it.
 
 use std::fmt::Write as _;
 
@@ -11,15 +11,15 @@ use crate::seeds::mix;
 /// One line of a story.
 #[derive(Debug, Clone)]
 pub struct Line {
-    /// When.
+    /// The virtual time.
     pub at: Instant,
-    /// About which key, if about one.
+    /// The key that it concerns, if any.
     pub key: Option<KeyIndex>,
-    /// What.
+    /// The description of the event.
     pub text: String,
 }
 
-/// The record of a run.
+/// The trace of a run.
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,
@@ -27,18 +27,18 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// An empty record.
+    /// Creates an empty trace.
     #[must_use]
     pub fn new(keeps_story: bool) -> Self {
         Self { hash: 0, lines: keeps_story.then(Vec::new) }
     }
 
-    /// Something happened: its kind and what tells it from others.
+    /// Hashes an event: its kind, and a value that distinguishes it.
     pub fn note(&mut self, what: u64, which: u64) {
         self.hash = mix(self.hash.rotate_left(7) ^ what.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ which);
     }
 
-    /// Bytes went somewhere.
+    /// Hashes an event's kind and payload.
     pub fn note_bytes(&mut self, what: u64, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
         let mut hash = self.hash ^ what ^ (bytes.len() as u64) << 32;
@@ -69,7 +69,7 @@ impl Trace {
         self.hash
     }
 
-    /// The story; with a key, of that key only and of what concerns all.
+    /// Formats the story. With a key, keeps only that key's lines and those that concern no key.
     #[must_use]
     pub fn story(&self, of: Option<KeyIndex>) -> String {
         let mut out = String::new();

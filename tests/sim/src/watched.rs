@@ -1,4 +1,4 @@
-//! A core's store as its protocol sees it, with a note of every stamp.
+//! A wrapper around a core's store that records every dot that it assigns.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -7,7 +7,7 @@ use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_object::{Clock, Dot};
 
-/// A store, and the stamps that it gave since anybody looked.
+/// A store, and the dots that it has assigned since the last `take_stamps`.
 #[derive(Debug)]
 pub struct Watched<S> {
     /// The store itself.
@@ -21,7 +21,7 @@ impl<S> Watched<S> {
         Self { inner, stamps: Vec::new() }
     }
 
-    /// The stamps since the last call.
+    /// Returns the dots assigned since the last call.
     pub fn take_stamps(&mut self) -> Vec<Dot> {
         std::mem::take(&mut self.stamps)
     }

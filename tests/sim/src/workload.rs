@@ -1,10 +1,10 @@
-//! What clients do: weighted operations over few hot and many cold keys, with and without contexts, in sessions that remember
-//! what they wrote; sets that grow by an element at a time.
+//! The clients' workloads. One has weighted operations over few hot and many cold keys, with and without contexts, in
+//! sessions that remember their writes. The other grows a set one element at a time.
 //!
-//! A client does one thing after another. It keeps the contexts that it was given, and uses them at once, later, or never. An
-//! operation whose end it does not learn it may do again, as a new one.
+//! A client is sequential. It keeps the contexts that it receives, and uses them at once, later, or never. It may retry
+//! an operation with an unknown outcome, as a new operation.
 //!
-//! Invariant: every put has a value that no other has; it begins with the operation's number.
+//! Invariant: every put has a unique value, which begins with the operation's id.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use crate::model::{KeyIndex, Kind, OpId, Seen, WriteIndex};
 use crate::seeds::{Consumer, Random};
 use crate::shape::{Shape, Work};
 
-/// What a client may choose; the order is that of [`Shape::weights`].
+/// The operations that a client chooses from, in the order of [`Shape::weights`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice {
     /// Reads.
@@ -27,13 +27,13 @@ pub enum Choice {
     Put,
     /// Writes with a context that it was given some time ago.
     StalePut,
-    /// Writes with a context that says that nothing was seen.
+    /// Writes with an empty context.
     EmptyPut,
     /// Deletes without a context.
     BlindDelete,
     /// Deletes with the context that it was given last.
     Delete,
-    /// Reads, and writes at once with what it was given.
+    /// Reads, and at once writes with the context that it read.
     ReadModifyWrite,
 }
 
@@ -51,46 +51,46 @@ const CHOICES: [Choice; 8] = [
 /// A context as a client holds it.
 #[derive(Debug, Clone, Default)]
 pub struct Held {
-    /// What nodes see.
+    /// The context as sent to nodes.
     pub context: Context,
-    /// What it means.
+    /// The causal history that it stands for.
     pub seen: Rc<Seen>,
-    /// The client's own write that left it, where others stood beside that: it goes with the context, and is all of the
-    /// connection's writes that a write with this context counts as seen.
+    /// The client's own write that returned this context, if that write had siblings. It is sent with the context, and
+    /// is the only write of the connection that a write with this context counts as seen.
     pub own: Option<Own>,
 }
 
-/// What a connection wrote to a key last.
+/// A connection's last write of a key.
 #[derive(Debug, Clone, Copy)]
 pub struct Own {
-    /// As the model calls it.
+    /// Its index in the model.
     pub write: WriteIndex,
-    /// As nodes call it.
+    /// Its dot.
     pub dot: Dot,
-    /// Whether nothing stood beside it.
+    /// Whether it had no siblings.
     pub is_alone: bool,
 }
 
-/// An operation that a client wants.
+/// An operation that a client has chosen.
 #[derive(Debug, Clone)]
 pub struct Wanted {
-    /// Of which key.
+    /// The key.
     pub key: KeyIndex,
-    /// What.
+    /// Get, put or delete.
     pub kind: Kind,
-    /// What to write behind the operation's number.
+    /// The value's bytes after the operation's id.
     pub content: Vec<u8>,
-    /// With which context; `None` is blind.
+    /// The context; `None` for a blind write.
     pub context: Option<Held>,
-    /// What the connection wrote to the key last or, with a context, the own write that goes with that.
+    /// The connection's last write of the key or, with a context, the own write that belongs to that context.
     pub own_last: Option<Own>,
-    /// Answers that it wants.
+    /// The requested quorum.
     pub quorum: Quorum,
-    /// How long its value lives, in milliseconds; 0 is for ever.
+    /// The value's TTL in milliseconds; 0 means none.
     pub lives_ms: u64,
 }
 
-/// How long values live that expire, at least and at most, in milliseconds.
+/// The ranges from which TTLs are drawn, in milliseconds.
 const LIVES_MS: [(u64, u64); 4] = [(1, 50), (50, 500), (500, 2_000), (2_000, 6_000)];
 
 /// A client.
@@ -98,14 +98,14 @@ const LIVES_MS: [(u64, u64); 4] = [(1, 50), (50, 500), (500, 2_000), (2_000, 6_0
 pub struct Client {
     /// The node that it is connected to.
     pub node: usize,
-    /// What it waits for.
+    /// Its operation in flight.
     pub waits_for: Option<OpId>,
     random: Random,
     lifetimes: Random,
     /// Contexts by key: the newest, and an older one.
     contexts: BTreeMap<KeyIndex, (Held, Held)>,
     own_last: BTreeMap<KeyIndex, Own>,
-    /// What follows the read that is under way, or failed.
+    /// The next write: it follows the read in flight, or retries a failed write.
     next: Option<(KeyIndex, Kind, Vec<u8>)>,
     /// Elements still to be added, and those of the set as it was read.
     adds_left: u32,
@@ -140,7 +140,7 @@ impl Client {
         self.random.waiting(shape.think) + 1
     }
 
-    /// Whether it has done all that it wants to do.
+    /// Whether it has finished its workload.
     #[must_use]
     pub fn is_done(&self, shape: &Shape) -> bool {
         matches!(shape.work, Work::Set { .. }) && self.adds_left == 0
@@ -200,7 +200,7 @@ impl Client {
         Wanted { key, kind, content, context, own_last, quorum, lives_ms }
     }
 
-    /// Most values expire, as of sessions: else nothing would ever end.
+    /// Draws a TTL. Most values have one, as in a session store; otherwise nothing would be purged.
     fn lifetime(&mut self) -> u64 {
         if self.lifetimes.one_in(5) {
             return 0;
@@ -221,7 +221,7 @@ impl Client {
         vec![b'.'; bytes]
     }
 
-    /// It was given a context, and the elements of the values that came with it.
+    /// Records a context that it received, and the set elements that came with it.
     pub fn learn(&mut self, key: KeyIndex, held: Held, elements: Vec<OpId>) {
         self.read = elements;
         let replaces_older = self.random.one_in(3);
@@ -238,17 +238,17 @@ impl Client {
         }
     }
 
-    /// What its connection wrote was acknowledged.
+    /// Records an acknowledged write of its connection.
     pub fn wrote(&mut self, key: KeyIndex, own: Own) {
         self.adds_left = self.adds_left.saturating_sub(1);
         self.own_last.insert(key, own);
     }
 
-    /// An operation failed, or nobody knows: what was to follow does not, or the same is tried again.
+    /// Handles a failure or an unknown outcome: cancels any follow-up write, and may retry a write.
     pub fn failed(&mut self, key: KeyIndex, kind: Kind, content: Vec<u8>, work: Work) {
         self.next = None;
         let is_set = work != Work::Mixed;
-        // An element that was not surely added is not counted as one.
+        // An element whose addition is uncertain is not counted.
         if !is_set && kind != Kind::Get && self.random.one_in(2) {
             self.next = Some((key, kind, content));
         }

@@ -1,10 +1,11 @@
-//! A cluster under virtual time: nodes with their cores, clocks and disks, a network, clients, and what goes wrong.
+//! A cluster under virtual time: nodes with their cores, clocks and disks, a network, clients, and faults.
 //!
-//! One thread takes the next thing from the queues, lets the right core handle it, and carries out what that core wants. How
-//! cores are driven is in `cores`, how nodes live and die in `machine`, what clients do in `clients`, what goes wrong in
-//! `disasters`, and how it all becomes well again in `healing`.
+//! One thread takes the next event from the queues, passes it to the right core, and carries out that core's effects.
+//! `cores` drives the cores, `machine` starts and stops nodes, `clients` runs the clients, `disasters` applies faults,
+//! and `healing` checks convergence.
 //!
-//! Invariant: a run is a function of its seed and its options. Nothing here reads a clock or iterates in an order of chance.
+//! Invariant: a run is a function of its seed and its options. Nothing here reads a real clock or iterates in a
+//! nondeterministic order.
 
 mod claiming;
 mod clients;
@@ -49,49 +50,49 @@ use machine::Machine;
 
 /// The key of the keyed hash in every run.
 pub(crate) const HASH_KEY: [u8; 16] = *b"simulated cluste";
-/// No floor is raised by so much: 300 years.
+/// A step that no GC horizon ever takes: 300 years.
 const FLOOR_STEP_NEVER_MS: u64 = 10_000_000_000_000;
-/// How often a core is told that time has passed.
+/// The interval of a core's tick.
 const TICK: Instant = 10 * MILLISECOND;
-/// How often a node asks the others whether they are there.
+/// The interval of the failure detector's probes.
 const PROBE: Instant = 50 * MILLISECOND;
 
-/// Something that happens at an instant.
+/// A scheduled event.
 #[derive(Debug)]
 enum Happening {
-    /// Time has passed for a core.
+    /// A core's periodic tick.
     Tick { node: usize, core: usize, life: u32 },
-    /// A core has nothing more to do for now.
+    /// A core's event-loop iteration ends.
     TurnEnds { node: usize, core: usize, life: u32 },
-    /// Something of a core's disk ends.
+    /// A disk operation of a core completes.
     Disk { node: usize, core: usize, life: u32 },
     /// A packet that waited for its node.
     Packet(Packet),
-    /// A node looks who answers.
+    /// A node probes its peers.
     Probe { node: usize },
-    /// A client goes on.
+    /// A client begins its next operation.
     Wake { client: usize },
     /// A request reaches its node.
     Request { op: OpId },
-    /// A command that has claimed its key has decided what to write.
+    /// A command has completed its CASPaxos prepare phase and decided what to write.
     Claimed { node: usize, life: u32, op: OpId, context: Context },
     /// An answer reaches its client.
     Answer { client: usize, op: OpId, answered: Box<Answered> },
     /// A client's connection broke.
     Lost { client: usize, op: OpId },
-    /// A client has waited long enough.
+    /// A client times out.
     Overdue { client: usize, op: OpId },
     /// The next fault.
     Fault,
     /// A cut ends.
     Mend { links: Vec<(usize, usize)> },
-    /// A disk is well again, if these were its last troubles.
+    /// A disk's faults end, unless later ones have replaced them.
     Mended { node: usize, trouble: u64 },
-    /// A disk that rots is replaced, if it can be spared.
+    /// A disk with bit rot is replaced, unless it has the last copy of a write.
     Replace { node: usize },
     /// A process starts.
     Start { node: usize, life: u32 },
-    /// A process that is to end looks whether it can.
+    /// A stopping process checks whether it is idle.
     Stopping { node: usize, life: u32, since: Instant },
     /// A node tries to store a new incarnation.
     Incarnation { node: usize, life: u32 },
@@ -99,15 +100,15 @@ enum Happening {
     Unreachable { node: usize, life: u32, peer: usize },
     /// A link had no room for a packet.
     Unsent(Packet),
-    /// A node hears of a change of the members.
+    /// A node learns of a membership change.
     Ring { node: usize, ring: Rc<Ring> },
-    /// A node hears what another says to hold.
+    /// A node learns another node's replica states.
     Saying { from: usize, node: usize, saying: Rc<Vec<u8>> },
-    /// A client wants everything deleted.
+    /// A client sends FLUSHALL.
     Everything,
-    /// A node hears what another says of that.
+    /// A node learns another node's FLUSHALL state.
     Flush { from: usize, node: usize, flush: Flush },
-    /// A node decides on what a core has found out.
+    /// A node processes a core's report about a partition.
     Report { node: usize, core: usize, life: u32, report: Reported },
 }
 
@@ -132,10 +133,10 @@ impl Happening {
     }
 }
 
-/// A cluster, its clients and its enemies.
+/// A cluster, its clients and its faults.
 pub struct World<D: Disk, P> {
     shape: Shape,
-    /// The newest, which nodes hear of one after the other.
+    /// The newest ring. Nodes learn of it one after another.
     ring: Rc<Ring>,
     members: Random,
     now: Instant,
@@ -151,17 +152,17 @@ pub struct World<D: Disk, P> {
     trace: Trace,
     injected: Injected,
     tally: Tally,
-    /// No more faults, and clients begin nothing any more.
+    /// Faults have ended, and clients begin no more operations.
     is_healing: bool,
-    /// The last process that stands still at the end of the faults wakes up then.
+    /// The time at which the last process that was paused when the faults ended resumes.
     quiet_from: Instant,
-    /// Of operations that have not reached their nodes: the context and the connection's own last dot, as nodes see them.
+    /// The context and the connection's last write of each request that has not reached its node yet.
     requests: BTreeMap<OpId, (Option<Context>, Option<Own>)>,
-    /// What the reads of the end have found.
+    /// The results of the final reads.
     swept: BTreeMap<OpId, Object>,
     effects: Effects,
     before: Vec<(Home, Versions)>,
-    /// What the core that is being driven had of keys when the event came, as far as it was looked up.
+    /// The driven core's versions of keys when the current event arrived, for the keys looked up so far.
     at_event: BTreeMap<KeyIndex, Vec<(Home, Versions)>>,
     has_several_stores: bool,
     next_trouble: u64,
@@ -179,10 +180,10 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
         (shape.expires, shape.claims) = (options.expires, options.claims);
         if shape.expires {
-            // What has been forgotten here and there is found by exchanges alone.
+            // Only anti-entropy finds versions that just some replicas have purged.
             shape.limits.exchange_interval_us = shape.limits.exchange_interval_us.min(2_000_000);
         } else {
-            // A node that is left alone would forget all the same: no older member is there then.
+            // Disable GC: a sole remaining member would purge anyway, since no older member is left to prevent it.
             shape.limits.floor_step_ms = FLOOR_STEP_NEVER_MS;
         }
         let nodes = (shape.nodes, shape.spares);
@@ -247,7 +248,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.agenda.add(gap, Happening::Fault);
     }
 
-    /// Lets everything happen that is due by an instant.
+    /// Processes all events that are due by `end`.
     fn run_until(&mut self, end: Instant) -> Result<(), Violation> {
         loop {
             let packet = self.network.next_due().unwrap_or(Instant::MAX);
@@ -334,7 +335,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// What became of the run.
+    /// Builds the run's report.
     #[must_use]
     pub fn report(mut self, seed: u64, options: &Options, violation: Option<Violation>) -> Report {
         self.count_injected();
@@ -357,7 +358,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// What happened in the run that was not counted when it did.
+    /// Collects the counts that the network and the disks have kept.
     fn count_injected(&mut self) {
         let network = self.network.counts();
         let mut disks = crate::node::DiskCounts::default();
@@ -377,7 +378,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.tally.disks = disks;
     }
 
-    /// Tells the story of something that concerns a key or all.
+    /// Adds a line to the story, about one key or all.
     fn tell(&mut self, key: Option<u32>, text: impl FnOnce() -> String) {
         self.trace.tell(self.now, key, text);
     }

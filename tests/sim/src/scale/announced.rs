@@ -1,6 +1,6 @@
-//! What a node of this world says of itself: where it listens, and what it holds, which stands for how often it has spoken.
+//! A simulated node's announcement: its addresses, and a replica summary whose digest counts its announcements.
 //!
-//! Invariant: nodes are numbered below 65,536, and no two have the same address.
+//! Invariant: node ids are below 65,536, and no two nodes have the same address.
 
 use std::net::SocketAddr;
 
@@ -9,13 +9,13 @@ use annulus_cluster::control_plane::membership::{Announced, Endpoint, ReplicaSum
 
 const PORT: u16 = 17_379;
 
-/// Where the node of this number listens.
+/// The address of a node.
 pub(super) fn address(node: NodeId) -> SocketAddr {
     let [.., a, b] = node.raw().to_be_bytes();
     SocketAddr::new([10, 0, a, b].into(), PORT)
 }
 
-/// The node that listens there.
+/// The node at an address.
 pub(super) fn node_at(address: SocketAddr) -> Option<NodeId> {
     match address {
         SocketAddr::V4(address) => {
@@ -26,7 +26,7 @@ pub(super) fn node_at(address: SocketAddr) -> Option<NodeId> {
     }
 }
 
-/// What a node with four cores says of itself for the `version`th time.
+/// The `version`th announcement of a node with four cores.
 pub(super) fn announced(node: NodeId, incarnation: u32, version: u64) -> Announced {
     let host = address(node).ip().to_string();
     Announced {

@@ -1,6 +1,6 @@
-//! Charts as one picture.
+//! Draws charts into one SVG file.
 //!
-//! Invariant: what is not a finite number is not drawn; a chart without points is empty, not a failure.
+//! Invariant: non-finite values are skipped; a chart without points is empty, not an error.
 
 use std::path::Path;
 
@@ -13,12 +13,12 @@ use plotters::style::{Color, WHITE};
 
 use super::report::{Chart, short};
 
-/// Of one chart.
+/// The size of one chart.
 const SIZE: (u32, u32) = (900, 340);
 const COLOURS: [RGBColor; 3] = [RGBColor(0x2A, 0x78, 0xD6), RGBColor(0xE3, 0x49, 0x48), RGBColor(0x1B, 0xAF, 0x7A)];
 const GRID: RGBColor = RGBColor(0xDD, 0xDD, 0xDC);
 
-/// Why there is no picture.
+/// A failure to draw the charts.
 #[derive(Debug, thiserror::Error)]
 #[error("the charts cannot be drawn: {0}")]
 pub struct DrawingError(#[from] DrawingAreaErrorKind<std::io::Error>);
@@ -29,7 +29,7 @@ type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 ///
 /// # Errors
 ///
-/// Where the file cannot be written.
+/// If the file cannot be written.
 pub fn draw(charts: &[Chart], path: &Path) -> Result<(), DrawingError> {
     let rows = u32::try_from(charts.len()).expect("few charts");
     let area = SVGBackend::new(path, (SIZE.0, SIZE.1 * rows.max(1))).into_drawing_area();
@@ -41,7 +41,7 @@ pub fn draw(charts: &[Chart], path: &Path) -> Result<(), DrawingError> {
 }
 
 fn draw_chart(area: &Area<'_>, chart: &Chart) -> Result<(), DrawingError> {
-    // Tenfold sizes are equally far apart; heights begin at zero, so that growth is not exaggerated.
+    // The x axis is logarithmic. The y axis starts at zero, so that growth is not exaggerated.
     let place = |point: &(f64, f64)| (point.0.log10(), point.1);
     let is_drawn = |point: &&(f64, f64)| point.0 > 0.0 && point.0.is_finite() && point.1 >= 0.0 && point.1.is_finite();
     let points = || chart.curves.iter().flat_map(|curve| &curve.points).filter(is_drawn).map(place);

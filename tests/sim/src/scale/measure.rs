@@ -1,6 +1,6 @@
-//! One size of cluster: what happens to it, and what is measured of that.
+//! The scenario and the measurements for one cluster size.
 //!
-//! Invariant: every wait ends, at the latest after [`TIMEOUT_US`]; one that ended so is no measurement but a failure.
+//! Invariant: every wait ends within [`TIMEOUT_US`]. A timeout counts as a failure, not as a measurement.
 
 use std::time::{Duration, Instant};
 
@@ -9,18 +9,18 @@ use super::report::Row;
 use super::world::{Sent, World};
 
 const SECOND: u64 = 1_000_000;
-/// Longer than this nothing may take.
+/// The timeout of every wait.
 pub const TIMEOUT_US: u64 = 600 * SECOND;
-/// How finely convergence is looked at.
+/// The polling interval for convergence.
 const LOOK_US: u64 = 10_000;
-/// Between two things that happen: gossip about the one is over.
+/// The pause between two events, long enough for gossip about the first to end.
 const PAUSE_US: u64 = 30 * SECOND;
-/// Long enough for each half to take the other for dead.
+/// The length of a network partition: long enough for each half to declare the other dead.
 const SPLIT_US: u64 = 60 * SECOND;
 /// All nodes of a cluster begin within this.
 const COLD_START_US: u64 = SECOND;
 
-/// Makes a cluster of this size and looks at it.
+/// Builds a cluster of this size and measures it.
 #[must_use]
 pub fn measure(size: usize, options: &Options) -> Row {
     let begun = Instant::now();
@@ -48,7 +48,7 @@ pub fn measure(size: usize, options: &Options) -> Row {
     row
 }
 
-/// How long it took this machine: differs from run to run, and says nothing about what was measured.
+/// The real time taken. It varies between runs, so comparisons ignore it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Wall(pub Duration);
 
@@ -58,7 +58,7 @@ impl PartialEq for Wall {
     }
 }
 
-/// When the others noticed that one is dead.
+/// When the other nodes detected a crash.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Death {
     /// The first.
@@ -72,7 +72,7 @@ pub struct Death {
 struct Stage {
     world: World,
     stall_us: u64,
-    /// What a node sends a second while nothing happens.
+    /// A node's idle traffic per second.
     quiet: Sent,
     gave_up: u64,
 }
@@ -85,10 +85,10 @@ impl Stage {
         }
     }
 
-    /// A while, in which one in a hundred begins to stall.
+    /// Advances time, during which a node may begin to stall.
     fn step(&mut self, us: u64) {
         let running = self.world.running().len() as u64;
-        // Each begins so seldom that one in a hundred stalls on average; none where stalls take no time.
+        // The rate keeps one percent of the nodes stalled on average. A stall length of zero disables stalls.
         let expected_per_million = (running * us * 10_000).checked_div(self.stall_us);
         if expected_per_million.is_some_and(|expected| self.world.chance(expected)) {
             let node = self.world.anybody();
@@ -97,7 +97,7 @@ impl Stage {
         self.world.run_until(self.world.now_us + us);
     }
 
-    /// Until something is the case; the time that it took.
+    /// Runs until `is_done` holds, and returns the time taken.
     fn until(&mut self, is_done: impl Fn(&World) -> bool) -> u64 {
         let begun_us = self.world.now_us;
         while !is_done(&self.world) {
@@ -110,7 +110,7 @@ impl Stage {
         self.world.now_us - begun_us
     }
 
-    /// From nothing until all hear all and all maps agree.
+    /// Cold start: returns the time until all nodes see each other as up and all maps agree.
     fn start(&mut self, size: usize) -> u64 {
         let begun_us = self.world.now_us;
         for index in 0..size as u64 {
@@ -121,7 +121,7 @@ impl Stage {
         self.world.now_us - begun_us
     }
 
-    /// Bytes per node and second while nothing happens, on average and of the node that sends most.
+    /// Idle traffic in bytes per node and second: the mean, and that of the busiest node.
     fn quiet(&mut self, seconds: u64) -> (Sent, Sent) {
         let before = self.world.sent();
         self.run(seconds * SECOND);
@@ -135,8 +135,8 @@ impl Stage {
         (average(&rates), most.unwrap_or_default())
     }
 
-    /// One entry changes: until all maps agree. `bytes` gets what every node sent on average from then to the end of the pause
-    ///.
+    /// Changes one entry and returns the time until all maps agree. Appends the mean extra traffic per node, up to the
+    /// end of the pause, to `bytes`.
     fn change(&mut self, bytes: &mut Vec<Sent>) -> u64 {
         let before = total(&self.world.sent());
         let node = self.world.anybody();
@@ -147,7 +147,7 @@ impl Stage {
         took_us
     }
 
-    /// One dies, until all others have noticed; then it comes back.
+    /// Kills a node, waits until all others have detected that, and restarts it.
     fn death(&mut self) -> Death {
         let node = self.world.anybody();
         let begun_us = self.world.now_us;
@@ -164,8 +164,8 @@ impl Stage {
         death
     }
 
-    /// Two halves do not hear each other for a while, in which each changes an entry: from then until all hear all and all maps
-    /// agree. And what every node sent on average because of it.
+    /// Partitions the cluster into halves, each of which changes an entry. Returns the time from healing until all
+    /// nodes see each other as up and all maps agree, and the mean extra traffic per node.
     fn split(&mut self) -> (u64, Sent) {
         let running = self.world.running();
         let (last, first) = (running[running.len() / 2 - 1], running[running.len() / 2]);
@@ -182,7 +182,7 @@ impl Stage {
         (took_us, self.because(before, took_us.max(PAUSE_US)))
     }
 
-    /// One comes: until all maps agree and it hears everybody.
+    /// Adds a node. Returns the time until all maps agree and all nodes see each other as up.
     fn join(&mut self, bytes: &mut Vec<Sent>) -> u64 {
         let before = total(&self.world.sent());
         self.world.add();
@@ -194,7 +194,7 @@ impl Stage {
 }
 
 impl Stage {
-    /// What a node has sent on average since then beyond what it sends while nothing happens.
+    /// The mean traffic per node since `before`, in excess of the idle traffic.
     fn because(&self, before: Sent, us: u64) -> Sent {
         let (after, nodes) = (total(&self.world.sent()), self.world.running().len() as u64);
         let more = |after: u64, before: u64, quiet: u64| ((after - before) / nodes).saturating_sub(quiet * us / SECOND);
@@ -217,5 +217,5 @@ fn average(sent: &[Sent]) -> Sent {
     Sent { datagram_bytes: sum.datagram_bytes / count, message_bytes: sum.message_bytes / count }
 }
 
-/// Gossip has to be over before the next thing happens.
+/// Gossip must end before the next event.
 const _: () = assert!(PAUSE_US < TIMEOUT_US);

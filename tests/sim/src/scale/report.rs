@@ -1,4 +1,4 @@
-//! What was measured, as text: a table, and every figure drawn over the size of the cluster.
+//! The measurements as text: a table, and a chart of every figure against the cluster size.
 //!
 //! Invariant: the text says everything that the picture shows.
 
@@ -11,43 +11,43 @@ use super::measure::{Death, Wall};
 use super::world::{DATAGRAM_HEAD_BYTES, MESSAGE_HEAD_BYTES, Sent};
 
 const SECOND: f64 = 1e6;
-/// Of the longest bar.
+/// The width of the longest bar.
 const BAR_WIDTH: f64 = 48.0;
 
-/// One size of cluster. Bytes are those of one node, heads of the network included.
+/// The results for one cluster size. Bytes are per node and include network headers.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Row {
     /// Nodes.
     pub size: usize,
-    /// From nothing until all hear all and all maps agree.
+    /// The time from a cold start until all nodes see each other as up and all maps agree.
     pub start_agree_us: u64,
-    /// Bytes from nothing until gossip about the start is over.
+    /// Bytes from a cold start until gossip about it has ended.
     pub start_bytes: Sent,
-    /// Bytes a second while nothing happens, on average.
+    /// Mean idle traffic, in bytes per second.
     pub quiet: Sent,
-    /// The same of the node that sends most.
+    /// The idle traffic of the busiest node.
     pub quiet_most: Sent,
     /// From a change of an entry until all maps agree.
     pub changes_us: Vec<u64>,
-    /// Bytes because of each change, beyond what is sent while nothing happens.
+    /// Bytes caused by each change, in excess of the idle traffic.
     pub change_bytes: Vec<Sent>,
-    /// When others noticed each death.
+    /// When other nodes detected each crash.
     pub deaths_us: Vec<Death>,
-    /// From the first word of a new node until all maps agree and all hear all.
+    /// The time from a new node's start until all maps agree and all nodes see each other as up.
     pub joins_us: Vec<u64>,
-    /// Bytes because of each join, beyond what is sent while nothing happens.
+    /// Bytes caused by each join, in excess of the idle traffic.
     pub join_bytes: Vec<Sent>,
-    /// From the end of a split into halves until all hear all and all maps agree.
+    /// The time from the end of a network partition until all nodes see each other as up and all maps agree.
     pub heal_us: u64,
-    /// Bytes because of that.
+    /// Bytes caused by healing the partition.
     pub heal_bytes: Sent,
-    /// How often a node took another one for dead that ran.
+    /// The failure detector's false positives: running nodes that were declared dead.
     pub false_deaths: u64,
-    /// How often a node had to come back because it was taken for dead; of those that ran in the end.
+    /// How often a node rejoined after being declared dead, summed over the nodes running at the end.
     pub renewals: u64,
-    /// Waits that did not end.
+    /// Waits that timed out.
     pub gave_up: u64,
-    /// Nothing that is a mistake of ours was seen.
+    /// No node counted an internal error.
     pub is_faultless: bool,
     /// Events that were simulated.
     pub events: u64,
@@ -60,7 +60,7 @@ pub struct Row {
 /// All sizes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report {
-    /// What was asked for.
+    /// The options of the measurement.
     pub options: Options,
     /// Ascending by size.
     pub rows: Vec<Row>,
@@ -69,7 +69,7 @@ pub struct Report {
 /// One figure over the sizes.
 #[derive(Debug, Clone)]
 pub struct Curve {
-    /// What it is.
+    /// The label in the legend.
     pub name: &'static str,
     /// Size and value.
     pub points: Vec<(f64, f64)>,
@@ -78,7 +78,7 @@ pub struct Curve {
 /// Curves that belong together.
 #[derive(Debug, Clone)]
 pub struct Chart {
-    /// What they are about, with the unit.
+    /// The title, with the unit.
     pub title: &'static str,
     /// In the order of their names.
     pub curves: Vec<Curve>,
@@ -100,7 +100,7 @@ impl Row {
 }
 
 impl Report {
-    /// Nobody was taken for dead who ran, every wait ended, and nothing was a mistake of ours.
+    /// Whether there was no false positive, no timeout and no internal error.
     #[must_use]
     pub fn is_stable(&self) -> bool {
         self.rows.iter().all(|row| row.false_deaths == 0 && row.gave_up == 0 && row.is_faultless)
@@ -173,7 +173,7 @@ impl Report {
     }
 }
 
-/// Three digits that count.
+/// Formats a value with three significant digits.
 pub(super) fn short(value: f64) -> String {
     match value {
         0.0..10.0 => format!("{value:.2}"),

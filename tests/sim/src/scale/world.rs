@@ -1,10 +1,10 @@
-//! Control planes of many nodes in virtual time: a queue of what happens when, and a network that delays and loses.
+//! The control planes of many nodes in virtual time: an event queue, and a network with delay and loss.
 //!
-//! A datagram takes a quarter to a few milliseconds and may be lost. A message of the reliable transport takes two ways, or
-//! 200 ms more where a loss has to be mended, and keeps its order; to a dead process it is refused. A node is woken exactly
-//! when it wants to be.
+//! A datagram takes between a quarter of a millisecond and a few, and may be lost. A message on the reliable transport
+//! takes a round trip, plus 200 ms if it is retransmitted, and keeps its order; a dead process refuses it. A node is
+//! woken exactly when it asks to be.
 //!
-//! Invariant: what happens follows from the seed; what happens at one instant, from the order in which it came about.
+//! Invariant: events are a function of the seed; simultaneous events happen in the order in which they were scheduled.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -22,22 +22,22 @@ use annulus_cluster::rebalance::replica_states::ReplicaStates;
 use super::Options;
 use super::announced::{address, announced, node_at};
 
-/// In front of each datagram's payload: IP and UDP.
+/// The headers of a datagram: IP and UDP.
 pub const DATAGRAM_HEAD_BYTES: u64 = 28;
-/// In front of each message: IP, TCP and the transport's frame.
+/// The headers of a message: IP, TCP and the transport's frame.
 pub const MESSAGE_HEAD_BYTES: u64 = 60;
-/// The fastest way.
+/// The minimum one-way latency.
 const WAY_US: u64 = 250;
-/// What a lost packet costs the reliable transport.
+/// The retransmission delay of the reliable transport.
 const MEND_US: u64 = 200_000;
-/// When the reliable transport gives up a peer that does not answer.
+/// The reliable transport's timeout for an unresponsive peer.
 const CUT_US: u64 = 1_000_000;
-/// The first nodes are everybody's seeds.
+/// The number of seed nodes, which are the first nodes.
 const SEEDS: usize = 3;
-/// Wall clock of the beginning.
+/// The wall clock at the start.
 const BEGIN_MS: u64 = 1_800_000_000_000;
 
-/// Something on its way to a node.
+/// An input in flight to a node.
 #[derive(Debug)]
 enum Arrival {
     Datagram(Box<[u8]>),
@@ -54,7 +54,7 @@ struct Event {
     arrival: Arrival,
 }
 
-/// The earliest is the greatest, as a heap wants it.
+/// Reversed, so that the max-heap yields the earliest event.
 impl Ord for Event {
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at_us, other.sequence).cmp(&(self.at_us, self.sequence))
@@ -75,41 +75,41 @@ impl PartialEq for Event {
 
 impl Eq for Event {}
 
-/// Bytes that a node has sent, heads included.
+/// Bytes that a node has sent, headers included.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sent {
-    /// Of datagrams.
+    /// Sent as datagrams.
     pub datagram_bytes: u64,
-    /// Of messages.
+    /// Sent on the reliable transport.
     pub message_bytes: u64,
 }
 
-/// A node's place in the cluster.
+/// A node's state in the simulation.
 struct Place {
     process: Option<ControlNode>,
     generation: u32,
-    /// What it says that it holds.
+    /// The digest of its announced replica summary.
     version: u64,
     wakes_us: u64,
     stalled_until_us: u64,
-    /// Nodes that answer, as it sees it.
+    /// The number of peers that it sees as up.
     ups: usize,
-    /// An operator has spoken for it since it began.
+    /// An operator has joined it since it started.
     is_joined: bool,
     sent: Sent,
 }
 
-/// See the module.
+/// A simulated cluster of control planes, with its event queue and network.
 pub struct World {
     /// Virtual time.
     pub now_us: u64,
     /// Events so far.
     pub events: u64,
-    /// How often a node took another one for dead that ran, splits excepted.
+    /// How often a running node was declared dead, except during network partitions.
     pub false_deaths: u64,
-    /// Nodes up to this one and the others do not hear each other.
+    /// A network partition separates the nodes up to this one from the rest.
     pub split_at: Option<NodeId>,
-    /// The sides of a split have met again, and are still to find out that nobody is dead.
+    /// A network partition has ended, and its sides have yet to see each other as up.
     pub is_healing: bool,
     places: Vec<Place>,
     queue: BinaryHeap<Event>,
@@ -120,13 +120,13 @@ pub struct World {
     network: Random,
     /// When the last message between two nodes arrives.
     last_message_us: BTreeMap<(NodeId, NodeId), u64>,
-    /// The node whose death is being noticed, and when others noticed.
+    /// The killed node under observation, and the times at which others detected its death.
     watched: Option<(NodeId, Vec<u64>)>,
     effects: NodeEffects,
 }
 
 impl World {
-    /// Nobody runs.
+    /// Creates a world without nodes.
     #[must_use]
     pub fn new(options: &Options) -> Self {
         let mut random = Random::new(options.seed);
@@ -157,7 +157,7 @@ impl World {
         &mut self.places[index(node)]
     }
 
-    /// A node that has never been there begins.
+    /// Adds a new node and starts it.
     pub fn add(&mut self) -> NodeId {
         let number = u64::try_from(self.places.len()).expect("a length has 64 bits") + 1;
         self.places.push(Place {
@@ -175,7 +175,7 @@ impl World {
         node
     }
 
-    /// A node begins, with an empty map. As soon as it has announced itself an operator lets it join.
+    /// Starts a node with an empty map. An operator joins it as soon as it has announced itself.
     pub fn start(&mut self, node: NodeId) {
         let (seed, secrets, limits) = (self.random.draw(), Secrets::new(&[[7; 16]]), self.limits.clone());
         let place = self.place(node);
@@ -184,7 +184,7 @@ impl World {
         (place.ups, place.wakes_us, place.is_joined) = (0, u64::MAX, false);
         let identity = Identity::new(node, place.generation, address(node));
         let announced = announced(node, place.generation, place.version);
-        // Who holds what is not what is measured here.
+        // Replica states are not measured here.
         let holdings = ReplicaStates::new(identity.node(), 0, 3);
         let setup = NodeSetup { identity, announced, holdings, secrets, seed, limits };
         place.process = Some(ControlNode::new(setup, Membership::default()));
@@ -192,7 +192,7 @@ impl World {
         self.event(node, NodeEvent::Join { seeds: &seeds });
     }
 
-    /// A process ends without a word; others are watched noticing it.
+    /// Kills a process and starts recording when others detect that.
     pub fn kill(&mut self, node: NodeId) {
         self.place(node).process = None;
         self.watched = Some((node, Vec::new()));
@@ -204,7 +204,7 @@ impl World {
         self.watched.as_ref().map_or(&[], |(_, noticed)| noticed)
     }
 
-    /// A node says something else of itself.
+    /// Makes a node change its announcement.
     pub fn change(&mut self, node: NodeId) {
         let place = self.place(node);
         place.version += 1;
@@ -212,7 +212,7 @@ impl World {
         self.event(node, NodeEvent::Announce(&announced));
     }
 
-    /// A node does not run for a while; what arrives waits.
+    /// Stalls a node for a while. Its inputs are queued.
     pub fn stall(&mut self, node: NodeId, us: u64) {
         self.place(node).stalled_until_us = self.now_us + us;
     }
@@ -224,45 +224,45 @@ impl World {
         runs.map(|(index, _)| NodeId::new(index as u64 + 1)).collect()
     }
 
-    /// One of the nodes that run, by chance.
+    /// A random running node.
     pub fn anybody(&mut self) -> NodeId {
         let running = self.running();
         *self.random.choose(&running).expect("somebody runs")
     }
 
-    /// True so many times of a million.
+    /// True with the given probability, in parts per million.
     pub fn chance(&mut self, per_million: u64) -> bool {
         self.random.below(1_000_000) < per_million
     }
 
-    /// What each node that runs has sent.
+    /// The bytes sent by each running node.
     #[must_use]
     pub fn sent(&self) -> Vec<Sent> {
         self.places.iter().filter(|place| place.process.is_some()).map(|place| place.sent).collect()
     }
 
-    /// What all nodes together have done.
+    /// How often the running nodes have rejoined after being declared dead.
     #[must_use]
     pub fn renewals(&self) -> u64 {
         let processes = self.places.iter().filter_map(|place| place.process.as_ref());
         processes.map(|process| process.detector().counts().renewals).sum()
     }
 
-    /// Whether foca was driven as it wants to be, everywhere.
+    /// Whether no running node has counted a misuse of foca (SWIM) or a bad map entry.
     #[must_use]
     pub fn is_faultless(&self) -> bool {
         let mut processes = self.places.iter().filter_map(|place| place.process.as_ref());
         processes.all(|process| process.detector().counts().faults == 0 && process.counts().bad_entries == 0)
     }
 
-    /// Whether every node that runs takes every other for up.
+    /// Whether every running node sees every other as up.
     #[must_use]
     pub fn do_all_hear_all(&self) -> bool {
         let running = self.places.iter().filter(|place| place.process.is_some()).count();
         self.places.iter().all(|place| place.process.is_none() || place.ups == running - 1)
     }
 
-    /// Whether all maps are the same, and say of every node what it says itself.
+    /// Whether all maps are equal and hold every node's latest announcement.
     #[must_use]
     pub fn do_maps_agree(&self) -> bool {
         let mut maps = self.places.iter().filter_map(|place| place.process.as_ref()).map(ControlNode::map);
@@ -274,7 +274,7 @@ impl World {
         maps.all(|map| map.digest() == first.digest()) && self.places.iter().enumerate().all(says)
     }
 
-    /// Until that instant.
+    /// Processes all events up to `until_us`.
     pub fn run_until(&mut self, until_us: u64) {
         while self.queue.peek().is_some_and(|event| event.at_us <= until_us) {
             let event = self.queue.pop().expect("it was there");
@@ -291,7 +291,7 @@ impl World {
             return;
         }
         if place.stalled_until_us > now_us {
-            // The time is heard after what has arrived.
+            // The tick is delivered after the queued inputs.
             let is_wake = matches!(arrival, Arrival::Wake);
             let at_us = place.stalled_until_us + u64::from(is_wake);
             if is_wake {
@@ -330,7 +330,7 @@ impl World {
         process.is_some_and(|process| process.map().get(node).is_some())
     }
 
-    /// Takes its list back.
+    /// Carries out the effects, and keeps their buffer for reuse.
     fn carry_out(&mut self, node: NodeId, mut effects: NodeEffects) {
         for effect in effects.list() {
             match effect {
@@ -405,7 +405,7 @@ impl World {
         self.network.below(1_000_000) < self.loss_per_million
     }
 
-    /// Mostly fast; one in a hundred takes ten times as long.
+    /// Draws a one-way latency. One in a hundred is ten times as long.
     fn way_us(&mut self) -> u64 {
         let slow = if self.network.below(100) == 0 { 10 } else { 1 };
         (WAY_US + self.network.below(2 * WAY_US)) * slow

@@ -1,7 +1,8 @@
-//! Records that the plain store gives others in batches, and takes from them: few at a time, so that many batches and what happens
-//! between them are met.
+//! Batch transfer of records between plain stores. Batches are small, so that runs cover many of them and the events in
+//! between.
 //!
-//! Invariant: a batch has only what is on the disk, and changes nothing of what another disk has.
+//! Invariant: a batch holds only records that are on disk, and never changes a record that the receiving disk already
+//! has.
 
 use annulus_cluster::base::ids::{Home, PartitionId, StoreToken};
 use annulus_cluster::base::mutation::{Mutation, mutated};
@@ -11,13 +12,13 @@ use super::{FIRST_HOME, Kept, LAST_HOME, Place, PlainStore, State};
 use crate::clock::Instant;
 use crate::node::Done;
 
-/// How long it takes to read a batch, and to take one: background work, which lets others go first.
+/// The mean times to read and to store a batch. Both are low-priority background work.
 const READ_US: u64 = 400;
 const TAKE_US: u64 = 2_000;
-/// Records of one batch.
+/// The maximum number of records in a batch.
 const RECORDS_MAX: u64 = 6;
 
-/// A batch that is read or taken.
+/// A batch being read or stored.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) due: Instant,
@@ -28,7 +29,7 @@ pub(super) struct Batch {
 
 #[derive(Debug)]
 enum Task {
-    /// From the one on whose hash has these upper bits.
+    /// Reads from the first record whose hash has at least these upper bits.
     Read(u64),
     Take(Vec<BatchRecord>),
 }
@@ -50,7 +51,7 @@ impl Batch {
         (record.hash, Home::Owned(self.partition))
     }
 
-    /// The process dies while the batch is on its way: the disk has the first so many records.
+    /// Simulates a crash while the batch is being stored: only a random prefix reaches the disk.
     pub(super) fn tear(self, state: &mut State) {
         let Task::Take(records) = &self.task else { return };
         let count = state.random.index(records.len() + 1);
@@ -92,7 +93,7 @@ impl PlainStore {
                 break;
             }
             left -= 1;
-            // Some are in the log only.
+            // Skip some records, as if they were only in the write-ahead log.
             if !state.random.one_in(8) {
                 write_record(place.0, &kept.key, &kept.object, &mut records);
             }

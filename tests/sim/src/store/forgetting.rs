@@ -1,6 +1,6 @@
-//! Deletes that all owners have seen, and what the plain store tells of its hints.
+//! The plain store's tombstone GC and hint watermark.
 //!
-//! Invariant: what is told of hints is on the disk at once, and holds over restarts.
+//! Invariant: a reported hint watermark is durable at once and survives restarts.
 
 use annulus_cluster::base::ids::{Home, PartitionId};
 use annulus_cluster::base::mutation::{Mutation, mutated};
@@ -9,13 +9,13 @@ use annulus_object::{Actor, Clock, Object, Sibling};
 
 use super::{HINT_AGE_MS, Place, PlainStore};
 
-/// Whether nobody needs a version below the floor: it deletes, or its value has expired everywhere.
+/// Whether a version can be purged: it is at or below the GC horizon, and is a tombstone or has expired everywhere.
 fn is_settled(sibling: &Sibling, floor: Clock, passed_ms: u64) -> bool {
     let has_expired = (1..=passed_ms).contains(&sibling.expires_at_ms);
     sibling.dot.clock <= floor && (sibling.value.is_none() || has_expired)
 }
 
-/// Whether an object that was written last before a floor tells of versions which it has replaced.
+/// Whether an object last written at or below the GC horizon has context entries for superseded versions.
 fn is_long(object: &Object, floor: Clock) -> bool {
     let is_here = |actor: Actor| object.siblings().iter().any(|sibling| sibling.dot.actor == actor);
     object.latest().is_some_and(|latest| latest.dot.clock <= floor)
@@ -23,7 +23,7 @@ fn is_long(object: &Object, floor: Clock) -> bool {
 }
 
 impl PlainStore {
-    /// Keys of a partition of which something is settled.
+    /// The keys of a partition that have a version to purge.
     pub(super) fn settled(&self, partition: PartitionId, floor: Clock) -> Vec<Place> {
         let is_any =
             |object: &Object| object.siblings().iter().any(|sibling| is_settled(sibling, floor, self.passed_ms));
@@ -36,25 +36,25 @@ impl PlainStore {
         self.drop_from(place, |sibling| is_settled(sibling, floor, passed_ms));
     }
 
-    /// Keys of a partition that were written last before a floor, and tell of versions which they have replaced.
+    /// The keys of a partition whose contexts can be pruned: see `is_long`.
     pub(super) fn long(&self, partition: PartitionId, floor: Clock) -> Vec<Place> {
         let owned = self.visible.iter().filter(|(place, _)| place.1 == Home::Owned(partition));
         owned.filter(|(_, kept)| is_long(&kept.object, floor)).map(|(place, _)| *place).collect()
     }
 
-    /// What the versions of such keys have replaced is not told any more.
+    /// Prunes superseded versions from the contexts of those keys.
     pub(super) fn forget_replaced(&mut self, partition: PartitionId, floor: Clock) {
         self.long(partition, floor).into_iter().for_each(|place| self.shorten(place, floor));
     }
 
-    /// The same of one key, if its partition's floor has passed it.
+    /// Prunes one key's context, if the partition's GC horizon has passed the key.
     pub(super) fn forget_if_settled(&mut self, place: Place) {
         if let Home::Owned(partition) = place.1 {
             self.shorten(place, self.floor(partition));
         }
     }
 
-    /// In memory and on the disk.
+    /// Prunes a context in memory and on disk.
     fn shorten(&mut self, place: Place, floor: Clock) {
         let visible = self.visible.get_mut(&place).filter(|kept| is_long(&kept.object, floor));
         let Some(visible) = visible else { return };

@@ -1,6 +1,6 @@
-//! What the protocol looks up in the plain store without waiting.
+//! The protocol's synchronous lookups in the plain store.
 //!
-//! Invariant: what is under way is part of every answer.
+//! Invariant: every result includes the writes in flight.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -25,7 +25,7 @@ impl Store for PlainStore {
         self.visible.get(&place).into_iter().for_each(|kept| tell_versions(&kept.object, versions));
     }
 
-    /// Most objects are in memory, so that reads go the short way and the long one.
+    /// Reports three in four objects as in memory, so that reads cover both the fast path and the disk path.
     fn object_at_once(&mut self, home: Home, key: &Key<'_>, out: &mut Vec<u8>) -> bool {
         let is_in_memory = !self.disk.borrow_mut().random.one_in(4);
         self.visible
@@ -55,7 +55,7 @@ impl Store for PlainStore {
     }
 
     fn stamp(&mut self, unix_ms: u64, above: Clock) -> Option<Dot> {
-        // A write that is not shown any more, and of which the protocol does not know so yet.
+        // Assign no dot while a failed write is already invisible but not yet reported to the protocol.
         let has_failed = |done: &Done| matches!(done, Done::Stored { result: Err(_), .. });
         let actor = self.actor.filter(|_| !self.done.iter().any(has_failed))?;
         Some(Dot::new(self.clock.stamp(unix_ms, above), actor))

@@ -1,6 +1,6 @@
-//! Clients that claim what they write: what their node does between the claim and the write.
+//! CASPaxos writes: the node's steps between the prepare phase (`Claim`) and the accept phase.
 //!
-//! Invariant: a claim that was answered is followed by its write, by a release, or by the end of the process.
+//! Invariant: a successful prepare is followed by its write, by a release, or by the end of the process.
 
 use std::rc::Rc;
 
@@ -18,12 +18,12 @@ use crate::node::{Disk, Protocol};
 use crate::store::core_of;
 use crate::watched::Watched;
 
-/// Few commands leave a key as it was, and few take so long that the claim is over.
+/// A few commands leave the key unchanged, and a few take so long that their round expires.
 const RELEASES_PER_MILLE: u64 = 60;
 const SLOW_PER_MILLE: u64 = 10;
 
 impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
-    /// A client's command has what it wants to change.
+    /// The prepare phase has returned the key's current object to a client's command.
     pub(super) fn on_claimed(&mut self, node: usize, id: OpId, object: &Object) -> Result<(), Violation> {
         let key = self.checkers.model.op(id).key;
         let seen = Rc::new(self.checkers.model.seen_in(key, object));
@@ -32,14 +32,14 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.tell(Some(key), || format!("n{node} has claimed what #{id} changes"));
         let life = self.machines[node].life;
         let thinks = if self.turns.per_mille(SLOW_PER_MILLE) { 500 * MILLISECOND } else { self.turns.waiting(30) };
-        // Whoever runs the command ends it at its deadline.
+        // The executor ends the command at its deadline.
         let decides = self.checkers.model.op(id).due.map_or(0, |due| due.min(self.now + thinks)).max(self.now);
         let context = object.context().clone();
         self.agenda.add(decides, Happening::Claimed { node, life, op: id, context });
         Ok(())
     }
 
-    /// The command has decided.
+    /// The command has decided: starts the accept phase or releases the key.
     pub(super) fn on_decided(
         &mut self,
         (node, life): (usize, u32),
@@ -58,7 +58,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let own = usize::from(core_of(key.partition, self.ring.partitions(), cores as u16));
         let core = if mutated(Mutation::AnyCoreStamps) { id as usize % cores } else { own };
         let client = ClientToken(id.into());
-        // Once all is well every write has to be carried out.
+        // After healing, every write must be carried out.
         if self.turns.per_mille(RELEASES_PER_MILLE) && !self.is_healing {
             let hash = known.hash;
             self.drive((node, core), Event::Release { claim: client, hash }, None)?;

@@ -1,6 +1,6 @@
-//! Clients in the world: what they ask, what they are told, and how they find out that nobody will tell them.
+//! The simulated clients' requests, replies, timeouts and lost connections.
 //!
-//! Invariant: an operation is under way for at most one client, which waits for it and nothing else.
+//! Invariant: an operation is in flight for at most one client, which waits for nothing else.
 
 use std::rc::Rc;
 
@@ -22,14 +22,14 @@ use crate::store::core_of;
 use crate::watched::Watched;
 use crate::workload::{Held, Own, Wanted};
 
-/// What a client is given.
+/// A reply to a client.
 #[derive(Debug)]
 pub(super) enum Answered {
-    /// Its write, and what it may say that it has seen.
+    /// The write's dot, and the context for the client's next write.
     Written { dot: Dot, is_alone: bool, context: Context },
-    /// What was read.
+    /// The object that was read.
     Found(Object),
-    /// Nothing.
+    /// An error.
     Failed,
 }
 
@@ -43,7 +43,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// A client goes on: it begins its next operation.
+    /// Begins a client's next operation.
     pub(super) fn on_wake(&mut self, client: usize) {
         if self.is_healing || self.clients[client].waits_for.is_some() || self.clients[client].is_done(&self.shape) {
             return;
@@ -54,7 +54,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.clients[client].waits_for = Some(op);
     }
 
-    /// Sends an operation on its way.
+    /// Sends an operation to a node.
     pub(super) fn begin_op(&mut self, client: usize, node: usize, wanted: Wanted) -> OpId {
         let id = self.checkers.model.next_op();
         let mut value = id.to_le_bytes().to_vec();
@@ -138,7 +138,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let (context, own) = self.requests.remove(&id).expect("a request arrives once");
         let (own_last, own_is_alone) = (own.map(|own| own.dot), own.is_some_and(|own| own.is_alone));
         if machine.state != State::Up {
-            // Nobody listens: it was surely not executed.
+            // The connection is refused, so the operation was certainly not executed.
             self.on_lost(client, id);
             return Ok(());
         }
@@ -274,7 +274,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.agenda.add(self.now + pause, Happening::Wake { client });
     }
 
-    /// The connection of a client is gone: it goes elsewhere.
+    /// A client has lost its connection, and reconnects to a random node.
     pub(super) fn on_lost(&mut self, client: usize, op: OpId) {
         let known = self.checkers.model.op_mut(op);
         if known.outcome == Outcome::Open {
@@ -292,7 +292,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.wake_later(client);
     }
 
-    /// A client has waited for longer than an answer may take.
+    /// A client times out.
     pub(super) fn on_overdue(&mut self, client: usize, op: OpId) -> Result<(), Violation> {
         let known = self.checkers.model.op(op);
         if known.outcome != Outcome::Open {

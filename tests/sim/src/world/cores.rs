@@ -1,6 +1,6 @@
-//! Driving one core: an event goes in, and what the protocol wants is carried out, in order and before the next event.
+//! Drives one core: passes it an event and carries out its effects, in order and before the next event.
 //!
-//! Here the checkers see every state that a store takes, every write that becomes durable, and every hint that is forgotten.
+//! Here the checkers see every state of a store, every write that becomes durable, and every hint that is dropped.
 //!
 //! Invariant: bytes between cores are copied and decoded again; nothing else passes from one to another.
 
@@ -48,7 +48,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             return self.bounce(&packet);
         }
         if machine.life != packet.to_life {
-            // The connection went down with the process that it was for.
+            // The connection died with the receiver's previous process.
             return Ok(());
         }
         if self.machines[packet.from].life != packet.from_life {
@@ -81,7 +81,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.tell(key, || format!("n{from} → n{to}  {}{writes}{}{about}", said.before, said.after));
     }
 
-    /// Nobody is there to take a packet: most of the time the sender is told so.
+    /// Handles a packet for a node that is down. The sender usually learns that it is unreachable.
     fn bounce(&mut self, packet: &Packet) -> Result<(), Violation> {
         let (node, peer) = (packet.from, packet.to);
         if self.network.passes(self.now, peer, node) && !self.turns.one_in(4) {
@@ -107,7 +107,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.drive((node, core), Event::Unsent { to: node_id(packet.to), message: &packet.bytes }, packet.cause)
     }
 
-    /// Tells all cores of a node the same.
+    /// Passes the same event to all cores of a node.
     pub(super) fn drive_all(&mut self, node: usize, event: Event<'_>) -> Result<(), Violation> {
         let life = self.machines[node].life;
         for core in 0..self.machines[node].cores.len() {
@@ -118,12 +118,12 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         Ok(())
     }
 
-    /// One event into one core, and what comes of it.
+    /// Passes one event to one core and carries out its effects.
     pub(super) fn drive(&mut self, place: Place, event: Event<'_>, cause: Option<OpId>) -> Result<(), Violation> {
         self.run_core(place, cause, |protocol, now, store, effects| protocol.on_event(now, event, store, effects))
     }
 
-    /// Lets a core do something, and carries out what comes of it.
+    /// Runs a closure on a core's protocol and carries out the effects.
     pub(super) fn run_core(
         &mut self,
         place: Place,
@@ -139,7 +139,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let gathered = driven.protocol.gathers_questions();
         run(&mut driven.protocol, now, &mut driven.store, &mut effects);
         if !gathered && driven.protocol.gathers_questions() {
-            // Turns are long, so that the few clients' reads meet each other and writes.
+            // Event-loop iterations are long, so that the few clients' reads overlap with each other and with writes.
             self.agenda
                 .add(self.now + self.turns.between(1, 3 * MILLISECOND), Happening::TurnEnds { node, core, life });
         }
@@ -164,7 +164,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         if let Some(moment) = moment {
             self.at_moment(node, life, moment);
         }
-        // What needs no disk is there at once.
+        // Operations that need no disk complete at once.
         self.finish_disk(place, life)
     }
 
@@ -239,7 +239,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// A core is told what others have of a key: its next delete may have seen it (rule S7).
+    /// Records the versions that other nodes report to a core: its next delete may have seen them (rule S7).
     fn hear(&mut self, (node, core): Place, partition: u16, dots: &[Dot]) {
         for dot in dots {
             let model = &self.checkers.model;
@@ -275,7 +275,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.check_state(place, home, key, index)
     }
 
-    /// Tells the checkers what is stored, and the model what is new in it.
+    /// Reports a stored object to the checkers, and its new writes to the model.
     fn learn(
         &mut self,
         place: Place,
@@ -287,7 +287,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let is_new = object.siblings().iter().any(|sibling| self.checkers.model.key(index).find(sibling.dot).is_none());
         if is_new || self.has_several_stores {
             self.look(place, key);
-            // Of several in one event the later ones were made before the earlier ones were carried out.
+            // If one event stores several objects, the later ones were built before the earlier ones were applied.
             let before = &self.before;
             self.at_event.entry(index).or_insert_with(|| before.clone());
         }
@@ -303,7 +303,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         Ok(())
     }
 
-    /// The state that a core has of a key now.
+    /// Checks a core's current state of a key.
     fn check_state(
         &mut self,
         (node, core): Place,
@@ -317,7 +317,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.checkers.on_state((node, self.now), index, &dots, &versions.context)
     }
 
-    /// Looks up all that a core has of a key, into `before`.
+    /// Collects a core's versions of a key, in all homes, into `before`.
     fn look(&mut self, (node, core): Place, key: &Key<'_>) {
         self.before.clear();
         let partition = key.partition;
@@ -336,13 +336,13 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let (node, core) = place;
         let machine = &mut self.machines[node];
         if machine.is_rotten && key.bytes.is_empty() && machine.cores[core].store.is_damaged(home, key) {
-            // A hint that cannot be read has no name any more, and has not counted as a copy since its bits flipped.
+            // An unreadable hint has lost its key, and has not counted as a copy since its bits flipped.
             machine.cores[core].store.inner.forget(home, key, dot);
             return Ok(());
         }
         let index = self.key_index(key)?;
         let Home::Hinted { target, partition } = home else { panic!("only hints are forgotten") };
-        // The same event may have stamped a write that has seen the hint.
+        // The same event may have assigned a dot to a write that has seen the hint.
         self.look(place, key);
         let before = &self.before;
         self.at_event.entry(index).or_insert_with(|| before.clone());

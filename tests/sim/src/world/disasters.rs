@@ -1,9 +1,9 @@
-//! What goes wrong: carrying out faults, sparing what would destroy the last copy of a version, and ending them.
+//! Applies and ends faults, skipping any that would destroy the last copy of a version.
 //!
-//! The atlas of copies is the model's: a disk is replaced or rots only where every write that may have been acknowledged, or
-//! something that replaced it, is durable on another node.
+//! The model tracks the copies. A disk is replaced or corrupted only if every write that may have been acknowledged, or
+//! a successor, is durable on another node.
 //!
-//! Invariant: a fault is counted when it had an effect, not when it was wanted.
+//! Invariant: a fault is counted when it has an effect, not when it is drawn.
 
 use annulus_cluster::base::ids::Home;
 use annulus_cluster::data_plane::effect::{Effect, Effects};
@@ -16,7 +16,7 @@ use crate::faults::{Action, Kind, Moment};
 use crate::node::{Disk, Protocol, Troubles};
 use crate::watched::Watched;
 
-/// What lies in wait for a process.
+/// A fault that is armed to hit a process at a critical moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ambush {
     Kill,
@@ -25,7 +25,7 @@ pub(super) enum Ambush {
 }
 
 impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
-    /// The next fault comes.
+    /// Injects the next fault.
     pub(super) fn on_fault(&mut self) -> Result<(), Violation> {
         if self.is_healing {
             return Ok(());
@@ -38,7 +38,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         Ok(())
     }
 
-    /// How long until the next fault: not long once half of the time has passed and none had an effect.
+    /// The time until the next fault. It is short once half the time has passed without an effective fault.
     pub(super) fn fault_gap(&mut self) -> Instant {
         let gap = self.faults.gap().min(self.shape.faulty_for / 4);
         let is_idle = self.injected.total() == 0 && self.now > self.shape.faulty_for / 2;
@@ -71,7 +71,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
                 self.injected.add(Kind::Slow, 1);
                 self.tell(None, || format!("n{node} sends {delay} µs late for {length} µs"));
             }
-            // Most clocks are right where it depends on them what has expired: of few members that are left, too.
+            // Expiry needs a majority of correct clocks, even among few remaining members.
             Action::Jump(node, _) | Action::Drift(node, _) if self.shape.expires && (node > 0 || is_moving) => {}
             Action::Jump(node, by_ms) => {
                 self.machines[node].clock.jump(self.now, by_ms);
@@ -124,7 +124,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             Action::Stop(node, length, cores) => {
                 if self.machines[node].state == State::Up && self.machines[node].may_end() {
                     self.stop(node);
-                    // Long enough for it to end.
+                    // Allow time for the shutdown.
                     self.restart_later(node, length + SECOND / 4, cores);
                 }
             }
@@ -147,7 +147,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// Until an instant nobody wonders that a node takes long.
+    /// Exempts a node from the check for timely replies until the given instant.
     fn disturb(&mut self, node: usize, until: Instant) {
         let machine = &mut self.machines[node];
         machine.undisturbed_since = machine.undisturbed_since.max(until);
@@ -183,7 +183,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.injected.add(Kind::Wipe, 1);
     }
 
-    /// What lies in wait comes, if this is its moment.
+    /// Triggers the armed fault, if this is its moment.
     pub(super) fn at_moment(&mut self, node: usize, life: u32, moment: Moment) {
         let machine = &mut self.machines[node];
         let Some((_, ambush, length)) = machine.armed.filter(|(armed, ..)| *armed == moment) else { return };
@@ -191,7 +191,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             return;
         }
         if ambush == Ambush::Replace && self.needed_on(node).is_some() {
-            // The next such moment may be better.
+            // Stay armed: the disk may be expendable at the next such moment.
             return;
         }
         self.machines[node].armed = None;
@@ -214,7 +214,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         links.iter().for_each(|(from, to)| self.network.mend(self.now, *from, *to, breaks));
     }
 
-    /// A disk is well again.
+    /// Ends a disk's faults, unless later ones have replaced them.
     pub(super) fn on_mended(&mut self, node: usize, trouble: u64) {
         if self.machines[node].trouble == trouble {
             self.trouble(node, Troubles::NONE);
@@ -228,7 +228,7 @@ fn links_text(links: &[(usize, usize)]) -> String {
     links.join(", ")
 }
 
-/// The moment that an event has led to.
+/// The critical moment that an event's effects amount to, if any.
 pub(super) fn moment_of(effects: &Effects, has_stamped: bool) -> Option<Moment> {
     let has = |wanted: fn(&Effect) -> bool| effects.list().iter().any(wanted);
     if has_stamped && has(|effect| matches!(effect, Effect::Send { .. })) {

@@ -1,7 +1,7 @@
-//! A core's disk: its work ends in time, and the core is told of each that ended, in the order in which they did.
+//! Delivers a core's disk completions at their scheduled times, in order of completion.
 //!
-//! Invariant: one loop tells a core what has ended. What a core is told makes it ask for more, some of which is there at once: that waits in
-//! the store's queue for the same loop, so that no length of queue needs a deeper stack.
+//! Invariant: a single loop delivers a core's completions. One completion may cause others at once; these wait in the
+//! store's queue for the same loop, so the stack depth does not grow with the queue.
 
 use annulus_cluster::data_plane::event::Event;
 
@@ -24,7 +24,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.finish_disk((node, core), life)
     }
 
-    /// Hands the core what its store has finished, unless that is what is being done.
+    /// Delivers the store's completions to the core, unless that loop is already running.
     pub(super) fn finish_disk(&mut self, place: Place, life: u32) -> Result<(), Violation> {
         let (node, core) = place;
         if !self.machines[node].is_up_as(life) || self.machines[node].cores[core].is_finishing {

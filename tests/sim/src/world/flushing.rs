@@ -1,9 +1,10 @@
-//! FLUSHALL: now and then a client wants everything deleted, while everything else goes wrong.
+//! FLUSHALL, which clients send occasionally while faults are injected.
 //!
-//! The rules are production's ([`annulus_cluster::control_plane::flushall`]). Here is what its control plane does with them: what a node says is stored
-//! before the others hear of it, and reaches each of them some time; and a node's cores go by it before they serve.
+//! The rules are production's ([`annulus_cluster::control_plane::flushall`]). This module stands in for the control
+//! plane: a node's state is stored before others learn of it, and eventually reaches each of them; a node's cores apply
+//! it before they serve.
 //!
-//! Invariant: what the checkers count as deleted, some node has said to be dead.
+//! Invariant: the checkers count a write as flushed only if some node has declared it deleted.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::flushall::{Flush, Going, Leading, above_all, dead_to, question};
@@ -17,15 +18,15 @@ use crate::node::{CoreStore, Disk, Protocol};
 use crate::ring::{node_id, place_of};
 use crate::watched::Watched;
 
-/// How long it takes on average until somebody wants everything deleted, again.
+/// The mean time between two FLUSHALL commands.
 const GAP: Instant = 2 * SECOND;
-/// How long it takes at most until another node hears what one says.
+/// The maximum delay until a node learns another's state.
 const HEARD_AFTER_MAX: Instant = 200 * MILLISECOND;
-/// When it is tried again to tell a node that is not reached.
+/// The retry interval for an unreachable node.
 const AGAIN: Instant = 50 * MILLISECOND;
-/// So long a client waits.
+/// The client's timeout.
 const TIMEOUT: Instant = 10 * SECOND;
-/// No clock is followed that is so far ahead.
+/// A clock that is further ahead than this is not followed.
 const AHEAD_MS_MAX: u64 = 60_000;
 
 /// A FLUSHALL at the node that leads it.
@@ -36,14 +37,14 @@ pub(super) struct Led {
 }
 
 impl<D: Disk, P> Machine<D, P> {
-    /// What all nodes say, as far as this one has heard.
+    /// The FLUSHALL states of all nodes, as known to this one.
     fn said(&self) -> impl Iterator<Item = (NodeId, Flush)> {
         self.flushes.iter().enumerate().map(|(node, flush)| (node_id(node), *flush))
     }
 }
 
 impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
-    /// Lets a client want everything deleted, some time.
+    /// Schedules the next FLUSHALL.
     pub(super) fn want_everything(&mut self) {
         let at = self.now + self.everything.waiting(GAP) + 1;
         self.agenda.add(at, Happening::Everything);
@@ -67,7 +68,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.go_on_flushing(node);
     }
 
-    /// A node hears what another one says.
+    /// A node learns another node's FLUSHALL state.
     pub(super) fn on_flush(&mut self, from: usize, node: usize, flush: Flush) -> Result<(), Violation> {
         if self.machines[node].is_burnt {
             return Ok(());
@@ -82,7 +83,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.end_flush(node)
     }
 
-    /// A process has started: its cores go by what the node has heard before.
+    /// Applies the node's stored FLUSHALL states to the cores of a process that has just started.
     pub(super) fn flush_at_start(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         machine.led = None;
@@ -96,7 +97,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// Does and says what follows from what a node knows.
+    /// Advances a node's part of the protocol and gossips any new state.
     fn go_on_flushing(&mut self, node: usize) {
         let keepers: Vec<NodeId> = self.machines[node].known.holdings.keepers().collect();
         let machine = &mut self.machines[node];
@@ -125,12 +126,12 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
                 self.tell(None, || format!("n{node} says that everything up to {dead:?} is dead"));
             }
             self.spread_flush(node);
-            // What it says now may be all that it has waited for.
+            // Its own new state may be the last one that it was waiting for.
             self.go_on_flushing(node);
         }
     }
 
-    /// A client hears that everything was deleted, if it was.
+    /// Acknowledges the FLUSHALL to the client, if it is complete.
     fn end_flush(&mut self, node: usize) -> Result<(), Violation> {
         let machine = &mut self.machines[node];
         let keepers: Vec<usize> = machine.known.holdings.keepers().map(place_of).collect();
@@ -145,7 +146,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         everything::note(&mut self.checkers.model, (led.began, self.now), led.leading.clock())
     }
 
-    /// Lets the others hear what a node says.
+    /// Gossips a node's FLUSHALL state to the others.
     fn spread_flush(&mut self, from: usize) {
         let flush = self.machines[from].flushes[from];
         for node in (0..self.machines.len()).filter(|other| *other != from) {

@@ -1,9 +1,9 @@
-//! The second phase: no more faults, everything is repaired, and the cluster has to become well again by itself.
+//! The second phase: all faults end, and the cluster must converge by itself.
 //!
-//! Then all owners have equal objects, nobody keeps hints, every acknowledged write is there, nothing is under way any more,
-//! and a client reads the same wherever it asks.
+//! Then all replicas have equal objects, no hints remain, every acknowledged write is present, nothing is in flight,
+//! and a read returns the same through every node.
 //!
-//! Invariant: this phase only reads; what it finds is what the faults have left.
+//! Invariant: the checks repair nothing themselves, so they find the state that the faults have left.
 
 use annulus_cluster::base::ids::Home;
 use annulus_cluster::data_plane::event::{Key, Quorum};
@@ -22,18 +22,18 @@ use crate::store::{PASSED_AFTER_MS, core_of};
 use crate::watched::Watched;
 use crate::workload::Wanted;
 
-/// A core may refuse a read where it has much to do: then all are read again, at most so often.
+/// The maximum number of passes over all keys. A busy core may refuse a read, which forces another pass.
 const SWEEPS_MAX: u32 = 5;
-/// So often a write may be refused or in doubt though all is well: a new incarnation may have to be stored first, and a key
-/// may have as many siblings as it may.
+/// The maximum attempts of a write after healing. It may still fail while a new incarnation is being stored, or if the
+/// key has the maximum number of siblings.
 const WRITES_MAX: u32 = 5;
-/// What may leave is gone so much later: by then every node has heard what time it is.
+/// The time allowed for purging a version that is due. By then every node knows the cluster time.
 const ENDING: u64 = 3 * SECOND;
-/// How often the cluster is looked at while it recovers.
+/// The polling interval while the cluster recovers.
 const LOOK: u64 = 250 * MILLISECOND;
 
 impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
-    /// Runs both phases; an error is a broken promise.
+    /// Runs both phases. An error is a violated guarantee.
     pub fn run(&mut self) -> Result<(), Violation> {
         self.misbehave()?;
         self.heal();
@@ -47,7 +47,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.check_idle()
     }
 
-    /// The first phase: for so long, or until the clients have done all that they want.
+    /// The first phase. It lasts for `faulty_for`, or until the clients have finished.
     fn misbehave(&mut self) -> Result<(), Violation> {
         while self.now < self.shape.faulty_for && !self.clients.iter().all(|client| client.is_done(&self.shape)) {
             self.run_until((self.now + SECOND).min(self.shape.faulty_for))?;
@@ -63,7 +63,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             self.trouble(node, Troubles::NONE);
             let machine = &mut self.machines[node];
             machine.clock.correct(self.now);
-            // Whoever stands still wakes up when he was to.
+            // A paused node still resumes at its scheduled time.
             self.quiet_from = self.quiet_from.max(machine.paused_until);
             machine.slow = (0, 0);
             machine.armed = None;
@@ -79,10 +79,10 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// Waits until the cluster is well; an error says what is not.
+    /// Waits for convergence. An error names the condition that is still unmet.
     fn settle(&mut self) -> Result<(), Violation> {
         let end = self.now + self.shape.heal_for;
-        // Requests end, detectors notice.
+        // Let requests end and failure detectors catch up.
         self.run_until(self.quiet_from.max(self.now) + self.shape.deadline * 2 + SECOND)?;
         loop {
             let result = self.check_disks().and_then(|()| self.check_hints()).and_then(|()| self.check_agreement());
@@ -99,7 +99,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// Everything expires, and nothing that has ended is left.
+    /// Waits until all TTLs have expired, and checks that every version past its purge time is gone.
     fn await_ends(&mut self) -> Result<(), Violation> {
         if !self.shape.expires {
             return Ok(());
@@ -119,7 +119,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.await_forgetting()
     }
 
-    /// Nothing is left that was deleted.
+    /// Waits until all tombstones are purged and contexts are pruned.
     fn await_forgetting(&mut self) -> Result<(), Violation> {
         let end = self.now + self.shape.heal_for;
         loop {
@@ -143,7 +143,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// Every node takes writes again, for all copies of a key.
+    /// Checks that every node accepts writes again, with W = N.
     fn write_again(&mut self) -> Result<(), Violation> {
         let n = self.shape.quorum.n;
         let quorum = Quorum { n, r: n, w: n, pr: n, pw: n, dw: n };
@@ -193,7 +193,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         Ok(())
     }
 
-    /// All owners have equal objects and equal trees.
+    /// Checks that all replicas have equal objects and equal Merkle trees.
     fn check_agreement(&mut self) -> Result<(), Violation> {
         for key in 0..self.checkers.model.keys().len() {
             let key = KeyIndex::try_from(key).expect("few keys");
@@ -220,7 +220,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.objects_of(key, &owners)
     }
 
-    /// What some nodes, all of which run, have of a key as owners.
+    /// The objects that these nodes hold as replicas of a key. All of them must be running.
     pub(super) fn objects_of(&mut self, key: KeyIndex, nodes: &[usize]) -> Vec<(usize, Object)> {
         let known = self.checkers.model.key(key);
         let (bytes, partition, hash) = (known.bytes.clone(), known.partition, known.hash);
@@ -235,7 +235,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         nodes.iter().map(object).collect()
     }
 
-    /// Every owner has every acknowledged write, and what it has is right.
+    /// Checks that every replica has every acknowledged write, and only correct data.
     fn check_end(&mut self) -> Result<(), Violation> {
         let compared = everything::check_later(&self.checkers.model)?;
         self.checkers.compared.add(Promise::Kept, compared);
@@ -256,7 +256,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         Ok(())
     }
 
-    /// Reads every key that was written, each through another node; with `compares` the answers must be what owners have.
+    /// Reads every written key, rotating through the nodes. With `compares`, the results must match the replicas'
+    /// objects.
     fn sweep(&mut self, compares: bool) -> Result<(), Violation> {
         let n = self.shape.quorum.n;
         let quorum = Quorum { n, r: n, w: n, pr: 0, pw: 0, dw: n };
@@ -274,7 +275,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// Asks for every key that was written, and waits for all answers.
+    /// Reads every written key and waits for all replies.
     fn ask_all(&mut self, quorum: Quorum) -> Result<Vec<(KeyIndex, OpId)>, Violation> {
         let (mut asked, left) = (Vec::new(), self.left());
         for key in 0..self.checkers.model.keys().len() {
@@ -286,14 +287,14 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             let (kind, content, context, own_last) = (Kind::Get, Vec::new(), None, None);
             let wanted = Wanted { key, kind, content, context, own_last, quorum, lives_ms: 0 };
             asked.push((key, self.begin_op(self.clients.len(), node, wanted)));
-            // Not more than a core may have under way.
+            // Pace the reads to stay below a core's limit of requests in flight.
             self.run_until(self.now + 5 * MILLISECOND)?;
         }
         self.run_until(self.now + self.shape.deadline * 2)?;
         Ok(asked)
     }
 
-    /// What a sweeping read has found.
+    /// Records the result of a read by `sweep`.
     pub(super) fn on_swept(&mut self, op: OpId, answered: &Answered) {
         if let Answered::Found(object) = answered {
             self.swept.insert(op, object.clone());
@@ -335,16 +336,17 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// A core has left a copy to an exchange: its own, if it is an owner.
+    /// Records that a core has left a write to anti-entropy. If the core is a replica, it must start that exchange
+    /// itself.
     pub(super) fn left_some(&mut self, (node, core): (usize, usize), partition: u16) {
         let owners = self.ring.owners(partition);
-        // Where owners change, another one may have found it first.
+        // If replicas change, another one may find the difference first.
         let is_own = owners.contains(&node) && owners.len() > 1 && !self.checkers.model.are_members_moving;
         self.tally.dirty += 1;
         self.machines[node].cores[core].has_left_some |= is_own;
     }
 
-    /// Nothing is under way any more.
+    /// Checks that nothing is in flight any more.
     fn check_idle(&mut self) -> Result<(), Violation> {
         self.run_until(self.now + SECOND)?;
         for (node, machine) in self.machines.iter().enumerate() {

@@ -1,9 +1,9 @@
-//! What nodes hold, and say to hold: the part of production's control plane that keeps that, stores it and tells it to others.
+//! Stands in for the part of the control plane that keeps, stores and gossips replica states.
 //!
-//! The rules themselves are production's ([`annulus_cluster::rebalance::replica_states`]). Here is what they rely on: that a node has stored what it says
-//! before its cores go by it, and that the others hear of it some time, in whatever order.
+//! The rules are production's ([`annulus_cluster::rebalance::replica_states`]). This module provides their assumptions:
+//! a node stores its states before its cores act on them, and other nodes learn of them eventually, in any order.
 //!
-//! Invariant: a copy that a node deletes on purpose leaves every acknowledged write on as many nodes as its client had asked for.
+//! Invariant: when a node drops a partition, every acknowledged write remains on W nodes.
 
 use std::rc::Rc;
 
@@ -20,12 +20,12 @@ use crate::node::{CoreStore, Disk, Known, Protocol};
 use crate::ring::{Ring, node_id};
 use crate::watched::Watched;
 
-/// How long it takes at most until another node hears what one says.
+/// The maximum delay until a node learns another's replica states.
 const HEARD_AFTER_MAX: Instant = 500 * MILLISECOND;
-/// When it is tried again to tell a node that is not reached.
+/// The retry interval for an unreachable node.
 const AGAIN: Instant = 50 * MILLISECOND;
 
-/// What a core has found out.
+/// A core's report about a partition.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reported {
     pub(super) partition: PartitionId,
@@ -35,7 +35,7 @@ pub(super) struct Reported {
 }
 
 impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
-    /// The first members own everything, nothing has been written, and all know that.
+    /// Founds the cluster: the initial members are complete replicas of their empty partitions, and all nodes know it.
     pub(super) fn found(&mut self) {
         let ring = Rc::clone(&self.ring);
         for node in 0..self.machines.len() {
@@ -54,7 +54,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// The map of a ring, with what nodes announce now to hold: a few bytes of each, which travel before everything that follows.
+    /// A ring's membership map with the nodes' current replica summaries. These are small and arrive before the full
+    /// states.
     pub(super) fn announced(&self, ring: &Ring) -> Membership {
         let announced = |node: usize| {
             let machine = &self.machines[node];
@@ -64,7 +65,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         ring.map_with(self.left().into_iter().map(announced))
     }
 
-    /// What a node knows changes.
+    /// Changes a node's view of the ring or the replica states.
     fn change(&mut self, node: usize, change: impl FnOnce(&mut Known, &mut Clocks<'_>)) {
         let now = self.now;
         let machine = &mut self.machines[node];
@@ -72,7 +73,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         change(Rc::make_mut(&mut machine.known), &mut Clocks { clock: &mut machine.said, unix_ms });
     }
 
-    /// The same, of a node that runs: its cores go by it, and the others hear of what it says now.
+    /// Like `change`, for a running node: its cores apply the new view, and its own new states are gossiped.
     pub(super) fn learn_of(
         &mut self,
         node: usize,
@@ -104,13 +105,13 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         Ok(())
     }
 
-    /// Whose copies of each partition count for a node.
+    /// The serving replicas of each partition, as a node sees them.
     fn rows(&self, node: usize) -> Vec<Row> {
         let holdings = &self.machines[node].known.holdings;
         (0..holdings.partitions()).map(|partition| holdings.row(partition)).collect()
     }
 
-    /// Tells of which partitions other copies count for a node now.
+    /// Adds a story line for each partition whose serving replicas have changed in a node's view.
     fn tell_changed(&mut self, node: usize, before: &[Row]) {
         let now = if before.is_empty() { Vec::new() } else { self.rows(node) };
         for (partition, (row, before)) in now.iter().zip(before).enumerate() {
@@ -131,7 +132,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         holdings.write_saying(node_id(node), (Clock::ZERO, Clock::ZERO), &mut bytes).then(|| Rc::new(bytes))
     }
 
-    /// Lets the others hear what a node says.
+    /// Gossips a node's replica states to the others.
     fn spread(&mut self, node: usize) {
         let Some(saying) = self.saying(node) else { return };
         for hears in (0..self.machines.len()).filter(|other| *other != node) {
@@ -155,9 +156,9 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         })
     }
 
-    /// A node that starts with an empty disk says so.
+    /// A node that starts with an empty disk announces the loss.
     pub(super) fn lose_holdings(&mut self, node: usize) {
-        // It has heard of the others before it says anything.
+        // It learns the others' clocks before it announces anything.
         let newest = self.machines.iter().map(|machine| machine.known.holdings.newest()).max().unwrap_or(Clock::ZERO);
         self.change(node, |known, clocks| {
             clocks.clock.observe(newest);
@@ -166,14 +167,14 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.spread(node);
     }
 
-    /// A node decides on what one of its cores has found out.
+    /// A node processes a report from one of its cores.
     pub(super) fn on_report(&mut self, (node, core): Place, life: u32, report: Reported) -> Result<(), Violation> {
         let machine = &mut self.machines[node];
         if !machine.is_up_as(life) {
             return Ok(());
         }
         if machine.meta_fails_until > self.now {
-            // What it says has to be stored first.
+            // The new state must be stored first.
             let at = machine.meta_fails_until;
             self.agenda.add(at, Happening::Report { node, core, life, report });
             return Ok(());
@@ -181,7 +182,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let (incarnation, Reported { partition, finding, mark, number }) = (machine.incarnation(), report);
         let decided = &mut machine.cores[core].decided;
         if number <= *decided {
-            // As in production: the core takes a report that a later one has overtaken for refused.
+            // As in production, the core treats a report that a later one has overtaken as refused.
             return Ok(());
         }
         *decided = number;
@@ -193,7 +194,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         Ok(())
     }
 
-    /// A core gives up all that it has of a partition.
+    /// A core drops a partition.
     pub(super) fn drop_partition(&mut self, (node, core): Place, partition: PartitionId) -> Result<(), Violation> {
         self.tell(None, || format!("n{node} deletes what it has of partition {partition}"));
         self.machines[node].cores[core].store.inner.drop_partition(partition);
@@ -209,7 +210,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         Ok(())
     }
 
-    /// Owners have everything, and nobody else has anything.
+    /// Checks that rebalancing has finished: all target replicas are complete, and no other node holds data.
     pub(super) fn check_custody(&mut self) -> Result<(), Violation> {
         for (node, machine) in self.machines.iter().enumerate().filter(|(_, machine)| !machine.is_burnt) {
             let summary = machine.known.holdings.summary();
@@ -226,7 +227,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
     }
 }
 
-/// A node hears what another one says.
+/// Applies another node's replica states.
 fn hear(saying: &[u8], known: &mut Known, clocks: &mut Clocks<'_>) {
     let checked = UncheckedHoldings(saying).check(known.holdings.partitions());
     known.holdings.on_saying(&checked.expect("a node says what others can read"), clocks);

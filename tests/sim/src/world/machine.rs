@@ -1,9 +1,9 @@
-//! A node: its disk and what it keeps of itself there, its clocks, and the process that runs or does not.
+//! A simulated node: its disk, its metadata, its clocks and its process.
 //!
-//! This is the part of production's boot that the protocol relies on: a start that does not follow a clean stop, and a failed
-//! append, take a new incarnation, which is durable before anything is stamped with it (rule S1).
+//! This reproduces the part of production's boot that the protocol relies on. After an unclean stop or a failed append
+//! the node takes a new incarnation, which is durable before any dot uses it (rule S1).
 //!
-//! Invariant: a life is one run of the process; whatever was meant for an earlier life finds out by its number.
+//! Invariant: a life is one run of the process. Events carry their life's number, so stale ones are recognized.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -35,13 +35,13 @@ use crate::watched::Watched;
 /// How many probes in a row must fail before a peer counts as dead.
 const PROBES_MISSED_MAX: u32 = 4;
 
-/// A write of a core's store that is under way.
+/// A store write in flight.
 pub(super) struct Outstanding {
-    /// As the protocol calls it; several may have the same.
+    /// The protocol's token; several writes may share one.
     pub(super) token: StoreToken,
     pub(super) key: KeyIndex,
     pub(super) home: Home,
-    /// What the node has once it is durable.
+    /// The writes that the node covers once this one is durable.
     pub(super) writes: Bits,
     pub(super) cause: Option<OpId>,
 }
@@ -51,27 +51,27 @@ pub(super) struct Core<S, P> {
     pub(super) store: Watched<S>,
     pub(super) protocol: P,
     pub(super) stores: BTreeMap<StoreToken, Outstanding>,
-    /// Reads under way: as the protocol calls them, and what led to them.
+    /// Reads in flight: the protocol's token, and the operation that caused the read.
     pub(super) loads: BTreeMap<StoreToken, (StoreToken, Option<OpId>)>,
-    /// What it was told that others have of a key.
+    /// The writes of each key that other nodes have reported to it.
     pub(super) heard: BTreeMap<KeyIndex, Bits>,
-    /// It is an owner, and has left a copy of a partition's key to an exchange with another.
+    /// It is a replica, and has left another replica's missed write to anti-entropy.
     pub(super) has_left_some: bool,
-    /// What of its exchanges, and of its refilling, was counted.
+    /// The anti-entropy and catch-up counts already added to the tally.
     pub(super) exchanges: ExchangeCounts,
     refilling: RefillCounts,
-    /// Up to which of its reports the node has decided.
+    /// The number of its last report that the node has processed.
     pub(super) decided: u64,
-    /// The next name for the store.
+    /// The counter for store tokens.
     pub(super) next_token: u64,
     /// The earliest instant for which the disk has an entry in the agenda.
     pub(super) disk_due: Option<Instant>,
-    /// It is being told what its disk has ended.
+    /// Its disk completions are being delivered.
     pub(super) is_finishing: bool,
 }
 
 impl<S, P> Core<S, P> {
-    /// A name for the store's next task.
+    /// A token for the store's next operation.
     pub(super) fn name(&mut self) -> StoreToken {
         self.next_token += 1;
         StoreToken(self.next_token)
@@ -79,7 +79,7 @@ impl<S, P> Core<S, P> {
 }
 
 impl<S: Store, P: Protocol<Watched<S>>> Core<S, P> {
-    /// Adds to the tally what its protocol has counted since the last time.
+    /// Adds the protocol's counts since the last call to the tally.
     pub(super) fn count(&mut self, tally: &mut Tally) {
         let (exchanges, refilling) = (self.protocol.exchanges(), self.protocol.refilling());
         tally.exchanges.add(&exchanges, &std::mem::replace(&mut self.exchanges, exchanges));
@@ -87,19 +87,19 @@ impl<S: Store, P: Protocol<Watched<S>>> Core<S, P> {
     }
 }
 
-/// What a node keeps of itself, beside its stores.
+/// A node's durable metadata.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Meta {
     incarnation: u16,
     clock: Clock,
     is_clean: bool,
-    /// Its disk was replaced, and it has not said so.
+    /// Its disk was replaced, and it has not announced that yet.
     has_lost: bool,
-    /// It has not got back what was on the disk.
+    /// It is still catching up after losing its disk.
     pub(super) is_refilling: bool,
 }
 
-/// What a process is doing.
+/// The state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     Down,
@@ -116,31 +116,31 @@ pub(super) struct Machine<D: Disk, P> {
     pub(super) life: u32,
     pub(super) cores: Vec<Core<D::Core, P>>,
     cores_wanted: u16,
-    /// What it knows of who owns and holds what: it remembers it over its lives.
+    /// Its view of the ring and the replica states. Survives restarts.
     pub(super) known: Rc<Known>,
-    /// By which it says what it holds.
+    /// The hybrid logical clock of its announcements.
     pub(super) said: HybridClock,
-    /// What each node says of FLUSHALL, as far as this one has heard: it remembers it over its lives.
+    /// Each node's FLUSHALL state, as known to this one. Survives restarts.
     pub(super) flushes: Vec<Flush>,
     pub(super) led: Option<Led>,
     /// Nothing runs before this instant.
     pub(super) paused_until: Instant,
-    /// Everything takes so much longer, until then.
+    /// The extra delay of a slow node, and when it ends.
     pub(super) slow: (Instant, Instant),
-    /// The latest instant at which it was up, awake and undisturbed from.
+    /// Since this instant it has been up, unpaused and free of slowing faults.
     pub(super) undisturbed_since: Instant,
     pub(super) trouble: u64,
-    /// Bits of its disk have flipped: it is not to start on that disk again.
+    /// Its disk has bit rot, so it must not restart on that disk.
     pub(super) is_rotten: bool,
     /// It never starts again.
     pub(super) is_burnt: bool,
     pub(super) armed: Option<(Moment, Ambush, Instant)>,
     pub(super) meta_fails_until: Instant,
-    /// Taken for dead on purpose, until then.
+    /// For each peer, the end of an injected false positive of the failure detector.
     pub(super) alarms: Vec<Instant>,
     pub(super) missed: Vec<u32>,
     pub(super) meta: Meta,
-    /// Under which it stamps: of its meta data, where that could be stored.
+    /// The incarnation in its dots. Equals that in `meta` if that could be stored.
     incarnation: u16,
     wants_incarnation: bool,
 }
@@ -178,12 +178,12 @@ impl<D: Disk, P> Machine<D, P> {
         }
     }
 
-    /// When its process handles what is due now.
+    /// The earliest time at which its process can handle an event that is due now.
     pub(super) fn stands_still_until(&self, now: Instant) -> Instant {
         self.paused_until.max(now)
     }
 
-    /// How long an event takes longer than usual.
+    /// The current extra delay of an event.
     pub(super) fn slowness(&self, now: Instant) -> Instant {
         if self.slow.1 > now { self.slow.0 } else { 0 }
     }
@@ -205,7 +205,7 @@ impl<D: Disk, P> Machine<D, P> {
         self.meta.incarnation = self.meta.incarnation.checked_add(1).expect("a run has few incarnations");
     }
 
-    /// Under which it stamps.
+    /// The incarnation in its dots.
     pub(super) fn incarnation(&self) -> u16 {
         self.incarnation
     }
@@ -222,7 +222,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             self.lose_holdings(node);
         }
         let (now, limits) = (self.now, &self.shape.limits);
-        // One node in four stands for an older one. What this life knows of the others' cores is outdated when they change.
+        // One node in four acts as an older version. This life's view of peers' core counts goes stale when they
+        // change.
         let peers = self.machines.iter().enumerate().filter(|(peer, _)| !(self.shape.clients + peer).is_multiple_of(4));
         let bundles_for: Vec<_> = peers.map(|(peer, machine)| (node_id(peer), machine.cores_wanted)).collect();
         let machine = &mut self.machines[node];
@@ -230,14 +231,14 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         assert_eq!(machine.state, State::Down, "a process starts once");
         machine.life += 1;
         machine.state = State::Up;
-        // Another process: it neither stands still nor is slow.
+        // A new process is neither paused nor slow.
         (machine.paused_until, machine.slow) = (0, (0, 0));
         machine.undisturbed_since = machine.undisturbed_since.max(now);
         machine.wants_incarnation = false;
         let (life, incarnation) = (machine.life, machine.meta.incarnation);
         let mut interrupted = None;
         if !machine.meta.is_clean && !mutated(Mutation::SameActorAfterCrash) {
-            // Every attempt has its own.
+            // Every start attempt takes its own incarnation.
             machine.take_incarnation();
             interrupted = Some(Actor::new(node_id(node).raw(), machine.meta.incarnation));
             machine.take_incarnation();
@@ -283,7 +284,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.note_found(node);
     }
 
-    /// What a process finds on its disk is a copy, also of what was not confirmed before it died; and so is what came in a batch of records.
+    /// Records the contents of a node's disk as copies. This includes writes that were unconfirmed before a crash, and
+    /// records that arrived in a batch.
     pub(super) fn note_found(&mut self, node: usize) {
         for key in 0..self.checkers.model.keys().len() {
             let key = KeyIndex::try_from(key).expect("few keys");
@@ -337,7 +339,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.break_connections(node);
     }
 
-    /// Lets a process that is down start after a while.
+    /// Schedules the restart of a process that is down.
     pub(super) fn restart_later(&mut self, node: usize, after: Instant, cores: Option<u16>) {
         let machine = &mut self.machines[node];
         if let Some(cores) = cores.filter(|cores| *cores != machine.cores_wanted) {
@@ -348,7 +350,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.agenda.add(self.now + after, Happening::Start { node, life });
     }
 
-    /// A store takes nothing more: whoever looks after the node starts it again.
+    /// The store has become read-only, so the operator restarts the node.
     pub(super) fn start_again(&mut self, node: usize) {
         if !self.machines[node].may_end() {
             // Its disk is replaced soon anyway.
@@ -360,7 +362,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.restart_later(node, 50 * MILLISECOND, None);
     }
 
-    /// Lets a process end in order.
+    /// Begins a clean shutdown.
     pub(super) fn stop(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         machine.state = State::Stopping;
@@ -409,7 +411,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.tell(None, || format!("n{node} gets an empty disk"));
     }
 
-    /// A node wants to stamp as somebody else (rule S1).
+    /// A node needs a new incarnation for its dots (rule S1).
     pub(super) fn want_incarnation(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         if std::mem::replace(&mut machine.wants_incarnation, true) {
@@ -441,7 +443,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.tell(None, || format!("n{node} stamps as {actor:?} from now on"));
     }
 
-    /// A node looks who answers, and tells its cores of changes.
+    /// A node probes its peers and reports liveness changes to its cores.
     pub(super) fn on_probe(&mut self, node: usize) -> Result<(), Violation> {
         self.agenda.add(self.now + PROBE, Happening::Probe { node });
         if !self.machines[node].is_up() {
@@ -473,7 +475,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         is_there && passes && !forced && !self.detector.one_in(50)
     }
 
-    /// A disk gets troubles, or none.
+    /// Sets or clears a disk's faults, and returns an id for this setting.
     pub(super) fn trouble(&mut self, node: usize, troubles: Troubles) -> u64 {
         self.next_trouble += 1;
         let machine = &mut self.machines[node];

@@ -1,8 +1,8 @@
-//! Members that come, go and get other weights: each node hears of a change when its turn comes, so that nodes go by different
-//! rings for a while.
+//! Membership changes: joins, departures and new weights. Each node learns of a change after its own delay, so nodes
+//! use different rings for a while.
 //!
-//! It is not the control plane, which merges maps and refuses some changes: here everything that operators can say is in force at
-//! once, at whatever moment.
+//! The real control plane merges maps and refuses some changes. Here any operator command takes effect at once, at any
+//! moment.
 //!
 //! Invariant: a node's ring is never replaced by an older one.
 
@@ -21,13 +21,13 @@ use crate::node::{Disk, Protocol};
 use crate::ring::{Ring, place_of};
 use crate::watched::Watched;
 
-/// How long a change takes at most until the last node has heard of it.
+/// The maximum delay until a node learns of a change.
 const HEARD_AFTER_MAX: Instant = SECOND;
-/// Machines that burn in one run.
+/// The maximum number of machines lost for good in one run.
 const BURNT_MAX: usize = 2;
 
 impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
-    /// An operator changes the members.
+    /// Applies an operator's membership change.
     pub(super) fn move_member(&mut self, action: &Action) {
         let clock = self.operators_clock();
         let ring = |node, role, weight| self.ring.changed(node, role, weight, clock);
@@ -49,7 +49,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.change_ring(kind, node, ring);
     }
 
-    /// A node that is alone lets versions end, whatever others knew. Where these do not, it stays in company.
+    /// A sole member purges versions regardless of other nodes' protocol versions. So runs without purging keep at
+    /// least two members.
     fn may_be(&self, ring: &Ring) -> bool {
         self.shape.expires || !ring.has_one_member()
     }
@@ -67,7 +68,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 
-    /// A machine burns, and operators have its node removed and forgotten: unless something is on it alone.
+    /// Destroys a machine, and removes and forgets its node, unless it has the last copy of a write.
     pub(super) fn burn(&mut self, node: usize) {
         let clock = self.operators_clock();
         let (machine, burnt) = (&self.machines[node], self.machines.iter().filter(|machine| machine.is_burnt).count());
@@ -83,12 +84,12 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.change_ring(Kind::Forget, node, ring);
     }
 
-    /// The nodes whose machines have not burnt.
+    /// The nodes whose machines have not been destroyed.
     pub(super) fn left(&self) -> Vec<usize> {
         (0..self.machines.len()).filter(|node| !self.machines[*node].is_burnt).collect()
     }
 
-    /// A node hears of the newest ring after a while.
+    /// Delivers the newest ring to a node after a delay.
     pub(super) fn let_hear(&mut self, node: usize, after: Instant) {
         let ring = Rc::clone(&self.ring);
         self.agenda.add(self.now + after, Happening::Ring { node, ring });
@@ -118,14 +119,15 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         Ok(())
     }
 
-    /// The clock of an operator's change: that of some node.
+    /// The clock of an operator's change, taken from a random node.
     fn operators_clock(&mut self) -> Clock {
         let node = self.members.index(self.machines.len());
         let machine = &mut self.machines[node];
         machine.said.stamp(machine.clock.read(self.now).unix_ms, self.ring.map().epoch())
     }
 
-    /// Who owns a partition by what some node knows, one bit each: by its ring, or because it counts or did so a moment ago.
+    /// The nodes that any node regards as replicas of a partition, one bit each: target replicas, serving replicas, and
+    /// those that still hold it.
     pub(super) fn owners_in_force(&self, partition: PartitionId) -> u64 {
         let owners = |(node, machine): (usize, &Machine<D, P>)| {
             let (holdings, ring) = (&machine.known.holdings, &machine.known.ring);

@@ -1,9 +1,9 @@
-//! Disks that rot: bits flip while the process runs, and after a while the disk is replaced by an empty one.
+//! Bit rot: bits flip while the process runs, and the disk is later replaced by an empty one.
 //!
-//! What was on such a disk does not count as a copy from then on, and what comes to it does so only for itself: a node that has
-//! a version confirms it without looking at its bytes.
+//! From then on the disk's earlier contents do not count as copies, and a new write counts only for itself: a node that
+//! already has a version acknowledges it without reading its bytes.
 //!
-//! Invariant: one disk rots at a time, none that has the only copy of something, and no process starts on it again.
+//! Invariant: at most one disk rots at a time, never one with the only copy of a write, and no process restarts on it.
 
 use super::machine::{Machine, State};
 use super::{Happening, World};
@@ -14,13 +14,13 @@ use crate::model::{KeyIndex, WriteIndex};
 use crate::node::{Disk, Protocol};
 use crate::watched::Watched;
 
-/// How long a process is down while its disk is replaced, and how long until that is tried again.
+/// The downtime for replacing a disk, and the retry interval if it cannot be replaced yet.
 const REPLACING: Instant = 100 * MILLISECOND;
 
 impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
     /// A write that would be lost with a node's disk, if there is one.
     pub(super) fn needed_on(&self, node: usize) -> Option<(KeyIndex, WriteIndex)> {
-        // With one copy, a node that hands over may have the promise of this very disk, and deletes its own the moment after.
+        // With N = 1, this very node may have acknowledged a handoff, and the sender may delete its copy at any moment.
         let may_delete =
             |machine: &Machine<D, P>| self.shape.quorum.n == 1 && machine.known.holdings.summary().draining > 0;
         let others = self.machines.iter().enumerate().filter(|(_, machine)| machine.is_rotten || may_delete(machine));
@@ -47,7 +47,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.agenda.add(self.now + length, Happening::Replace { node });
     }
 
-    /// A disk that rots is replaced, as soon as nothing is on it alone.
+    /// Replaces a rotten disk as soon as it has no write's last copy.
     pub(super) fn on_replace(&mut self, node: usize) {
         if !self.machines[node].is_rotten {
             return;
@@ -63,7 +63,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.restart_later(node, REPLACING, None);
     }
 
-    /// Every process runs, and no disk rots any more.
+    /// Checks that every process runs and no disk is rotten.
     pub(super) fn check_disks(&self) -> Result<(), Violation> {
         for (node, machine) in self.machines.iter().enumerate().filter(|(_, machine)| !machine.is_burnt) {
             if machine.is_rotten || !machine.is_up() {
