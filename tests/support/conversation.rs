@@ -1,4 +1,4 @@
-//! Conversations as text: a command, and the exact reply, from us and from Redis.
+//! Golden conversations in text files: commands and their exact replies, from Annulus and from Redis.
 //!
 //! ```text
 //! > SET k "two words"      a command; quotes and escapes as in redis-cli
@@ -10,12 +10,12 @@
 //! why: conditional writes …   the reason, required with `annulus:`
 //! ```
 //!
-//! Nothing else is in here: files are read once, a step is a command and its expectations.
+//! The format has nothing else: a file is parsed once, and a step is a command with its expected replies.
 
 use super::resp::{Client, Reply};
 use std::path::Path;
 
-/// Who is asked.
+/// The server under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Server {
     /// our node
@@ -43,7 +43,7 @@ pub struct Conversation {
 }
 
 impl Conversation {
-    /// Reads a file; panics at a line that says nothing it understands.
+    /// Parses a file. Panics at an invalid line.
     pub fn read(path: &Path) -> Self {
         let name = path.file_name().expect("a file").to_string_lossy().into_owned();
         let text = std::fs::read_to_string(path).expect("the conversation can be read");
@@ -66,7 +66,7 @@ impl Conversation {
         Conversation { name, steps }
     }
 
-    /// Holds it with a server that has no keys; returns what differed, and how many replies were compared.
+    /// Runs the conversation against an empty server. Returns the differences and the number of replies compared.
     pub fn hold(&self, server: Server, port: u16, protocol: usize) -> (Vec<String>, usize) {
         let mut client = Client::connect(port);
         client.command(&[b"HELLO", protocol.to_string().as_bytes()]);
@@ -127,7 +127,7 @@ impl Step {
     }
 }
 
-/// `*` stands for anything, itself included; everything else for itself.
+/// Glob match: `*` matches any text, including `*`; every other character matches itself.
 pub fn matches_pattern(pattern: &str, text: &str) -> bool {
     let mut parts = pattern.split('*');
     let first = parts.next().unwrap_or_default();

@@ -1,7 +1,7 @@
-//! Directories for data: in memory where that behaves as a disk does, because most tests look at nodes, and a disk that syncs
-//! takes half of their time. A process that is killed leaves the same files in both.
+//! Temporary data directories, on tmpfs where that behaves like a disk. Most tests are not about the disk, and its
+//! syncs take half of their time. A killed process leaves the same files on both.
 //!
-//! Tests about the disk itself have theirs under `target/`, and so has everybody where there is too little memory.
+//! Tests about the disk itself use `target/`, and so do all tests if memory is short.
 
 use super::machine::{self, Turn};
 use super::tool;
@@ -13,13 +13,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// Where Linux keeps files in memory.
+/// The tmpfs mount point.
 const MEMORY: &str = "/dev/shm";
 /// Several times what all tests need at once.
 const MEMORY_BYTES_MIN: u64 = 6 << 30;
 static IS_MEMORY_FIT: LazyLock<bool> = LazyLock::new(is_memory_fit);
 
-/// Whether there is room, and direct I/O: older kernels refuse it there.
+/// Whether tmpfs has enough room and supports direct I/O, which older kernels refuse there.
 fn is_memory_fit() -> bool {
     let room = rustix::fs::statvfs(MEMORY).map_or(0, |room| room.f_bavail * room.f_frsize);
     let probe = Path::new(MEMORY).join(format!("annulus-test-probe-{}", std::process::id()));
@@ -29,24 +29,24 @@ fn is_memory_fit() -> bool {
     room >= MEMORY_BYTES_MIN && opened.is_ok()
 }
 
-/// On the disk that holds the checkout.
+/// A temporary directory on the disk that holds the checkout.
 fn target_tmp() -> PathBuf {
     tool::built_beside().with_file_name("tmp")
 }
 
-/// A fresh directory, removed when dropped unless the test panicked: then it stays for the reader.
+/// A fresh directory. It is removed when dropped, but kept for inspection if the test panicked.
 pub struct Directory {
     path: PathBuf,
     _turn: Turn,
 }
 
 impl Directory {
-    /// An empty directory whose name holds `name`, in memory if that will do.
+    /// Creates an empty directory whose name contains `name`, on tmpfs if possible.
     pub fn new(name: &str) -> Self {
         if *IS_MEMORY_FIT { Self::create(Path::new(MEMORY), name) } else { Self::on_disk(name) }
     }
 
-    /// The same on a real disk, for tests about what reaches it.
+    /// Like `new`, but on a real disk, for tests of durability.
     pub fn on_disk(name: &str) -> Self {
         Self::create(&target_tmp(), name)
     }
@@ -60,13 +60,13 @@ impl Directory {
         Directory { path, _turn }
     }
 
-    /// Where it is.
+    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where it stays for the reader: on a disk if it can be moved there, so that it does not keep memory. Its test panics already,
-    /// so nothing here may.
+    /// Keeps the directory for inspection, moving it to disk if possible to free memory. Must not panic, because its
+    /// test is already panicking.
     fn keep(&self) -> PathBuf {
         let (disk, name) = (target_tmp(), self.path.file_name().unwrap_or_default());
         let mut to_disk = Command::new("mv");

@@ -1,21 +1,21 @@
-//! What a node counts and says of itself: fields of INFO, and the roots of its partitions' hash trees.
+//! A node's statistics and status: INFO fields, and the Merkle roots of its partitions.
 //!
-//! Invariant: a field that is not there is a failure, never zero.
+//! Invariant: a missing field is a failure, never zero.
 
 use super::resp::{Client, Reply};
 use std::collections::BTreeMap;
 
-/// One look at a section of INFO.
+/// A snapshot of one INFO section.
 #[derive(Clone, Debug)]
 pub struct Figures(String);
 
 impl Figures {
-    /// Asks for it.
+    /// Fetches the section `annulus`.
     pub fn of(client: &mut Client) -> Self {
         Self::of_section(client, "annulus")
     }
 
-    /// Asks for another section.
+    /// Fetches the given section.
     pub fn of_section(client: &mut Client, section: &str) -> Self {
         let reply = client.words(&format!("INFO {section}"));
         Figures(String::from_utf8_lossy(reply.bytes()).into_owned())
@@ -27,7 +27,7 @@ impl Figures {
         self.0.lines().find_map(value).unwrap_or_else(|| panic!("INFO has no number {name}:\n{}", self.0))
     }
 
-    /// What drains and compactions have done so far.
+    /// The counters of log flushes and compactions.
     pub fn background(&self) -> [u64; 7] {
         let names =
             ["drains", "compactions", "compactions_failed", "compaction_read_bytes", "compaction_written_bytes"];
@@ -36,19 +36,19 @@ impl Figures {
     }
 }
 
-/// The fields of a map as RESP2 has it.
+/// Parses a map in its RESP2 form.
 pub fn fields(reply: &Reply) -> BTreeMap<String, Reply> {
     let pairs = reply.items().chunks(2);
     pairs.map(|pair| (String::from_utf8_lossy(pair[0].bytes()).into_owned(), pair[1].clone())).collect()
 }
 
-/// What a node says of itself.
+/// The node's own status fields.
 pub fn status(client: &mut Client) -> BTreeMap<String, Reply> {
     let reply = client.words("DYN.ADMIN STATUS");
     fields(fields(&reply).get("node").unwrap_or_else(|| panic!("no node in {reply}")))
 }
 
-/// What a node says of the cluster's members, each by its fields.
+/// The status fields of each member, as this node reports them.
 pub fn members_status(client: &mut Client) -> Vec<BTreeMap<String, Reply>> {
     let reply = client.words("DYN.ADMIN STATUS");
     let members = fields(&reply).remove("members").unwrap_or_else(|| panic!("no members in {reply}"));
@@ -63,7 +63,7 @@ pub fn is_empty_root(root: &str) -> bool {
     root.bytes().all(|digit| digit == b'0')
 }
 
-/// The roots as a node has them in memory.
+/// The Merkle roots in a node's memory.
 pub fn roots(client: &mut Client) -> Roots {
     let reply = client.words("DYN.ADMIN MERKLE");
     let root = |fields: &Reply| {

@@ -1,8 +1,8 @@
-//! `annulus-inspect` as a process: what a second reader of the files, which shares no recovery with the node, finds in them.
+//! Runs `annulus-inspect`: an independent reader of the data files, which shares no recovery code with the node.
 //!
 //! `ANNULUS_INSPECT` names the binary to use; else cargo builds it, once for each test binary that asks.
 //!
-//! Invariant: that the tool could not be run is a failure, never "nothing was found".
+//! Invariant: a tool that cannot be run is a failure, never "nothing was found".
 
 use super::figures::{Roots, is_empty_root};
 use super::tool;
@@ -22,19 +22,19 @@ fn run(words: &[&str], directory: &Path) -> Output {
     output.expect("annulus-inspect can be started")
 }
 
-/// Both outputs, for a reader.
+/// The exit status, stdout and stderr, for an error message.
 fn said(output: &Output) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(8_000)]).into_owned();
     format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
 }
 
-/// Checks every checksum and every rule of the formats; an error says what it found.
+/// Checks every checksum and every rule of the formats. An error lists the findings.
 pub fn verify(directory: &Path) -> Result<(), String> {
     let output = run(&["verify"], directory);
     if output.status.success() { Ok(()) } else { Err(format!("annulus-inspect verify: {}", said(&output))) }
 }
 
-/// The roots of the hash trees as the files have them.
+/// The Merkle roots computed from the files.
 pub fn roots(directory: &Path) -> Result<Roots, String> {
     let output = run(&["merkle", "--json"], directory);
     if !output.status.success() {

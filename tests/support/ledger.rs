@@ -1,20 +1,20 @@
-//! What one writer knows of its keys: what was acknowledged last, and what was sent since and never answered.
+//! One writer's record of its keys: the last acknowledged write of each, and the unacknowledged writes since.
 //!
-//! A key may hold what was acknowledged last, or anything sent after that. Anything else is a lost write
-//! (older), an invented one (newer than all that was sent), or a torn one (bytes that nobody wrote).
+//! A key may hold its last acknowledged write, or any write sent after that. Anything else is a lost write (older), an
+//! invented one (newer than all that were sent), or a torn one (bytes that were never written).
 //!
-//! Invariant: what a write says, its length and its life follow from its number, so that nothing else is remembered.
+//! Invariant: a write's content, length and TTL follow from its sequence number, so nothing else is recorded.
 
 use super::random::Random;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The longest short life: after it every such value is gone.
+/// The longest short TTL.
 pub const SHORT_LIFE: Duration = Duration::from_millis(200);
-/// A long one: whatever the tests do takes less.
+/// A TTL that outlasts every test.
 pub const LONG_LIFE: Duration = Duration::from_secs(100_000);
 
-/// What a key holds.
+/// The state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// nothing
@@ -23,10 +23,10 @@ pub enum State {
     Written(u64),
 }
 
-/// How long a value is there.
+/// A value's TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// until it is written over
+    /// no TTL
     Unbounded,
     /// longer than any test
     Long,
@@ -71,7 +71,7 @@ impl Ledger {
         format!("writer-{}-key-{index}", self.writer).into_bytes()
     }
 
-    /// What key `index` holds once everything sent so far is done, and nothing has expired.
+    /// The state of key `index` once all writes sent so far are done, ignoring expiry.
     pub fn latest(&self, index: usize) -> State {
         *self.keys[index].open.back().unwrap_or(&self.keys[index].confirmed)
     }
@@ -89,13 +89,13 @@ impl Ledger {
         self.sent(index, State::Absent);
     }
 
-    /// Every key is gone, and that was acknowledged.
+    /// Records an acknowledged flush of all keys.
     pub fn flush(&mut self) {
         assert!(self.order.is_empty(), "nothing is under way");
         self.keys.iter_mut().for_each(|history| history.confirmed = State::Absent);
     }
 
-    /// The oldest write that was not acknowledged yet now is.
+    /// Records the acknowledgement of the oldest write in flight.
     pub fn acknowledged(&mut self) {
         let index = self.order.pop_front().expect("a reply follows a request");
         let history = &mut self.keys[index];
@@ -107,7 +107,7 @@ impl Ledger {
         self.order.len()
     }
 
-    /// How long the value with number `sequence` is there.
+    /// The TTL of the value with number `sequence`.
     pub fn life(&self, sequence: u64) -> Life {
         let mut random = self.chance(sequence);
         match random.below(16) {
@@ -117,8 +117,9 @@ impl Ledger {
         }
     }
 
-    /// The value of key `index` with number `sequence`: it names both, and its length and filling follow from them. Most
-    /// are of some kilobytes, so that the log turns over soon; some are alone in their frame, a few fill much of a segment.
+    /// The value of key `index` with number `sequence`. It contains both, and its length and filler follow from them.
+    /// Most values are a few kilobytes, so that the log wraps soon; some need a frame of their own, and a few fill much
+    /// of a segment.
     pub fn value(&self, index: usize, sequence: u64) -> Vec<u8> {
         let mut random = self.chance(sequence ^ ((index as u64) << 40));
         let length = match random.below(1000) {
@@ -134,7 +135,8 @@ impl Ledger {
         value
     }
 
-    /// Judges what key `index` held after a restart, when every short life was over; that is what it must hold from then on.
+    /// Checks the value of key `index` after a restart, once all short TTLs have expired. It becomes the key's
+    /// confirmed state.
     pub fn observe(&mut self, index: usize, found: Option<&[u8]>) -> Result<State, String> {
         let state = match found {
             None => State::Absent,
@@ -152,7 +154,7 @@ impl Ledger {
         Ok(state)
     }
 
-    /// After the last `observe` of a round: nothing is open any more.
+    /// Ends a round after its last `observe`: no write is pending any more.
     pub fn settle(&mut self) {
         self.order.clear();
         assert!(self.keys.iter().all(|history| history.open.is_empty()), "every key was observed");
@@ -163,7 +165,7 @@ impl Ledger {
         (0..self.keys.len()).filter(|&index| self.latest(index) != State::Absent).map(|index| self.key(index))
     }
 
-    /// What is left of a state when every short life is over.
+    /// A state after all short TTLs have expired.
     fn outlived(&self, state: State) -> State {
         match state {
             State::Written(sequence) if matches!(self.life(sequence), Life::Short(_)) => State::Absent,

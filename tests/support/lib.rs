@@ -1,4 +1,4 @@
-//! What the tests that start real processes share: nodes, a RESP client of our own, directories, chance.
+//! Shared support for tests that start real processes: nodes, an independent RESP client, directories, randomness.
 //!
 //! Nothing here knows the server's code, only its command line, its ports and the bytes that it sends. Processes are ended by the id
 //! of the child that was started here, never by name.
@@ -21,7 +21,7 @@ pub mod writers;
 
 use std::time::{Duration, Instant};
 
-/// How long anything that has no reason to fail may take before the test gives up, even on a busy machine.
+/// The timeout for operations that are expected to succeed, generous enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls `condition` until it holds; panics with `what` when it has not within `TIMEOUT`.

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 
-/// A local cluster under way; it ends when this is dropped.
+/// A running local cluster. Dropping it stops the cluster.
 pub struct LocalCluster {
     child: Child,
     directory: PathBuf,
-    /// what it said when its nodes served
+    /// its `ready` line
     pub ready: String,
 }
 
@@ -26,7 +26,7 @@ impl LocalCluster {
         let mut cluster = Self { child, directory: directory.into(), ready: String::new() };
         let (sender, ready) = channel();
         std::thread::spawn(move || {
-            // All is read to the end: otherwise the process could not print any more.
+            // Read to the end, or the process could not print any more.
             let lines = BufReader::new(stdout).lines().map_while(Result::ok);
             lines.filter(|line| line.starts_with("ready ")).for_each(|line| drop(sender.send(line)));
         });
@@ -42,7 +42,7 @@ impl LocalCluster {
         assert!(output.status.success(), "{command}: {output:?}");
     }
 
-    /// As Ctrl-C does; it must end well.
+    /// Sends SIGINT, like Ctrl-C. The process must exit successfully.
     pub fn interrupt(&mut self) {
         self.signal_interrupt().expect("our own child");
         let mut status = None;
@@ -53,7 +53,7 @@ impl LocalCluster {
         assert!(status.is_some_and(|status| status.success()), "{status:?}");
     }
 
-    /// `kill -9`: it cannot end its nodes itself.
+    /// `kill -9`, which gives it no chance to stop its nodes.
     pub fn kill(&mut self) {
         self.child.kill().expect("our own child");
         self.child.wait().expect("our own child");
@@ -68,7 +68,7 @@ impl LocalCluster {
 impl Drop for LocalCluster {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
-            // Its nodes end with it only when it may end them.
+            // SIGINT rather than SIGKILL, so that it can stop its nodes.
             let _ = self.signal_interrupt();
             let _ = self.child.wait();
         }

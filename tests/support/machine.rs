@@ -1,9 +1,8 @@
-//! Which tests run beside each other.
+//! A readers-writer lock that gives demanding tests the machine to themselves.
 //!
-//! `cargo test` runs as many tests at once as there are processors, and most tests do not mind. Some keep the whole machine busy,
-//! need all connections that a process may have, or count the seconds until an answer comes. Beside other tests these fail although
-//! nothing is wrong with the node. Each of them begins with [`alone`]. All other tests share the machine for as long as they
-//! have a [`Directory`](crate::directory::Directory).
+//! `cargo test` runs one test per processor, which suits most tests. Some saturate the machine, need all of a process'
+//! connections, or time a reply, and would fail spuriously beside other tests. Each of these begins with [`alone`]. All
+//! other tests share the machine for as long as they have a [`Directory`](crate::directory::Directory).
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -13,11 +12,11 @@ use std::sync::{PoisonError, RwLock};
 static MACHINE: RwLock<()> = RwLock::new(());
 
 thread_local! {
-    /// What the test of this thread holds: its second directory must not wait for its first one.
+    /// The guard that this thread's test holds, so that its second directory does not wait for its first.
     static HELD: RefCell<Weak<dyn Any>> = RefCell::new(Weak::<()>::new());
 }
 
-/// The right to use the machine. It ends when the test has dropped all of them.
+/// A guard of the machine lock. The lock is released when the test has dropped all of them.
 pub type Turn = Rc<dyn Any>;
 
 /// Waits until no other test runs, and keeps others waiting. Must be called before the test has a directory.

@@ -1,4 +1,4 @@
-//! `redis-server` beside ours, so that what Redis says is asked and not remembered.
+//! A real `redis-server` beside our node, so that tests compare against Redis itself rather than recorded replies.
 
 use super::directory::Directory;
 use super::node::free_ports;
@@ -14,7 +14,7 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// None, loudly, when it is not installed.
+    /// Starts it. Prints a notice and returns `None` if it is not installed.
     pub fn start(directory: &Directory) -> Option<Mirror> {
         let port = free_ports();
         let child = Command::new("redis-server")

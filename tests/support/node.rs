@@ -43,7 +43,7 @@ pub fn free_ports() -> u16 {
     panic!("no block of {PORTS_PER_NODE} free ports on 127.0.0.1");
 }
 
-/// How to start a node. Everything has a default; tests say what they care about.
+/// How to start a node. Everything has a default; tests set only the options that matter to them.
 #[derive(Clone)]
 pub struct Options {
     /// `--data`
@@ -136,7 +136,7 @@ impl Options {
         node
     }
 
-    /// Starts a process that is expected to refuse; gives its exit status and all it said.
+    /// Starts a process that is expected to refuse to start. Returns its exit status and output.
     pub fn start_refused(&self) -> (ExitStatus, String) {
         let mut node = self.spawn();
         let status = node.wait_exit();
@@ -240,7 +240,7 @@ impl Node {
         assert!(status.success(), "after SIGTERM it exited with {status}:\n{}", self.said());
     }
 
-    /// Waits until the process ends and everything that it said was read.
+    /// Waits until the process has ended and all its output has been read.
     pub fn wait_exit(&mut self) -> ExitStatus {
         let started = Instant::now();
         let mut status = None;

@@ -1,6 +1,6 @@
 //! A small seeded generator (SplitMix64): a test's choices are a function of its seed, which it prints.
 
-/// One stream of chance.
+/// A pseudorandom stream.
 pub struct Random(u64);
 
 impl Random {

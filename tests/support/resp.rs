@@ -60,7 +60,7 @@ impl Reply {
         }
     }
 
-    /// Any of the three ways to say nothing.
+    /// Whether it is any of the three null replies.
     pub fn is_null(&self) -> bool {
         matches!(self, Reply::NullBulk | Reply::NullArray | Reply::Null)
     }
@@ -207,7 +207,7 @@ impl Client {
         }
     }
 
-    /// Sets how long a read may take.
+    /// Sets the read timeout.
     pub fn set_patience(&self, timeout: Duration) {
         self.stream.set_read_timeout(Some(timeout)).expect("a positive timeout");
     }
@@ -243,7 +243,7 @@ impl Client {
         Ok(body)
     }
 
-    /// Reads more; gives back by how much the buffer's front moved.
+    /// Reads more bytes. Returns how far the buffer's contents were shifted.
     fn fill(&mut self) -> io::Result<usize> {
         let moved = std::mem::take(&mut self.start);
         self.buffer.drain(..moved);

@@ -1,7 +1,7 @@
-//! A wall clock that is wrong, of one process: no part of the product, but a small C library that is loaded into the process before
-//! libc and shifts what libc says the time is. It is compiled with `cc` where it is needed.
+//! Clock skew for one process: a small C library, not part of the product, that is preloaded (`LD_PRELOAD`) and shifts
+//! libc's wall clock. It is compiled with `cc` on demand.
 //!
-//! Invariant: a library that cannot be compiled is a failure, never a clock that is right.
+//! Invariant: a library that cannot be compiled is a failure, never a correct clock.
 
 use super::node::Options;
 use std::path::{Path, PathBuf};

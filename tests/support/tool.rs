@@ -1,12 +1,12 @@
 //! The programs of the workspace, as the tests start them.
 //!
-//! Invariant: a program that cannot be built is a failure, never a test that shows less.
+//! Invariant: a program that cannot be built fails the test; it never silently weakens it.
 
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The program of that name: the one that the variable names, else the one that cargo has built for this program of tests, else
-/// cargo builds it, which `cargo test --workspace` has done already.
+/// The path of a program: the one in the environment variable, else the one that cargo built for this test binary.
+/// Otherwise cargo builds it, which `cargo test --workspace` has already done.
 pub fn binary(name: &str, variable: &str) -> PathBuf {
     let named = std::env::var_os(variable).or_else(|| std::env::var_os(format!("CARGO_BIN_EXE_{name}")));
     named.map_or_else(|| build(name), PathBuf::from)

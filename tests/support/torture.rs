@@ -1,4 +1,4 @@
-//! `annulus-load torture` beside a test that hurts nodes: verified load, and what became of it.
+//! Runs `annulus-load torture`, a self-verifying load, while a test injects faults into nodes.
 //!
 //! `ANNULUS_LOAD` names the binary to use; else cargo builds it, once for each test binary that asks.
 //!
@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
-/// Load under way; it ends when this is dropped.
+/// A running load. Dropping it kills the load.
 pub struct Torture {
-    /// `None` when its end was waited for
+    /// `None` once it has been waited for
     child: Option<Child>,
     json: PathBuf,
 }
 
-/// What became of it.
+/// The report of a finished load.
 pub struct Outcome {
     report: Value,
 }
@@ -45,7 +45,7 @@ impl Torture {
         Self { child: Some(command.spawn().expect("the load can be started")), json }
     }
 
-    /// Ends it before its time; what it did until now is verified as ever. Panics unless it was under way.
+    /// Stops the load early; its work so far is still verified. Panics if it had already ended.
     pub fn end(mut self) -> Outcome {
         let child = self.child.as_mut().expect("nobody has waited for it");
         let has_ended = child.try_wait().expect("our own child").is_some();
@@ -95,12 +95,12 @@ impl Outcome {
         self.report[name].as_u64().expect("a number")
     }
 
-    /// How many attempts failed in that way.
+    /// The number of attempts that failed with this kind of error.
     pub fn errors(&self, kind: &str) -> u64 {
         self.report["errors"][kind].as_u64().unwrap_or(0)
     }
 
-    /// In which ways attempts failed.
+    /// The kinds of errors that occurred.
     pub fn kinds(&self) -> Vec<&str> {
         self.report["errors"].as_object().expect("by kind").keys().map(String::as_str).collect()
     }
@@ -110,7 +110,7 @@ impl Outcome {
         self.report["errors"].as_object().expect("by kind").values().filter_map(Value::as_u64).sum()
     }
 
-    /// Connections that were made anew.
+    /// The number of reconnects.
     pub fn reconnects(&self) -> u64 {
         self.report["reconnects"].as_u64().expect("a number")
     }

@@ -1,8 +1,8 @@
 //! Writers that send until the node dies: each on a connection of its own, over the keys of its ledger.
 //!
-//! What they know is in their ledgers; what the node must hold afterwards is judged elsewhere.
+//! They record their writes in their ledgers. The node's state afterwards is checked elsewhere.
 //!
-//! Invariant: a write is noted as sent before its first byte leaves, and as acknowledged only when its reply was right.
+//! Invariant: a write is recorded as sent before its first byte leaves, and as acknowledged only after a correct reply.
 
 use super::ledger::{LONG_LIFE, Ledger, Life, State};
 use super::random::Random;
@@ -12,16 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
-/// Requests that leave together.
+/// The maximum number of random requests in one pipeline.
 const BATCH_MAX: u64 = 24;
-/// A writer touches this part of its keys for so many batches, then another one. What rests meanwhile gets into partition
-/// files, and what is deleted, expired or written over by then must stay so while the log and the files turn over.
+/// A writer works on one fifth of its keys for `BATCHES_PER_PART` batches, then moves on. Idle keys meanwhile reach
+/// partition files, and deleted, expired or overwritten values must stay so while the log and the files are recycled.
 const TOUCHED_PART: usize = 5;
 const BATCHES_PER_PART: u64 = 20;
-/// Of that many parts one is deleted, all of it.
+/// One part in this many is deleted entirely.
 const PARTS_PER_DELETION: u64 = 2;
 
-/// Writers under way.
+/// Running writers.
 pub struct Writers {
     done: Arc<AtomicU64>,
     threads: Vec<JoinHandle<Ledger>>,
@@ -55,10 +55,10 @@ impl Writers {
     }
 }
 
-/// What a reply must be, in the order of the requests.
+/// The expected reply to a request.
 enum Expected {
     Set,
-    /// whether the key was there; `None` if that depends on when
+    /// whether the key existed; `None` if that depends on timing
     Delete(Option<bool>),
     Value {
         value: Option<Vec<u8>>,
@@ -67,7 +67,7 @@ enum Expected {
     },
 }
 
-/// What leaves together, and what must come back.
+/// A pipeline of requests and their expected replies.
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
@@ -101,7 +101,7 @@ fn write_until_killed(port: u16, mut ledger: Ledger, done: &AtomicU64, seed: u64
 }
 
 impl Batch {
-    /// Adds some request of a key; those behind the last one are the first ones again.
+    /// Adds a random request for key `at`, modulo the number of keys.
     fn request(&mut self, ledger: &mut Ledger, at: usize, random: &mut Random) {
         match random.below(10) {
             0..=1 => self.delete(ledger, at),
@@ -145,7 +145,7 @@ impl Batch {
     }
 }
 
-/// Whether a state ends by itself before long.
+/// Whether a state has a short TTL.
 fn is_short(ledger: &Ledger, state: State) -> bool {
     matches!(state, State::Written(number) if matches!(ledger.life(number), Life::Short(_)))
 }

@@ -1,6 +1,6 @@
-//! The mutation check: every deliberate bug is switched on by itself, and some seed has to break a promise.
+//! Mutation testing: every deliberate bug is enabled by itself, and some seed must then violate a guarantee.
 //!
-//! Invariant: what is found for a bug is its lowest seed, whatever the number of threads.
+//! Invariant: the result for a bug is its lowest failing seed, whatever the number of threads.
 
 pub mod known;
 #[cfg(test)]
@@ -15,15 +15,15 @@ use crate::checkers::Violation;
 use crate::faults::{Kind, Kinds};
 use crate::{Options, StoreKind, run};
 
-/// So many seeds are looked at for a bug, unless told otherwise.
+/// The default number of seeds tried per bug.
 pub const SEEDS: u64 = 1_500;
 
-/// What became of a bug.
+/// The result of the search for one bug.
 #[derive(Debug, Clone)]
 pub struct Hunted {
     /// The bug.
     pub mutation: Mutation,
-    /// The first seed that caught it, and what was broken.
+    /// The first seed that caught it, and the violation.
     pub caught: Option<(u64, Violation)>,
     /// How many seeds it took, the catching one included.
     pub seeds: u64,
@@ -49,7 +49,7 @@ pub fn hunt(mutation: Mutation, first: u64, count: u64, options: &Options) -> Hu
                     if !is_clean(seed, &options) {
                         continue;
                     }
-                    // Lower seeds are still under way, higher ones are of no use.
+                    // Lower seeds may still be running; higher ones are no longer needed.
                     end.fetch_min(seed, Ordering::Relaxed);
                     let mut caught = caught.lock().expect("a thread that panics ends the hunt");
                     if caught.as_ref().is_none_or(|(before, _)| seed < *before) {
@@ -64,13 +64,13 @@ pub fn hunt(mutation: Mutation, first: u64, count: u64, options: &Options) -> Hu
     Hunted { mutation, caught, seeds }
 }
 
-/// Whether the same run without the bug, on the same store, keeps every promise.
+/// Whether the same run, on the same store, passes without the bug.
 fn is_clean(seed: u64, options: &Options) -> bool {
     let store = Some(options.store_of(seed));
     run(seed, &Options { mutation: None, store, ..options.clone() }).violation.is_none()
 }
 
-/// The options of runs in which a bug can do harm: some need whole nodes, members that move, or values that expire.
+/// The options under which a bug can do harm: some need whole nodes, membership changes, or expiring values.
 fn options_for(mutation: Mutation, options: &Options) -> Options {
     if options.whole_nodes {
         return options.clone();
@@ -94,7 +94,7 @@ fn options_for(mutation: Mutation, options: &Options) -> Options {
     let kinds = if moves { options.kinds.with_moves() } else { options.kinds };
     let expires = options.expires || Mutation::OF_ENDS.contains(&mutation);
     let claims = options.claims || Mutation::OF_CLAIMS.contains(&mutation);
-    // The plain store never deletes everything.
+    // The plain store does not support FLUSHALL.
     let store = if mutation.is_of_flushes() { Some(StoreKind::Engine) } else { options.store };
     Options { kinds, expires, claims, store, ..options.clone() }
 }

@@ -1,9 +1,10 @@
-//! `sim`: runs seeds of the simulated cluster and says what came of them.
+//! `sim`: runs seeds of the simulated cluster and reports the results.
 //!
-//! `--seed S` runs one and prints its trace hash; with `--seeds N` that many from S on; with `--story` what happened, as a
-//! conversation. A failed seed's story is that of the key whose promise was broken. `--set` holds the set test. `--hunt` switches
-//! deliberate bugs on, one at a time, and says which seed caught each (with the feature `mutations`); `--hunt --known` asks only
-//! the seeds that did once. `--nodes` runs whole nodes instead of the protocol alone. `--scale` measures the control plane.
+//! `--seed S` runs one seed and prints its trace hash; `--seeds N` runs that many, starting at S; `--story` prints the
+//! readable trace. A failed seed's story covers the key of the violation. `--set` runs the set test. `--hunt` enables
+//! deliberate bugs one at a time and reports which seed caught each (with the feature `mutations`); `--hunt --known`
+//! runs only the seeds that caught them before. `--nodes` runs whole nodes instead of the protocol alone. `--scale`
+//! measures the control plane.
 
 #![allow(clippy::print_stdout, reason = "a program that tells")]
 
@@ -225,7 +226,7 @@ fn hunt(arguments: &Arguments, options: &Options) -> ExitCode {
         println!("in this build a panic ends everything: hunt with --profile sim instead of --release");
         return ExitCode::FAILURE;
     }
-    // Assertions that a bug breaks are what is looked for.
+    // Silence panics: assertions that a bug trips are expected here.
     std::panic::set_hook(Box::new(|_| {}));
     let begun = std::time::Instant::now();
     let seeds = if arguments.seeds == 1 { sim::hunt::SEEDS } else { arguments.seeds };

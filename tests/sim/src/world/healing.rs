@@ -3,7 +3,7 @@
 //! Then all replicas have equal objects, no hints remain, every acknowledged write is present, nothing is in flight,
 //! and a read returns the same through every node.
 //!
-//! Invariant: the checks repair nothing themselves, so they find the state that the faults have left.
+//! Invariant: the checks never modify a store directly; every repair is the protocol's own.
 
 use annulus_cluster::base::ids::Home;
 use annulus_cluster::data_plane::event::{Key, Quorum};
