@@ -1,4 +1,4 @@
-//! `annulus admin` against a real node: tables, JSON, and what is said when there is no answer.
+//! `annulus admin` against a real node: tables, JSON, and the error when the node does not reply.
 
 use serde_json::Value;
 use std::path::Path;

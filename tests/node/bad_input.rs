@@ -1,4 +1,4 @@
-//! Bytes that no client should send: each gets Redis's error or a closed connection, and the node goes on.
+//! Malformed client input: each case gets Redis's error or a closed connection, and the node keeps serving.
 //!
 //! Where `redis-server` is installed it gets the same bytes, and both sides' bytes are compared.
 

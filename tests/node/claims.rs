@@ -1,4 +1,4 @@
-//! Locks and counters on real nodes, of which one is killed in the middle.
+//! CASPaxos locks and counters on real nodes, one of which is killed during the test.
 
 use crate::relayed_cluster::Cluster;
 use support::resp::{Client, Reply, encode};

@@ -1,4 +1,4 @@
-//! Three real nodes, one of whose wall clocks is minutes off: it is shown, and nobody is disturbed.
+//! Clock skew: one of three real nodes is minutes off. The skew is reported, and clients are unaffected.
 //!
 //! What is stamped is above what it replaces whatever a wall clock says, so the later write wins. What has expired is judged by the time
 //! of most members, so a value lives as long at every node, wherever it was set.

@@ -1,4 +1,4 @@
-//! Three real nodes as one cluster, hurt in every way that a process can be, under a load that verifies what it is told.
+//! A cluster of three real nodes under every kind of process fault, with a load that verifies its replies.
 //!
 //! Each test prints how many writes were acknowledged, survived and were lost; more than none lost fails it. What is cut, and
 //! which way, is up to the relay on each link.

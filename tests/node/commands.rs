@@ -1,4 +1,4 @@
-//! Replies, byte for byte: conversations held with our node and, where it is installed, with `redis-server`.
+//! Replies, byte for byte: golden conversations run against our node and, if it is installed, `redis-server`.
 //!
 //! `tests/commands/*.txt` are the conversations; a deliberate difference says why beside it. The rest asks both
 //! servers about every command that either knows. Redis 7.0 serves as the mirror where 7.2 is not packaged:

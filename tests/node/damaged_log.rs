@@ -1,4 +1,4 @@
-//! Truncated and bit-flipped files under a real node: it starts with what is whole, or names what is rotten.
+//! Truncated and bit-flipped files under a real node: it starts with the intact data, or names the corruption.
 //!
 //! Exhaustive damage (every byte, every disk call) is the engine's own test on its faulty disk. Here it is shown
 //! that the whole process neither panics nor serves bytes that nobody wrote, and that it says what it found.

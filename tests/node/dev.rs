@@ -1,4 +1,4 @@
-//! `annulus dev` as a process: what it refuses, and a local cluster that is hurt and healed by its commands.
+//! `annulus dev` as a process: its refusals, and its commands that inject and end faults in a local cluster.
 
 use std::process::{Command, Output};
 use support::directory::Directory;

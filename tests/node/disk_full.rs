@@ -1,5 +1,5 @@
-//! A full disk, a real one: a small ext4 image on a loop device. Writes are refused by name, reads and deletes go on,
-//! and what was acknowledged is there after a restart.
+//! A real full disk: a small ext4 image on a loop device. Writes are refused with a specific error, reads and deletes
+//! continue, and acknowledged writes survive a restart.
 //!
 //! Needs root and a free loop device; without them the test says so loudly and does nothing, except in CI
 //! (`ANNULUS_CI` set), where that is a failure.

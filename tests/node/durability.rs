@@ -1,4 +1,4 @@
-//! `sync` means what it says: the log's descriptors carry O_DSYNC and O_DIRECT, as the kernel reports them.
+//! `sync` durability: the kernel reports O_DSYNC and O_DIRECT on the write-ahead log's descriptors.
 //!
 //! `kill -9` cannot show this, since the page cache survives a process. Not a test of the disk: whether a
 //! device keeps what it confirmed is its maker's promise.

@@ -1,4 +1,4 @@
-//! `kill -9` of the real process at random moments under load, and what it must still hold afterwards.
+//! Crash recovery: `kill -9` of the real process at random moments under load, then a check of the surviving data.
 //!
 //! The judge is outside: it knows only what it sent and what was acknowledged to it, and beside it `annulus-inspect`, which
 //! reads the files by itself. This shows that replies follow the write system call and that recovery reads back all of it,

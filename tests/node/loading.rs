@@ -1,4 +1,4 @@
-//! A real node that reads its log: whoever comes meanwhile is told how far it is, and nobody gets a wrong answer or none.
+//! A real node that is replaying its write-ahead log: clients get a progress report, never a wrong reply or none.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Real `annulus` processes under test, alone and as clusters.
+//! Tests of real `annulus` processes, standalone and as clusters.
 //!
 //! All of these tests are one program, because each program links the whole server again. `tests/README.md` tells which of them
 //! answers which doubt.

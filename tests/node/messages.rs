@@ -1,4 +1,4 @@
-//! Messages between real nodes, of which one dies and comes back.
+//! Pub/Sub between real nodes, one of which is killed and restarted.
 
 use crate::relayed_cluster::Cluster;
 use std::io::{ErrorKind, Write};

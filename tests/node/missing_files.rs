@@ -1,4 +1,4 @@
-//! Files that a node had and that are not there any more: it says so, at its start and while it runs.
+//! Missing data files: a node reports them, both at startup and while it runs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Many connections, readers that do not read, and an orderly end: the node stays up, bounded and fair.
+//! Many connections, clients that do not read, and graceful shutdown: the node stays up, bounded and fair.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::{Read, Write};

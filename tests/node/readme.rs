@@ -1,4 +1,4 @@
-//! The command table of the manual is the program's.
+//! The manual's command table matches the program's.
 
 #[test]
 fn the_command_table_is_true() {

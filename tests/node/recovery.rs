@@ -1,5 +1,5 @@
-//! Bad days of a cluster: all nodes restored from snapshots, a directory that went back in time, a copied directory, and a
-//! status that has to tell the truth about them.
+//! Disaster recovery: all nodes restored from snapshots, a rolled-back data directory, a cloned one, and the status
+//! that must report them truthfully.
 
 use std::io::{Read, Write};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What a node refuses to start on: each time it ends with a status other than 0 and names the cause.
+//! Conditions under which a node refuses to start: it exits with a non-zero status and names the cause.
 
 use std::path::Path;
 use std::process::{Command, Output};

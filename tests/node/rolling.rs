@@ -1,6 +1,6 @@
-//! Three real nodes that are restarted one after the other under a verifying load: as they were, as the next version, which offers
-//! one version of the protocol and one capability more, and one of them back again. No client is disturbed: it notices that its
-//! connection ended, and nothing else.
+//! Rolling restart, upgrade and downgrade of three real nodes under a verifying load. The nodes restart unchanged, then
+//! as the next release, which has one more protocol version and capability, and then one is rolled back. Clients notice
+//! only that their connection ended.
 //!
 //! The cluster's secret is replaced the same way, and a node gets another number of cores.
 //!

@@ -1,4 +1,4 @@
-//! The scrub of a real node: rot in a file under it is found and named while it runs, and repaired in a cluster.
+//! The scrub on a real node: bit rot in a file is found and reported at run time, and repaired in a cluster.
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;

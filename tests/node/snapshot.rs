@@ -1,4 +1,4 @@
-//! Snapshots of a running node, and what is made of them: a data directory, or one partition of it.
+//! Snapshots of a running node, and restoring a data directory or one partition from them.
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -1,4 +1,4 @@
-//! Who does not belong to a cluster: refused on both sides with a reason, and the cluster goes on undisturbed.
+//! Nodes that do not belong to a cluster are refused, with a reason on both sides, and the cluster is unaffected.
 //!
 //! Strangers come from addresses without a relay: a relay would not change what they are told.
 

@@ -1,4 +1,4 @@
-//! Limits of the kernel neither end a node nor lock its clients out.
+//! Kernel resource limits neither crash a node nor lock its clients out.
 
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use support::directory::Directory;

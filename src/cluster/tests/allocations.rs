@@ -1,4 +1,4 @@
-//! A coordinator allocates nothing for a command once it has had as many at a time before.
+//! A coordinator allocates nothing for a command once it has had as many commands in flight before.
 
 #![allow(unsafe_code, reason = "an allocator that counts")]
 

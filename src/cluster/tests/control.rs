@@ -1,4 +1,5 @@
-//! Control planes of several nodes in virtual time: golden scripts, stories of the map with the bugs that they find, and noise.
+//! Control planes of several nodes in virtual time: golden scripts, membership scenarios with the deliberate bugs that
+//! they catch, and fuzzing.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it does not hold")]
 

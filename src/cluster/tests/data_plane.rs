@@ -1,4 +1,4 @@
-//! The data plane in a model of a few nodes: conversations as text, every order and loss of small cases, random runs.
+//! The data plane in a model of a few nodes: golden scripts, all interleavings and losses of small cases, random runs.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it does not hold")]
 

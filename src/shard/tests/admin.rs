@@ -1,4 +1,4 @@
-//! DYN.ADMIN: every core has its part in the reply, whichever is asked.
+//! DYN.ADMIN: every core contributes to the reply, whichever core receives the command.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! Commands that claim one key beside each other, beside plain commands, and after one that ended in doubt.
+//! CASPaxos commands on one key: concurrent with each other, with plain commands, and after one with an unknown
+//! outcome.
 
 use super::nodes::Fleet;
 use super::transactions::{fleet_of, race};

@@ -1,4 +1,4 @@
-//! Clients that ask for no replies, go away, come back, read slowly, or send nonsense.
+//! Clients that turn replies off, disconnect, reconnect, read slowly, or send malformed input.
 
 use super::*;
 use crate::limits;

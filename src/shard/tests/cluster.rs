@@ -1,4 +1,4 @@
-//! What clients and operators are told of a cluster, and what operators can do in it.
+//! The cluster information that clients and operators get, and the operators' cluster commands.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Role;

@@ -1,4 +1,4 @@
-//! Databases: each has its own keys, whatever is asked and whoever runs it.
+//! Databases: each has its own keys, for every command and wherever it is executed.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Records that must be read: reads overlap, replies keep their order, and a command that writes what it read holds its key.
+//! Records that must be read from disk: reads overlap, replies keep their order, and a read-modify-write command locks
+//! its key.
 
 use super::*;
 

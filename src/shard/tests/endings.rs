@@ -1,4 +1,4 @@
-//! The orderly end: clients get their last replies, and what was acknowledged is found again.
+//! Graceful shutdown: clients get their last replies, and acknowledged writes survive the restart.
 
 use super::*;
 

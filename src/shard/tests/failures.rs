@@ -1,4 +1,4 @@
-//! Writes that fail or find no room: who is told, and that nothing is lost.
+//! Writes that fail or find no room: which clients get an error, and that no data is lost.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! Bursts of messages: publishers wait for links and for subscribers that read, and not long for anything else.
+//! Pub/Sub backpressure: in a burst, publishers wait for links and for subscribers that read, and only briefly for
+//! anything else.
 
 use super::nodes::Fleet;
 use super::*;

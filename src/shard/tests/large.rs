@@ -1,4 +1,4 @@
-//! More than a store, a link or a core takes: refused in clear words, before anything is done that cannot be undone.
+//! Requests too large for a store, a link or a core: refused with a clear error, before any irreversible step.
 
 use super::nodes::{Fleet, context_in, node_id};
 use super::{bulk, limits};

@@ -1,4 +1,4 @@
-//! Messages: who gets them, in which form and order, and when a subscriber is given up.
+//! Pub/Sub: the recipients, format and order of messages, and when a subscriber is disconnected.
 
 use super::nodes::Fleet;
 use super::*;

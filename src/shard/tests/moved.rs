@@ -1,4 +1,4 @@
-//! Who is sent elsewhere by MOVED, where to, and how often.
+//! MOVED redirects: which clients get them, their targets, and how often.
 
 use annulus_cluster::placement::route::Routes;
 

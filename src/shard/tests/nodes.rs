@@ -1,4 +1,4 @@
-//! Several nodes: their cores' loops, joined by links that a test may cut.
+//! Several nodes: their cores' event loops, joined by links that a test may cut.
 //!
 //! A dial comes about at once; a buffer that a core hands to its ring arrives with the other core's next turn.
 

@@ -1,4 +1,4 @@
-//! What tests say to cores, and by chance.
+//! Test helpers: RESP encoding, keys and randomness.
 //!
 //! Invariant: everything is a function of its arguments.
 

@@ -1,4 +1,4 @@
-//! Commands whose keys lie on two cores: parts, walks over all keys, and queues that are full.
+//! Commands whose keys are on two cores: split commands, scans of all keys, and full queues.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Commands on all keys in a cluster: every key once, whoever is asked; clear errors while a node is missed; and bytes from other
-//! nodes that are none of what they should be.
+//! Commands on all keys of a cluster: every key appears once, through any node; clear errors while a node is
+//! unreachable; and malformed bytes from other nodes.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Owners that stay away are replaced by themselves after a time that an operator has set; and what holds that back.
+//! Automatic replacement of replicas that stay down for an operator-set time, and the conditions that block it.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Announced, Role, Zone};

@@ -1,5 +1,5 @@
-//! Which story finds which deliberate bug of the map (`src/cluster/base/mutation.rs`, `Mutation::MAP`): each story ends as it should,
-//! and does not with its bug. Run with `--features mutations`.
+//! Mutation tests of the membership map (`src/cluster/base/mutation.rs`, `Mutation::MAP`): each scenario passes without
+//! its deliberate bug and fails with it. Run with `--features mutations`.
 
 use super::stories::{self, Story};
 

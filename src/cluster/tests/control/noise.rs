@@ -1,5 +1,5 @@
-//! Whatever comes from outside, a control plane neither panics nor grows beyond its limits: genuine datagrams and messages of a
-//! cluster, changed at random, signed again, and mixed with jumps of time and observations.
+//! Fuzzing: no input makes a control plane panic or exceed its limits. The inputs are a cluster's real datagrams and
+//! messages, randomly mutated, signed again, and mixed with time jumps and observations.
 
 use std::sync::OnceLock;
 

@@ -1,6 +1,6 @@
-//! Golden scripts of control planes: stories of a few nodes as text, in `testscripts/control/`. A line is a command, the
-//! indented lines below it what the nodes found out, with the second. `ANNULUS_BLESS=1` writes what happens now into the
-//! scripts.
+//! Golden scripts of control planes: scenarios of a few nodes, in `testscripts/control/`. A line is a command; the
+//! indented lines below it are the nodes' observations, with their time in seconds. `ANNULUS_BLESS=1` rewrites the
+//! scripts with the current output.
 //!
 //! ```text
 //! start n2 seeds n1        a process begins; again after `kill`: under the next generation

@@ -1,4 +1,4 @@
-//! Stories of the membership map, short enough to be checked in a line, each of which a deliberate bug breaks: see `bugs`.
+//! Scenarios of the membership map whose results fit in one line. A deliberate bug breaks each: see `bugs`.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Announced, Membership, Role, Weight, Zone};

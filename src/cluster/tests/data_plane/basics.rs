@@ -1,4 +1,4 @@
-//! What a client sees when nothing goes wrong, or one thing.
+//! Reads and writes as a client sees them, with no fault or a single one.
 
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::effect::Failure;

@@ -1,4 +1,5 @@
-//! A node that lacks most of a partition gets it in batches of records, and the rest by the walk that always follows.
+//! Bootstrap: a node that lacks most of a partition gets it in batches of records, and the rest by the anti-entropy
+//! walk that always follows.
 //!
 //! Each case is a function, so that the deliberate bugs can be caught by the same ones.
 

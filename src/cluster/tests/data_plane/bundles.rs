@@ -1,4 +1,4 @@
-//! Reads that go the short way: their questions share a message, and whatever is unusual goes on as a read by itself.
+//! The read fast path: digest reads are batched into one message, and any unusual case falls back to a single read.
 
 use annulus_cluster::data_plane::event::Event;
 use annulus_cluster::data_plane::message::{Message, QUESTIONS_MAX, Unverified};

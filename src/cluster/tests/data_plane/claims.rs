@@ -1,4 +1,4 @@
-//! What has to be so before a key is claimed.
+//! CASPaxos: the conditions under which the prepare phase succeeds.
 
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::event::Event;

@@ -1,4 +1,5 @@
-//! Owners that compare what they have: what each lacks it gets, whatever the trees look like, and healthy ones find nothing.
+//! Anti-entropy: each replica gets the versions that it lacks, whatever the shapes of the Merkle trees, and replicas
+//! that are in sync find no difference.
 //!
 //! Each case is a function of its limits, so that the deliberate bugs can be caught by the same ones.
 

@@ -1,4 +1,4 @@
-//! What a core tells of comparing and of handing over, for whoever runs it: it agrees with what happened, on both sides.
+//! A core's statistics of anti-entropy and hinted handoff, for operators: they match the actual events on both sides.
 
 use annulus_cluster::anti_entropy::pair_status::PairFact;
 use annulus_object::Context;

@@ -1,4 +1,4 @@
-//! What comes too late: after others were told that it is nowhere any more.
+//! Late versions and hints, which arrive below the GC horizon or the reported hint watermark.
 
 use annulus_cluster::base::ids::Home;
 use annulus_cluster::base::limits::Limits;

@@ -1,4 +1,4 @@
-//! Writes that no owner has together: a read gives them together.
+//! A read merges writes that no single replica has together.
 
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::data_plane::event::Quorum;

@@ -1,5 +1,5 @@
-//! Small cases as a whole, of what is executed once: a write that another node passed on, and a delete that asks first, in every
-//! order in which packets can come, each of which may also get lost or come twice.
+//! Exhaustive small cases of at-most-once execution: a forwarded write, and a delete that reads first, in every order
+//! of packets, each of which may also be lost or duplicated.
 
 use std::collections::BTreeSet;
 

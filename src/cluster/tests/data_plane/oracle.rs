@@ -1,4 +1,4 @@
-//! What must hold of every object that any node ever stores, and of every acknowledged write.
+//! The invariants of every object that any node stores, and of every acknowledged write.
 //!
 //! A write is known by its dot. When it is stamped, it says by its context which others it replaces; it may replace only what
 //! its writer had seen: what the client's context was read with and its own last write, or, without a context, what the

@@ -1,4 +1,4 @@
-//! Small cases as a whole: every order in which disks and packets can come, each of which may also fail or get lost.
+//! Exhaustive small cases: every order of disk completions and packets, each of which may also fail or be lost.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Writes that a node which is no owner passes on, to an owner that fails: who is asked next, and what the client is told.
+//! Writes that a non-replica forwards to a replica that fails: the next replica tried, and the client's reply.
 
 use annulus_cluster::base::counters::Counters;
 use annulus_cluster::data_plane::effect::Failure;

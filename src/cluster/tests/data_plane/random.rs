@@ -1,5 +1,5 @@
-//! Random runs: clients that write and read, packets that come late, twice, or never, disks that fail, nodes that crash, and
-//! wrong opinions of who is up. In the end everything heals by hints and read repair.
+//! Random runs: clients write and read while packets are delayed, duplicated or lost, disks fail, nodes crash, and
+//! failure detectors err. In the end hinted handoff and read repair restore convergence.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! A node whose disk was replaced: what it tells counts once it was compared with enough others, and not before (rule S11).
+//! Catch-up after a disk replacement: the node's replies count only once it was compared with enough other replicas
+//! (rule S11).
 //!
 //! Each case is a function, so that the deliberate bugs can be caught by the same ones.
 

@@ -1,5 +1,5 @@
-//! Golden scripts: conversations as text, in the crate's `testscripts/data_plane/`. A line is a command, the indented lines below it what
-//! the nodes then did, in their order. `ANNULUS_BLESS=1` writes what happens now into the scripts.
+//! Golden scripts of the data plane, in the crate's `testscripts/data_plane/`. A line is a command; the indented lines
+//! below it are the nodes' resulting actions, in order. `ANNULUS_BLESS=1` rewrites the scripts with the current output.
 //!
 //! The first three nodes, A B C, are the owners of every key; D and E are fallbacks. A client is a small word; it remembers
 //! what it read and wrote, as a connection does.

@@ -1,4 +1,4 @@
-//! What happens, as lines of text: who sends, stores, forgets and answers what.
+//! Formats the nodes' actions as lines of text: messages, stores, dropped hints and replies.
 //!
 //! Nodes are A, B, C and so on. A dot is written as its node, its incarnation where that is not the first, and its clock in
 //! milliseconds since the world began, with the counter behind: `A@0`, `B2@15.1`.

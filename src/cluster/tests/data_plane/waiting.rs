@@ -1,4 +1,4 @@
-//! Commands that wait until more nodes answer: how long, and who goes before them.
+//! Commands that wait until enough nodes are reachable: their timeouts, and which commands may overtake them.
 
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::effect::Failure;

@@ -1,5 +1,5 @@
-//! A handful of nodes, moved by hand: every message really encoded, every write and read of a store ended when the test says
-//! so, time standing still until it is moved.
+//! A few nodes that the test steps by hand: every message is really encoded, every store write and read completes when
+//! the test decides, and time advances only on request.
 //!
 //! Invariant: between two calls every effect of every event was carried out, in its order.
 

@@ -1,5 +1,5 @@
-//! One coordinating core of three owners, with everything around it as cheap as can be: a store that answers from one value,
-//! and replicas that say yes. What is left is the coordinator's own work.
+//! One coordinating core of three replicas, with the cheapest possible mocks: a store that serves one value, and
+//! replicas that always acknowledge. Only the coordinator's own work remains.
 
 use std::ops::{Range, RangeInclusive};
 

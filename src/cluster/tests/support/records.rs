@@ -1,4 +1,4 @@
-//! Records in a batch, as stores that are nothing but maps give them to each other.
+//! The format of record batches between the map-based test stores.
 //!
 //! ```text
 //! hash u128 │ bytes of the key u32 │ bytes of the object u32 │ key │ object

@@ -1,4 +1,4 @@
-//! The hash trees of a store that is nothing but maps, worked out from all its keys whenever somebody asks.
+//! The Merkle trees of a map-based test store, computed from all its keys on each request.
 //!
 //! Invariant: the same rule of cuts as in production: a change belongs to the epoch of the newest version that it adds, or else
 //! removes, and is kept in mind while that is one of the two before now's, now's, or the next.

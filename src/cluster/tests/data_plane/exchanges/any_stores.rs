@@ -1,4 +1,4 @@
-//! Whatever two owners have, after one exchange it is the same.
+//! Any two replicas are equal after one anti-entropy exchange.
 
 use annulus_object::{Context, Object};
 use proptest::prelude::*;

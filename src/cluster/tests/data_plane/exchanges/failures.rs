@@ -1,4 +1,4 @@
-//! Exchanges that cannot be carried out, or not at once.
+//! Anti-entropy exchanges that fail or must wait.
 
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::message::{ExchangeMessage, ExchangeRefusal, Header, Message, Unverified};

@@ -1,4 +1,4 @@
-//! Deliberate bugs of exchanges, each caught by one of the narrow cases.
+//! Deliberate bugs in anti-entropy, each caught by one targeted case.
 
 use annulus_cluster::base::mutation::{Mutation, switch};
 

@@ -1,4 +1,4 @@
-//! What a node of the world takes for the ring.
+//! A test node's view of the ring.
 //!
 //! Invariant: all partitions have the same owners and fallbacks.
 

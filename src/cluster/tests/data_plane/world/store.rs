@@ -1,4 +1,4 @@
-//! A node's store: maps, with writes and reads that end when the test says so.
+//! A test node's store: maps, with writes and reads that complete when the test decides.
 //!
 //! Invariant: what is visible is the merge of what is durable and of every write under way (rule S2).
 
