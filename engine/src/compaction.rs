@@ -223,7 +223,7 @@ impl<D: Disk> Engine<D> {
         let Some(mut job) = self.compaction.take() else { return };
         let takes_files =
             job.stage == CompactionStage::Releasing && matches!(job.input, CompactionInput::Partitions { .. });
-        if takes_files && self.snapshot_needs_files() {
+        if takes_files && self.snapshots.needs_files() {
             self.compaction = Some(job);
             return;
         }

@@ -9,42 +9,34 @@
 use std::collections::VecDeque;
 
 pub use annulus_object::Key;
-use annulus_object::{Actor, Clock, HybridClock};
+use annulus_object::{Actor, Clock};
 use siphasher::sip128::SipHasher13;
 
 use crate::base::slab::Slab;
 use crate::compaction::{Compaction, Pacing, Received, TakeError};
 use crate::config::{Config, Durability};
-use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Completion, Disk, OperationId};
-use crate::gc::context_pruning::PrunableContexts;
-use crate::gc::hint_watermark::HintWatermark;
-use crate::gc::horizon::GcHorizons;
+use crate::gc::GcState;
 use crate::hints::Hints;
 use crate::housekeeping::{DiskState, Failures};
-use crate::index::side_table::SideTable;
-use crate::index::{ActorTable, Index};
-use crate::log::segments::Segments;
-use crate::log::write_ahead_log::{Commit, LARGE, SMALL, SegmentIdentity, WriteAheadLog};
+use crate::index::directory::KeyDirectory;
+use crate::log::WriteAheadLog;
+use crate::log::instance::{Commit, LogInstance};
 use crate::memory_store::MemoryStore;
-use crate::merkle::trees::Trees;
 use crate::partition_files::PartitionFiles;
 use crate::partitions::Partitions;
-use crate::read::cache::Cache;
-use crate::read::log_cache::LogCache;
-use crate::read::{Reading, Record};
-use crate::recovery::{RecoveryReport, UnmergedKeys};
+use crate::read::{ReadCaches, Reading, Record};
+use crate::recovery::{Recovery, RecoveryReport};
 use crate::scrub::Scrub;
 use crate::scrub::repair::Damage;
-use crate::snapshot::{Snapshot, SnapshotError, SnapshotReport};
+use crate::snapshot::{SnapshotError, SnapshotReport, Snapshots};
 use crate::statistics::Counts;
-use crate::transfer::throttle::TransferThrottle;
-use crate::transfer::{Records, Transfer};
+use crate::transfer::{Records, Transfers};
 use crate::work::Work;
-use crate::write::flush_all::ClusterFlushAll;
-use crate::write::pending::Pending;
+use crate::write::dots::DotGenerator;
+use crate::write::flush_all::FlushAllState;
 use crate::write::waiting_merges::WaitingMerges;
-use crate::write::{PendingFlushMarker, PendingWrite};
+use crate::write::{PendingWrite, PendingWrites};
 use crate::{ReadError, Statistics};
 
 /// An event of the store. Events are given out in their order.
@@ -87,88 +79,42 @@ pub enum Event {
 pub struct Engine<D: Disk> {
     pub(crate) disk: D,
     pub(crate) config: Config,
-    pub(crate) actor: Actor,
-    pub(crate) clock: HybridClock,
-    /// After a crash the clock is at or above this.
-    pub(crate) kept_clock: Clock,
-    /// What every stamp's context covers: of a node alone, all that was merged when this store opened.
-    pub(crate) context_floor: Clock,
-    /// The largest clock of a sibling that was met, whoever stamped it.
-    pub(crate) highest: Clock,
+    pub(crate) dots: DotGenerator,
     /// Its own, and those for hints.
     pub(crate) partitions: Partitions,
     pub(crate) hints: Hints,
-    pub(crate) index: Index,
-    pub(crate) actors: ActorTable,
-    pub(crate) side: SideTable,
-    pub(crate) trees: Trees,
-    pub(crate) gc_horizons: GcHorizons,
-    pub(crate) contexts: PrunableContexts,
-    pub(crate) hint_watermark: HintWatermark,
-    pub(crate) log_cache: LogCache,
-    pub(crate) log_cache_hits: u64,
-    pub(crate) cache: Cache,
+    pub(crate) keydir: KeyDirectory,
+    pub(crate) gc: GcState,
+    pub(crate) caches: ReadCaches,
     pub(crate) store: MemoryStore,
-    pub(crate) pending: Pending<PendingWrite>,
+    pub(crate) pending: PendingWrites,
     /// Objects that cannot be merged before a record is read.
     pub(crate) waiting_merges: WaitingMerges,
-    /// While a store opens: keys whose state is the merge of several records, and where these lie.
-    pub(crate) unmerged: UnmergedKeys,
-    /// Some pending write may hide an earlier one of the other instance.
-    pub(crate) has_hidden_writes: bool,
-    /// Some pending write may be of another database than 0.
-    pub(crate) writes_databases: bool,
-    /// Keys that pending writes add, less those that they remove.
-    pub(crate) pending_keys: i64,
-    /// A FLUSHALL that is not durable yet. It hides all versions with a clock up to its own.
-    pub(crate) pending_flush_marker: Option<PendingFlushMarker>,
-    /// Of the cluster.
-    pub(crate) cluster_flush_all: ClusterFlushAll,
-    /// The newest durable one, and where it lies.
-    pub(crate) flush_marker: Option<(Clock, u16)>,
-    pub(crate) logs: [WriteAheadLog; 2],
-    pub(crate) segments: Segments<D::File>,
+    pub(crate) flush_all: FlushAllState,
+    pub(crate) wal: WriteAheadLog<D::File>,
     pub(crate) partition_files: PartitionFiles<D::File>,
     /// The compaction under way.
     pub(crate) compaction: Option<Box<Compaction<D::File>>>,
     pub(crate) pacing: Pacing,
-    /// Transfers to other nodes that wait for a drain.
-    pub(crate) transfers_waiting: Vec<Box<Transfer<D::File>>>,
-    /// Those that wait because clients would wait for them, oldest first.
-    pub(crate) transfers_held: VecDeque<Box<Transfer<D::File>>>,
-    pub(crate) transfer_throttle: TransferThrottle,
+    pub(crate) transfers: Transfers<D::File>,
     /// Records of other nodes that are on their way into partition files.
     pub(crate) received: Received,
     pub(crate) scrub: Scrub<D::File>,
     pub(crate) damage: Damage,
-    /// The snapshot under way.
-    pub(crate) snapshot: Option<Box<Snapshot<D::File>>>,
-    pub(crate) snapshots_begun: u64,
-    /// The newest sequence that was given to a segment.
-    pub(crate) sequence: u64,
-    pub(crate) identity: SegmentIdentity,
+    pub(crate) snapshots: Snapshots<D::File>,
     pub(crate) reads: Slab<Reading<D::File>>,
     pub(crate) events: VecDeque<Event>,
     pub(crate) work: VecDeque<Work<D>>,
-    /// A segment is being prepared for the instance.
-    pub(crate) preparing: [bool; 2],
-    pub(crate) next_segment_number: u32,
     pub(crate) failures: Failures,
     pub(crate) disk_state: DiskState,
     pub(crate) now_us: u64,
     /// The time at the last tick, Unix milliseconds.
     pub(crate) now_ms: u64,
-    /// All instants up to this one have passed everywhere; 0 while that is not known.
-    pub(crate) passed_ms: u64,
-    /// So many keys may still expire before the next tick; 0 where none is due.
-    pub(crate) expiries_left: usize,
     pub(crate) closing: bool,
     pub(crate) counts: Counts,
     /// Memory of the core that is not the store's, and counts against the same limit.
     pub(crate) outside_bytes: usize,
-    pub(crate) recovery: RecoveryReport,
-    /// Buffers of segments that are read while the store opens.
-    pub(crate) scan_buffers: Vec<AlignedBuffer>,
+    pub(crate) recovery: Recovery,
 }
 
 impl<D: Disk> Engine<D> {
@@ -177,76 +123,40 @@ impl<D: Disk> Engine<D> {
         config.limits.assert_valid();
         assert!(!config.partitions.is_empty(), "a core owns a partition");
         assert!(config.core < config.cores, "cores are numbered from 0");
-        let identity = SegmentIdentity {
-            layout: config.layout,
-            core: config.core,
-            cores: config.cores,
-            node: config.actor.node(),
-            cluster_id: config.cluster_id,
-        };
         let cache_bytes = if config.durability == Durability::Memory { 0 } else { config.cache_bytes };
-        let resident_bytes = (cache_bytes / 2).min(config.limits.resident_bytes_max);
         let partitions = Partitions::new(config.partitions.clone(), config.hints_from);
         Self {
             disk,
-            actor: config.actor,
-            clock: HybridClock::new(config.clock),
-            kept_clock: Clock::ZERO,
-            context_floor: if config.is_alone { config.clock } else { Clock::ZERO },
-            highest: Clock::ZERO,
-            index: Index::over(&partitions),
-            actors: ActorTable::new(),
-            side: SideTable::new(&partitions),
-            trees: Trees::new(&partitions),
-            gc_horizons: GcHorizons::new(&partitions),
-            contexts: PrunableContexts::new(&partitions),
-            hint_watermark: HintWatermark::default(),
-            log_cache: LogCache::new(resident_bytes),
-            log_cache_hits: 0,
-            cache: Cache::new(cache_bytes - resident_bytes),
+            dots: DotGenerator::new(&config),
+            hints: Hints::default(),
+            keydir: KeyDirectory::new(&partitions),
+            gc: GcState::new(&partitions),
+            caches: ReadCaches::new(cache_bytes, config.limits.resident_bytes_max),
             store: MemoryStore::new(),
-            pending: Pending::new(crate::write::PENDING_LIMITS),
+            pending: PendingWrites::new(),
             waiting_merges: WaitingMerges::default(),
-            unmerged: UnmergedKeys::default(),
-            has_hidden_writes: false,
-            writes_databases: false,
-            pending_keys: 0,
-            pending_flush_marker: None,
-            cluster_flush_all: ClusterFlushAll::default(),
-            flush_marker: None,
-            logs: [WriteAheadLog::new(SMALL), WriteAheadLog::new(LARGE)],
-            segments: Segments::new(),
+            flush_all: FlushAllState::default(),
+            wal: WriteAheadLog::new(&config),
             partition_files: PartitionFiles::new(&partitions),
             compaction: None,
             pacing: Pacing::default(),
-            transfers_waiting: Vec::new(),
-            transfers_held: VecDeque::new(),
-            transfer_throttle: TransferThrottle::new(config.limits.compaction_rate_min.div_ceil(4)),
+            transfers: Transfers::new(config.limits.compaction_rate_min.div_ceil(4)),
             received: Received::default(),
             scrub: Scrub::new(config.now_unix_ms),
             damage: Damage::default(),
-            snapshot: None,
-            snapshots_begun: 0,
-            sequence: 0,
-            identity,
+            snapshots: Snapshots::new(),
             reads: Slab::new(),
             events: VecDeque::new(),
             work: VecDeque::new(),
-            preparing: [false; 2],
-            next_segment_number: 0,
             failures: Failures::default(),
             disk_state: DiskState::default(),
             now_us: 0,
             now_ms: config.now_unix_ms,
-            passed_ms: 0,
-            expiries_left: 0,
             closing: false,
             counts: Counts::default(),
             outside_bytes: 0,
-            recovery: RecoveryReport::default(),
-            scan_buffers: Vec::new(),
+            recovery: Recovery::default(),
             partitions,
-            hints: Hints::default(),
             config,
         }
     }
@@ -267,13 +177,7 @@ impl<D: Disk> Engine<D> {
     /// The commit, if a reply that depends on it has to wait.
     #[inline]
     pub(crate) fn wait_for(&self, commit: Commit) -> Option<Commit> {
-        (self.config.durability == Durability::Sync && self.is_open(commit)).then_some(commit)
-    }
-
-    /// Whether the commit of a pending write has yet to become durable.
-    #[inline]
-    pub(crate) fn is_open(&self, commit: Commit) -> bool {
-        self.logs[usize::from(commit.instance)].is_open(commit.ordinal)
+        (self.config.durability == Durability::Sync && self.wal.is_open(commit)).then_some(commit)
     }
 
     /// The actor that the store was opened with.
@@ -283,7 +187,7 @@ impl<D: Disk> Engine<D> {
 
     /// The actor that stamps now: see [`Engine::adopt_incarnation`].
     pub fn present_actor(&self) -> Actor {
-        self.actor
+        self.dots.actor
     }
 
     /// The durability that the store was opened with.
@@ -298,34 +202,34 @@ impl<D: Disk> Engine<D> {
 
     /// The report of the recovery.
     pub fn recovery(&self) -> &RecoveryReport {
-        &self.recovery
+        &self.recovery.report
     }
 
     /// Above everything that was stamped or met.
     pub fn clock(&self) -> Clock {
-        self.clock.last()
+        self.dots.clock.last()
     }
 
     /// Number of keys, with writes that are not durable yet.
     pub fn keys(&self) -> u64 {
-        let visible = if self.pending_flush_marker.is_some() { 0 } else { self.index.live() };
-        let keys = i64::try_from(visible).expect("keys are counted in i64") + self.pending_keys;
+        let visible = if self.flush_all.pending.is_some() { 0 } else { self.keydir.index.live() };
+        let keys = i64::try_from(visible).expect("keys are counted in i64") + self.pending.added_keys;
         u64::try_from(keys).unwrap_or(0)
     }
 
     /// Number of durable keys that expire.
     pub fn expiring_keys(&self) -> u64 {
-        self.side.expiring() as u64
+        self.keydir.side.expiring() as u64
     }
 
     /// Number of keys of a partition that are on the disk, or in memory where nothing is, deleted ones included.
     pub fn entries_in(&self, partition: u16) -> u64 {
-        self.index.len_in(partition) as u64
+        self.keydir.index.len_in(partition) as u64
     }
 
     /// Number of keys of a partition, with writes that are not durable yet.
     pub fn keys_in(&self, partition: u16) -> u64 {
-        let durable = if self.pending_flush_marker.is_some() { 0 } else { self.index.live_in(partition) };
+        let durable = if self.flush_all.pending.is_some() { 0 } else { self.keydir.index.live_in(partition) };
         self.with_pending(durable, |write| write.partition == partition)
     }
 
@@ -366,15 +270,18 @@ impl<D: Disk> Engine<D> {
 
     /// Stamps by another actor from now on, and takes writes again.
     pub fn adopt_incarnation(&mut self, actor: Actor) {
-        assert_ne!(actor, self.actor, "an actor that may have lost a write is not used again");
-        let is_same_node = actor.node() == self.actor.node();
-        assert!(!is_same_node || actor.incarnation() > self.actor.incarnation(), "incarnations of a node only rise");
-        self.actor = actor;
+        assert_ne!(actor, self.dots.actor, "an actor that may have lost a write is not used again");
+        let is_same_node = actor.node() == self.dots.actor.node();
+        assert!(
+            !is_same_node || actor.incarnation() > self.dots.actor.incarnation(),
+            "incarnations of a node only rise"
+        );
+        self.dots.actor = actor;
         // A lone node's new actor replaces what earlier ones stamped, all of which this store has merged.
         if self.config.is_alone {
-            self.context_floor = self.clock.last();
+            self.dots.context_floor = self.dots.clock.last();
         }
-        self.identity.node = actor.node();
+        self.wal.identity.node = actor.node();
         self.failures.awaits_incarnation = false;
     }
 
@@ -385,7 +292,7 @@ impl<D: Disk> Engine<D> {
         self.enter_durable();
         self.config.is_alone = false;
         // A later stamp must not cover the stamps of another node whose clock is behind.
-        self.context_floor = Clock::ZERO;
+        self.dots.context_floor = Clock::ZERO;
     }
 
     /// Takes no more writes: no new incarnation can be stored.
@@ -401,12 +308,12 @@ impl<D: Disk> Engine<D> {
 
     /// True when nothing waits for the disk.
     pub fn is_closed(&self) -> bool {
-        self.closing && self.logs.iter().all(WriteAheadLog::is_quiet) && self.reads.len() == 0
+        self.closing && self.wal.is_quiet() && self.reads.len() == 0
     }
 
     /// True when no write waits for the disk.
     pub fn is_quiet(&self) -> bool {
-        self.logs.iter().all(WriteAheadLog::is_quiet)
+        self.wal.is_quiet()
     }
 
     /// True when a write failed and nobody stamps by another actor yet: the next start must.
@@ -427,18 +334,15 @@ impl<D: Disk> Engine<D> {
     /// Memory that counts against the limit.
     pub fn memory_bytes(&self) -> usize {
         self.outside_bytes
-            + self.index.bytes()
-            + self.side.bytes()
-            + self.trees.bytes()
-            + self.log_cache.capacity_bytes()
-            + self.cache.capacity_bytes()
+            + self.keydir.memory_bytes()
+            + self.caches.capacity_bytes()
             + self.store.bytes()
-            + self.pending.bytes()
+            + self.pending.table.bytes()
             + self.waiting_merges.bytes()
             + self.pacing.memory_bytes
             + self.received.memory_bytes()
             + self.scrub.memory_bytes()
-            + self.logs.iter().map(WriteAheadLog::memory_bytes).sum::<usize>()
+            + self.wal.memory_bytes()
     }
 
     /// Figures for INFO and the metrics.
@@ -446,21 +350,22 @@ impl<D: Disk> Engine<D> {
         Statistics {
             keys: self.keys(),
             expiring: self.expiring_keys(),
-            tombstones: self.index.tombstones() as u64,
-            keys_with_context: self.side.with_context(),
-            index_bytes: self.index.bytes() as u64,
-            index_entries: self.index.len() as u64,
-            side_table_bytes: self.side.bytes() as u64,
-            cache_bytes: (self.log_cache.used_bytes() + self.cache.bytes()) as u64,
-            cache_capacity_bytes: (self.log_cache.capacity_bytes() + self.cache.capacity_bytes()) as u64,
-            cache_hits: self.log_cache_hits + self.cache.hits(),
-            cache_misses: self.cache.misses(),
+            tombstones: self.keydir.index.tombstones() as u64,
+            keys_with_context: self.keydir.side.with_context(),
+            index_bytes: self.keydir.index.bytes() as u64,
+            index_entries: self.keydir.index.len() as u64,
+            side_table_bytes: self.keydir.side.bytes() as u64,
+            cache_bytes: self.caches.used_bytes() as u64,
+            cache_capacity_bytes: self.caches.capacity_bytes() as u64,
+            cache_hits: self.caches.hits(),
+            cache_misses: self.caches.records.misses(),
             memory_store_bytes: self.store.bytes() as u64,
             memory_bytes: self.memory_bytes() as u64,
-            log_segments: self.segments.len() as u64,
-            log_segments_pinned: self.segments.iter().filter(|(_, segment)| segment.pins > 0).count() as u64,
-            log_bytes: self.segments.bytes(),
+            log_segments: self.wal.segments.len() as u64,
+            log_segments_pinned: self.wal.segments.iter().filter(|(_, segment)| segment.pins > 0).count() as u64,
+            log_bytes: self.wal.segments.bytes(),
             log_tail_bytes_live: self
+                .wal
                 .segments
                 .iter()
                 .filter(|(_, segment)| segment.live > 0)
@@ -472,9 +377,9 @@ impl<D: Disk> Engine<D> {
             live_bytes: self.live_bytes(),
             partitions_damaged: self.partitions_damaged(),
             write_delay_us: self.pacing.write_delay_us,
-            pending_writes: self.pending.len() as u64,
-            pending_bytes: self.pending.bytes() as u64,
-            pending_commits: self.logs.iter().map(WriteAheadLog::depth).sum::<usize>() as u64,
+            pending_writes: self.pending.table.len() as u64,
+            pending_bytes: self.pending.table.bytes() as u64,
+            pending_commits: self.wal.instances.iter().map(LogInstance::depth).sum::<usize>() as u64,
             reads_in_flight: self.reads.len() as u64,
             is_read_only: self.failures.read_only,
             disk_state: self.disk_state.level,

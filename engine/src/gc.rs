@@ -4,3 +4,55 @@ pub(crate) mod context_pruning;
 pub(crate) mod hint_watermark;
 pub(crate) mod horizon;
 pub(crate) mod purge;
+
+use annulus_object::{ObjectView, SiblingRef, encode_object};
+
+use crate::format::record::RecordRef;
+use crate::gc::context_pruning::PrunableContexts;
+use crate::gc::hint_watermark::HintWatermark;
+use crate::gc::horizon::GcHorizons;
+use crate::partitions::Partitions;
+
+/// The clocks and times up to which a core may purge, and the work that is due.
+pub(crate) struct GcState {
+    horizons: GcHorizons,
+    pub(crate) contexts: PrunableContexts,
+    pub(crate) hint_watermark: HintWatermark,
+    /// All instants up to this one have passed everywhere; 0 while that is not known.
+    pub(crate) passed_ms: u64,
+    /// So many keys may still expire before the next tick; 0 where none is due.
+    pub(crate) expiries_left: usize,
+}
+
+impl GcState {
+    pub(crate) fn new(partitions: &Partitions) -> Self {
+        Self {
+            horizons: GcHorizons::new(partitions),
+            contexts: PrunableContexts::new(partitions),
+            hint_watermark: HintWatermark::default(),
+            passed_ms: 0,
+            expiries_left: 0,
+        }
+    }
+
+    /// What is to be merged of an object: all of it where nothing has ended. `None` where all of it has.
+    pub(crate) fn without_purgeable<'a>(
+        &self,
+        object: &ObjectView<'a>,
+        rest: &'a mut Vec<u8>,
+    ) -> Option<ObjectView<'a>> {
+        let has_ended = |sibling: &SiblingRef<'_>| sibling.has_ended(self.passed_ms);
+        if !object.has_ends() || !object.siblings().any(|sibling| has_ended(&sibling)) {
+            return Some(*object);
+        }
+        let mut left = object.siblings().filter(|sibling| !has_ended(sibling)).peekable();
+        left.peek()?;
+        encode_object(&object.context().to_context(), left, rest);
+        Some(ObjectView::checked_before(rest))
+    }
+
+    /// Whether everything that a record says has ended.
+    pub(crate) fn is_purgeable(&self, record: &RecordRef<'_>) -> bool {
+        record.has_ends() && record.siblings().all(|sibling| sibling.has_ended(self.passed_ms))
+    }
+}

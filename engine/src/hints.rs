@@ -28,8 +28,7 @@ use crate::Record;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
 use crate::index::{Flags, IndexHash};
-use crate::log::write_ahead_log::{Commit, WriteAheadLog};
-use crate::merkle::trees::version_of;
+use crate::log::instance::Commit;
 use crate::partition_files::{DIRECTORY, hints_path, partition_path};
 use crate::read::ObjectFound;
 use crate::recovery::MovedHint;
@@ -120,7 +119,7 @@ impl<D: Disk> Engine<D> {
     /// How many keys are kept for a node, with those that are not durable yet.
     pub fn hint_count(&self, target: u64) -> u64 {
         let Some(partition) = self.hint_partition(target) else { return 0 };
-        self.index.len_in(partition) as u64 + self.hints.added[self.hint_slot(partition)]
+        self.keydir.index.len_in(partition) as u64 + self.hints.added[self.hint_slot(partition)]
     }
 
     /// A key's hint for a node, for [`Engine::versions`], [`Engine::merge`] and whatever else takes a key. `None` where the node
@@ -142,7 +141,7 @@ impl<D: Disk> Engine<D> {
 
     fn has_hint(&self, hint: &Key<'_>) -> bool {
         let is_pending = self.pending.get(hint.hash).is_some() || self.waiting_merges.is_waiting(hint.hash);
-        is_pending || self.index.get(hint.partition, IndexHash::of(hint.hash)).is_some()
+        is_pending || self.keydir.index.get(hint.partition, IndexHash::of(hint.hash)).is_some()
     }
 
     /// Shows `visit` at most `max` hints of a node, in the order of their names, from the first at or behind `from`: the
@@ -152,10 +151,10 @@ impl<D: Disk> Engine<D> {
         let mut found: Vec<(u128, Dot)> = Vec::new();
         let mut next = Some((from >> 64) as u64);
         while let Some(high) = next.filter(|_| found.len() < max) {
-            next = self.index.scan(partition, high, max.max(1), |entry| {
+            next = self.keydir.index.scan(partition, high, max.max(1), |entry| {
                 let name = name_in_index(entry.hash, target);
                 if name >= from {
-                    let (actor, _) = version_of(&self.actors, &self.side, partition, &entry);
+                    let (actor, _) = self.keydir.version_of(partition, &entry);
                     found.push((name, Dot::new(entry.clock, actor)));
                 }
             });
@@ -202,15 +201,16 @@ impl<D: Disk> Engine<D> {
         }
         let (partition, hash) = (hint.partition, IndexHash::of(hint.hash));
         // Siblings of it may have ended since it was written.
-        let known = self.index.get(partition, hash).map(|entry| self.versions_of_entry(partition, &entry));
+        let known =
+            self.keydir.index.get(partition, hash).map(|entry| self.keydir.versions_of_entry(partition, &entry));
         if known.and_then(|versions| versions.latest()).is_none_or(|latest| latest.dot != dot) {
             return false;
         }
-        let entry = self.index.remove(partition, hash).expect("it was just seen");
+        let entry = self.keydir.index.remove(partition, hash).expect("it was just seen");
         self.counts.hints_forgotten += 1;
         // An older record of it may still be on its way in the other instance.
-        if !self.logs.iter().all(WriteAheadLog::is_quiet) {
-            let first = [0, 1].map(|instance: usize| self.logs[instance].next_ordinal());
+        if !self.wal.is_quiet() {
+            let first = [0, 1].map(|instance: usize| self.wal.instances[instance].next_ordinal());
             self.hints.dropped.insert(hint.hash, first);
         }
         if self.is_memory() {
@@ -218,33 +218,17 @@ impl<D: Disk> Engine<D> {
             return true;
         }
         self.lost(partition, &entry);
-        self.tree_remove(partition, &entry);
+        self.keydir.tree_remove(partition, &entry);
         if entry.flags.contains(Flags::EXTRA) {
-            assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
+            assert!(self.keydir.side.remove(partition, hash), "an entry with the flag has a row");
         }
         true
-    }
-
-    /// Whether a name was forgotten and older records of it may be on their way.
-    #[inline]
-    pub(crate) fn is_hint_drop_pending(&self, name: u128) -> bool {
-        !self.hints.dropped.is_empty() && self.hints.dropped.contains_key(&name)
-    }
-
-    /// Whether a record that has become durable is of a hint that was forgotten since it was written.
-    #[inline]
-    pub(crate) fn was_hint_dropped(&self, name: u128, commit: Commit) -> bool {
-        if self.hints.dropped.is_empty() {
-            return false;
-        }
-        let first = self.hints.dropped.get(&name);
-        first.is_some_and(|first| commit.ordinal < first[usize::from(commit.instance)])
     }
 
     /// Lets go of forgotten names of which nothing older is on its way any more.
     pub(crate) fn prune_dropped_hints(&mut self) {
         if !self.hints.dropped.is_empty() {
-            let logs = &self.logs;
+            let logs = &self.wal.instances;
             let is_open = |first: &[u64; 2]| !logs.iter().zip(first).all(|(log, first)| log.is_durable_before(*first));
             self.hints.dropped.retain(|_, first| is_open(first));
         }
@@ -257,9 +241,7 @@ impl<D: Disk> Engine<D> {
     /// One more partition for hints, without a target.
     fn grow_hints(&mut self) -> Option<u16> {
         let partition = self.partitions.add_hints()?;
-        self.index.add_hints();
-        self.side.add_hints();
-        self.trees.add_hints();
+        self.keydir.add_hints();
         self.partition_files.add_hints();
         self.hints.targets.push(None);
         self.hints.added.push(0);
@@ -321,7 +303,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn recount_hints(&mut self) {
         self.hints.added.fill(0);
         let hints = self.pending.iter().filter(|(_, write)| self.partitions.is_hints(write.partition));
-        let new = hints.filter(|(hash, write)| self.index.get(write.partition, IndexHash::of(*hash)).is_none());
+        let new = hints.filter(|(hash, write)| self.keydir.index.get(write.partition, IndexHash::of(*hash)).is_none());
         let slots: Vec<usize> = new.map(|(_, write)| self.hint_slot(write.partition)).collect();
         slots.into_iter().for_each(|slot| self.hints.added[slot] += 1);
     }
@@ -340,6 +322,24 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn partition_directories(&self) -> Vec<String> {
         let of_hints = (!self.hints.targets.is_empty()).then(|| self.config.directory());
         std::iter::once(DIRECTORY.to_owned()).chain(of_hints).collect()
+    }
+}
+
+impl Hints {
+    /// Whether a name was forgotten and older records of it may be on their way.
+    #[inline]
+    pub(crate) fn is_drop_pending(&self, name: u128) -> bool {
+        !self.dropped.is_empty() && self.dropped.contains_key(&name)
+    }
+
+    /// Whether a record that has become durable is of a hint that was forgotten since it was written.
+    #[inline]
+    pub(crate) fn was_dropped(&self, name: u128, commit: Commit) -> bool {
+        if self.dropped.is_empty() {
+            return false;
+        }
+        let first = self.dropped.get(&name);
+        first.is_some_and(|first| commit.ordinal < first[usize::from(commit.instance)])
     }
 }
 

@@ -13,8 +13,8 @@ use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event};
 use crate::index::{Flags, IndexHash, Place};
+use crate::log::instance::{LARGE, SMALL};
 use crate::log::segments::{Segment, SegmentState};
-use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::work::{Done, PrepareError, Work, WorkDone};
 use crate::write::commit_of;
 
@@ -50,6 +50,16 @@ impl DiskState {
     pub(crate) fn is_near(&self, bytes: u64) -> bool {
         self.looked_ms > 0 && self.available_bytes <= bytes
     }
+
+    /// Whether space is short, so that garbage should go now.
+    pub(crate) fn is_space_short(&self) -> bool {
+        self.is_full || self.level >= DiskLevel::Hurry
+    }
+
+    /// Whether values are refused for want of space.
+    pub(crate) fn is_space_out(&self) -> bool {
+        self.is_full || self.level >= DiskLevel::NoWrites
+    }
 }
 
 /// Failed writes, and what follows from them.
@@ -67,7 +77,7 @@ impl<D: Disk> Engine<D> {
         self.now_ms = now_ms;
         self.enter_durable();
         // Where turns were too few for the last tick's portions, the rest is made up for now.
-        let missed = std::mem::replace(&mut self.expiries_left, self.config.limits.expire_per_tick);
+        let missed = std::mem::replace(&mut self.gc.expiries_left, self.config.limits.expire_per_tick);
         self.expire_some(missed.max(EXPIRIES_PER_ITERATION));
         if self.is_memory() {
             return;
@@ -78,9 +88,9 @@ impl<D: Disk> Engine<D> {
         self.pace_compaction();
         self.continue_snapshot();
         self.resume_transfers(false);
-        for instance in 0..self.logs.len() {
-            self.advance_tail(instance);
-            if self.logs[instance].wants_segment(&self.segments) {
+        for instance in 0..self.wal.instances.len() {
+            self.wal.advance_tail(instance);
+            if self.wal.instances[instance].wants_segment(&self.wal.segments) {
                 self.want_segment(instance);
             }
         }
@@ -89,7 +99,7 @@ impl<D: Disk> Engine<D> {
 
     /// Whether the next turn goes on with keys that have expired or ended. A core does not sleep then.
     pub fn is_expiring(&self) -> bool {
-        self.expiries_left > 0
+        self.gc.expiries_left > 0
     }
 
     /// Takes one more portion of the keys that were due at the last tick. [`Engine::end_turn`] does so too.
@@ -97,8 +107,8 @@ impl<D: Disk> Engine<D> {
     pub fn go_on_expiring(&mut self) {
         if self.is_expiring() {
             // All pending writes are counted anew behind a portion, which must not cost more than the portion.
-            let most = self.expiries_left.min(EXPIRIES_PER_ITERATION.max(self.pending.len() / 4));
-            self.expiries_left -= most;
+            let most = self.gc.expiries_left.min(EXPIRIES_PER_ITERATION.max(self.pending.table.len() / 4));
+            self.gc.expiries_left -= most;
             self.expire_some(most);
         }
     }
@@ -108,15 +118,15 @@ impl<D: Disk> Engine<D> {
         if (have_expired || have_purged) && !self.pending.is_empty() {
             self.recount_pending();
         }
-        if !self.side.may_have_due(self.now_ms, self.passed_ms) {
-            self.expiries_left = 0;
+        if !self.keydir.side.may_have_due(self.now_ms, self.gc.passed_ms) {
+            self.gc.expiries_left = 0;
         }
     }
 
     /// Notes what has expired; whether anything has.
     fn expire_due(&mut self, most: usize) -> bool {
         let mut due = Vec::new();
-        self.side.due(self.now_ms, most, &mut due);
+        self.keydir.side.due(self.now_ms, most, &mut due);
         due.iter().for_each(|(partition, hash)| self.expire(*partition, *hash));
         !due.is_empty()
     }
@@ -126,18 +136,18 @@ impl<D: Disk> Engine<D> {
     /// or something replaces it.
     pub(crate) fn expire(&mut self, partition: u16, hash: IndexHash) {
         self.counts.expired += 1;
-        let entry = self.index.get(partition, hash).expect("what expires is indexed");
+        let entry = self.keydir.index.get(partition, hash).expect("what expires is indexed");
         assert!(!entry.is_tombstone() || entry.has_siblings(), "a value expires once");
         if !self.config.is_alone || entry.has_siblings() {
-            self.side.note_expired(partition, hash);
-            let updated = self.index.update(partition, hash, |entry| {
+            self.keydir.side.note_expired(partition, hash);
+            let updated = self.keydir.index.update(partition, hash, |entry| {
                 entry.flags = entry.flags.with(Flags::TOMBSTONE).with(Flags::EXPIRED);
             });
             assert!(updated.is_some(), "what expires is indexed");
             return;
         }
         if self.is_memory() {
-            let entry = self.index.remove(partition, hash).expect("what expires is indexed");
+            let entry = self.keydir.index.remove(partition, hash).expect("what expires is indexed");
             return self.drop_from_memory(partition, &entry);
         }
         self.convert_to_tombstone(partition, &entry);
@@ -182,48 +192,29 @@ impl<D: Disk> Engine<D> {
                 }
             }
         }
-        (0..self.logs.len()).for_each(|instance| self.trim_spares(instance));
+        (0..self.wal.instances.len()).for_each(|instance| self.trim_spares(instance));
     }
 
     /// Gives a spare segment back that the log's budget has no room for, while hardly anything is written: what a burst has made stays as
     /// long as that goes on.
     fn trim_spares(&mut self, instance: usize) {
         let is_busy = self.pacing.write_rate > self.config.limits.compaction_rate_min / QUIET_SHARE;
-        let has_many = self.logs[instance].spares.len() > self.config.limits.spare_segments;
+        let has_many = self.wal.instances[instance].spares.len() > self.config.limits.spare_segments;
         if is_busy || !has_many || self.log_takes_at_most(instance, 1_000) {
             return;
         }
-        let file = self.logs[instance].spares.pop_back().expect("there are many");
-        let segment = self.segments.remove(file);
+        let file = self.wal.instances[instance].spares.pop_back().expect("there are many");
+        let segment = self.wal.segments.remove(file);
         assert!(segment.state == SegmentState::Spare && segment.live == 0, "nothing counts in a spare segment");
         self.counts.segments_removed += 1;
         self.work.push_back(Work::remove(self.disk.clone(), segment.path));
     }
 
-    /// Lets go of the oldest segments that nothing needs.
-    pub(crate) fn advance_tail(&mut self, instance: usize) {
-        while let Some(&file) = self.logs[instance].sealed.front() {
-            let segment = self.segments.get(file);
-            if segment.live > 0 || segment.held {
-                return;
-            }
-            assert_eq!(segment.state, SegmentState::Sealed, "the tail passes full segments only");
-            let log = &mut self.logs[instance];
-            let tail = log.sequence_after_oldest(&self.segments, self.sequence);
-            // A segment in between would not be replayed after a crash.
-            assert!(tail > segment.sequence && tail >= log.log_tail, "the tail moves on to the next segment");
-            log.log_tail = tail;
-            log.sealed.pop_front();
-            log.passed.push_back(file);
-            self.segments.get_mut(file).state = SegmentState::Passed;
-        }
-    }
-
     /// A frame with this tail is durable: the segments before the tail may be reused.
     pub(crate) fn after_durable(&mut self, instance: usize, log_tail: u64) {
-        assert!(log_tail <= self.logs[instance].log_tail, "no frame says more than memory knows");
-        while let Some(&file) = self.logs[instance].passed.front() {
-            let segment = self.segments.get(file);
+        assert!(log_tail <= self.wal.instances[instance].log_tail, "no frame says more than memory knows");
+        while let Some(&file) = self.wal.instances[instance].passed.front() {
+            let segment = self.wal.segments.get(file);
             if segment.sequence >= log_tail || segment.pins > 0 {
                 return;
             }
@@ -231,23 +222,23 @@ impl<D: Disk> Engine<D> {
                 segment.live == 0 && segment.state == SegmentState::Passed,
                 "nothing counts in a segment that is reused"
             );
-            self.logs[instance].passed.pop_front();
+            self.wal.instances[instance].passed.pop_front();
             let is_within_budget = self.is_log_within_budget(instance);
-            let log = &mut self.logs[instance];
+            let log = &mut self.wal.instances[instance];
             let number = u8::try_from(instance).expect("there are two instances");
-            let right_size = self.segments.get(file).bytes == self.config.segment_bytes(number);
+            let right_size = self.wal.segments.get(file).bytes == self.config.segment_bytes(number);
             // Within the budget a segment is worth more than its space: making another one writes it twice.
             let is_wanted = log.spares.len() < self.config.limits.spare_segments || is_within_budget;
             if right_size && is_wanted {
                 self.disk_state.is_full = false;
-                let segment = self.segments.get_mut(file);
+                let segment = self.wal.segments.get_mut(file);
                 segment.state = SegmentState::Spare;
                 // A plan for a read of the old use must not match.
                 segment.sequence = 0;
                 log.spares.push_back(file);
                 self.counts.segments_recycled += 1;
             } else {
-                let segment = self.segments.remove(file);
+                let segment = self.wal.segments.remove(file);
                 self.counts.segments_removed += 1;
                 self.work.push_back(Work::remove(self.disk.clone(), segment.path));
             }
@@ -281,12 +272,12 @@ impl<D: Disk> Engine<D> {
 
     fn may_prepare(&self, instance: usize) -> bool {
         let is_due = self.disk_state.looked_ms >= self.disk_state.prepare_after_ms[instance];
-        is_due && !self.preparing[instance] && !self.failures.read_only
+        is_due && !self.wal.preparing[instance] && !self.failures.read_only
     }
 
     fn prepare_segment(&mut self, instance: usize) {
-        assert!(!self.preparing[instance], "an instance prepares one segment at a time");
-        self.preparing[instance] = true;
+        assert!(!self.wal.preparing[instance], "an instance prepares one segment at a time");
+        self.wal.preparing[instance] = true;
         let path = self.next_segment_path(instance);
         let instance = u8::try_from(instance).expect("there are two instances");
         let bytes = self.config.segment_bytes(instance);
@@ -294,11 +285,11 @@ impl<D: Disk> Engine<D> {
     }
 
     pub(crate) fn next_segment_path(&mut self, instance: usize) -> String {
-        self.next_segment_number += 1;
+        self.wal.next_segment_number += 1;
         let name = if instance == usize::from(SMALL) { "small" } else { "large" };
-        let path = format!("{}/{name}-{:05}.log", self.config.directory(), self.next_segment_number);
+        let path = format!("{}/{name}-{:05}.log", self.config.directory(), self.wal.next_segment_number);
         // Preparing a segment fills its file with zeros.
-        assert!(self.segments.iter().all(|(_, segment)| segment.path != path), "a new segment has a new name");
+        assert!(self.wal.segments.iter().all(|(_, segment)| segment.path != path), "a new segment has a new name");
         path
     }
 
@@ -306,7 +297,7 @@ impl<D: Disk> Engine<D> {
     pub fn on_work_done(&mut self, done: WorkDone<D>, now_ms: u64) {
         match done.0 {
             Done::Prepared { instance, path, bytes, result } => {
-                self.preparing[usize::from(instance)] = false;
+                self.wal.preparing[usize::from(instance)] = false;
                 match result {
                     Ok(file) => self.add_spare(instance, path, bytes, file),
                     Err(error) => self.on_prepare_failed(usize::from(instance), &path, &error, now_ms),
@@ -330,7 +321,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn add_spare(&mut self, instance: u8, path: String, bytes: u64, file: D::File) {
         assert_eq!(bytes, self.config.segment_bytes(instance), "the longest frame of the instance fits");
         let segment = Segment::new(file, path.clone(), bytes, SegmentState::Spare);
-        let Some(file) = self.segments.add(segment) else {
+        let Some(file) = self.wal.segments.add(segment) else {
             tracing::error!(
                 core = self.config.core,
                 max = Place::LOG_FILES,
@@ -343,7 +334,7 @@ impl<D: Disk> Engine<D> {
         };
         self.counts.segments_created += 1;
         (self.disk_state.is_full, self.disk_state.is_failing) = (false, false);
-        self.logs[usize::from(instance)].spares.push_back(file);
+        self.wal.instances[usize::from(instance)].spares.push_back(file);
     }
 
     fn on_prepare_failed(&mut self, instance: usize, path: &str, error: &PrepareError, now_ms: u64) {
@@ -365,8 +356,10 @@ impl<D: Disk> Engine<D> {
     /// Fails the frames that have no segment to go to; whether there were any.
     fn fail_waiting(&mut self, instance: usize) -> bool {
         let mut any = false;
-        while self.logs[instance].in_flight.is_none() && !self.logs[instance].can_write(&self.segments) {
-            let waiting = self.logs[instance].pop_waiting().expect("a frame that cannot be written waits");
+        while self.wal.instances[instance].in_flight.is_none()
+            && !self.wal.instances[instance].can_write(&self.wal.segments)
+        {
+            let waiting = self.wal.instances[instance].pop_waiting().expect("a frame that cannot be written waits");
             self.roll_back_frame(commit_of(instance, waiting.ordinal), waiting.payload(), waiting.records);
             any |= waiting.records > 0;
         }
@@ -398,8 +391,8 @@ impl<D: Disk> Engine<D> {
             return;
         }
         self.events.push_back(Event::ReadOnly);
-        for instance in 0..self.logs.len() {
-            while let Some(waiting) = self.logs[instance].pop_waiting() {
+        for instance in 0..self.wal.instances.len() {
+            while let Some(waiting) = self.wal.instances[instance].pop_waiting() {
                 self.roll_back_frame(commit_of(instance, waiting.ordinal), waiting.payload(), waiting.records);
             }
         }

@@ -12,6 +12,7 @@
 
 mod actors;
 pub(crate) mod databases;
+pub(crate) mod directory;
 mod entry;
 pub(crate) mod side_table;
 mod table;

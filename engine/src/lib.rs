@@ -48,7 +48,7 @@ pub use format::record::RecordRef;
 pub use index::side_table::DatabaseKeys;
 pub use index::versions::{SiblingDots, Versions};
 pub use limits::Limits;
-pub use log::write_ahead_log::Commit;
+pub use log::instance::Commit;
 pub use partition_files::{parse_partition_name, partition_path};
 pub use read::{Description, Found, Need, ObjectFound, ReadPlan, Record, ScanBatch, ScanEntry, WARM_STEPS};
 pub use recovery::{Corruption, Progress, RecoveryReport, is_file_name};

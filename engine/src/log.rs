@@ -1,4 +1,90 @@
 //! The write-ahead log and its segment files.
 
+pub(crate) mod instance;
 pub(crate) mod segments;
-pub(crate) mod write_ahead_log;
+
+use annulus_object::Clock;
+
+use crate::config::Config;
+use crate::disk::File;
+use crate::log::instance::{Commit, LARGE, LogInstance, SMALL, SegmentIdentity};
+use crate::log::segments::{SegmentState, Segments};
+
+/// A core's write-ahead log: one instance for small records, one for large ones, and the segments of both.
+pub(crate) struct WriteAheadLog<F> {
+    pub(crate) instances: [LogInstance; 2],
+    pub(crate) segments: Segments<F>,
+    /// The newest sequence that was given to a segment.
+    pub(crate) sequence: u64,
+    pub(crate) identity: SegmentIdentity,
+    /// A segment is being prepared for the instance.
+    pub(crate) preparing: [bool; 2],
+    pub(crate) next_segment_number: u32,
+}
+
+impl<F: File> WriteAheadLog<F> {
+    pub(crate) fn new(config: &Config) -> Self {
+        let identity = SegmentIdentity {
+            layout: config.layout,
+            core: config.core,
+            cores: config.cores,
+            node: config.actor.node(),
+            cluster_id: config.cluster_id,
+        };
+        Self {
+            instances: [LogInstance::new(SMALL), LogInstance::new(LARGE)],
+            segments: Segments::new(),
+            sequence: 0,
+            identity,
+            preparing: [false; 2],
+            next_segment_number: 0,
+        }
+    }
+
+    /// True when no write waits for the disk.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.instances.iter().all(LogInstance::is_quiet)
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.instances.iter().map(LogInstance::memory_bytes).sum()
+    }
+
+    /// Whether the commit of a pending write has yet to become durable.
+    #[inline]
+    pub(crate) fn is_open(&self, commit: Commit) -> bool {
+        self.instances[usize::from(commit.instance)].is_open(commit.ordinal)
+    }
+
+    /// The smallest clock that a start after a crash would find in the log; some segments are left out.
+    pub(crate) fn replayed_from(&self, but: &[u16]) -> Clock {
+        self.instances.iter().map(|log| log.min_clock(&self.segments, but)).min().expect("there are two instances")
+    }
+
+    /// Lets go of the oldest segments that nothing needs.
+    pub(crate) fn advance_tail(&mut self, instance: usize) {
+        while let Some(&file) = self.instances[instance].sealed.front() {
+            let segment = self.segments.get(file);
+            if segment.live > 0 || segment.held {
+                return;
+            }
+            assert_eq!(segment.state, SegmentState::Sealed, "the tail passes full segments only");
+            let log = &mut self.instances[instance];
+            let tail = log.sequence_after_oldest(&self.segments, self.sequence);
+            // A segment in between would not be replayed after a crash.
+            assert!(tail > segment.sequence && tail >= log.log_tail, "the tail moves on to the next segment");
+            log.log_tail = tail;
+            log.sealed.pop_front();
+            log.passed.push_back(file);
+            self.segments.get_mut(file).state = SegmentState::Passed;
+        }
+    }
+
+    /// A segment other than `failing`. If the disk reads it, the disk works and `failing` has bad blocks. Each attempt
+    /// takes the next segment, because a probe may hit a bad block too.
+    pub(crate) fn probe_file(&self, failing: u16, attempt: u64) -> Option<F> {
+        let others = || self.segments.iter().filter(|(file, _)| *file != failing);
+        let chosen = usize::try_from(attempt).ok()?.checked_rem(others().count())?;
+        others().nth(chosen).map(|(_, segment)| segment.file.clone())
+    }
+}

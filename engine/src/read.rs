@@ -21,13 +21,13 @@ use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Completion, Disk, File, OperationId};
 use crate::engine::{Engine, Event, Key};
 use crate::format::record::RecordRef;
-use crate::index::side_table::Extra;
 use crate::index::update::file_use;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
+use crate::log::instance::Commit;
 use crate::log::segments::Segments;
-use crate::log::write_ahead_log::Commit;
-use crate::merkle::trees::version_of;
 use crate::partition_files::PartitionFiles;
+use crate::read::cache::Cache;
+use crate::read::log_cache::LogCache;
 
 pub use found::{Description, Found, ReadPlan, Record, ScanBatch, ScanEntry};
 pub use objects::ObjectFound;
@@ -64,6 +64,33 @@ pub(crate) struct Reading<F> {
     end: u64,
 }
 
+/// The records that a store with files can read without the disk.
+pub(crate) struct ReadCaches {
+    pub(crate) log: LogCache,
+    pub(crate) log_hits: u64,
+    pub(crate) records: Cache,
+}
+
+impl ReadCaches {
+    /// Divides `bytes` between the two caches; the log cache gets half, up to `log_bytes_max`.
+    pub(crate) fn new(bytes: usize, log_bytes_max: usize) -> Self {
+        let log_bytes = (bytes / 2).min(log_bytes_max);
+        Self { log: LogCache::new(log_bytes), log_hits: 0, records: Cache::new(bytes - log_bytes) }
+    }
+
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.log.used_bytes() + self.records.bytes()
+    }
+
+    pub(crate) fn capacity_bytes(&self) -> usize {
+        self.log.capacity_bytes() + self.records.capacity_bytes()
+    }
+
+    pub(crate) fn hits(&self) -> u64 {
+        self.log_hits + self.records.hits()
+    }
+}
+
 impl<D: Disk> Engine<D> {
     /// Looks a key up. Of siblings it shows what [`crate::format::record::RecordRef::shown`] does, and nothing where that is nothing.
     #[inline]
@@ -78,7 +105,7 @@ impl<D: Disk> Engine<D> {
         }
         if let Some(pending) = self.pending.get(key.hash) {
             let (record, after) = (pending.view(), self.wait_for(pending.commit));
-            if self.is_hidden_by_flush_all(record.dot().clock) {
+            if self.flush_all.hides(record.dot().clock) {
                 return Found::Absent { after: self.after_flush_all() };
             }
             return match record.is_shown(now_ms) {
@@ -91,8 +118,9 @@ impl<D: Disk> Engine<D> {
             return Found::Absent { after: self.after_flush_all() };
         };
         // Two siblings may have one clock, of which only the larger actor's is shown.
-        let dot = Dot::new(entry.clock, version_of(&self.actors, &self.side, key.partition, &entry).0);
-        let Self { cache, log_cache, segments, partition_files, side, .. } = self;
+        let dot = Dot::new(entry.clock, self.keydir.version_of(key.partition, &entry).0);
+        let ReadCaches { records: cache, log: log_cache, log_hits } = &mut self.caches;
+        let (segments, partition_files, side) = (&self.wal.segments, &self.partition_files, &self.keydir.side);
         // An earlier record of the key has the same dot where only older siblings have come or gone since.
         let has_same_siblings = |record: &RecordRef<'_>| {
             if !entry.has_siblings() {
@@ -114,7 +142,7 @@ impl<D: Disk> Engine<D> {
         let in_log = (!entry.place.is_cold()).then(|| segments.get(entry.place.file));
         let in_cache = in_log.and_then(|segment| log_cache.bytes(&segment.log_cache, entry.place.offset()));
         if let Some((bytes, goes_soon)) = in_cache {
-            self.log_cache_hits += 1;
+            *log_hits += 1;
             let record = RecordRef::checked_before(bytes);
             if goes_soon {
                 // A record that is read is worth keeping.
@@ -171,13 +199,13 @@ impl<D: Disk> Engine<D> {
         if step < 2 {
             // With files a tree changes only when the write is durable.
             if matches!(need, Need::Write | Need::Overwrite) && self.is_memory() {
-                self.trees.prefetch(key.partition, hash, step == 1);
+                self.keydir.trees.prefetch(key.partition, hash, step == 1);
             }
             // A node alone seldom needs the row before a write is durable.
             if !self.config.is_alone || self.is_memory() {
-                self.side.prefetch(key.partition, hash, step == 1);
+                self.keydir.side.prefetch(key.partition, hash, step == 1);
             }
-            return self.index.prefetch(key.partition, hash, step == 1);
+            return self.keydir.index.prefetch(key.partition, hash, step == 1);
         }
         // In memory the new record takes the place of the old one.
         if matches!(need, Need::Read | Need::Write) || need == Need::Overwrite && self.is_memory() {
@@ -186,7 +214,7 @@ impl<D: Disk> Engine<D> {
     }
 
     fn prefetch_record(&self, partition: u16, hash: IndexHash) {
-        let Some(entry) = self.index.get(partition, hash) else {
+        let Some(entry) = self.keydir.index.get(partition, hash) else {
             return;
         };
         if entry.place.is_cold() && !self.is_memory() {
@@ -195,8 +223,8 @@ impl<D: Disk> Engine<D> {
         let bytes = if self.is_memory() {
             Some(self.store.memory(entry.place.raw()))
         } else {
-            let blocks = &self.segments.get(entry.place.file).log_cache;
-            self.log_cache.bytes(blocks, entry.place.offset()).map(|(bytes, _)| bytes)
+            let blocks = &self.wal.segments.get(entry.place.file).log_cache;
+            self.caches.log.bytes(blocks, entry.place.offset()).map(|(bytes, _)| bytes)
         };
         if let Some(bytes) = bytes {
             prefetch_bytes(bytes, class_bytes(entry.size_class).min(PREFETCH_BYTES));
@@ -206,39 +234,32 @@ impl<D: Disk> Engine<D> {
     /// The entry of a key that is there as far as the index knows.
     #[inline(always)]
     fn visible(&self, partition: u16, hash: IndexHash, now_ms: u64) -> Option<Entry> {
-        let entry = self.index.get(partition, hash)?;
-        let hides = entry.is_tombstone() || self.has_expired(partition, &entry, now_ms);
+        let entry = self.keydir.index.get(partition, hash)?;
+        let hides = entry.is_tombstone() || self.keydir.has_expired(partition, &entry, now_ms);
         let is_gone =
-            self.is_hidden_by_flush_all(entry.clock) || hides && !self.has_sibling_with_value(partition, &entry);
+            self.flush_all.hides(entry.clock) || hides && !self.keydir.has_sibling_with_value(partition, &entry);
         (!is_gone).then_some(entry)
-    }
-
-    /// Whether it has siblings, and one of them is no tombstone. Which of them have expired only their record tells.
-    pub(crate) fn has_sibling_with_value(&self, partition: u16, entry: &Entry) -> bool {
-        let has_value = |extra: Extra<'_>| extra.siblings.iter().any(|version| !version.deletes);
-        entry.has_siblings() && self.extra_of(partition, entry).is_some_and(has_value)
     }
 
     /// The commit of a FLUSHALL under way. A reply that calls a key absent waits for it.
     pub(crate) fn after_flush_all(&self) -> Option<Commit> {
-        self.pending_flush_marker.and_then(|marker| self.wait_for(marker.commit))
+        self.flush_all.pending.and_then(|marker| self.wait_for(marker.commit))
     }
 
     /// The commit that decides what a key holds, while it is not durable. A reply waits for it only with sync durability.
     pub fn open_commit(&self, key: &Key<'_>) -> Option<Commit> {
-        let pending =
-            self.pending.get(key.hash).filter(|pending| !self.is_hidden_by_flush_all(pending.view().dot().clock));
+        let pending = self.pending.get(key.hash).filter(|pending| !self.flush_all.hides(pending.view().dot().clock));
         pending
             .map(|pending| pending.commit)
-            .filter(|commit| self.is_open(*commit))
-            .or(self.pending_flush_marker.map(|marker| marker.commit))
+            .filter(|commit| self.wal.is_open(*commit))
+            .or(self.flush_all.pending.map(|marker| marker.commit))
     }
 
     /// Describes a key without its record. Two keys with the same 72 bits of hash are not told apart.
     pub fn describe(&self, key: &Key<'_>, now_ms: u64) -> Option<Description> {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
-            let shown = record.shown(now_ms).filter(|_| !self.is_hidden_by_flush_all(record.dot().clock));
+            let shown = record.shown(now_ms).filter(|_| !self.flush_all.hides(record.dot().clock));
             return shown.map(|shown| Description {
                 clock: record.dot().clock,
                 expires_at_ms: shown.expires_at_ms,
@@ -249,7 +270,7 @@ impl<D: Disk> Engine<D> {
         }
         let entry = self.visible(key.partition, IndexHash::of(key.hash), now_ms)?;
         let needs_record = entry.has_siblings();
-        let expires_at_ms = self.expires_at(key.partition, &entry).filter(|_| !needs_record).unwrap_or(0);
+        let expires_at_ms = self.keydir.expires_at(key.partition, &entry).filter(|_| !needs_record).unwrap_or(0);
         let record_bytes = class_bytes(entry.size_class);
         Some(Description { clock: entry.clock, expires_at_ms, record_bytes, needs_record, after: None })
     }
@@ -280,14 +301,14 @@ impl<D: Disk> Engine<D> {
             let file = self.partition_files.set(plan.partition).file(plan.file);
             return (file.file.clone(), file.bytes);
         }
-        let segment = self.segments.get_mut(plan.file);
+        let segment = self.wal.segments.get_mut(plan.file);
         segment.pins += 1;
         (segment.file.clone(), segment.bytes)
     }
 
     /// Where to read an entry's record.
     pub(crate) fn plan(&self, partition: u16, entry: &Entry) -> ReadPlan {
-        plan(&self.segments, &self.partition_files, partition, entry)
+        plan(&self.wal.segments, &self.partition_files, partition, entry)
     }
 
     /// The plan itself while its file is still in the same use, else one for the key's record of now.
@@ -295,7 +316,7 @@ impl<D: Disk> Engine<D> {
         if self.file_use(old.partition, old.file) == Some(old.file_use) {
             return Some(old.clone());
         }
-        let entry = self.index.get(old.partition, old.hash).filter(|entry| !entry.is_only_tombstone())?;
+        let entry = self.keydir.index.get(old.partition, old.hash).filter(|entry| !entry.is_only_tombstone())?;
         Some(self.plan(old.partition, &entry))
     }
 
@@ -324,7 +345,7 @@ impl<D: Disk> Engine<D> {
         }
         let reading = self.reads.remove(number).expect("it is there");
         if reading.plan.file < Place::LOG_FILES {
-            let segment = self.segments.get_mut(reading.plan.file);
+            let segment = self.wal.segments.get_mut(reading.plan.file);
             assert_eq!(segment.sequence, reading.plan.file_use, "a segment is not used anew while it is read");
             segment.pins -= 1;
         }
@@ -365,7 +386,7 @@ impl<D: Disk> Engine<D> {
 
     fn path_of(&self, plan: &ReadPlan) -> String {
         if plan.file < Place::LOG_FILES {
-            return self.segments.get(plan.file).path.clone();
+            return self.wal.segments.get(plan.file).path.clone();
         }
         let file = self.partition_files.set(plan.partition).get(plan.file).filter(|file| file.id == plan.file_use);
         file.map_or_else(|| "a file that was replaced".to_owned(), |file| file.path.clone())
@@ -379,8 +400,8 @@ impl<D: Disk> Engine<D> {
             return Err(ReadError::Misplaced);
         }
         let bytes: Rc<[u8]> = Rc::from(record.bytes());
-        if self.index.get(plan.partition, plan.hash).is_some_and(|entry| entry.clock == plan.clock) {
-            self.cache.insert(record.hash(), Rc::clone(&bytes));
+        if self.keydir.index.get(plan.partition, plan.hash).is_some_and(|entry| entry.clock == plan.clock) {
+            self.caches.records.insert(record.hash(), Rc::clone(&bytes));
         }
         Ok(Rc::new(Record::read_at((Place::at(plan.file, plan.offset), plan.file_use), bytes)))
     }

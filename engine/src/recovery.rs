@@ -23,11 +23,12 @@ mod unmerged;
 use std::collections::VecDeque;
 
 use crate::config::Config;
+use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError};
 use crate::engine::Engine;
 use crate::gc::hint_watermark::StoredWatermark;
+use crate::log::instance::{LARGE, SMALL};
 use crate::log::segments::SegmentState;
-use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::partition_files;
 use crate::{Error, work};
 
@@ -36,7 +37,7 @@ use self::partitions::tail_of;
 pub use files::is_file_name;
 pub(crate) use migrate::MovedHint;
 pub use progress::Progress;
-pub(crate) use unmerged::UnmergedKeys;
+use unmerged::UnmergedKeys;
 
 /// Every incarnation of the node has sequences of its own.
 const INCARNATION_SHIFT: u32 = 32;
@@ -84,12 +85,22 @@ pub struct Corruption {
     pub what: &'static str,
 }
 
+/// The working state of a recovery. Only the report is used once the store is open.
+#[derive(Default)]
+pub(crate) struct Recovery {
+    pub(crate) report: RecoveryReport,
+    /// While a store opens: keys whose state is the merge of several records, and where these lie.
+    unmerged: UnmergedKeys,
+    /// Buffers of segments that are read while the store opens.
+    scan_buffers: Vec<AlignedBuffer>,
+}
+
 impl<D: Disk> Engine<D> {
     /// Opens a core's store.
     pub async fn open(disk: D, config: Config) -> Result<Self, Error> {
         let mut engine = Self::empty(disk, config);
         if engine.is_memory() {
-            engine.build_trees();
+            engine.keydir.build_trees();
             return Ok(engine);
         }
         let directory = engine.config.directory();
@@ -105,15 +116,19 @@ impl<D: Disk> Engine<D> {
             None => engine.recover_own(&directory).await.map(|()| Vec::new())?,
             Some((layout, cores)) => engine.migrate(layout, &cores).await?,
         };
-        engine.scan_buffers = Vec::new();
+        engine.recovery.scan_buffers = Vec::new();
         engine.finish_recovery();
         engine.merge_unmerged(false).await?;
         engine.compact_before_start(below_marker).await?;
         engine.prepare_first().await?;
         // Only damage that appears between two reads of a start could make it otherwise.
-        debug_assert_eq!(engine.counted_entries(), engine.index.len() as u64, "every entry is counted in one file");
+        debug_assert_eq!(
+            engine.counted_entries(),
+            engine.keydir.index.len() as u64,
+            "every entry is counted in one file"
+        );
         assert!(engine.pending.is_empty() && engine.is_quiet(), "a store that opens has nothing on its way");
-        assert!(engine.unmerged.is_empty(), "every key's state is in one record");
+        assert!(engine.recovery.unmerged.is_empty(), "every key's state is in one record");
         Ok(engine)
     }
 
@@ -132,15 +147,15 @@ impl<D: Disk> Engine<D> {
                 if header.instance != instance {
                     continue;
                 }
-                if header.sequence >= log_tail && self.segments.get(*file).written > 0 {
+                if header.sequence >= log_tail && self.wal.segments.get(*file).written > 0 {
                     sealed.push(*file);
                 } else {
                     spares.push_back(*file);
                 }
             }
-            sealed.sort_by_key(|file| self.segments.get(*file).sequence);
-            let log_tail = sealed.first().map_or(log_tail, |file| self.segments.get(*file).sequence.max(log_tail));
-            let log = &mut self.logs[usize::from(instance)];
+            sealed.sort_by_key(|file| self.wal.segments.get(*file).sequence);
+            let log_tail = sealed.first().map_or(log_tail, |file| self.wal.segments.get(*file).sequence.max(log_tail));
+            let log = &mut self.wal.instances[usize::from(instance)];
             log.continue_after(sealed.into(), tip.crc, tip.ordinal, log_tail);
             self.reuse(instance, spares).await?;
         }
@@ -148,13 +163,13 @@ impl<D: Disk> Engine<D> {
         // If the first write of a segment was torn, the disk may hold its frame without the header, and the sequence is not
         // known. The node takes another incarnation after every such end, so that this sequence is not used again either.
         let first = u64::from(self.config.actor.incarnation()) << INCARNATION_SHIFT;
-        self.sequence = self.sequence.max(newest).max(first);
+        self.wal.sequence = self.wal.sequence.max(newest).max(first);
         Ok(())
     }
 
     /// The first segment of small records, so that the first write waits for nothing.
     async fn prepare_first(&mut self) -> Result<(), Error> {
-        if !self.logs[usize::from(SMALL)].spares.is_empty() {
+        if !self.wal.instances[usize::from(SMALL)].spares.is_empty() {
             return Ok(());
         }
         match self.prepare_now(SMALL).await {

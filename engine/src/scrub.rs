@@ -24,7 +24,6 @@ use self::throttle::ScrubThrottle;
 use self::walk::{ScrubTarget, Walk};
 use crate::disk::Disk;
 use crate::disk::buffer::AlignedBuffer;
-use crate::disk::watermarks::DiskLevel;
 use crate::engine::Engine;
 use crate::work::Work;
 
@@ -144,8 +143,8 @@ impl<D: Disk> Engine<D> {
     }
 
     fn scrub_bytes_there(&self) -> u64 {
-        let sealed = self.logs.iter().flat_map(|log| &log.sealed);
-        self.partition_files.bytes() + sealed.map(|file| self.segments.get(*file).written).sum::<u64>()
+        let sealed = self.wal.instances.iter().flat_map(|log| &log.sealed);
+        self.partition_files.bytes() + sealed.map(|file| self.wal.segments.get(*file).written).sum::<u64>()
     }
 
     /// Refills what may be read, and goes on.
@@ -203,7 +202,7 @@ impl<D: Disk> Engine<D> {
         if self.is_memory() || self.closing || compacts || self.now_us < self.scrub.not_before_us {
             return false;
         }
-        let is_short = self.disk_state.is_full || self.disk_state.level >= DiskLevel::Hurry;
+        let is_short = self.disk_state.is_space_short();
         let judges =
             self.scrub.assessment.is_some() || self.scrub.walk.as_ref().is_some_and(|walk| !walk.bad.is_empty());
         self.scrub.is_hurried || judges || (self.scrub.pace.allows() && !is_short && !self.pacing.paused)
@@ -222,7 +221,7 @@ impl<D: Disk> Engine<D> {
                 return true;
             }
             self.scrub.walk = Some(if target.is_log() {
-                Walk::of_segment(target, self.segments.get(target.file))
+                Walk::of_segment(target, self.wal.segments.get(target.file))
             } else {
                 let set = self.partition_files.set(target.partition);
                 Walk::of_file(target, set, set.file(target.file), self.config.cluster_id)
@@ -244,8 +243,10 @@ impl<D: Disk> Engine<D> {
             }
             None => {
                 let partition = self.config.partitions.start;
-                let sealed = self.logs.iter().flat_map(|log| &log.sealed).copied();
-                sealed.map(|file| ScrubTarget { partition, file, file_use: self.segments.get(file).sequence }).collect()
+                let sealed = self.wal.instances.iter().flat_map(|log| &log.sealed).copied();
+                sealed
+                    .map(|file| ScrubTarget { partition, file, file_use: self.wal.segments.get(file).sequence })
+                    .collect()
             }
         };
         true
@@ -264,7 +265,7 @@ impl<D: Disk> Engine<D> {
         self.scrub.busy = true;
         let tries = self.scrub.tries;
         let last_try = self.scrub.walk.as_ref().filter(|_| tries >= TRIES - 1);
-        let probe = last_try.and_then(|walk| self.probe_file(walk.target.file, tries.into()));
+        let probe = last_try.and_then(|walk| self.wal.probe_file(walk.target.file, tries.into()));
         self.work.push_back(Work::scrub(self.disk.clone(), fetch, probe));
     }
 
@@ -312,7 +313,7 @@ impl<D: Disk> Engine<D> {
             self.scrub.walk = None;
             return;
         }
-        if !assessment.search(&self.index, &walk.target, self.config.limits.scrub_judge_entries) {
+        if !assessment.search(&self.keydir.index, &walk.target, self.config.limits.scrub_judge_entries) {
             self.scrub.assessment = Some(assessment);
             return;
         }
@@ -328,7 +329,7 @@ impl<D: Disk> Engine<D> {
     fn report(&mut self, assessment: Assessment) {
         let Some(walk) = &self.scrub.walk else { return };
         let (target, bad) = (walk.target, assessment.bad);
-        let lost = assessment.lost(&self.index);
+        let lost = assessment.lost(&self.keydir.index);
         let partitions = lost.iter().map(|suspect| suspect.partition);
         let hashes = lost.iter().map(|suspect| suspect.hash.high);
         let place = DamagedPlace {

@@ -29,8 +29,8 @@ use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event};
 use crate::format::sealed_run::Replayed;
 use crate::format::segment::SEGMENT_HEADER_BYTES;
+use crate::log::instance::{LARGE, SMALL};
 use crate::log::segments::SegmentState;
-use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::partition_files::DIRECTORY;
 use crate::work::Work;
 
@@ -124,6 +124,24 @@ pub(crate) struct Snapshot<F> {
     busy: bool,
 }
 
+/// The snapshots of a core. One runs at a time.
+pub(crate) struct Snapshots<F> {
+    /// The snapshot under way.
+    current: Option<Box<Snapshot<F>>>,
+    begun: u64,
+}
+
+impl<F> Snapshots<F> {
+    pub(crate) fn new() -> Self {
+        Self { current: None, begun: 0 }
+    }
+
+    /// Whether files of partitions are about to get their second names, and must keep the first until then.
+    pub(crate) fn needs_files(&self) -> bool {
+        self.current.as_ref().is_some_and(|job| job.stage == SnapshotStage::Linking)
+    }
+}
+
 impl<D: Disk> Engine<D> {
     /// Begins a snapshot in a directory, which is below the data directory or, with a path from the root on,
     /// anywhere. [`Event::Snapshot`] tells how it ended. What was acknowledged before this call is in it.
@@ -134,26 +152,26 @@ impl<D: Disk> Engine<D> {
         if self.closing {
             return Err(SnapshotError::Stopped);
         }
-        if self.snapshot.is_some() {
+        if self.snapshots.current.is_some() {
             return Err(SnapshotError::Busy);
         }
         let config = &self.config;
-        self.snapshots_begun += 1;
+        self.snapshots.begun += 1;
         let manifest = Manifest {
             core: config.core,
             cores: config.cores,
             layout: config.layout,
             partitions: config.partitions.clone(),
-            node: self.identity.node,
+            node: self.wal.identity.node,
             cluster_id: config.cluster_id,
             files: Vec::new(),
             segments: Vec::new(),
         };
-        self.snapshot = Some(Box::new(Snapshot {
-            id: self.snapshots_begun,
+        self.snapshots.current = Some(Box::new(Snapshot {
+            id: self.snapshots.begun,
             directory: directory.to_owned(),
             stage: SnapshotStage::Preparing,
-            first_after: [0, 1].map(|instance: usize| self.logs[instance].next_ordinal()),
+            first_after: [0, 1].map(|instance: usize| self.wal.instances[instance].next_ordinal()),
             files: VecDeque::new(),
             linking: Vec::new(),
             copies: VecDeque::new(),
@@ -168,23 +186,18 @@ impl<D: Disk> Engine<D> {
 
     /// Gives a snapshot that is being made up.
     pub fn abandon_snapshot(&mut self) {
-        if let Some(job) = self.snapshot.take() {
+        if let Some(job) = self.snapshots.current.take() {
             self.end_snapshot(*job, Err(SnapshotError::Stopped));
         }
     }
 
-    /// Whether files of partitions are about to get their second names, and must keep the first until then.
-    pub(crate) fn snapshot_needs_files(&self) -> bool {
-        self.snapshot.as_ref().is_some_and(|job| job.stage == SnapshotStage::Linking)
-    }
-
     /// Starts the next step of the snapshot under way.
     pub(crate) fn continue_snapshot(&mut self) {
-        let Some(mut job) = self.snapshot.take() else { return };
-        let logs = &self.logs;
+        let Some(mut job) = self.snapshots.current.take() else { return };
+        let logs = &self.wal.instances;
         let is_through = || logs.iter().zip(job.first_after).all(|(log, first)| log.is_durable_before(first));
         if job.busy || (job.stage == SnapshotStage::WaitingFrame && !is_through()) {
-            self.snapshot = Some(job);
+            self.snapshots.current = Some(job);
             return;
         }
         if job.stage == SnapshotStage::WaitingFrame {
@@ -194,7 +207,7 @@ impl<D: Disk> Engine<D> {
         let step = self.next_snapshot_step(&mut job);
         job.busy = true;
         self.work.push_back(Work::snapshot(self.disk.clone(), job.id, step));
-        self.snapshot = Some(job);
+        self.snapshots.current = Some(job);
     }
 
     /// Decides what is in the snapshot.
@@ -207,7 +220,7 @@ impl<D: Disk> Engine<D> {
         }
         job.files = files.into();
         for CapturedSegment { file, number, path, bytes, written, sequence } in segments {
-            self.segments.get_mut(number).pins += 1;
+            self.wal.segments.get_mut(number).pins += 1;
             let to = format!("{}/{path}", job.directory);
             let (next, pinned) = (0, Some(number));
             job.copies.push_back(CopyJob {
@@ -277,7 +290,7 @@ impl<D: Disk> Engine<D> {
     /// A step has ended.
     pub(crate) fn on_snapshot_step(&mut self, done: SnapshotStepDone<D::File>) {
         // A step of an abandoned snapshot may end later. Its result is not needed.
-        let Some(mut job) = self.snapshot.take_if(|job| job.id == done.id) else { return };
+        let Some(mut job) = self.snapshots.current.take_if(|job| job.id == done.id) else { return };
         assert!(job.busy, "a step that ended was under way");
         job.busy = false;
         match done.result {
@@ -290,7 +303,7 @@ impl<D: Disk> Engine<D> {
                 return self.end_snapshot(*job, Ok(report));
             }
         }
-        self.snapshot = Some(job);
+        self.snapshots.current = Some(job);
         self.continue_snapshot();
     }
 
@@ -322,7 +335,7 @@ impl<D: Disk> Engine<D> {
 
     fn unpin(&mut self, copy: &CopyJob<D::File>) {
         if let Some(number) = copy.pinned {
-            let segment = self.segments.get_mut(number);
+            let segment = self.wal.segments.get_mut(number);
             assert_ne!(segment.state, SegmentState::Spare, "a pinned segment is not used anew");
             segment.pins -= 1;
         }
@@ -376,8 +389,8 @@ impl<D: Disk> Engine<D> {
     fn current_contents(&self) -> SnapshotContents<D::File> {
         let mut segments = Vec::new();
         for instance in [SMALL, LARGE] {
-            for number in self.logs[usize::from(instance)].replayed(&self.segments) {
-                let segment = self.segments.get(number);
+            for number in self.wal.instances[usize::from(instance)].replayed(&self.wal.segments) {
+                let segment = self.wal.segments.get(number);
                 // Without a durable frame there is nothing in it.
                 if segment.written <= SEGMENT_HEADER_BYTES as u64 {
                     continue;

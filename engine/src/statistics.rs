@@ -180,12 +180,12 @@ impl<D: Disk> Engine<D> {
     /// How a partition of this core stands. What is not durable yet is left out: to find it, every pending write would be
     /// looked at, for every partition that is asked about.
     pub fn partition_status(&self, partition: u16) -> PartitionStatus {
-        let keys = if self.pending_flush_marker.is_some() { 0 } else { self.index.live_in(partition) as u64 };
+        let keys = if self.flush_all.pending.is_some() { 0 } else { self.keydir.index.live_in(partition) as u64 };
         let set = self.partition_files.set(partition);
         PartitionStatus {
             partition,
             keys,
-            tombstones: (self.index.len_in(partition) - self.index.live_in(partition)) as u64,
+            tombstones: (self.keydir.index.len_in(partition) - self.keydir.index.live_in(partition)) as u64,
             files: set.files().count() as u64,
             runs: set.runs().len() as u64,
             file_bytes: set.bytes(),

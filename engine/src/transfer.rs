@@ -17,16 +17,17 @@
 
 pub(crate) mod throttle;
 
+use std::collections::VecDeque;
+
 use crate::ReadError;
 use crate::compaction::{InputReader, Layout, Next, RecordBatch};
 use crate::disk::Disk;
 use crate::engine::{Engine, Event};
 use crate::format::frame::BLOCK_BYTES;
 use crate::format::record::{self, RecordRef};
-use crate::index::update::{FieldsView, RecordLists};
-use crate::index::versions::Relation;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
 use crate::scrub::{Fetch, Fetched};
+use crate::transfer::throttle::TransferThrottle;
 use crate::work::Work;
 
 /// Entries of the index that are looked at in one turn.
@@ -96,6 +97,21 @@ pub(crate) struct Transfer<F> {
     waits_until_us: Option<u64>,
 }
 
+/// The outgoing transfers that wait, and the throttle that they share with incoming ones.
+pub(crate) struct Transfers<F> {
+    /// Transfers to other nodes that wait for a drain.
+    pub(crate) waiting: Vec<Box<Transfer<F>>>,
+    /// Those that wait because clients would wait for them, oldest first.
+    held: VecDeque<Box<Transfer<F>>>,
+    pub(crate) throttle: TransferThrottle,
+}
+
+impl<F> Transfers<F> {
+    pub(crate) fn new(rate_min: u64) -> Self {
+        Self { waiting: Vec::new(), held: VecDeque::new(), throttle: TransferThrottle::new(rate_min) }
+    }
+}
+
 impl<D: Disk> Engine<D> {
     /// Reads records of a partition, about `bytes_max` bytes of them: `from` is 0 at first, and then what [`Records::next`] says.
     /// Ends as [`Event::Records`].
@@ -114,16 +130,16 @@ impl<D: Disk> Engine<D> {
             fetched: Vec::new(),
             waits_until_us: None,
         });
-        self.transfers_held.push_back(transfer);
+        self.transfers.held.push_back(transfer);
         self.release_transfers();
     }
 
     /// Begins as many transfers as the pace allows. Each pays beforehand, or all that wait would begin at once.
     fn release_transfers(&mut self) {
-        while self.transfer_throttle.allows()
-            && let Some(transfer) = self.transfers_held.pop_front()
+        while self.transfers.throttle.allows()
+            && let Some(transfer) = self.transfers.held.pop_front()
         {
-            self.transfer_throttle.spend(self.now_us, transfer.bytes_max);
+            self.transfers.throttle.spend(self.now_us, transfer.bytes_max);
             self.continue_transfer(transfer);
         }
     }
@@ -134,7 +150,7 @@ impl<D: Disk> Engine<D> {
         let is_due = |transfer: &mut Box<Transfer<D::File>>| {
             has_ended || transfer.waits_until_us.is_none_or(|until| until <= now_us)
         };
-        let due: Vec<_> = self.transfers_waiting.extract_if(.., is_due).collect();
+        let due: Vec<_> = self.transfers.waiting.extract_if(.., is_due).collect();
         due.into_iter().for_each(|transfer| self.continue_transfer(transfer));
         self.release_transfers();
     }
@@ -148,7 +164,7 @@ impl<D: Disk> Engine<D> {
                 if waits {
                     transfer.position = Position::Index(from);
                     transfer.waits_until_us = Some(self.now_us + LOG_FLUSH_US_MAX);
-                    return self.transfers_waiting.push(transfer);
+                    return self.transfers.waiting.push(transfer);
                 }
                 self.gather(&mut transfer, found)
             }
@@ -167,7 +183,7 @@ impl<D: Disk> Engine<D> {
             Position::Files(number, offset) => self.reader_behind(partition, (number, offset)).is_some(),
         };
         let next = has_more.then(|| position.encode());
-        self.transfer_throttle.settle(self.now_us, bytes_max, bytes.len());
+        self.transfers.throttle.settle(self.now_us, bytes_max, bytes.len());
         self.events.push_back(Event::Records { token, result: Ok(Records { bytes, next }) });
     }
 
@@ -184,7 +200,7 @@ impl<D: Disk> Engine<D> {
             self.take_piece(&mut transfer, &bytes);
         } else {
             for (entry, fetched) in std::mem::take(&mut transfer.fetched).into_iter().zip(fetched) {
-                self.segments.get_mut(entry.place.file).pins -= 1;
+                self.wal.segments.get_mut(entry.place.file).pins -= 1;
                 let start = usize::try_from(entry.place.offset() % BLOCK_BYTES as u64).expect("below a block");
                 match RecordRef::check(&fetched.bytes.as_slice()[start..]) {
                     Ok(record) if (IndexHash::of(record.hash()), record.dot().clock) == (entry.hash, entry.clock) => {
@@ -204,7 +220,7 @@ impl<D: Disk> Engine<D> {
 
     /// Gives a record, unless a FLUSHALL hides a part of it.
     fn give(&self, record: &RecordRef<'_>, bytes: &mut Vec<u8>) {
-        if !self.is_hidden_by_flush_all(record.oldest_clock()) {
+        if !self.flush_all.hides(record.oldest_clock()) {
             bytes.extend_from_slice(record.bytes());
         }
     }
@@ -213,8 +229,8 @@ impl<D: Disk> Engine<D> {
     /// transfer may make one begin.
     fn wants_log_flush(&self, found: &[Entry], may_begin: bool) -> bool {
         let is_in_log_cache = |entry: &&Entry| {
-            let segment = self.segments.get(entry.place.file);
-            self.log_cache.bytes(&segment.log_cache, entry.place.offset()).is_some()
+            let segment = self.wal.segments.get(entry.place.file);
+            self.caches.log.bytes(&segment.log_cache, entry.place.offset()).is_some()
         };
         !self.is_memory()
             && found.len() - found.iter().filter(is_in_log_cache).count() >= READS_MAX
@@ -224,7 +240,7 @@ impl<D: Disk> Engine<D> {
     /// The next entries of a partition whose records are in the log, or in memory.
     fn find_in_log(&mut self, transfer: &mut Transfer<D::File>, from: u64) -> Vec<Entry> {
         let (is_memory, mut found) = (self.is_memory(), Vec::new());
-        let next = self.index.scan(transfer.partition, from << 1, ENTRIES_PER_ITERATION, |entry| {
+        let next = self.keydir.index.scan(transfer.partition, from << 1, ENTRIES_PER_ITERATION, |entry| {
             if (is_memory || !entry.place.is_cold()) && !entry.is_gone() {
                 found.push(entry);
             }
@@ -251,12 +267,12 @@ impl<D: Disk> Engine<D> {
                 self.give(&RecordRef::checked_before(&bytes), &mut transfer.bytes);
                 continue;
             }
-            let (segment, offset) = (self.segments.get(entry.place.file), entry.place.offset());
-            if let Some((bytes, _)) = self.log_cache.bytes(&segment.log_cache, offset) {
+            let (segment, offset) = (self.wal.segments.get(entry.place.file), entry.place.offset());
+            if let Some((bytes, _)) = self.caches.log.bytes(&segment.log_cache, offset) {
                 self.give(&RecordRef::checked_before(bytes), &mut transfer.bytes);
                 continue;
             }
-            let segment = self.segments.get_mut(entry.place.file);
+            let segment = self.wal.segments.get_mut(entry.place.file);
             // The segment is not used anew until the read has ended.
             segment.pins += 1;
             let start = offset & !(BLOCK_BYTES as u64 - 1);
@@ -266,7 +282,7 @@ impl<D: Disk> Engine<D> {
             read_bytes += class_bytes(entry.size_class);
             transfer.fetched.push(entry);
             // A read of its own costs the device more than its record's bytes.
-            self.transfer_throttle.spend(self.now_us, BLOCK_BYTES);
+            self.transfers.throttle.spend(self.now_us, BLOCK_BYTES);
         }
         reads
     }
@@ -289,8 +305,7 @@ impl<D: Disk> Engine<D> {
         let file = set.file(first.file);
         let from = |start: u64| if file.number == position.0 { start.max(position.1) } else { start };
         let ranges = std::iter::once(first).chain(behind.filter(|run| run.file == first.file));
-        let ranges: std::collections::VecDeque<_> =
-            ranges.map(|run| (from(run.trailer.run_start), run.trailer.footer_start())).collect();
+        let ranges: VecDeque<_> = ranges.map(|run| (from(run.trailer.run_start), run.trailer.footer_start())).collect();
         let (start, end) = (ranges.front()?.0 & !(BLOCK_BYTES as u64 - 1), ranges.back()?.1);
         let layout = Layout::Records { ranges };
         Some((file.number, InputReader::new(file.file.clone(), (first.file, partition), layout, (start, end))))
@@ -307,7 +322,7 @@ impl<D: Disk> Engine<D> {
             self.prefetch_batch(&reader, &records);
             for &(offset, bytes) in &records {
                 let record = reader.record(offset, bytes);
-                if self.is_current(&record, Place::at(reader.place_file, offset)) {
+                if self.keydir.is_current(&record, Place::at(reader.place_file, offset)) {
                     self.give(&record, &mut transfer.bytes);
                 }
             }
@@ -324,18 +339,5 @@ impl<D: Disk> Engine<D> {
         self.counts.transfer_damaged_records += std::mem::take(&mut reader.damaged);
         transfer.position = Position::Files(number, reader.position());
         transfer.reader = Some((number, reader));
-    }
-
-    /// Whether a record says what the index has of its key. While a compaction moves the index over, or when it has replaced the
-    /// file that is being read, the index points at a copy.
-    fn is_current(&self, record: &RecordRef<'_>, place: Place) -> bool {
-        let partition = record.partition();
-        let entry = self.index.get(partition, IndexHash::of(record.hash()));
-        let is_it = |entry: &Entry| entry.clock == record.dot().clock && !entry.is_gone();
-        let Some(entry) = entry.filter(is_it) else { return false };
-        entry.place == place || {
-            let lists = RecordLists::of(record);
-            self.relation(partition, &entry, &FieldsView::of_record(record, &lists)) == Relation::Same
-        }
     }
 }

@@ -13,6 +13,7 @@
 //! includes the state of the key's earlier records, so the later one of two records replaces the other.
 
 pub(crate) mod commit;
+pub(crate) mod dots;
 pub(crate) mod flush_all;
 pub(crate) mod merge;
 pub(crate) mod pending;
@@ -30,13 +31,12 @@ use crate::engine::{Engine, Key};
 use crate::format::frame::BLOCK_BYTES;
 use crate::format::record::{self, Kind, RecordFields, RecordRef};
 use crate::index::versions::Versions;
-use crate::index::{Entry, Flags, IndexHash};
-use crate::log::write_ahead_log::{Commit, LARGE, NoWrite, SMALL, Write};
-use crate::merkle::trees::version_of;
-use crate::write::pending::PendingLimits;
+use crate::index::{Entry, IndexHash};
+use crate::log::instance::{Commit, LARGE, NoWrite, SMALL, Write};
+use crate::write::pending::{Pending, PendingLimits};
 
 /// The log's own limits on waiting frames bind first; this bounds the table itself.
-pub(crate) const PENDING_LIMITS: PendingLimits = PendingLimits { entries_max: 4 << 20, bytes_max: 1 << 30 };
+const PENDING_LIMITS: PendingLimits = PendingLimits { entries_max: 4 << 20, bytes_max: 1 << 30 };
 
 /// A disk on which only so many segments of large records fit any more may be full before it is looked at again.
 const NEAR_SEGMENTS: u64 = 16;
@@ -62,6 +62,53 @@ impl PendingWrite {
     /// Whether its key is of a database.
     pub(crate) fn is_of(&self, database: Database) -> bool {
         Database::split(self.view().key()).0 == database
+    }
+}
+
+/// The writes that are not durable yet.
+pub(crate) struct PendingWrites {
+    pub(crate) table: Pending<PendingWrite>,
+    /// Some pending write may hide an earlier one of the other instance.
+    has_hidden_writes: bool,
+    /// Some pending write may be of another database than 0.
+    pub(crate) writes_databases: bool,
+    /// Keys that pending writes add, less those that they remove.
+    pub(crate) added_keys: i64,
+}
+
+impl PendingWrites {
+    pub(crate) fn new() -> Self {
+        Self { table: Pending::new(PENDING_LIMITS), has_hidden_writes: false, writes_databases: false, added_keys: 0 }
+    }
+
+    /// The newest write of a key.
+    #[inline]
+    pub(crate) fn get(&self, hash: u128) -> Option<&PendingWrite> {
+        self.table.get(hash)
+    }
+
+    /// The newest write of each key.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u128, &PendingWrite)> {
+        self.table.iter()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
+    /// A commit has ended. Drops its write of this key if a later write of the other instance hides it.
+    pub(crate) fn drop_earlier_write(&mut self, hash: u128, commit: Commit) {
+        if !self.has_hidden_writes {
+            return;
+        }
+        let Some(newest) = self.table.get_mut(hash) else {
+            return;
+        };
+        let mut link = &mut newest.earlier;
+        while link.as_ref().is_some_and(|earlier| earlier.commit != commit) {
+            link = &mut link.as_mut().expect("just seen").earlier;
+        }
+        *link = link.take().and_then(|settled| settled.earlier);
     }
 }
 
@@ -104,9 +151,9 @@ impl<D: Disk> Engine<D> {
         if self.is_memory() && self.config.is_alone {
             // A node alone is its own floor, and there is no log that could bring the value back.
             let hash = IndexHash::of(key.hash);
-            let entry = self.index.remove(key.partition, hash).expect("the key is there");
+            let entry = self.keydir.index.remove(key.partition, hash).expect("the key is there");
             self.drop_from_memory(key.partition, &entry);
-            let dot = Dot::new(self.clock.stamp(now_ms, before.above), self.actor);
+            let dot = self.dots.next_dot(now_ms, before.above);
             return Ok(Some(Written { dot, existed: true, after: None }));
         }
         self.write(key, Kind::Tombstone, &[], 0, &before, now_ms).map(Some)
@@ -117,13 +164,13 @@ impl<D: Disk> Engine<D> {
         self.check_may_assign_dot()?;
         self.check_may_write(false, true)?;
         let counted = KeyPresence { existed: true, known: true, counts: false, entry: None };
-        let before = PriorState { counted, above: self.clock.last().max(self.highest), seen: None };
+        let before = PriorState { counted, above: self.dots.clock.last().max(self.dots.highest), seen: None };
         if self.is_memory() {
-            self.index.clear();
-            self.side.clear();
+            self.keydir.index.clear();
+            self.keydir.side.clear();
             self.store.clear();
-            self.build_trees();
-            let dot = Dot::new(self.clock.stamp(now_ms, before.above), self.actor);
+            self.keydir.build_trees();
+            let dot = self.dots.next_dot(now_ms, before.above);
             return Ok(Written { dot, existed: true, after: None });
         }
         let key = Key { bytes: &[], partition: self.config.partitions.start, hash: 0 };
@@ -137,7 +184,7 @@ impl<D: Disk> Engine<D> {
         if !takes_writes && !frees {
             return Err(Refusal::DiskFull);
         }
-        let log = &self.logs[usize::from(SMALL)];
+        let log = &self.wal.instances[usize::from(SMALL)];
         let is_full = self.disk_state.is_full || !takes_writes;
         // Between two looks a disk may become full. Before the first segment, and where the disk fails, a write finds out by
         // itself.
@@ -151,11 +198,11 @@ impl<D: Disk> Engine<D> {
             (true, _) => 0,
             (false, false) => quarter,
             // Prepared segments need no more space on the disk. They stay in reserve.
-            (false, true) => log.spare_bytes(&self.segments).max(quarter) + frame,
+            (false, true) => log.spare_bytes(&self.wal.segments).max(quarter) + frame,
         };
         // A frame that does not fit the active segment any more leaves its end unused.
         let unused = if log.spares.is_empty() { 0 } else { frame };
-        if log.room(&self.segments) > kept_for_deletes + unused + TAIL_BYTES {
+        if log.room(&self.wal.segments) > kept_for_deletes + unused + TAIL_BYTES {
             return Ok(());
         }
         // Either the next segment is on its way, or it will turn out that there is none.
@@ -217,16 +264,16 @@ impl<D: Disk> Engine<D> {
         // Only other versions have entries in the context.
         let seen = before.seen.as_ref().map(|seen| {
             let mut seen = seen.clone();
-            seen.raise_floor(self.context_floor);
+            seen.raise_floor(self.dots.context_floor);
             seen
         });
         let mut fields = RecordFields {
-            dot: Dot::new(Clock::ZERO.next(), self.actor),
+            dot: Dot::new(Clock::ZERO.next(), self.dots.actor),
             hash: key.hash,
             partition: key.partition,
             partition_incarnation: 0,
             kind,
-            floor: seen.as_ref().map_or(self.context_floor, Context::floor),
+            floor: seen.as_ref().map_or(self.dots.context_floor, Context::floor),
             expires_at_ms,
             context: seen.as_ref().map_or(&[], Context::entries),
             value_dot: None,
@@ -239,12 +286,12 @@ impl<D: Disk> Engine<D> {
         let bytes = self.check_length(&fields)?;
         debug_assert!(kind == Kind::Mark || self.replaces_all(key, &fields), "a stamp covers all versions of its key");
         if self.is_memory() {
-            fields.dot.clock = self.clock.stamp(now_ms, before.above);
+            fields.dot.clock = self.dots.clock.stamp(now_ms, before.above);
             self.write_to_memory(key, &fields, bytes, before.counted.entry);
             return Ok(Written { dot: fields.dot, existed: before.counted.existed, after: None });
         }
         let instance = self.instance_for(bytes)?;
-        fields.dot.clock = self.clock.stamp(now_ms, before.above);
+        fields.dot.clock = self.dots.clock.stamp(now_ms, before.above);
         let commit = self.append(key, &fields, (bytes, instance), &before.counted);
         Ok(Written { dot: fields.dot, existed: before.counted.existed, after: self.wait_for(commit) })
     }
@@ -269,12 +316,12 @@ impl<D: Disk> Engine<D> {
     /// The instance that a record of so many bytes goes to, if there is room.
     pub(crate) fn instance_for(&mut self, bytes: usize) -> Result<u8, Refusal> {
         let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
-        let log = &self.logs[usize::from(instance)];
-        if instance == LARGE && self.disk_state.is_full && log.room(&self.segments) < 2 * bytes as u64 {
+        let log = &self.wal.instances[usize::from(instance)];
+        if instance == LARGE && self.disk_state.is_full && log.room(&self.wal.segments) < 2 * bytes as u64 {
             self.counts.refused_disk += 1;
             return Err(Refusal::DiskFull);
         }
-        if !log.has_room(bytes, &self.config.limits) || !self.pending.has_room(bytes) {
+        if !log.has_room(bytes, &self.config.limits) || !self.pending.table.has_room(bytes) {
             self.counts.stalls += 1;
             return Err(Refusal::Stall);
         }
@@ -292,34 +339,31 @@ impl<D: Disk> Engine<D> {
         // The record is found again by these two when it has become durable.
         assert!((fields.partition, fields.hash) == (key.partition, key.hash), "the record is the key's");
         assert!(self.partitions.contains(key.partition), "a core writes records of its own partitions");
-        let log = &mut self.logs[usize::from(instance)];
+        let log = &mut self.wal.instances[usize::from(instance)];
         let (commit, place) = log.append(bytes, oldest_clock(fields), self.now_us, &self.config.limits);
         record::encode(fields, place);
         if fields.kind == Kind::Mark {
-            assert!(
-                self.newest_flush_marker() < Some(fields.dot.clock),
-                "a FLUSHALL hides more than the one before it"
-            );
-            self.pending_flush_marker = Some(PendingFlushMarker { clock: fields.dot.clock, commit });
-            self.pending_keys = 0;
+            assert!(self.flush_all.newest() < Some(fields.dot.clock), "a FLUSHALL hides more than the one before it");
+            self.flush_all.pending = Some(PendingFlushMarker { clock: fields.dot.clock, commit });
+            self.pending.added_keys = 0;
             return commit;
         }
-        self.writes_databases |= Database::split(key.bytes).0 != Database::ZERO;
+        self.pending.writes_databases |= Database::split(key.bytes).0 != Database::ZERO;
         let record: Rc<[u8]> = Rc::from(&*place);
         let deletes = RecordRef::checked_before(&record).deletes();
         let write = PendingWrite { commit, partition: key.partition, record, earlier: None };
-        if let Some(old) = self.pending.insert(key.hash, write, bytes) {
+        if let Some(old) = self.pending.table.insert(key.hash, write, bytes) {
             assert!(old.commit.instance != commit.instance || old.commit <= commit, "a later write has a later commit");
             let earlier = if old.commit.instance == commit.instance { old.earlier } else { Some(Box::new(old)) };
-            self.has_hidden_writes |= earlier.is_some();
-            self.pending.get_mut(key.hash).expect("just inserted").earlier = earlier;
+            self.pending.has_hidden_writes |= earlier.is_some();
+            self.pending.table.get_mut(key.hash).expect("just inserted").earlier = earlier;
         }
         if self.partitions.is_hints(key.partition) {
             if !counted.known {
                 self.note_added_hint(key.partition, true);
             }
         } else {
-            self.pending_keys += i64::from(!deletes) - i64::from(counted.counts);
+            self.pending.added_keys += i64::from(!deletes) - i64::from(counted.counts);
         }
         commit
     }
@@ -344,7 +388,7 @@ impl<D: Disk> Engine<D> {
             _ => None,
         };
         let is_put_off = self.now_us.saturating_sub(self.pacing.log_write_us[instance]) < self.pacing.write_delay_us;
-        if !self.logs[instance].is_due(self.now_us, eager) || (is_put_off && !self.closing) {
+        if !self.wal.instances[instance].is_due(self.now_us, eager) || (is_put_off && !self.closing) {
             return;
         }
         match self.next_write(instance) {
@@ -352,7 +396,7 @@ impl<D: Disk> Engine<D> {
                 let operation = OperationId(instance as u64);
                 self.pacing.log_write_us[instance] = self.now_us;
                 self.pacing.write_began_us[instance] = self.now_us;
-                self.segments.get(file).file.start_write(operation, offset, buffer, skip);
+                self.wal.segments.get(file).file.start_write(operation, offset, buffer, skip);
             }
             Err(NoWrite::NoSegment) => self.want_segment(instance),
             Err(NoWrite::Nothing) => {}
@@ -366,33 +410,39 @@ impl<D: Disk> Engine<D> {
         if self.config.durability != Durability::Sync {
             return true;
         }
-        self.clock.observe(clock);
+        self.dots.clock.observe(clock);
         let soon_ms = clock.unix_ms() + self.config.limits.clock_ceiling_ms / 2;
         // Right behind a failed write, a second failure would make the core read-only.
         let may_write = || self.keeps_clocks() && !self.failures.awaits_incarnation && !self.closing;
-        if self.kept_clock.unix_ms() < soon_ms && may_write() {
-            self.logs[usize::from(SMALL)].append_nothing(self.now_us);
+        if self.dots.kept_clock.unix_ms() < soon_ms && may_write() {
+            self.wal.instances[usize::from(SMALL)].append_nothing(self.now_us);
         }
-        clock <= self.kept_clock
+        clock <= self.dots.kept_clock
     }
 
     /// Whether [`Engine::keep_clock`] may write. On a full disk it may, because a delete in a cluster needs a promise. It
     /// leaves the last half of the reserve to the deletes themselves.
     pub fn keeps_clocks(&self) -> bool {
-        let has_reserve = || self.logs[usize::from(SMALL)].room(&self.segments) > self.config.segment_bytes(SMALL) / 8;
+        let has_reserve =
+            || self.wal.instances[usize::from(SMALL)].room(&self.wal.segments) > self.config.segment_bytes(SMALL) / 8;
         self.takes_values() || !self.failures.read_only && self.check_disk_room(true).is_ok() && has_reserve()
     }
 
     pub(crate) fn next_write(&mut self, instance: usize) -> Result<Write, NoWrite> {
-        let ceiling_ms = self.clock.last().unix_ms() + self.config.limits.clock_ceiling_ms;
+        let ceiling_ms = self.dots.clock.last().unix_ms() + self.config.limits.clock_ceiling_ms;
         let ceiling = Clock::from_unix_ms(ceiling_ms, 0);
         // After a crash the clock goes on above it: a smaller one would let a dot be issued twice.
-        assert!(ceiling >= self.clock.last(), "the ceiling is above all stamps");
-        if !self.logs[instance].fits_active(&self.segments) {
+        assert!(ceiling >= self.dots.clock.last(), "the ceiling is above all stamps");
+        if !self.wal.instances[instance].fits_active(&self.wal.segments) {
             self.enter_durable();
         }
-        let write = self.logs[instance].next_write(&mut self.segments, &mut self.sequence, &self.identity, ceiling);
-        if self.logs[instance].wants_segment(&self.segments) {
+        let write = self.wal.instances[instance].next_write(
+            &mut self.wal.segments,
+            &mut self.wal.sequence,
+            &self.wal.identity,
+            ceiling,
+        );
+        if self.wal.instances[instance].wants_segment(&self.wal.segments) {
             self.want_segment(instance);
         }
         write
@@ -449,7 +499,7 @@ impl<D: Disk> Engine<D> {
     fn before(&mut self, key: &Key<'_>, now_ms: u64) -> PriorState {
         let counted = self.counted(key, now_ms);
         let plain = match (self.pending.get(key.hash), &counted.entry) {
-            (Some(pending), _) => self.plain_clock_of_record(&pending.view()),
+            (Some(pending), _) => self.dots.plain_clock_of_record(&pending.view()),
             (None, Some(entry)) => self.plain_clock_of_entry(key.partition, entry),
             (None, None) => Some(Clock::ZERO),
         };
@@ -463,77 +513,37 @@ impl<D: Disk> Engine<D> {
     /// The clock of a state of which a stamp's own actor and floor cover everything: nearly always. `None` of another one.
     #[inline]
     fn plain_clock_of_entry(&self, partition: u16, entry: &Entry) -> Option<Clock> {
-        if !self.is_plain(partition, entry) {
+        if !self.keydir.is_plain(partition, entry) {
             return None;
         }
-        let (actor, floor) = version_of(&self.actors, &self.side, partition, entry);
-        self.is_covered(Dot::new(entry.clock, actor), floor).then_some(entry.clock)
-    }
-
-    fn plain_clock_of_record(&self, record: &RecordRef<'_>) -> Option<Clock> {
-        let is_plain = record.kind() != Kind::Siblings && record.context_entries().next().is_none();
-        (is_plain && self.is_covered(record.dot(), record.floor())).then_some(record.dot().clock)
-    }
-
-    /// Whether a stamp of now covers a version without saying so.
-    #[inline]
-    fn is_covered(&self, dot: Dot, floor: Clock) -> bool {
-        floor <= self.context_floor && (dot.actor == self.actor || dot.clock <= self.context_floor)
+        let (actor, floor) = self.keydir.version_of(partition, entry);
+        self.dots.is_covered(Dot::new(entry.clock, actor), floor).then_some(entry.clock)
     }
 
     /// What a key counts for. A value that has expired is noted to be, so that the count of keys changes once.
     pub(crate) fn counted(&mut self, key: &Key<'_>, now_ms: u64) -> KeyPresence {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
-            let counts = !record.deletes() && !self.is_hidden_by_flush_all(record.dot().clock);
-            let existed = record.is_shown(now_ms) && !self.is_hidden_by_flush_all(record.dot().clock);
+            let counts = !record.deletes() && !self.flush_all.hides(record.dot().clock);
+            let existed = record.is_shown(now_ms) && !self.flush_all.hides(record.dot().clock);
             return KeyPresence { existed, known: true, counts, entry: None };
         }
         let hash = IndexHash::of(key.hash);
-        let Some(entry) = self.index.get(key.partition, hash) else {
+        let Some(entry) = self.keydir.index.get(key.partition, hash) else {
             return KeyPresence { existed: false, known: false, counts: false, entry: None };
         };
-        if self.is_hidden_by_flush_all(entry.clock) {
+        if self.flush_all.hides(entry.clock) {
             return KeyPresence { existed: false, known: true, counts: false, entry: Some(entry) };
         }
         let mut entry = Some(entry);
         let mut counts = entry.is_some_and(|entry| !entry.is_tombstone());
-        if counts && entry.is_some_and(|entry| self.has_expired(key.partition, &entry, now_ms)) {
+        if counts && entry.is_some_and(|entry| self.keydir.has_expired(key.partition, &entry, now_ms)) {
             self.expire(key.partition, hash);
-            entry = self.index.get(key.partition, hash);
+            entry = self.keydir.index.get(key.partition, hash);
             counts = false;
         }
         // Of several siblings with values it is not known here that all have expired.
-        let existed = counts || entry.is_some_and(|entry| self.has_sibling_with_value(key.partition, &entry));
+        let existed = counts || entry.is_some_and(|entry| self.keydir.has_sibling_with_value(key.partition, &entry));
         KeyPresence { existed, known: entry.is_some(), counts, entry }
-    }
-
-    /// Whether a FLUSHALL, durable or under way, hides what was stamped at `clock`.
-    #[inline]
-    pub(crate) fn is_hidden_by_flush_all(&self, clock: Clock) -> bool {
-        self.pending_flush_marker.is_some_and(|marker| clock <= marker.clock) || self.is_deleted_by_flush_all(clock)
-    }
-
-    /// Whether a durable FLUSHALL has deleted what was stamped at `clock`.
-    #[inline]
-    pub(crate) fn is_deleted_by_flush_all(&self, clock: Clock) -> bool {
-        clock <= self.cluster_flush_all.to || self.flush_marker.is_some_and(|(marker, _)| clock <= marker)
-    }
-
-    #[inline]
-    pub(crate) fn has_expired(&self, partition: u16, entry: &Entry, now_ms: u64) -> bool {
-        let has_expired = || self.expires_at(partition, entry).is_some_and(|at| is_expired(at, now_ms));
-        // A session is used far more often than one of its partition expires: then its row need not be looked for.
-        if entry.flags == Flags::EXTRA && !self.side.may_be_due(partition, now_ms) {
-            debug_assert!(!has_expired(), "nothing is due before the least instant");
-            return false;
-        }
-        has_expired()
-    }
-
-    /// When the entry's value expires.
-    #[inline]
-    pub(crate) fn expires_at(&self, partition: u16, entry: &Entry) -> Option<u64> {
-        self.extra_of(partition, entry).map(|extra| extra.expires_at_ms).filter(|at| *at > 0)
     }
 }

@@ -55,7 +55,7 @@ impl<D: Disk> Engine<D> {
             let (offset, bytes) = reader.wanted(self.read_portion());
             if bytes > 0 {
                 step.read = Some((reader.file.clone(), offset, bytes));
-                step.probe = self.probe_file(reader.place_file, self.counts.compactions_failed);
+                step.probe = self.wal.probe_file(reader.place_file, self.counts.compactions_failed);
             }
             self.pacing.tokens = self.pacing.tokens.saturating_sub(bytes as u64);
             job.read_bytes += bytes as u64;
@@ -138,7 +138,7 @@ impl<D: Disk> Engine<D> {
         for is_near in [false, true] {
             let records = records.iter().map(|(offset, bytes)| reader.record(*offset, *bytes));
             for record in records.filter(|record| self.partitions.contains(record.partition())) {
-                self.index.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
+                self.keydir.index.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
             }
         }
     }
@@ -163,7 +163,7 @@ impl<D: Disk> Engine<D> {
             CompactionInput::LogFlush { segments, .. } => segments,
             CompactionInput::Partitions { .. } | CompactionInput::Received => &[],
         };
-        self.replayed_from(but)
+        self.wal.replayed_from(but)
     }
 
     fn filter_record(
@@ -182,7 +182,7 @@ impl<D: Disk> Engine<D> {
             return Err("a record of another core's partition");
         }
         let place = Place::at(reader.place_file, offset);
-        let Some(entry) = self.index.get(partition, hash).filter(|entry| entry.place == place) else {
+        let Some(entry) = self.keydir.index.get(partition, hash).filter(|entry| entry.place == place) else {
             return Ok(());
         };
         if entry.clock != record.dot().clock {
@@ -191,7 +191,7 @@ impl<D: Disk> Engine<D> {
             return if place.is_cold() { Err("another record lies where the index says") } else { Ok(()) };
         }
         if entry.has_siblings() {
-            self.learn_expiry(partition, hash, &expiries_in(&record));
+            self.keydir.learn_expiry(partition, hash, &expiries_in(&record));
         }
         // A drain leaves older runs of the partition in place, which may have older records of the key.
         let older_run = match job.input {
@@ -236,8 +236,8 @@ impl<D: Disk> Engine<D> {
             last => {
                 let part = last.map_or(0, |((_, part), _)| part + 1);
                 let target = self.target(job, partition, part > 0).ok_or("a partition has as many files as it can")?;
-                let mut writer = RunWriter::new(target, self.index.len_in(partition));
-                if self.passed_ms > 0 {
+                let mut writer = RunWriter::new(target, self.keydir.index.len_in(partition));
+                if self.gc.passed_ms > 0 {
                     // All members know that versions end, so nobody goes back to a program that does not.
                     writer.footer.tell_expiry();
                 }
@@ -261,7 +261,7 @@ impl<D: Disk> Engine<D> {
         is_second: bool,
     ) -> Option<RunTarget<D::File>> {
         let limit = self.config.limits.partition_file_bytes_max;
-        let (cluster_id, node) = (self.config.cluster_id, self.actor.node());
+        let (cluster_id, node) = (self.config.cluster_id, self.dots.actor.node());
         let set = self.partition_files.set_mut(partition);
         let appends = !matches!(job.input, CompactionInput::Partitions { .. }) && !is_second && !set.has_bad_bytes();
         if let Some((place_file, newest)) = set.newest_file().filter(|(_, newest)| appends && newest.bytes < limit) {

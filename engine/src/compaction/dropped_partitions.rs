@@ -7,7 +7,7 @@
 use super::CompactionInput;
 use crate::disk::Disk;
 use crate::engine::Engine;
-use crate::log::write_ahead_log::{LARGE, SMALL};
+use crate::log::instance::{LARGE, SMALL};
 
 /// Records of partitions that were given up may be on the disk.
 #[derive(Debug, Clone, Copy)]
@@ -23,7 +23,8 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn note_dropped_partition(&mut self, partition: u16) {
         if !self.is_memory() {
             self.partition_files.set_mut(partition).must_compact = true;
-            self.pacing.dropped_partitions = Some(DroppedPartitions { since_us: self.now_us, through: self.sequence });
+            self.pacing.dropped_partitions =
+                Some(DroppedPartitions { since_us: self.now_us, through: self.wal.sequence });
         }
     }
 
@@ -31,8 +32,8 @@ impl<D: Disk> Engine<D> {
     pub(super) fn clean_up_dropped_partitions(&mut self) {
         let Some(DroppedPartitions { since_us, through }) = self.pacing.dropped_partitions else { return };
         let is_blocked = |instance: u8| {
-            let first = self.logs[usize::from(instance)].sealed.get(self.flushable_segments(instance).count());
-            first.is_some_and(|damaged| self.segments.get(*damaged).sequence <= through)
+            let first = self.wal.instances[usize::from(instance)].sealed.get(self.flushable_segments(instance).count());
+            first.is_some_and(|damaged| self.wal.segments.get(*damaged).sequence <= through)
         };
         if self.pacing.stopped || self.failures.read_only || is_blocked(SMALL) || is_blocked(LARGE) {
             // One core that cannot empty its log must not keep the whole cluster from forgetting.
@@ -41,7 +42,7 @@ impl<D: Disk> Engine<D> {
             return;
         }
         // Partitions are given up many at a time, and one drain is to serve them all. Where nothing else is left a drain costs nothing.
-        let waits = !self.index.is_empty() && self.now_us < since_us + self.config.limits.leftovers_kept_us;
+        let waits = !self.keydir.index.is_empty() && self.now_us < since_us + self.config.limits.leftovers_kept_us;
         if waits || !self.may_flush_log() {
             return;
         }
@@ -62,18 +63,18 @@ impl<D: Disk> Engine<D> {
 
     /// Closes the segment that an instance writes to, if it is no newer than `through`. Whether a start would still read such a segment.
     fn close_through(&mut self, instance: usize, through: u64) -> bool {
-        let log = &self.logs[instance];
-        let (active, mut old) = (log.active_file(), log.replayed(&self.segments));
+        let log = &self.wal.instances[instance];
+        let (active, mut old) = (log.active_file(), log.replayed(&self.wal.segments));
         old.retain(|file| {
-            self.segments.get(*file).sequence <= through
-                && (Some(*file) != active || log.has_active_records(&self.segments))
+            self.wal.segments.get(*file).sequence <= through
+                && (Some(*file) != active || log.has_active_records(&self.wal.segments))
         });
         // A log that is never quiet soon fills its segment.
         if active.is_some_and(|active| old.contains(&active)) && log.is_quiet() {
             if log.spares.is_empty() {
                 self.want_segment(instance);
             } else {
-                self.logs[instance].seal(&mut self.segments);
+                self.wal.instances[instance].seal(&mut self.wal.segments);
             }
         }
         !old.is_empty()

@@ -201,12 +201,12 @@ impl<D: Disk> Engine<D> {
     fn supersedes_stored(&self, record: &RecordRef<'_>) -> bool {
         let (partition, hash) = (record.partition(), record.hash());
         let is_arriving = self.pending.get(hash).is_some() || self.waiting_merges.is_waiting(hash);
-        if is_arriving || self.is_hidden_by_flush_all(record.oldest_clock()) || self.has_ended(record) {
+        if is_arriving || self.flush_all.hides(record.oldest_clock()) || self.gc.is_purgeable(record) {
             return false;
         }
-        self.index.get(partition, IndexHash::of(hash)).is_none_or(|entry| {
+        self.keydir.index.get(partition, IndexHash::of(hash)).is_none_or(|entry| {
             let lists = RecordLists::of(record);
-            self.relation(partition, &entry, &FieldsView::of_record(record, &lists)) == Relation::Newer
+            self.keydir.relation(partition, &entry, &FieldsView::of_record(record, &lists)) == Relation::Newer
         })
     }
 
@@ -228,9 +228,9 @@ impl<D: Disk> Engine<D> {
             self.received.batches[next].error = Some(error);
             return Ok(());
         }
-        let (mut cursor, mut has_room) = (self.begin_prefetch(&records), false);
+        let (mut cursor, mut has_room) = (self.keydir.begin_prefetch(&records), false);
         for record in records_of(&records) {
-            self.prefetch_next(&mut cursor);
+            self.keydir.prefetch_next(&mut cursor);
             if self.supersedes_stored(&record) && self.received.note(&record) {
                 self.copy(job, &record).map_err(TakeError::NotStored)?;
                 // The run exists now. Its buffer grows once for the batch, with room for a footer.
@@ -249,7 +249,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn enter_received(&mut self, sealed: &Sealed, entries: impl Iterator<Item = Entry>) -> usize {
         let partition = sealed.partition;
         // Entries come in the order of their hashes: a table that grew under them would be full at its beginning, and searched.
-        self.index.reserve(partition, sealed.footer.entries() as usize - sealed.moved);
+        self.keydir.index.reserve(partition, sealed.footer.entries() as usize - sealed.moved);
         let arriving = self.arriving_in(partition);
         let mut count = 0;
         for entry in entries {
@@ -258,10 +258,10 @@ impl<D: Disk> Engine<D> {
             let view = FieldsView::of_footer(&found);
             self.adopt_clocks(view.dots(), self.now_ms);
             let oldest = view.dots().map(|dot| dot.clock).min().unwrap_or(entry.clock);
-            let old = self.index.get(partition, entry.hash);
-            let supersedes_stored = old.is_none_or(|old| self.relation(partition, &old, &view) == Relation::Newer);
-            if !supersedes_stored || self.is_hidden_by_flush_all(oldest) || arriving.binary_search(&entry.hash).is_ok()
-            {
+            let old = self.keydir.index.get(partition, entry.hash);
+            let supersedes_stored =
+                old.is_none_or(|old| self.keydir.relation(partition, &old, &view) == Relation::Newer);
+            if !supersedes_stored || self.flush_all.hides(oldest) || arriving.binary_search(&entry.hash).is_ok() {
                 continue;
             }
             let place = Place { file: sealed.place_file, block: entry.place.block };
@@ -285,7 +285,7 @@ impl<D: Disk> Engine<D> {
 
     /// The batches of the compaction that was under way have ended.
     pub(super) fn end_received(&mut self, result: &Result<(), TakeError>) {
-        self.transfer_throttle.note_moving(self.now_us);
+        self.transfers.throttle.note_moving(self.now_us);
         let count = std::mem::take(&mut self.received.begun);
         (self.received.copied, self.received.begun_bytes) = (0, 0);
         self.received.keys.clear();

@@ -13,7 +13,7 @@ use crate::disk::buffer::AlignedBuffer;
 use crate::format::frame::{BLOCK_BYTES, CRC_START, FRAME_HEADER_BYTES, FrameHeader};
 use crate::format::record::{RECORD_HEADER_BYTES, RecordRef, peek_total_bytes};
 use crate::index::IndexHash;
-use crate::write::commit::PREFETCH_RECORDS;
+use crate::index::directory::PREFETCH_RECORDS;
 
 /// The layout of the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]

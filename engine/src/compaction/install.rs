@@ -11,8 +11,8 @@ use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::format::record::{self, Kind, RecordFields};
 use crate::index::{Entry, Flags, Place};
+use crate::log::instance::SMALL;
 use crate::log::segments::SegmentState;
-use crate::log::write_ahead_log::SMALL;
 use crate::partition_files::Run;
 use crate::work::Work;
 use crate::write::oldest_clock;
@@ -93,19 +93,19 @@ impl<D: Disk> Engine<D> {
 
     fn move_entry(&mut self, job: &Compaction<D::File>, sealed: &Sealed, moved: Entry) {
         let partition = sealed.partition;
-        let Some(entry) = self.index.get(partition, moved.hash) else { return };
+        let Some(entry) = self.keydir.index.get(partition, moved.hash) else { return };
         if entry.clock != moved.clock
             || !job.reads(partition, entry.place.file)
             || entry.place.file == sealed.place_file
         {
             return;
         }
-        let is_in_damaged_segment = !entry.place.is_cold() && self.segments.get(entry.place.file).damaged;
+        let is_in_damaged_segment = !entry.place.is_cold() && self.wal.segments.get(entry.place.file).damaged;
         let is_placeholder =
             entry.is_gone() && is_in_damaged_segment && self.damaged_entry(partition, moved.hash).is_some();
         self.lost(partition, &entry);
         let place = Place { file: sealed.place_file, block: moved.place.block };
-        let updated = self.index.update(partition, moved.hash, |entry| {
+        let updated = self.keydir.index.update(partition, moved.hash, |entry| {
             (entry.place, entry.size_class) = (place, moved.size_class);
             if moved.is_tombstone() && !entry.is_gone() {
                 // The value was left out.
@@ -120,7 +120,7 @@ impl<D: Disk> Engine<D> {
             self.mark_file_damaged(partition, place);
         }
         if entry.flags.contains(Flags::EXTRA) && !entry.has_siblings() {
-            self.adopt_context(partition, &entry, || sealed.footer.describe(&moved));
+            self.keydir.adopt_context(partition, &entry, || sealed.footer.describe(&moved));
         }
         self.counts.records_moved += 1;
         self.counts.siblings_moved += u64::from(entry.has_siblings());
@@ -135,21 +135,21 @@ impl<D: Disk> Engine<D> {
                 if !self.release_flush_marker(job, &segments) {
                     return None;
                 }
-                if segments.iter().any(|file| self.segments.get(*file).live > 0) {
+                if segments.iter().any(|file| self.wal.segments.get(*file).live > 0) {
                     self.pacing.suspended_flush = Some(job.input.clone());
                     return Some(self.keep_flushed_segments(&segments));
                 }
-                let log = &self.logs[instance];
+                let log = &self.wal.instances[instance];
                 assert!(log.sealed.iter().take(segments.len()).eq(&segments), "a drain takes the oldest segments");
                 assert!(through > log.flushed_through, "every drain ends behind the one before it");
-                segments.iter().for_each(|file| self.segments.get_mut(*file).held = false);
+                segments.iter().for_each(|file| self.wal.segments.get_mut(*file).held = false);
                 self.counts.drains += 1;
                 self.counts.segments_drained += segments.len() as u64;
-                self.advance_tail(instance);
+                self.wal.advance_tail(instance);
                 // A run that was drained from several segments does not count while the log has one of them.
-                let are_passed = segments.iter().all(|file| self.segments.get(*file).state == SegmentState::Passed);
+                let are_passed = segments.iter().all(|file| self.wal.segments.get(*file).state == SegmentState::Passed);
                 assert!(are_passed, "the tail passes all segments of a drain at once");
-                let log = &mut self.logs[instance];
+                let log = &mut self.wal.instances[instance];
                 log.flushed_through = through;
                 if log.is_quiet() && !self.failures.read_only {
                     // The next write may be far away, and the segments are wanted before.
@@ -190,7 +190,7 @@ impl<D: Disk> Engine<D> {
     /// Whether every entry of a partition points into a file that is there. Looks at all of them.
     fn finds_all_files(&self, partition: u16) -> bool {
         let mut all = true;
-        self.index.scan(partition, 0, usize::MAX, |entry| {
+        self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
             all &= self.file_use(partition, entry.place.file).is_some();
         });
         all
@@ -201,7 +201,7 @@ impl<D: Disk> Engine<D> {
         self.counts.compactions_failed += 1;
         self.pacing.stopped = true;
         for file in segments {
-            let segment = self.segments.get(*file);
+            let segment = self.wal.segments.get(*file);
             let (path, live) = (&segment.path, segment.live);
             tracing::error!(core = self.config.core, segment = %path, live,
                 "damage in the log: records of it cannot be read; it is kept, and nothing is compacted until they are repaired");
@@ -215,17 +215,17 @@ impl<D: Disk> Engine<D> {
     /// Removes the tombstones that were left out from the index.
     fn drop_tombstones(&mut self, job: &mut Compaction<D::File>) {
         for (partition, hash, clock) in std::mem::take(&mut job.dropped) {
-            let entry = self.index.get(partition, hash);
+            let entry = self.keydir.index.get(partition, hash);
             let Some(entry) = entry.filter(|entry| entry.clock == clock && job.reads(partition, entry.place.file))
             else {
                 continue;
             };
             assert!(entry.is_only_tombstone() || entry.is_gone(), "no value is forgotten");
-            self.index.remove(partition, hash);
+            self.keydir.index.remove(partition, hash);
             self.lost(partition, &entry);
-            self.tree_remove(partition, &entry);
+            self.keydir.tree_remove(partition, &entry);
             if entry.flags.contains(Flags::EXTRA) {
-                assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
+                assert!(self.keydir.side.remove(partition, hash), "an entry with the flag has a row");
             }
             self.counts.tombstones_reaped += 1;
         }
@@ -234,12 +234,12 @@ impl<D: Disk> Engine<D> {
     /// Whether no FLUSHALL mark keeps the segments: it goes with them when it hides nothing any more, and otherwise is written
     /// anew at the log's end first.
     fn release_flush_marker(&mut self, job: &mut Compaction<D::File>, segments: &[u16]) -> bool {
-        let Some((clock, file)) = self.flush_marker.filter(|(_, file)| segments.contains(file)) else {
+        let Some((clock, file)) = self.flush_all.marker.filter(|(_, file)| segments.contains(file)) else {
             return true;
         };
         if !self.hides_anything(clock, segments) {
-            self.segments.remove_flush_marker(file);
-            self.flush_marker = None;
+            self.wal.segments.remove_flush_marker(file);
+            self.flush_all.marker = None;
             return true;
         }
         if !job.flush_marker_rewritten {
@@ -251,12 +251,12 @@ impl<D: Disk> Engine<D> {
     /// Writes the mark anew at the log's end; whether there was room.
     pub(crate) fn append_flush_marker(&mut self, clock: Clock) -> bool {
         let fields = RecordFields {
-            dot: Dot::new(clock, self.actor),
+            dot: Dot::new(clock, self.dots.actor),
             hash: 0,
             partition: self.config.partitions.start,
             partition_incarnation: 0,
             kind: Kind::Mark,
-            floor: self.context_floor,
+            floor: self.dots.context_floor,
             expires_at_ms: 0,
             context: &[],
             value_dot: None,
@@ -265,7 +265,7 @@ impl<D: Disk> Engine<D> {
             value: &[],
         };
         let bytes = record::encoded_bytes(&fields);
-        let log = &mut self.logs[usize::from(SMALL)];
+        let log = &mut self.wal.instances[usize::from(SMALL)];
         if self.failures.read_only || self.failures.awaits_incarnation || !log.has_room(bytes, &self.config.limits) {
             return false;
         }
@@ -292,7 +292,7 @@ impl<D: Disk> Engine<D> {
         }
         match &job.input {
             CompactionInput::LogFlush { segments, .. } => {
-                segments.iter().for_each(|file| self.segments.get_mut(*file).held = job.is_resumed);
+                segments.iter().for_each(|file| self.wal.segments.get_mut(*file).held = job.is_resumed);
             }
             CompactionInput::Partitions { partitions } => {
                 for partition in partitions {

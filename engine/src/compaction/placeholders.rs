@@ -13,7 +13,6 @@ use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::format::record::{self, Kind, RecordFields, RecordRef};
 use crate::index::{Entry, Place};
-use crate::merkle::trees::version_of;
 
 impl<D: Disk> Engine<D> {
     /// Drains the listed records of purged keys in a segment without reading them. Returns their places, ascending.
@@ -35,9 +34,9 @@ impl<D: Disk> Engine<D> {
     }
 
     fn placeholder(&self, partition: u16, entry: &Entry) -> Vec<u8> {
-        let (actor, floor) = version_of(&self.actors, &self.side, partition, entry);
+        let (actor, floor) = self.keydir.version_of(partition, entry);
         // A version above the GC horizon has ended by itself. After a start it must end again: no replica has it.
-        let ends_at_ms = if entry.clock > self.floor(partition) { self.passed_ms } else { 0 };
+        let ends_at_ms = if entry.clock > self.floor(partition) { self.gc.passed_ms } else { 0 };
         let fields = RecordFields {
             dot: Dot::new(entry.clock, actor),
             hash: u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << 56,
@@ -46,7 +45,7 @@ impl<D: Disk> Engine<D> {
             kind: Kind::Tombstone,
             floor,
             expires_at_ms: 0,
-            context: self.extra_of(partition, entry).map_or(&[], |extra| extra.context),
+            context: self.keydir.extra_of(partition, entry).map_or(&[], |extra| extra.context),
             value_dot: None,
             ends_at_ms,
             key: &[],

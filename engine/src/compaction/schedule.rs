@@ -17,12 +17,10 @@ use super::{Compaction, CompactionInput, CompactionStage};
 use crate::compaction::policy::{self as policy, FileSetState, LogState, SpaceUsage};
 use crate::config::Config;
 use crate::disk::Disk;
-use crate::disk::watermarks::DiskLevel;
 use crate::engine::Engine;
 use crate::format::frame::BLOCK_BYTES;
 use crate::format::sealed_run::RUN_BLOCK_BYTES;
-use crate::index::IndexHash;
-use crate::log::write_ahead_log::{LARGE, SMALL};
+use crate::log::instance::{LARGE, SMALL};
 use crate::partition_files::FileSet;
 
 /// The log's budget grows by one byte for so many that are live.
@@ -37,12 +35,12 @@ const AWAITED_S_MAX: u64 = 4;
 impl<D: Disk> Engine<D> {
     /// Sets how many bytes compaction may read until the next tick, and begins a compaction or continues the one under way.
     pub(crate) fn pace_compaction(&mut self) {
-        self.transfer_throttle.refill(self.now_us);
+        self.transfers.throttle.refill(self.now_us);
         let elapsed = self.now_us.saturating_sub(self.pacing.refilled_us);
         let space = self.space();
         self.pacing.live_bytes = space.live_bytes;
         let debts = [SMALL, LARGE].map(|instance| {
-            let log_bytes = self.logs[usize::from(instance)].bytes_in_use(&self.segments);
+            let log_bytes = self.wal.instances[usize::from(instance)].bytes_in_use(&self.wal.segments);
             (log_bytes, self.log_budget(instance))
         });
         if elapsed > 0 {
@@ -65,10 +63,10 @@ impl<D: Disk> Engine<D> {
             });
             // Partitions that move wait for the end of what is under way: it goes as fast as they may, and without clients does not take long.
             // Batches that are held back for the clients' sake wait for nothing else.
-            let is_awaited = self.may_take_received() || !self.transfers_waiting.is_empty();
+            let is_awaited = self.may_take_received() || !self.transfers.waiting.is_empty();
             let soon = debts.iter().map(|(bytes, _)| bytes / AWAITED_S_MAX).sum();
             let soon = if self.pacing.is_gentle { 0 } else { soon };
-            let rate = if is_awaited { rate.max(self.transfer_throttle.rate()).max(soon) } else { rate };
+            let rate = if is_awaited { rate.max(self.transfers.throttle.rate()).max(soon) } else { rate };
             let tokens = u128::from(rate) * u128::from(elapsed.min(100_000)) / 1_000_000;
             self.pacing.tokens = u64::try_from(tokens).unwrap_or(u64::MAX).max(1);
         }
@@ -77,9 +75,9 @@ impl<D: Disk> Engine<D> {
         self.pacing.write_delay_us = if self.pacing.paused { 0 } else { delay };
         self.pacing.memory_bytes = self.compaction.as_ref().map_or(0, |job| job.memory_bytes());
         let room = debts.iter().map(|(bytes, budget)| budget.saturating_sub(*bytes));
-        let room = room.fold(self.logs[usize::from(SMALL)].room(&self.segments), u64::min);
+        let room = room.fold(self.wal.instances[usize::from(SMALL)].room(&self.wal.segments), u64::min);
         // Large records get their segments when they need them.
-        let is_pressed = self.closing || self.preparing[usize::from(LARGE)];
+        let is_pressed = self.closing || self.wal.preparing[usize::from(LARGE)];
         self.pacing.is_gentle = !is_pressed && policy::is_gentle(self.pacing.write_rate, room, space);
         self.disk.set_gentle(self.pacing.is_gentle);
         self.maybe_force_log_flush();
@@ -105,26 +103,26 @@ impl<D: Disk> Engine<D> {
 
     /// Whether all segments of an instance, spare ones too, take hardly more than it may.
     pub(crate) fn is_log_within_budget(&self, instance: usize) -> bool {
-        self.log_takes_at_most(instance, self.config.limits.log_kept_per_mille) && !self.is_space_short()
+        self.log_takes_at_most(instance, self.config.limits.log_kept_per_mille) && !self.disk_state.is_space_short()
     }
 
     /// Whether all segments of an instance, spare ones too, take no more than this part of its budget.
     pub(crate) fn log_takes_at_most(&self, instance: usize, per_mille: u64) -> bool {
         let number = u8::try_from(instance).expect("there are two instances");
-        let log = &self.logs[instance];
-        let bytes = log.bytes_in_use(&self.segments) + log.idle_bytes(&self.segments);
+        let log = &self.wal.instances[instance];
+        let bytes = log.bytes_in_use(&self.wal.segments) + log.idle_bytes(&self.wal.segments);
         bytes <= self.log_budget(number) / 1000 * per_mille
     }
 
     fn space(&self) -> SpaceUsage {
-        let files = (self.partition_files.bytes(), self.segments.bytes());
-        SpaceUsage::new(files, self.live_bytes(), self.is_space_short())
+        let files = (self.partition_files.bytes(), self.wal.segments.bytes());
+        SpaceUsage::new(files, self.live_bytes(), self.disk_state.is_space_short())
     }
 
     fn maybe_begin_compaction(&mut self, space: SpaceUsage) {
         let pacing = &self.pacing;
         let waits = pacing.stopped || pacing.paused || pacing.is_cleaning_up || self.now_us < pacing.not_before_us;
-        let settled = self.logs.iter().all(|log| log.flushes_are_durable());
+        let settled = self.wal.instances.iter().all(|log| log.flushes_are_durable());
         if self.pacing.stopped || self.failures.read_only {
             self.refuse_waiting();
         }
@@ -144,7 +142,7 @@ impl<D: Disk> Engine<D> {
 
     /// Whether batches of other nodes wait that may be written now.
     fn may_take_received(&self) -> bool {
-        self.received.waits() && self.transfer_throttle.allows()
+        self.received.waits() && self.transfers.throttle.allows()
     }
 
     /// Begins to write the batches that wait, unless something else is under way or is due first.
@@ -157,7 +155,7 @@ impl<D: Disk> Engine<D> {
 
     fn begin_due(&mut self, space: SpaceUsage) {
         // A drain needs space before it frees any. So where the space is used up, garbage in partition files goes first.
-        let is_out = self.is_space_out();
+        let is_out = self.disk_state.is_space_out();
         let is_wasteful = is_out || policy::is_wasteful(space, self.config.limits.space_per_mille);
         let due = [SMALL, LARGE].into_iter().find_map(|instance| self.log_flush_due(instance));
         // A drain makes garbage of older records in partition files. Where both are due, they take turns by bytes.
@@ -165,7 +163,7 @@ impl<D: Disk> Engine<D> {
         if let Some((instance, count)) = due.filter(|_| is_its_turn) {
             return self.begin_log_flush(instance, count);
         }
-        if !is_wasteful && self.flush_marker.is_none() && !self.pacing.compacts_purged {
+        if !is_wasteful && self.flush_all.marker.is_none() && !self.pacing.compacts_purged {
             return;
         }
         let limits = &self.config.limits;
@@ -197,12 +195,12 @@ impl<D: Disk> Engine<D> {
         if self.failures.read_only || self.failures.awaits_incarnation || self.closing {
             return;
         }
-        for instance in 0..self.logs.len() {
-            let log = &mut self.logs[instance];
+        for instance in 0..self.wal.instances.len() {
+            let log = &mut self.wal.instances[instance];
             if !log.is_quiet() || log.tail_is_durable() {
                 continue;
             }
-            if log.room(&self.segments) >= BLOCK_BYTES as u64 {
+            if log.room(&self.wal.segments) >= BLOCK_BYTES as u64 {
                 log.append_empty(self.now_us);
             } else {
                 // It takes one segment for those that go then, also beyond the water marks.
@@ -212,8 +210,8 @@ impl<D: Disk> Engine<D> {
     }
 
     fn set_states(&self) -> impl Iterator<Item = FileSetState> {
-        let marker = self.flush_marker.map(|(clock, _)| clock);
-        let (replayed_from, compacts_purged) = (self.replayed_from(&[]), self.pacing.compacts_purged);
+        let marker = self.flush_all.marker.map(|(clock, _)| clock);
+        let (replayed_from, compacts_purged) = (self.wal.replayed_from(&[]), self.pacing.compacts_purged);
         let space = self.space_at_hand();
         let sets = self.partition_files.iter().filter(|(_, set)| set.may_compact());
         let sets = sets.filter(move |(_, set)| self.set_fits(set, space));
@@ -237,11 +235,11 @@ impl<D: Disk> Engine<D> {
 
     fn log_state(&self, instance: u8) -> LogState {
         LogState {
-            sealed_bytes: self.flushable_segments(instance).map(|file| self.segments.get(file).bytes).sum(),
+            sealed_bytes: self.flushable_segments(instance).map(|file| self.wal.segments.get(file).bytes).sum(),
             segment_bytes: self.config.segment_bytes(instance),
             budget_bytes: self.log_budget(instance),
-            hurry: self.is_space_short()
-                || (instance == SMALL && !self.transfers_waiting.is_empty())
+            hurry: self.disk_state.is_space_short()
+                || (instance == SMALL && !self.transfers.waiting.is_empty())
                 || self.is_flush_forced(instance),
         }
     }
@@ -272,9 +270,9 @@ impl<D: Disk> Engine<D> {
 
     /// The oldest segments of an instance, up to the first one with a record that waits for its repair: a drain could not let go of it.
     pub(crate) fn flushable_segments(&self, instance: u8) -> impl Iterator<Item = u16> {
-        let sealed = self.logs[usize::from(instance)].sealed.iter().copied();
+        let sealed = self.wal.instances[usize::from(instance)].sealed.iter().copied();
         sealed.take_while(|file| {
-            let segment = self.segments.get(*file);
+            let segment = self.wal.segments.get(*file);
             !segment.damaged || segment.live == 0 || !self.waits_for_repair(*file)
         })
     }
@@ -282,10 +280,10 @@ impl<D: Disk> Engine<D> {
     /// Begins to drain the oldest segments of an instance: at most `count`.
     pub(crate) fn begin_log_flush(&mut self, instance: u8, count: usize) {
         let segments: Vec<u16> = self.flushable_segments(instance).take(count).collect();
-        segments.iter().for_each(|file| self.segments.get_mut(*file).held = true);
-        let newest = segments.last().map(|file| self.segments.get(*file).sequence);
+        segments.iter().for_each(|file| self.wal.segments.get_mut(*file).held = true);
+        let newest = segments.last().map(|file| self.wal.segments.get(*file).sequence);
         let through = newest.expect("a drain is due when a segment is sealed");
-        let sequences = segments.iter().map(|file| self.segments.get(*file).sequence);
+        let sequences = segments.iter().map(|file| self.wal.segments.get(*file).sequence);
         assert!(sequences.is_sorted_by(|a, b| a < b), "a drain takes segments in the order of their sequences");
         self.begin(CompactionInput::LogFlush { instance, segments, through }, VecDeque::new());
     }
@@ -295,7 +293,7 @@ impl<D: Disk> Engine<D> {
         let mut readers = VecDeque::new();
         for partition in &partitions {
             self.partition_files.set_mut(*partition).flush_all_clock =
-                self.flush_marker.map_or(Clock::ZERO, |(marker, _)| marker);
+                self.flush_all.marker.map_or(Clock::ZERO, |(marker, _)| marker);
             let set = self.partition_files.set_mut(*partition);
             set.had_to_compact = std::mem::take(&mut set.must_compact);
             let set = self.partition_files.set(*partition);
@@ -309,7 +307,9 @@ impl<D: Disk> Engine<D> {
                 if let (Some((from, _)), Some((_, end))) = (ranges.front().copied(), ranges.back().copied()) {
                     let (file, place) = (file.file.clone(), (place_file, *partition));
                     readers.push_back(match set.has_bad_bytes() {
-                        true => InputReader::of_listed(file, place, self.records_in(*partition, place_file), end),
+                        true => {
+                            InputReader::of_listed(file, place, self.keydir.records_in(*partition, place_file), end)
+                        }
                         false => InputReader::new(file, place, Layout::Records { ranges }, (from, end)),
                     });
                 }
@@ -318,23 +318,11 @@ impl<D: Disk> Engine<D> {
         self.begin(CompactionInput::Partitions { partitions }, readers);
     }
 
-    /// Offsets and keys of the records that the index names in a file of a partition, ascending.
-    fn records_in(&self, partition: u16, file: u16) -> VecDeque<(u64, IndexHash)> {
-        let mut records = Vec::new();
-        self.index.scan(partition, 0, usize::MAX, |entry| {
-            if entry.place.file == file {
-                records.push((entry.place.offset(), entry.hash));
-            }
-        });
-        records.sort_unstable();
-        records.into()
-    }
-
     /// Goes on with a drain that has kept its segments, once none of their records waits for its repair. The drain reads
     /// the records that are left, and lists again those that it cannot read.
     pub(crate) fn resume_suspended_flush(&mut self) {
         let Some(CompactionInput::LogFlush { segments, .. }) = &self.pacing.suspended_flush else { return };
-        let left: Vec<u16> = segments.iter().copied().filter(|file| self.segments.get(*file).live > 0).collect();
+        let left: Vec<u16> = segments.iter().copied().filter(|file| self.wal.segments.get(*file).live > 0).collect();
         // The list of damaged records may have had no room for all.
         let waits = left.iter().any(|file| !self.damage.has_room() || self.waits_for_repair(*file));
         let is_busy =
@@ -342,7 +330,7 @@ impl<D: Disk> Engine<D> {
         let may_begin = !waits && !is_busy && !self.failures.read_only && !self.closing;
         let Some(input) = self.pacing.suspended_flush.take_if(|_| may_begin) else { return };
         tracing::info!(core = self.config.core, "no record in the log waits for its repair: compactions go on");
-        left.into_iter().for_each(|file| self.segments.get_mut(file).damaged = true);
+        left.into_iter().for_each(|file| self.wal.segments.get_mut(file).damaged = true);
         self.pacing.stopped = false;
         self.begin(input, VecDeque::new());
         self.compaction.iter_mut().for_each(|job| job.is_resumed = true);
@@ -351,12 +339,15 @@ impl<D: Disk> Engine<D> {
     fn begin(&mut self, input: CompactionInput, readers: VecDeque<InputReader<D::File>>) {
         assert!(self.compaction.is_none() && !self.pacing.is_cleaning_up, "one compaction runs at a time");
         // Otherwise a crash could leave more than the newest runs half-done.
-        assert!(self.logs.iter().all(|log| log.flushes_are_durable()), "the last drain is durably behind the tail");
+        assert!(
+            self.wal.instances.iter().all(|log| log.flushes_are_durable()),
+            "the last drain is durably behind the tail"
+        );
         tracing::debug!(core = self.config.core, %input, "a compaction begins");
         self.pacing.took_received = input == CompactionInput::Received;
         if input == CompactionInput::Received {
-            let bytes = self.received.begin(self.transfer_throttle.portion());
-            self.transfer_throttle.spend(self.now_us, bytes);
+            let bytes = self.received.begin(self.transfers.throttle.portion());
+            self.transfers.throttle.spend(self.now_us, bytes);
         }
         let (stage, search) = match &input {
             CompactionInput::LogFlush { segments, .. } => (CompactionStage::Searching, self.begin_search(segments)),
@@ -393,7 +384,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn finish_compaction(&mut self, job: &Compaction<D::File>) {
         assert!(job.readers.is_empty() && job.writers.is_empty(), "all input was read and all runs were adopted");
         assert!(job.sealed.is_empty() && job.dropped.is_empty(), "the index has moved over to all that was written");
-        assert_eq!(self.counted_entries(), self.index.len() as u64, "every entry is counted in one file");
+        assert_eq!(self.counted_entries(), self.keydir.index.len() as u64, "every entry is counted in one file");
         if matches!(job.input, CompactionInput::LogFlush { .. }) {
             self.resume_transfers(true);
         }
@@ -404,7 +395,7 @@ impl<D: Disk> Engine<D> {
             CompactionInput::Partitions { .. } => self.pacing.owed_bytes.saturating_sub(read.max(1)),
             CompactionInput::Received => self.pacing.owed_bytes,
         };
-        if self.is_space_out()
+        if self.disk_state.is_space_out()
             && job.written_bytes > (read + job.spared_bytes) / 8 * 7
             && job.input != CompactionInput::Received
         {
@@ -422,16 +413,6 @@ const RUN_OVERHEAD_BYTES: u64 = 3 * RUN_BLOCK_BYTES as u64;
 const SEGMENTS_LEFT_TO_LOG: u64 = 4;
 
 impl<D: Disk> Engine<D> {
-    /// Whether space is short, so that garbage should go now.
-    pub(super) fn is_space_short(&self) -> bool {
-        self.disk_state.is_full || self.disk_state.level >= DiskLevel::Hurry
-    }
-
-    /// Whether values are refused for want of space.
-    pub(super) fn is_space_out(&self) -> bool {
-        self.disk_state.is_full || self.disk_state.level >= DiskLevel::NoWrites
-    }
-
     /// What has to stay free for compaction: for each core as much as counts in the files of its largest partition, and what
     /// each partition takes beside records when a drain ends.
     pub(crate) fn compaction_reserve(&self) -> u64 {
@@ -441,7 +422,7 @@ impl<D: Disk> Engine<D> {
 
     /// How much a compaction may write where the space is short.
     pub(super) fn space_at_hand(&self) -> u64 {
-        if !self.is_space_short() {
+        if !self.disk_state.is_space_short() {
             return u64::MAX;
         }
         let available = self.disk.space().map_or(self.disk_state.available_bytes, |space| space.available_bytes);
@@ -451,7 +432,7 @@ impl<D: Disk> Engine<D> {
     /// How many of the oldest segments, at most `most`, can be drained and let go.
     pub(super) fn segments_that_fit(&mut self, instance: u8, most: usize) -> Option<usize> {
         let number = usize::from(instance);
-        if self.logs[number].room(&self.segments) < BLOCK_BYTES as u64 {
+        if self.wal.instances[number].room(&self.wal.segments) < BLOCK_BYTES as u64 {
             // The frame that moves the tail has nowhere to go. Where the disk is full compactions may change that; but not for
             // small records, of which there are deletes, whatever else there is.
             match (instance, self.disk_state.is_full) {
@@ -461,19 +442,19 @@ impl<D: Disk> Engine<D> {
             }
             return None;
         }
-        if !self.is_space_short() {
+        if !self.disk_state.is_space_short() {
             return Some(most);
         }
-        let log = &self.logs[number];
+        let log = &self.wal.instances[number];
         // Deletes need a place, even if nothing is gained.
-        let has_reserve = log.room(&self.segments) > self.config.segment_bytes(instance) / 4;
+        let has_reserve = log.room(&self.wal.segments) > self.config.segment_bytes(instance) / 4;
         let is_wanted = instance == SMALL && !has_reserve;
         let space = self.space_at_hand();
         let partitions = self.partitions.len() as u64;
         let (mut freed, mut live, mut entries) = (0, 0, 0);
         let mut fitting = None;
         for (count, file) in (1..=most).zip(&log.sealed) {
-            let segment = self.segments.get(*file);
+            let segment = self.wal.segments.get(*file);
             freed += segment.bytes;
             live += segment.live_bytes();
             entries += u64::from(segment.live);

@@ -42,7 +42,7 @@ impl<D: Disk> Engine<D> {
     /// Of the `most` oldest segments of an instance, how many a drain takes that is in no hurry. Where little counts in the oldest, those
     /// with much more are still losing their records: left for later, they cost fewer reads, runs and syncs.
     pub(super) fn segments_settled(&self, instance: u8, most: usize) -> usize {
-        let live = |file: &u16| self.segments.get(*file).live;
+        let live = |file: &u16| self.wal.segments.get(*file).live;
         let oldest: Vec<u16> = self.flushable_segments(instance).take(most).collect();
         let live_max = oldest.first().map_or(0, |first| live(first).saturating_mul(SETTLED_TIMES)).max(SETTLED_LIVE);
         let settled = &oldest[..oldest.iter().take_while(|file| live(file) <= live_max).count()];
@@ -56,15 +56,15 @@ impl<D: Disk> Engine<D> {
             let reads = segment.written / self.read_portion() as u64;
             (1..=reads).contains(&u64::from(segment.live)) && segment.live_bytes() < segment.written / 2
         };
-        let sparse: Vec<u16> = files.iter().copied().filter(|file| is_sparse(self.segments.get(*file))).collect();
-        let spared_bytes: u64 = sparse.iter().map(|file| self.segments.get(*file).written).sum();
-        if spared_bytes > self.index.len() as u64 * BYTES_PER_ENTRY { sparse } else { Vec::new() }
+        let sparse: Vec<u16> = files.iter().copied().filter(|file| is_sparse(self.wal.segments.get(*file))).collect();
+        let spared_bytes: u64 = sparse.iter().map(|file| self.wal.segments.get(*file).written).sum();
+        if spared_bytes > self.keydir.index.len() as u64 * BYTES_PER_ENTRY { sparse } else { Vec::new() }
     }
 
     /// The search for a drain of these segments. It is over at once where reading all of them is cheaper, and none is damaged.
     pub(super) fn begin_search(&self, drained: &[u16]) -> IndexSearch {
         let mut segments = self.worth_searching(drained);
-        segments.extend(drained.iter().filter(|file| self.segments.get(**file).damaged));
+        segments.extend(drained.iter().filter(|file| self.wal.segments.get(**file).damaged));
         let partitions = self.partitions.all().filter(|_| !segments.is_empty()).collect();
         IndexSearch { segments, partitions, ..IndexSearch::default() }
     }
@@ -77,7 +77,7 @@ impl<D: Disk> Engine<D> {
             && let Some(&partition) = partitions.front()
         {
             let mut seen = ENTRIES_PER_TABLE;
-            let next = self.index.scan(partition, *from, left, |entry| {
+            let next = self.keydir.index.scan(partition, *from, left, |entry| {
                 seen += 1;
                 if segments.contains(&entry.place.file) {
                     found.push((entry.place, entry.size_class, entry.hash));
@@ -103,9 +103,9 @@ impl<D: Disk> Engine<D> {
         let IndexSearch { segments: searched, mut found, .. } = std::mem::take(&mut job.search);
         found.sort_unstable();
         // A segment without live records is not read.
-        let drained: Vec<u16> = drained.iter().copied().filter(|file| self.segments.get(*file).live > 0).collect();
+        let drained: Vec<u16> = drained.iter().copied().filter(|file| self.wal.segments.get(*file).live > 0).collect();
         for file in drained {
-            let segment = self.segments.get(file);
+            let segment = self.wal.segments.get(file);
             if !searched.contains(&file) {
                 let (layout, all) = (Layout::Frames { sequence: segment.sequence }, SEGMENT_HEADER_BYTES as u64);
                 job.readers.push_back(InputReader::new(

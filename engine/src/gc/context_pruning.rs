@@ -20,11 +20,9 @@ use annulus_object::Clock;
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::format::record::{self, Kind, RecordRef};
-use crate::format::sealed_run::FooterEntry;
 use crate::gc::purge::fields_of_single;
-use crate::index::side_table::Extra;
+use crate::index::Entry;
 use crate::index::versions::Versions;
-use crate::index::{Entry, Flags};
 use crate::partitions::Partitions;
 
 /// Keys of a partition that tell more than they need, by where their records are.
@@ -75,20 +73,14 @@ impl<D: Disk> Engine<D> {
     /// Whether a floor would make a key forget what it has replaced, and the present one does not.
     pub(crate) fn has_prunable_contexts(&self, partition: u16, horizon: Clock) -> bool {
         let own_horizon = self.floor(partition);
-        self.prunable_contexts(partition, horizon).any(|entry| entry.clock > own_horizon)
-    }
-
-    /// The keys that tell more than they need with such a floor.
-    fn prunable_contexts(&self, partition: u16, horizon: Clock) -> impl Iterator<Item = Entry> {
-        let entry_of = move |hash| self.index.get(partition, hash).expect("what has a row is indexed");
-        let entries = self.side.with_replaced(partition).map(entry_of);
-        entries.filter(move |entry| entry.clock <= horizon && !entry.is_only_tombstone() && !entry.is_gone())
+        self.keydir.prunable_contexts(partition, horizon).any(|entry| entry.clock > own_horizon)
     }
 
     /// The floor of a partition was raised.
     pub(crate) fn prune_contexts(&mut self, partition: u16) {
         // Siblings are few, and one of them replaces the others soon.
-        let long = self.prunable_contexts(partition, self.floor(partition)).filter(|entry| !entry.has_siblings());
+        let long =
+            self.keydir.prunable_contexts(partition, self.floor(partition)).filter(|entry| !entry.has_siblings());
         let long: Vec<Entry> = long.collect();
         if self.is_memory() {
             for entry in long {
@@ -101,21 +93,21 @@ impl<D: Disk> Engine<D> {
         }
         let in_log = long.iter().filter(|entry| !entry.place.is_cold()).count();
         let slot = self.partitions.slot(partition);
-        self.contexts.0[slot] = PrunableCounts { in_log: in_log as u64, in_files: (long.len() - in_log) as u64 };
+        self.gc.contexts.0[slot] = PrunableCounts { in_log: in_log as u64, in_files: (long.len() - in_log) as u64 };
     }
 
     /// Keys in a partition's files of which compaction would make the contexts short; the log has no record older than `replayed_from`.
     pub(crate) fn prunable_in_files(&self, partition: u16, replayed_from: Clock) -> u64 {
         match self.partitions.is_hints(partition) || self.floor(partition) >= replayed_from {
             true => 0,
-            false => self.contexts.0[self.partitions.slot(partition)].in_files,
+            false => self.gc.contexts.0[self.partitions.slot(partition)].in_files,
         }
     }
 
     /// A partition's files were compacted.
     pub(crate) fn on_contexts_pruned(&mut self, partition: u16) {
         if !self.partitions.is_hints(partition) {
-            self.contexts.0[self.partitions.slot(partition)].in_files = 0;
+            self.gc.contexts.0[self.partitions.slot(partition)].in_files = 0;
         }
     }
 
@@ -133,25 +125,6 @@ impl<D: Disk> Engine<D> {
         }
         let below = |clock: Clock| Clock::from_raw(clock.raw().saturating_sub(1)).expect("it is no later");
         older.into_iter().map(below).min().unwrap_or(Clock::MAX)
-    }
-
-    /// The record of a key's only version was copied: memory says no more than the copy.
-    pub(crate) fn adopt_context(&mut self, partition: u16, entry: &Entry, copied: impl FnOnce() -> FooterEntry) {
-        let extra = self.side.get(partition, entry.hash).expect("an entry with the flag has a row");
-        let known = extra.context;
-        if known.is_empty() {
-            return;
-        }
-        let copied = copied().context;
-        assert!(copied.iter().all(|entry| known.contains(entry)), "a copy says nothing new");
-        let rest = Extra { context: &copied, siblings: &[], ..extra };
-        let is_empty = rest.is_empty();
-        self.side.set(partition, entry.hash, rest);
-        if is_empty {
-            let updated =
-                self.index.update(partition, entry.hash, |entry| entry.flags = entry.flags.without(Flags::EXTRA));
-            assert!(updated.is_some(), "the key is indexed");
-        }
     }
 }
 

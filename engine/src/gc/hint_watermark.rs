@@ -106,18 +106,18 @@ impl<D: Disk> Engine<D> {
     /// No hint that this core keeps is at or below this clock, nor will it take one, over restarts too. Zero while records of a
     /// partition that was given up are on the disk.
     pub fn low(&mut self) -> Clock {
-        self.hint_watermark.asked_ms = Some(self.now_ms);
-        if self.pacing.dropped_partitions.is_some() { Clock::ZERO } else { self.hint_watermark.published }
+        self.gc.hint_watermark.asked_ms = Some(self.now_ms);
+        if self.pacing.dropped_partitions.is_some() { Clock::ZERO } else { self.gc.hint_watermark.published }
     }
 
     /// Whether a hint may be taken whose newest version is this.
     pub fn takes_hint(&self, newest: Dot) -> bool {
-        newest.clock > self.hint_watermark.published.max(self.hint_watermark.tried)
+        newest.clock > self.gc.hint_watermark.published.max(self.gc.hint_watermark.tried)
     }
 
     /// Whether [`Engine::note_low`] has something to do.
     pub fn wants_low(&self) -> bool {
-        let watermark = &self.hint_watermark;
+        let watermark = &self.gc.hint_watermark;
         let is_asked = watermark.asked_ms.is_some_and(|asked_ms| self.now_ms.abs_diff(asked_ms) < WANTED_MS);
         // A clock that was set back must not stop this.
         is_asked
@@ -127,37 +127,38 @@ impl<D: Disk> Engine<D> {
 
     /// Finds out a new low and stores it. `waiting`: the oldest write that waits outside this store for room in it.
     pub fn note_low(&mut self, waiting: Option<Clock>) {
-        self.hint_watermark.written_ms = self.now_ms;
+        self.gc.hint_watermark.written_ms = self.now_ms;
         // Later stamps are above it.
-        self.clock.observe(Clock::from_unix_ms(self.now_ms, 0));
+        self.dots.clock.observe(Clock::from_unix_ms(self.now_ms, 0));
         // A clock that was ahead for a while must not make this core refuse hints for as long.
-        let come_ms = if self.passed_ms > 0 { self.passed_ms + self.config.limits.passed_after_ms } else { u64::MAX };
-        let most_ms = self.clock.last().unix_ms().min(come_ms).saturating_sub(self.config.limits.hint_age_ms);
+        let come_ms =
+            if self.gc.passed_ms > 0 { self.gc.passed_ms + self.config.limits.passed_after_ms } else { u64::MAX };
+        let most_ms = self.dots.clock.last().unix_ms().min(come_ms).saturating_sub(self.config.limits.hint_age_ms);
         let most = Clock::from_unix_ms(most_ms, 0);
         let pending = self.pending.iter().map(|(_, write)| write.view().dot().clock).min();
         let oldest = [self.oldest_hint(), pending, self.waiting_merges.oldest(), waiting].into_iter().flatten().min();
         let below = oldest
             .map_or(Clock::MAX, |oldest| Clock::from_raw(oldest.raw().saturating_sub(1)).expect("it is no later"));
         let watermark = most.min(below);
-        if watermark <= self.hint_watermark.published {
+        if watermark <= self.gc.hint_watermark.published {
             return;
         }
         if self.is_memory() {
-            self.hint_watermark.published = watermark;
+            self.gc.hint_watermark.published = watermark;
             return;
         }
-        self.hint_watermark.number += 1;
-        (self.hint_watermark.writing, self.hint_watermark.tried) =
-            (Some(watermark), watermark.max(self.hint_watermark.tried));
-        let stored = StoredWatermark { number: self.hint_watermark.number, clock: watermark };
+        self.gc.hint_watermark.number += 1;
+        (self.gc.hint_watermark.writing, self.gc.hint_watermark.tried) =
+            (Some(watermark), watermark.max(self.gc.hint_watermark.tried));
+        let stored = StoredWatermark { number: self.gc.hint_watermark.number, clock: watermark };
         self.work.push_back(Work::store_hint_watermark(self.disk.clone(), self.config.directory(), stored));
     }
 
     /// The low is on the disk, or not.
     pub(crate) fn on_hint_watermark_stored(&mut self, result: Result<(), DiskError>) {
-        let watermark = self.hint_watermark.writing.take().expect("one low is written at a time");
+        let watermark = self.gc.hint_watermark.writing.take().expect("one low is written at a time");
         match result {
-            Ok(()) => self.hint_watermark.published = watermark,
+            Ok(()) => self.gc.hint_watermark.published = watermark,
             // It may be there nevertheless: no hint up to it is taken, and a start passes over none that is here now.
             Err(error) => {
                 tracing::warn!(core = self.config.core, %error, "the age of the oldest hint cannot be stored")
@@ -168,7 +169,7 @@ impl<D: Disk> Engine<D> {
     fn oldest_hint(&mut self) -> Option<Clock> {
         let mut oldest = None;
         for partition in self.partitions.hints() {
-            let found = match self.index.len_in(partition) {
+            let found = match self.keydir.index.len_in(partition) {
                 0 => {
                     self.reset_oldest_hint(partition);
                     None
@@ -176,10 +177,10 @@ impl<D: Disk> Engine<D> {
                 1..=SCANNED_HINTS_MAX => {
                     let mut found: Option<Clock> = None;
                     let of = |entry: &Entry| {
-                        let extra = self.extra_of(partition, entry);
+                        let extra = self.keydir.extra_of(partition, entry);
                         extra.and_then(|extra| extra.siblings.first()).map_or(entry.clock, |first| first.dot.clock)
                     };
-                    self.index.scan(partition, 0, usize::MAX, |entry| {
+                    self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
                         found = Some(found.map_or(of(&entry), |found| found.min(of(&entry))));
                     });
                     found
@@ -193,13 +194,13 @@ impl<D: Disk> Engine<D> {
 
     /// A store that opens takes up what it had told.
     pub(crate) fn restore_hint_watermark(&mut self, stored: StoredWatermark) {
-        (self.hint_watermark.published, self.hint_watermark.number) = (stored.clock, stored.number);
-        self.clock.observe(stored.clock);
+        (self.gc.hint_watermark.published, self.gc.hint_watermark.number) = (stored.clock, stored.number);
+        self.dots.clock.observe(stored.clock);
     }
 
     /// Passes over hints that were forgotten: their targets have them, and may have deleted them since.
     pub(crate) fn drop_hints_below_watermark(&mut self) {
-        let watermark = self.hint_watermark.published;
+        let watermark = self.gc.hint_watermark.published;
         for partition in self.partitions.hints() {
             self.drop_entries(partition, |entry| entry.clock <= watermark);
         }

@@ -21,7 +21,6 @@ use crate::engine::{Engine, Key};
 use crate::index::side_table::Extra;
 use crate::index::versions::{SiblingDots, Versions};
 use crate::index::{Entry, Flags, IndexHash};
-use crate::merkle::trees::version_of;
 use crate::partitions::Partitions;
 
 /// The floors of a core's own partitions, by slot.
@@ -39,35 +38,35 @@ impl<D: Disk> Engine<D> {
     /// The floor of one of this core's own partitions: what was stamped up to it and is not here was replaced or deleted.
     #[inline]
     pub fn floor(&self, partition: u16) -> Clock {
-        self.gc_horizons.0[self.partitions.slot(partition)]
+        self.gc.horizons.0[self.partitions.slot(partition)]
     }
 
     /// Raises the floor of a partition, and leaves out what it was raised for. A lower one changes nothing.
     pub fn raise_floor(&mut self, partition: u16, horizon: Clock) {
         let slot = self.partitions.slot(partition);
-        self.gc_horizons.0[slot] = self.gc_horizons.0[slot].max(horizon);
+        self.gc.horizons.0[slot] = self.gc.horizons.0[slot].max(horizon);
         self.leave_out(partition, horizon);
         self.prune_contexts(partition);
     }
 
     /// The partition is not here any more.
     pub(crate) fn reset_gc_horizon(&mut self, partition: u16) {
-        self.gc_horizons.0[self.partitions.slot(partition)] = Clock::ZERO;
+        self.gc.horizons.0[self.partitions.slot(partition)] = Clock::ZERO;
     }
 
     /// Takes tombstones up to a clock out of a partition's tree: others have done so. Returns whether there were any.
     pub fn leave_out(&mut self, partition: u16, horizon: Clock) -> bool {
         assert!(self.partitions.owned().contains(&partition), "hints are forgotten one by one");
         // A later stamp at or below the floor would be taken for one that was deleted.
-        self.clock.observe(horizon);
+        self.dots.clock.observe(horizon);
         let mut settled = Vec::new();
         self.visit_purgeable_tombstones(partition, horizon, |entry| settled.push(entry));
         for entry in &settled {
             if entry.has_siblings() {
-                let passed_ms = self.passed_ms;
+                let passed_ms = self.gc.passed_ms;
                 self.purge_siblings(partition, entry, |version| is_purgeable(version, horizon, passed_ms));
             } else {
-                self.tree_remove(partition, entry);
+                self.keydir.tree_remove(partition, entry);
                 self.mark_purged(partition, entry);
             }
         }
@@ -82,7 +81,9 @@ impl<D: Disk> Engine<D> {
 
     fn has_purgeable_tombstones(&self, partition: u16, horizon: Clock) -> bool {
         // Most partitions of most stores: nothing to look through.
-        if self.index.live_in(partition) == self.index.len_in(partition) && self.side.len_in(partition) == 0 {
+        if self.keydir.index.live_in(partition) == self.keydir.index.len_in(partition)
+            && self.keydir.side.len_in(partition) == 0
+        {
             return false;
         }
         let mut any = false;
@@ -92,10 +93,10 @@ impl<D: Disk> Engine<D> {
 
     fn visit_purgeable_tombstones(&self, partition: u16, horizon: Clock, mut visit: impl FnMut(Entry)) {
         let has_siblings = |entry: &Entry| {
-            let siblings = self.side.get(partition, entry.hash).map_or(&[][..], |extra| extra.siblings);
-            siblings.iter().any(|version| is_purgeable(version, horizon, self.passed_ms))
+            let siblings = self.keydir.side.get(partition, entry.hash).map_or(&[][..], |extra| extra.siblings);
+            siblings.iter().any(|version| is_purgeable(version, horizon, self.gc.passed_ms))
         };
-        self.index.scan(partition, 0, usize::MAX, |entry| {
+        self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
             let is_one = entry.is_only_tombstone() && entry.clock <= horizon;
             if is_one || (entry.has_siblings() && !entry.is_gone() && has_siblings(&entry)) {
                 visit(entry);
@@ -107,7 +108,7 @@ impl<D: Disk> Engine<D> {
     /// below that one's floor and not there goes: it was replaced or deleted while this node did not notice, or has expired.
     pub fn bury(&mut self, partition: u16, hash: u128, horizon: Clock, left: &Versions) {
         let hash = IndexHash::of(hash);
-        let Some(entry) = self.index.get(partition, hash).filter(|entry| !entry.is_gone()) else { return };
+        let Some(entry) = self.keydir.index.get(partition, hash).filter(|entry| !entry.is_gone()) else { return };
         // Of what was replaced there, the successor comes and takes its place here as well: until then it stays.
         let is_left_out = |version: &Version| {
             version.dot.clock <= horizon && !left.has(version.dot) && !left.context.covers(version.dot)
@@ -115,7 +116,7 @@ impl<D: Disk> Engine<D> {
         // All owners had it when this one's floor was raised, and nothing has replaced it here.
         let (own_horizon, now_ms) = (self.floor(partition), self.now_ms);
         let is_held = |version: &Version| version.dot.clock <= own_horizon && !version.is_over(now_ms);
-        let versions = self.versions_of_entry(partition, &entry).siblings;
+        let versions = self.keydir.versions_of_entry(partition, &entry).siblings;
         if versions.iter().any(|version| is_left_out(version) && is_held(version)) {
             let core = self.config.core;
             tracing::error!(
@@ -136,48 +137,48 @@ impl<D: Disk> Engine<D> {
     fn purge_versions(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
         if entry.has_siblings() {
             self.purge_siblings(partition, entry, is_over);
-        } else if self.versions_of_entry(partition, entry).siblings.iter().all(is_over) {
-            self.tree_remove(partition, entry);
+        } else if self.keydir.versions_of_entry(partition, entry).siblings.iter().all(is_over) {
+            self.keydir.tree_remove(partition, entry);
             self.mark_purged(partition, entry);
         }
     }
 
     /// Each sibling leaves by itself, whatever is beside it.
     pub(crate) fn purge_siblings(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
-        let extra = self.side.get(partition, entry.hash).expect("siblings are in the side table");
+        let extra = self.keydir.side.get(partition, entry.hash).expect("siblings are in the side table");
         let (purged, left): (SiblingDots, SiblingDots) = extra.siblings.iter().copied().partition(is_over);
         if purged.is_empty() {
             return;
         }
-        if !self.keep_siblings(partition, entry, &purged, &left) {
+        if !self.keydir.keep_siblings(partition, entry, &purged, &left) {
             self.mark_purged(partition, entry);
         }
         let purged = purged.iter().map(|version| (version.dot, version.dot.clock));
-        self.tree_remove_at(partition, entry.hash, purged);
+        self.keydir.tree_remove_at(partition, entry.hash, purged);
     }
 
     /// Nothing is left of a key, and no tree has it any more. Its entry only hides older records.
     pub(crate) fn mark_purged(&mut self, partition: u16, entry: &Entry) {
         if self.is_memory() {
-            assert!(self.index.remove(partition, entry.hash).is_some(), "the key is indexed");
+            assert!(self.keydir.index.remove(partition, entry.hash).is_some(), "the key is indexed");
             self.store.remove(entry.place.raw());
-            self.side.remove(partition, entry.hash);
+            self.keydir.side.remove(partition, entry.hash);
             return;
         }
         if self.partitions.is_hints(partition) {
             // An empty hint could never be handed over, and would keep every floor down.
-            assert!(self.index.remove(partition, entry.hash).is_some(), "the key is indexed");
-            self.side.remove(partition, entry.hash);
+            assert!(self.keydir.index.remove(partition, entry.hash).is_some(), "the key is indexed");
+            self.keydir.side.remove(partition, entry.hash);
             return self.lost(partition, entry);
         }
-        let extra = self.extra_of(partition, entry).unwrap_or_default();
+        let extra = self.keydir.extra_of(partition, entry).unwrap_or_default();
         let (actor, context) = (extra.actor, extra.context.to_vec());
         let rest = Extra { actor, context: &context, ..Extra::default() };
         let flags = if rest.is_empty() { Flags::GONE } else { Flags::GONE.with(Flags::EXTRA) };
         if entry.flags.contains(Flags::EXTRA) {
-            self.side.set(partition, entry.hash, rest);
+            self.keydir.side.set(partition, entry.hash, rest);
         }
-        let updated = self.index.update(partition, entry.hash, |entry| entry.flags = flags);
+        let updated = self.keydir.index.update(partition, entry.hash, |entry| entry.flags = flags);
         self.lost(partition, entry);
         self.gained(partition, &updated.expect("the key is indexed"));
     }
@@ -186,26 +187,26 @@ impl<D: Disk> Engine<D> {
     /// tombstone once more, which all owners forget together. Only where the floor is not known here can that happen.
     pub(crate) fn restore_tombstone(&mut self, key: &Key<'_>) {
         let hash = IndexHash::of(key.hash);
-        let Some(entry) = self.index.get(key.partition, hash).filter(Entry::is_gone) else { return };
+        let Some(entry) = self.keydir.index.get(key.partition, hash).filter(Entry::is_gone) else { return };
         if self.pending.get(key.hash).is_some() {
             return;
         }
         self.lost(key.partition, &entry);
         let flags = Flags::TOMBSTONE.with(Flags::SPENT);
         let flags = if entry.flags.contains(Flags::EXTRA) { flags.with(Flags::EXTRA) } else { flags };
-        let updated = self.index.update(key.partition, hash, |entry| entry.flags = flags).expect("it is there");
+        let updated = self.keydir.index.update(key.partition, hash, |entry| entry.flags = flags).expect("it is there");
         self.gained(key.partition, &updated);
-        let (actor, _) = version_of(&self.actors, &self.side, key.partition, &updated);
-        self.tree_insert(key.partition, hash, Dot::new(updated.clock, actor), None);
+        let (actor, _) = self.keydir.version_of(key.partition, &updated);
+        self.keydir.tree_insert(key.partition, hash, Dot::new(updated.clock, actor), None);
     }
 
     /// This store and another one have each let go of all that the other still has of a key. Their trees would differ for ever, so no
     /// floor would take the rest. It goes now, if it shows nothing and does not end by itself.
     pub(crate) fn purge_expired_remainder(&mut self, key: &Key<'_>) {
         let is_own = !self.partitions.is_hints(key.partition) && self.pending.get(key.hash).is_none();
-        let entry = self.index.get(key.partition, IndexHash::of(key.hash));
+        let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
         if let Some(entry) = entry.filter(|entry| is_own && !entry.is_gone()) {
-            let passed_ms = self.passed_ms;
+            let passed_ms = self.gc.passed_ms;
             self.purge_versions(key.partition, &entry, |version| version.ends_at_ms == 0 && version.is_over(passed_ms));
         }
     }
@@ -214,7 +215,8 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn note_shadowed_records(&mut self, partition: u16, hash: IndexHash) {
         // Of a hint everything goes when it has ended.
         if !self.partitions.is_hints(partition) && !self.is_memory() {
-            let updated = self.index.update(partition, hash, |entry| entry.flags = entry.flags.with(Flags::HIDES));
+            let updated =
+                self.keydir.index.update(partition, hash, |entry| entry.flags = entry.flags.with(Flags::HIDES));
             assert!(updated.is_some(), "the key is indexed");
         }
     }

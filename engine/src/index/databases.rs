@@ -7,14 +7,13 @@ use annulus_object::Database;
 
 use crate::disk::Disk;
 use crate::engine::Engine;
-use crate::index::Entry;
 use crate::index::side_table::DatabaseKeys;
 use crate::{ReadPlan, ScanEntry};
 
 impl<D: Disk> Engine<D> {
     /// Whether anything may be here of another database than 0, for other nodes included.
     pub fn has_databases(&self) -> bool {
-        self.side.has_databases() || self.writes_databases
+        self.keydir.side.has_databases() || self.pending.writes_databases
     }
 
     /// Number of keys of a database in those of this core's partitions that `is_wanted` names, with writes that are not durable yet.
@@ -23,28 +22,17 @@ impl<D: Disk> Engine<D> {
         let owned = self.partitions.owned();
         let is_own = |partition: u16| owned.contains(&partition) && is_wanted(partition);
         let wanted = owned.clone().filter(|partition| is_wanted(*partition));
-        let durable = || wanted.map(|partition| self.durable_keys_of(partition, database)).sum();
-        let durable = if self.pending_flush_marker.is_some() { 0 } else { durable() };
+        let durable = || wanted.map(|partition| self.keydir.durable_keys_of(partition, database)).sum();
+        let durable = if self.flush_all.pending.is_some() { 0 } else { durable() };
         self.with_pending(durable, |write| is_own(write.partition) && write.is_of(database))
-    }
-
-    /// Durable keys that a partition has of a database.
-    pub(crate) fn durable_keys_of(&self, partition: u16, database: Database) -> usize {
-        let keys = |count: &DatabaseKeys| usize::try_from(count.keys).expect("keys fit memory");
-        let counts = self.side.databases_in(partition);
-        match database {
-            // It has the rest.
-            Database::ZERO => self.index.live_in(partition) - counts.into_iter().flatten().map(keys).sum::<usize>(),
-            other => counts.map_or(0, |counts| keys(&counts[usize::from(other.number())])),
-        }
     }
 
     /// Keys of each database, by its number; those of all but 0 as far as they are durable.
     pub fn databases(&self) -> [DatabaseKeys; Database::COUNT] {
         let mut databases = [DatabaseKeys::default(); Database::COUNT];
         let (mut keys, mut expiring) = (self.keys(), self.expiring_keys());
-        if self.side.has_databases() {
-            for counts in self.partitions.owned().filter_map(|partition| self.side.databases_in(partition)) {
+        if self.keydir.side.has_databases() {
+            for counts in self.partitions.owned().filter_map(|partition| self.keydir.side.databases_in(partition)) {
                 for (sum, count) in databases.iter_mut().zip(counts) {
                     *sum += *count;
                     keys = keys.saturating_sub(count.keys);
@@ -61,13 +49,9 @@ impl<D: Disk> Engine<D> {
         match entry {
             ScanEntry::InMemory(record) => Database::split(record.key()).0 == database,
             ScanEntry::OnDisk(ReadPlan { partition, hash, .. }) => {
-                !self.side.has_databases() || self.side.get(*partition, *hash).unwrap_or_default().database == database
+                !self.keydir.side.has_databases()
+                    || self.keydir.side.get(*partition, *hash).unwrap_or_default().database == database
             }
         }
-    }
-
-    /// The database that an entry's key counts for.
-    pub(crate) fn database_of(&self, partition: u16, entry: &Entry) -> Database {
-        self.extra_of(partition, entry).unwrap_or_default().database
     }
 }

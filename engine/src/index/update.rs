@@ -7,16 +7,18 @@
 
 use annulus_object::{Actor, Clock, Context, Database, Dot, Version};
 
+use smallvec::SmallVec;
+
 use crate::disk::Disk;
 use crate::engine::{Engine, Key, keyed_hash};
 use crate::format::record::{self, Kind, RecordFields, RecordRef};
 use crate::format::sealed_run::FooterEntry;
+use crate::index::directory::KeyDirectory;
 use crate::index::side_table::Extra;
-use crate::index::versions::{Relation, SiblingDots, Versions, relation_of_plain};
+use crate::index::versions::{SiblingDots, Versions};
 use crate::index::{ACTOR_IN_SIDE_TABLE, Entry, Flags, IndexHash, Place, size_class};
 use crate::log::segments::Segments;
 use crate::memory_store::Indexed;
-use crate::merkle::trees::version_of;
 use crate::partition_files::PartitionFiles;
 
 /// The fields of a record that the index needs. They come from a record, or from the footer of a run.
@@ -86,7 +88,7 @@ impl<'a> FieldsView<'a> {
     }
 
     /// Dot and floor, where they say everything that was seen.
-    fn plain(&self) -> Option<(Dot, Clock)> {
+    pub(super) fn plain(&self) -> Option<(Dot, Clock)> {
         (self.siblings.is_none() && self.context.is_empty()).then_some((self.dot, self.floor))
     }
 
@@ -131,25 +133,25 @@ impl<D: Disk> Engine<D> {
                         let is_purged_at_expiry = ends_at_ms == 0 || ends_at_ms == expires_at_ms;
                         old.flags == Flags::EXTRA
                             && is_purged_at_expiry
-                            && self.side.has_instant_only(key.partition, old.hash)
+                            && self.keydir.side.has_instant_only(key.partition, old.hash)
                     }
                 };
             if is_plain
-                && self.actors.resolve(old.actor_slot) == Some((fields.dot.actor, fields.floor))
+                && self.keydir.actors.resolve(old.actor_slot) == Some((fields.dot.actor, fields.floor))
                 && old.size_class == size_class(bytes)
                 && self.store.overwrite(old.place.raw(), fields, bytes)
             {
                 let clock = fields.dot.clock;
                 assert!(clock >= old.clock, "a write does not bring an older version back");
-                let updated = self.index.update(key.partition, old.hash, |entry| entry.clock = clock);
+                let updated = self.keydir.index.update(key.partition, old.hash, |entry| entry.clock = clock);
                 assert!(updated.is_some(), "the key is indexed");
                 if expires_at_ms > 0 {
                     let (database, _) = Database::split(key.bytes);
                     let extra = Extra { expires_at_ms, ends_at_ms, database, ..Extra::default() };
-                    self.side.set(key.partition, old.hash, extra);
+                    self.keydir.side.set(key.partition, old.hash, extra);
                 }
                 let before = Dot::new(old.clock, fields.dot.actor);
-                self.tree_insert(key.partition, old.hash, fields.dot, Some(before));
+                self.keydir.tree_insert(key.partition, old.hash, fields.dot, Some(before));
                 return;
             }
         }
@@ -171,7 +173,7 @@ impl<D: Disk> Engine<D> {
     /// An entry's record in the memory store. `hash` is the whole hash of its key, where that is at hand.
     #[inline]
     pub(crate) fn record_in_memory(&mut self, partition: u16, entry: &Entry, hash: Option<u128>) -> RecordRef<'_> {
-        let (actor, floor) = version_of(&self.actors, &self.side, partition, entry);
+        let (actor, floor) = self.keydir.version_of(partition, entry);
         let indexed = Indexed { partition, dot: Dot::new(entry.clock, actor), floor };
         let hash = hash.or_else(|| self.name_of_hint(partition, entry.hash));
         self.store.get(entry.place.raw(), indexed, |key| hash.unwrap_or_else(|| keyed_hash(&self.config.hash_key, key)))
@@ -179,10 +181,10 @@ impl<D: Disk> Engine<D> {
 
     /// Drops the record and the row in the side table of an entry that has left the index.
     pub(crate) fn drop_from_memory(&mut self, partition: u16, entry: &Entry) {
-        self.tree_remove(partition, entry);
+        self.keydir.tree_remove(partition, entry);
         self.store.remove(entry.place.raw());
         if entry.flags.contains(Flags::EXTRA) {
-            assert!(self.side.remove(partition, entry.hash), "an entry with the flag has a row");
+            assert!(self.keydir.side.remove(partition, entry.hash), "an entry with the flag has a row");
         }
     }
 
@@ -195,7 +197,7 @@ impl<D: Disk> Engine<D> {
         bytes: usize,
     ) -> (Entry, Option<Entry>) {
         let hash = IndexHash::of(record.hash);
-        let (actor_slot, actor) = match self.actors.intern(record.dot.actor, record.floor) {
+        let (actor_slot, actor) = match self.keydir.actors.intern(record.dot.actor, record.floor) {
             Ok(slot) => (slot, None),
             Err(_) => (ACTOR_IN_SIDE_TABLE, Some((record.dot.actor, record.floor))),
         };
@@ -211,7 +213,7 @@ impl<D: Disk> Engine<D> {
             flags = flags.with(Flags::EXTRA);
         }
         let entry = Entry { hash, clock: record.dot.clock, actor_slot, place, size_class: size_class(bytes), flags };
-        let old = self.index.insert(partition, entry);
+        let old = self.keydir.index.insert(partition, entry);
         if old.is_some_and(|old| old.is_gone() || old.flags.contains(Flags::HIDES)) {
             self.note_shadowed_records(partition, hash);
         }
@@ -220,74 +222,24 @@ impl<D: Disk> Engine<D> {
         }
         if record.siblings.is_none() && !old.is_some_and(|old| old.has_siblings()) {
             let old_dot = old.filter(|old| !old.is_gone()).map(|old| {
-                let (actor, _) = version_of(&self.actors, &self.side, partition, &old);
+                let (actor, _) = self.keydir.version_of(partition, &old);
                 Dot::new(old.clock, actor)
             });
-            self.tree_insert(partition, hash, record.dot, old_dot);
+            self.keydir.tree_insert(partition, hash, record.dot, old_dot);
         } else {
-            self.tree_insert_siblings(partition, record, old);
+            self.keydir.tree_insert_siblings(partition, record, old);
         }
         if !extra.is_empty() {
-            self.side.set(partition, hash, extra);
+            self.keydir.side.set(partition, hash, extra);
         } else if old.is_some_and(|old| old.flags.contains(Flags::EXTRA)) {
-            assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
+            assert!(self.keydir.side.remove(partition, hash), "an entry with the flag has a row");
         } else {
-            debug_assert!(self.side.get(partition, hash).is_none(), "an entry without the flag has no row");
+            debug_assert!(self.keydir.side.get(partition, hash).is_none(), "an entry without the flag has no row");
         }
         if old.is_none() {
-            self.grow_tree(partition);
+            self.keydir.grow_tree(partition);
         }
         (entry, old)
-    }
-
-    /// The effect of merging a record into an entry.
-    pub(crate) fn relation(&self, partition: u16, old: &Entry, new: &FieldsView<'_>) -> Relation {
-        if let Some(new) = new.plain().filter(|_| !old.is_gone() && self.is_plain(partition, old)) {
-            let (actor, floor) = version_of(&self.actors, &self.side, partition, old);
-            return relation_of_plain((Dot::new(old.clock, actor), floor), new);
-        }
-        self.versions_of_entry(partition, old).relation(&new.versions())
-    }
-
-    /// The versions of an entry. Of one of which nothing is left, what it hides.
-    pub(crate) fn versions_of_entry(&self, partition: u16, entry: &Entry) -> Versions {
-        let extra = self.extra_of(partition, entry).unwrap_or_default();
-        let (actor, floor) = version_of(&self.actors, &self.side, partition, entry);
-        if entry.has_siblings() {
-            let context = Context::from_parts(floor, extra.context.iter().copied());
-            return Versions { siblings: extra.siblings.into(), context };
-        }
-        if entry.is_gone() {
-            let mut context = Context::from_parts(floor, extra.context.iter().copied());
-            context.insert(Dot::new(entry.clock, actor));
-            return Versions { siblings: SiblingDots::new(), context };
-        }
-        let deletes = entry.is_tombstone() && !entry.flags.contains(Flags::EXPIRED);
-        let expires_at_ms = if deletes { 0 } else { extra.expires_at_ms };
-        let version =
-            Version { dot: Dot::new(entry.clock, actor), deletes, ends_at_ms: extra.ends_at_ms, expires_at_ms };
-        Versions::single(version, floor, extra.context)
-    }
-
-    /// Whether an entry is of one version, whose dot and floor say all that it has seen.
-    #[inline]
-    pub(crate) fn is_plain(&self, partition: u16, entry: &Entry) -> bool {
-        // Most rows are there for an expiry, and need not be looked for.
-        let may_have_context = entry.flags.contains(Flags::EXTRA) && self.side.has_contexts(partition);
-        let has_context = || self.extra_of(partition, entry).is_some_and(|extra| !extra.context.is_empty());
-        !(entry.has_siblings() || may_have_context && has_context())
-    }
-
-    /// An entry's row in the side table.
-    #[inline]
-    pub(crate) fn extra_of(&self, partition: u16, entry: &Entry) -> Option<Extra<'_>> {
-        if !entry.flags.contains(Flags::EXTRA) {
-            return None;
-        }
-        let extra = self.side.get(partition, entry.hash);
-        // Without it the version would count as one that has seen nothing, or that never expires.
-        assert!(extra.is_some(), "an entry with the flag has a row");
-        extra
     }
 }
 
@@ -295,30 +247,30 @@ impl<D: Disk> Engine<D> {
     /// The index has this entry from now on.
     #[inline]
     pub(crate) fn gained(&mut self, partition: u16, entry: &Entry) {
-        gained(&mut self.segments, &mut self.partition_files, partition, entry);
+        gained(&mut self.wal.segments, &mut self.partition_files, partition, entry);
     }
 
     /// The index has this entry no more.
     #[inline]
     pub(crate) fn lost(&mut self, partition: u16, entry: &Entry) {
-        lost(&mut self.segments, &mut self.partition_files, partition, entry);
+        lost(&mut self.wal.segments, &mut self.partition_files, partition, entry);
     }
 
     /// Which use of which file a number means now; `None` when there is none.
     pub(crate) fn file_use(&self, partition: u16, file: u16) -> Option<u64> {
-        file_use(&self.segments, &self.partition_files, partition, file)
+        file_use(&self.wal.segments, &self.partition_files, partition, file)
     }
 
     /// How many index entries the files were told of. Between two changes of the index it has as many.
     pub(crate) fn counted_entries(&self) -> u64 {
         let in_log =
-            self.segments.iter().map(|(_, segment)| u64::from(segment.live) - u64::from(segment.has_flush_marker));
+            self.wal.segments.iter().map(|(_, segment)| u64::from(segment.live) - u64::from(segment.has_flush_marker));
         in_log.sum::<u64>() + self.partition_files.iter().map(|(_, set)| set.live()).sum::<u64>()
     }
 
     /// About how many bytes of records the index names, wherever they are.
     pub(crate) fn live_bytes(&self) -> u64 {
-        self.segments.live_bytes() + self.partition_files.live_bytes()
+        self.wal.segments.live_bytes() + self.partition_files.live_bytes()
     }
 }
 
@@ -345,5 +297,85 @@ pub(crate) fn lost<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>,
         files.set_mut(partition).lost(entry.live_class());
     } else {
         segments.lost(entry.place.file, entry.live_class());
+    }
+}
+
+impl KeyDirectory {
+    /// Of a key's siblings some have gone, and these are left. False where there are none: then nothing was changed.
+    pub(crate) fn keep_siblings(
+        &mut self,
+        partition: u16,
+        entry: &Entry,
+        purged: &[Version],
+        left: &[Version],
+    ) -> bool {
+        let extra = self.side.get(partition, entry.hash).expect("siblings are in the side table");
+        assert!(extra.siblings.len() == purged.len() + left.len(), "each sibling stays or goes");
+        let Some(latest) = left.last().copied() else { return false };
+        let (actor, context, database) = (extra.actor, extra.context.to_vec(), extra.database);
+        // Where it is not known when the latest of them expires, that is no later than its end.
+        let is_newest_left = extra.siblings.last().is_some_and(|newest| newest.dot == latest.dot);
+        let (expires_at_ms, has_expired) = match is_newest_left {
+            true => (extra.expires_at_ms, extra.has_expired),
+            false if latest.deletes => (0, false),
+            false if latest.expires_at_ms > 0 => (latest.expires_at_ms, false),
+            false => (latest.ends_at_ms, false),
+        };
+        let rest =
+            Extra { expires_at_ms, has_expired, ends_at_ms: 0, actor, context: &context, siblings: left, database };
+        self.side.set(partition, entry.hash, rest);
+        if !is_newest_left {
+            let flags = entry.flags.without(Flags::TOMBSTONE).without(Flags::EXPIRED);
+            let flags = if latest.deletes { flags.with(Flags::TOMBSTONE) } else { flags };
+            let updated = self.index.update(partition, entry.hash, |entry| entry.flags = flags);
+            assert!(updated.is_some(), "the key is indexed");
+        }
+        true
+    }
+
+    /// Notes when siblings expire, as their record tells. Runs do not tell that which older programs have written.
+    pub(crate) fn learn_expiry(&mut self, partition: u16, hash: IndexHash, expiries: &[(Dot, u64)]) {
+        let Some(extra) = self.side.get(partition, hash) else { return };
+        let expiry_of = |version: &Version| {
+            let unknown = !version.deletes && version.expires_at_ms == 0;
+            expiries.iter().find(|(dot, _)| unknown && *dot == version.dot).map(|(_, expires_at_ms)| *expires_at_ms)
+        };
+        if extra.siblings.iter().all(|version| expiry_of(version).is_none()) {
+            return;
+        }
+        let learn = |version: &Version| match expiry_of(version) {
+            Some(expires_at_ms) => Version { expires_at_ms, ..*version },
+            None => *version,
+        };
+        let siblings: SmallVec<[Version; 2]> = extra.siblings.iter().map(learn).collect();
+        let (actor, context, ends_at_ms) = (extra.actor, extra.context.to_vec(), extra.ends_at_ms);
+        let database = extra.database;
+        let newest = siblings.last().map_or(0, |newest| newest.expires_at_ms);
+        let (expires_at_ms, has_expired) = match extra.expires_at_ms {
+            0 => (newest, false),
+            known => (known, extra.has_expired),
+        };
+        let learnt =
+            Extra { expires_at_ms, has_expired, ends_at_ms, actor, context: &context, siblings: &siblings, database };
+        self.side.set(partition, hash, learnt);
+    }
+
+    /// The record of a key's only version was copied: memory says no more than the copy.
+    pub(crate) fn adopt_context(&mut self, partition: u16, entry: &Entry, copied: impl FnOnce() -> FooterEntry) {
+        let extra = self.side.get(partition, entry.hash).expect("an entry with the flag has a row");
+        let known = extra.context;
+        if known.is_empty() {
+            return;
+        }
+        let copied = copied().context;
+        assert!(copied.iter().all(|entry| known.contains(entry)), "a copy says nothing new");
+        let rest = Extra { context: &copied, siblings: &[], ..extra };
+        let is_empty = rest.is_empty();
+        self.side.set(partition, entry.hash, rest);
+        if is_empty {
+            let updated =
+                self.index.update(partition, entry.hash, |entry| entry.flags = entry.flags.without(Flags::EXTRA));
+            assert!(updated.is_some(), "the key is indexed");
+        }
     }
 }

@@ -16,6 +16,7 @@ use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::index::IndexHash;
 use crate::index::versions::Versions;
+use crate::merkle::MerkleTree;
 use crate::merkle::epochs::{Epochs, TreeAtCutoff};
 use crate::read::ObjectFound;
 use crate::write::PendingWrite;
@@ -27,7 +28,7 @@ impl<D: Disk> Engine<D> {
     /// The clock has come to an epoch of 2^`bits` milliseconds (Unix time): from now on trees are kept for cuts of the last two
     /// epochs, this one and the next. Costs nothing while the epoch is the same; never called, no changes are kept.
     pub fn open_epoch(&mut self, epoch: u64, bits: u32) {
-        self.trees.open(Epochs::new(epoch, bits));
+        self.keydir.trees.open(Epochs::new(epoch, bits));
     }
 
     /// The partitions that this core has, hints aside.
@@ -36,7 +37,7 @@ impl<D: Disk> Engine<D> {
     }
 
     fn tree_at(&self, partition: u16, cutoff: u64) -> TreeAtCutoff<'_> {
-        TreeAtCutoff { tree: self.trees.tree(partition), deltas: self.trees.deltas(partition), cutoff }
+        TreeAtCutoff { tree: self.keydir.trees.tree(partition), deltas: self.keydir.trees.deltas(partition), cutoff }
     }
 
     /// The root of a partition's tree at a cut: the last epoch that counts.
@@ -50,8 +51,8 @@ impl<D: Disk> Engine<D> {
         let is_unwritten = |(hash, write): (u128, &PendingWrite)| {
             write.partition == partition && write.view().oldest_clock() <= up_to && {
                 // An old sibling that is only written again must not hold back the GC horizon of a busy key's partition.
-                let entry = self.index.get(partition, IndexHash::of(hash));
-                let durable = entry.map(|entry| self.versions_of_entry(partition, &entry)).unwrap_or_default();
+                let entry = self.keydir.index.get(partition, IndexHash::of(hash));
+                let durable = entry.map(|entry| self.keydir.versions_of_entry(partition, &entry)).unwrap_or_default();
                 write.view().siblings().any(|sibling| sibling.dot.clock <= up_to && !durable.has(sibling.dot))
             }
         };
@@ -79,12 +80,12 @@ impl<D: Disk> Engine<D> {
         max: usize,
         mut visit: impl FnMut(u128, &Versions),
     ) -> Option<u64> {
-        let marker = self.newest_flush_marker();
-        let next = self.index.scan(partition, *hashes.start(), max, |entry| {
-            if entry.hash.high > *hashes.end() || self.is_hidden_by_flush_all(entry.clock) || entry.is_gone() {
+        let marker = self.flush_all.newest();
+        let next = self.keydir.index.scan(partition, *hashes.start(), max, |entry| {
+            if entry.hash.high > *hashes.end() || self.flush_all.hides(entry.clock) || entry.is_gone() {
                 return;
             }
-            let mut versions = self.versions_of_entry(partition, &entry);
+            let mut versions = self.keydir.versions_of_entry(partition, &entry);
             marker.into_iter().for_each(|marker| versions.apply_flush_all(marker));
             self.prune_context(partition, &mut versions);
             let hash = u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << UNKNOWN_BITS;
@@ -102,13 +103,23 @@ impl<D: Disk> Engine<D> {
         fetched: Option<&Rc<Record>>,
         (key_out, object_out): (&mut Vec<u8>, &mut Vec<u8>),
     ) -> ObjectFound {
-        let entry = self.index.get(partition, IndexHash::of(hash));
-        let Some(entry) = entry.filter(|entry| !self.is_hidden_by_flush_all(entry.clock) && !entry.is_gone()) else {
+        let entry = self.keydir.index.get(partition, IndexHash::of(hash));
+        let Some(entry) = entry.filter(|entry| !self.flush_all.hides(entry.clock) && !entry.is_gone()) else {
             return ObjectFound::Absent { after: None };
         };
-        let mut versions = self.versions_of_entry(partition, &entry);
-        self.newest_flush_marker().into_iter().for_each(|marker| versions.apply_flush_all(marker));
+        let mut versions = self.keydir.versions_of_entry(partition, &entry);
+        self.flush_all.newest().into_iter().for_each(|marker| versions.apply_flush_all(marker));
         self.prune_context(partition, &mut versions);
         self.object_of_entry((partition, &entry), &versions, fetched, (key_out, object_out))
+    }
+
+    /// The tree of a partition.
+    pub fn merkle_tree(&self, partition: u16) -> &MerkleTree {
+        self.keydir.trees.tree(partition)
+    }
+
+    /// What [`Engine::merkle_tree`] must be equal to: built from the index.
+    pub fn recount_merkle_tree(&self, partition: u16) -> MerkleTree {
+        self.keydir.tree_from_index(partition)
     }
 }

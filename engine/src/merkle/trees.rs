@@ -7,15 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use annulus_object::{Actor, Clock, Dot};
+use annulus_object::{Clock, Dot};
 use smallvec::{SmallVec, smallvec};
 
 use crate::base::prefetch::prefetch;
-use crate::disk::Disk;
-use crate::engine::Engine;
-use crate::index::side_table::SideTable;
+use crate::index::directory::KeyDirectory;
 use crate::index::update::FieldsView;
-use crate::index::{ActorTable, Entry, IndexHash};
+use crate::index::{Entry, IndexHash};
 use crate::merkle::epochs::{Deltas, Epochs};
 use crate::merkle::{MerkleTree, leaves_for};
 use crate::partitions::Partitions;
@@ -164,35 +162,22 @@ impl Trees {
     }
 }
 
-/// Actor and context floor of an entry's version.
-#[inline]
-pub(crate) fn version_of(actors: &ActorTable, side: &SideTable, partition: u16, entry: &Entry) -> (Actor, Clock) {
-    actors.resolve(entry.actor_slot).unwrap_or_else(|| {
-        let extra = side.get(partition, entry.hash);
-        extra.and_then(|extra| extra.actor).expect("an actor without a slot is in the side table")
-    })
-}
-
-/// The dots of an entry's siblings.
-fn dots_of(actors: &ActorTable, side: &SideTable, partition: u16, entry: &Entry) -> SmallVec<[Dot; 2]> {
-    if entry.is_gone() {
-        return SmallVec::new();
-    }
-    if entry.has_siblings() {
-        let extra = side.get(partition, entry.hash);
-        return extra.map_or_else(SmallVec::new, |extra| extra.siblings.iter().map(|version| version.dot).collect());
-    }
-    smallvec![Dot::new(entry.clock, version_of(actors, side, partition, entry).0)]
-}
-
-impl<D: Disk> Engine<D> {
-    /// The tree of a partition.
-    pub fn merkle_tree(&self, partition: u16) -> &MerkleTree {
-        self.trees.tree(partition)
+impl KeyDirectory {
+    /// The dots of an entry's siblings.
+    fn dots_of(&self, partition: u16, entry: &Entry) -> SmallVec<[Dot; 2]> {
+        if entry.is_gone() {
+            return SmallVec::new();
+        }
+        if entry.has_siblings() {
+            let extra = self.side.get(partition, entry.hash);
+            return extra
+                .map_or_else(SmallVec::new, |extra| extra.siblings.iter().map(|version| version.dot).collect());
+        }
+        smallvec![Dot::new(entry.clock, self.version_of(partition, entry).0)]
     }
 
-    /// What [`Engine::merkle_tree`] must be equal to: built from the index.
-    pub fn recount_merkle_tree(&self, partition: u16) -> MerkleTree {
+    /// Builds a partition's tree from its index entries.
+    pub(crate) fn tree_from_index(&self, partition: u16) -> MerkleTree {
         let mut tree = MerkleTree::build(leaves_for(self.index.len_in(partition)), []);
         self.add_entries(&mut tree, partition, 0, usize::MAX);
         tree
@@ -201,14 +186,14 @@ impl<D: Disk> Engine<D> {
     /// Adds entries to a tree as [`crate::index::Index::scan`] finds them; where to go on.
     fn add_entries(&self, tree: &mut MerkleTree, partition: u16, from: u64, most: usize) -> Option<u64> {
         self.index.scan(partition, from, most, |entry| {
-            dots_of(&self.actors, &self.side, partition, &entry).into_iter().for_each(|dot| tree.add(entry.hash, dot));
+            self.dots_of(partition, &entry).into_iter().for_each(|dot| tree.add(entry.hash, dot));
         })
     }
 
     /// Builds all trees; from now on they follow the index.
     pub(crate) fn build_trees(&mut self) {
         self.trees.follows = true;
-        self.partitions.all().for_each(|partition| self.rebuild_tree(partition));
+        self.trees.partitions.all().for_each(|partition| self.rebuild_tree(partition));
     }
 
     /// Builds a partition's tree anew, after many of its entries have gone.
@@ -217,7 +202,7 @@ impl<D: Disk> Engine<D> {
             return;
         }
         self.trees.drop_deltas(partition);
-        self.trees.refit(partition, self.recount_merkle_tree(partition));
+        self.trees.refit(partition, self.tree_from_index(partition));
     }
 
     /// The index has a version of a key, in place of another if there is an `old` one.
@@ -234,14 +219,14 @@ impl<D: Disk> Engine<D> {
         });
     }
 
-    /// As [`Engine::tree_insert`], where one of the two may have any number of siblings. To be told while the side table still
+    /// As [`KeyDirectory::tree_insert`], where one of the two may have any number of siblings. To be told while the side table still
     /// has what belongs to the old entry.
     pub(crate) fn tree_insert_siblings(&mut self, partition: u16, new: &FieldsView<'_>, old: Option<Entry>) {
         if !self.trees.follows {
             return;
         }
         let hash = IndexHash::of(new.hash);
-        let old_dots = old.map(|old| dots_of(&self.actors, &self.side, partition, &old)).unwrap_or_default();
+        let old_dots = old.map(|old| self.dots_of(partition, &old)).unwrap_or_default();
         let new_dots: SmallVec<[Dot; 2]> = new.dots().collect();
         self.trees.replace(partition, hash, &new_dots, &old_dots);
     }
@@ -251,7 +236,7 @@ impl<D: Disk> Engine<D> {
         if !self.trees.follows {
             return;
         }
-        let dots = dots_of(&self.actors, &self.side, partition, entry);
+        let dots = self.dots_of(partition, entry);
         self.trees.replace(partition, entry.hash, &[], &dots);
         self.shrink_tree(partition);
     }

@@ -8,7 +8,7 @@ use annulus_object::{Clock, Dot};
 
 use crate::format::record::RecordRef;
 use crate::index::{IndexHash, Place};
-use crate::log::write_ahead_log::Commit;
+use crate::log::instance::Commit;
 
 /// A whole record, checked.
 #[derive(Debug, Clone, PartialEq, Eq)]

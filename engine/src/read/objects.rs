@@ -17,7 +17,8 @@ use crate::engine::{Engine, Key};
 use crate::format::record::RecordRef;
 use crate::index::versions::Versions;
 use crate::index::{Entry, IndexHash};
-use crate::log::write_ahead_log::Commit;
+use crate::log::instance::Commit;
+use crate::read::ReadCaches;
 use crate::write::merge::without_idle_expiry;
 
 /// The result of a look-up of a whole object, without waiting.
@@ -116,7 +117,7 @@ impl<D: Disk> Engine<D> {
                 encode(versions, Some(&record), object_out);
                 if entry.has_siblings() {
                     let expiries = expiries_in(&record);
-                    self.learn_expiry(partition, entry.hash, &expiries);
+                    self.keydir.learn_expiry(partition, entry.hash, &expiries);
                 }
                 ObjectFound::Here { after: None }
             }
@@ -128,11 +129,11 @@ impl<D: Disk> Engine<D> {
         let clock = match self.pending.get(key.hash) {
             Some(pending) => Some(pending.view().dot().clock),
             None => {
-                let entry = self.index.get(key.partition, IndexHash::of(key.hash));
+                let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
                 entry.filter(|entry| !entry.is_gone()).map(|entry| entry.clock)
             }
         };
-        clock.is_some_and(|clock| !self.is_hidden_by_flush_all(clock))
+        clock.is_some_and(|clock| !self.flush_all.hides(clock))
     }
 
     /// A record of a key that is there (asserted), with the values of all `wanted` dots, which are live.
@@ -146,7 +147,7 @@ impl<D: Disk> Engine<D> {
             let pending = self.pending.get(hash).expect("it was just seen");
             return Stored::Here(pending.view());
         }
-        let entry = self.index.get(partition, IndexHash::of(hash)).expect("the key is there");
+        let entry = self.keydir.index.get(partition, IndexHash::of(hash)).expect("the key is there");
         self.indexed_record((partition, &entry), Some(hash), wanted, fetched)
     }
 
@@ -161,7 +162,8 @@ impl<D: Disk> Engine<D> {
         if self.is_memory() {
             return Stored::Here(self.record_in_memory(partition, entry, hash));
         }
-        let Self { cache, log_cache, segments, partition_files, .. } = self;
+        let ReadCaches { records: cache, log: log_cache, log_hits } = &mut self.caches;
+        let (segments, partition_files) = (&self.wal.segments, &self.partition_files);
         let serves = |record: &RecordRef<'_>| {
             let has = |dot: &Dot| record.siblings().any(|sibling| sibling.dot == *dot && sibling.value.is_some());
             IndexHash::of(record.hash()) == entry.hash && wanted.iter().all(has)
@@ -171,7 +173,7 @@ impl<D: Disk> Engine<D> {
         }
         let in_log = (!entry.place.is_cold()).then(|| segments.get(entry.place.file));
         if let Some((bytes, _)) = in_log.and_then(|segment| log_cache.bytes(&segment.log_cache, entry.place.offset())) {
-            self.log_cache_hits += 1;
+            *log_hits += 1;
             return Stored::Here(RecordRef::checked_before(bytes));
         }
         let cached = hash.and_then(|hash| cache.get(hash)).map(|bytes| RecordRef::checked_before(bytes));

@@ -21,7 +21,7 @@ impl<D: Disk> Engine<D> {
     pub fn scan(&mut self, partition: u16, from: u64, max: usize, now_ms: u64) -> ScanBatch {
         assert!(max > 0, "a scan looks at a key");
         let mut found = Vec::with_capacity(max.min(1024));
-        let next = self.index.scan(partition, from, max, |entry| found.push(entry));
+        let next = self.keydir.index.scan(partition, from, max, |entry| found.push(entry));
         let mut entries = Vec::with_capacity(found.len());
         let is_in_range = |hash: IndexHash| hash.high >= from && next.is_none_or(|next| hash.high < next);
         // What is pending counts, not what it replaces.
@@ -57,9 +57,10 @@ impl<D: Disk> Engine<D> {
         self.enter_durable();
         for attempt in 0..TRIES {
             let random = random.wrapping_add(attempt.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            let live_in = |partition| if is_wanted(partition) { self.durable_keys_of(partition, database) } else { 0 };
-            let is_its = |partition, entry: &Entry| self.database_of(partition, entry) == database;
-            let Some((partition, entry)) = self.index.random(random, live_in, is_its) else {
+            let live_in =
+                |partition| if is_wanted(partition) { self.keydir.durable_keys_of(partition, database) } else { 0 };
+            let is_its = |partition, entry: &Entry| self.keydir.database_of(partition, entry) == database;
+            let Some((partition, entry)) = self.keydir.index.random(random, live_in, is_its) else {
                 break;
             };
             let is_it =
@@ -78,7 +79,7 @@ impl<D: Disk> Engine<D> {
 
     fn pending_entry(&self, pending: &PendingWrite, now_ms: u64) -> Option<ScanEntry> {
         let record = pending.view();
-        (record.is_shown(now_ms) && !self.is_hidden_by_flush_all(record.dot().clock))
+        (record.is_shown(now_ms) && !self.flush_all.hides(record.dot().clock))
             .then(|| ScanEntry::InMemory(Rc::new(Record::new(Rc::clone(&pending.record)))))
     }
 
@@ -87,8 +88,8 @@ impl<D: Disk> Engine<D> {
             let bytes = self.record_in_memory(partition, entry, None).bytes();
             return ScanEntry::InMemory(Rc::new(Record::new(Rc::from(bytes))));
         }
-        let in_log = (!entry.place.is_cold()).then(|| self.segments.get(entry.place.file));
-        let in_cache = in_log.and_then(|segment| self.log_cache.bytes(&segment.log_cache, entry.place.offset()));
+        let in_log = (!entry.place.is_cold()).then(|| self.wal.segments.get(entry.place.file));
+        let in_cache = in_log.and_then(|segment| self.caches.log.bytes(&segment.log_cache, entry.place.offset()));
         if let Some((bytes, _)) = in_cache {
             let record = RecordRef::checked_before(bytes).bytes();
             return ScanEntry::InMemory(Rc::new(Record::new(Rc::from(record))));

@@ -50,13 +50,13 @@ impl<D: Disk> Engine<D> {
                 "files are in order"
             );
             if header.sequence < log_tail {
-                self.config.progress.advance(self.segments.get(file).bytes);
+                self.config.progress.advance(self.wal.segments.get(file).bytes);
                 continue;
             }
             let scanned = self.scan_segment(file, header).await?;
             is_torn = self.is_torn(&scanned);
             if scanned.frames.is_empty() {
-                self.scan_buffers.push(scanned.bytes);
+                self.recovery.scan_buffers.push(scanned.bytes);
                 empty.get_or_insert((file, header.sequence));
                 continue;
             }
@@ -64,7 +64,7 @@ impl<D: Disk> Engine<D> {
                 (Some(mut earlier), Some(next)) => {
                     self.close_chain(&mut earlier, next, empty.take());
                     self.merge_segment(&earlier, &mut tip).await?;
-                    self.scan_buffers.push(earlier.bytes);
+                    self.recovery.scan_buffers.push(earlier.bytes);
                 }
                 // A segment that the log begins with has held a frame.
                 _ => {
@@ -74,10 +74,10 @@ impl<D: Disk> Engine<D> {
                 }
             }
         }
-        self.recovery.torn_tails += u64::from(is_torn);
+        self.recovery.report.torn_tails += u64::from(is_torn);
         if let Some(last) = before {
             self.merge_segment(&last, &mut tip).await?;
-            self.scan_buffers.push(last.bytes);
+            self.recovery.scan_buffers.push(last.bytes);
         }
         Ok(tip)
     }
@@ -86,15 +86,15 @@ impl<D: Disk> Engine<D> {
     pub(super) async fn find_log_tail(&mut self, files: &[(u16, SegmentHeader)]) -> Result<u64, Error> {
         for (file, header) in files.iter().rev() {
             // It is scanned again in its turn.
-            self.config.progress.expect(self.segments.get(*file).bytes);
+            self.config.progress.expect(self.wal.segments.get(*file).bytes);
             let scanned = self.scan_segment(*file, *header).await?;
             if let Some((offset, _)) = scanned.frames.last() {
                 let frame = FrameRef::check_any(&scanned.bytes.as_slice()[*offset..]).expect("it was checked");
                 let log_tail = frame.header().log_tail;
-                self.scan_buffers.push(scanned.bytes);
+                self.recovery.scan_buffers.push(scanned.bytes);
                 return Ok(log_tail);
             }
-            self.scan_buffers.push(scanned.bytes);
+            self.recovery.scan_buffers.push(scanned.bytes);
         }
         Ok(0)
     }
@@ -102,38 +102,38 @@ impl<D: Disk> Engine<D> {
     /// Reports files of the log that are missing, cut, or have a damaged header.
     fn report_damaged_files(&mut self, files: &[(u16, SegmentHeader)], log_tail: u64) {
         for (file, header) in files.iter().filter(|(_, header)| header.sequence >= log_tail) {
-            let segment = self.segments.get(*file);
+            let segment = self.wal.segments.get(*file);
             let (path, bytes) = (segment.path.clone(), segment.bytes);
             if segment.header_damaged {
                 let what = "the segment's header is damaged; its frames were read";
-                self.recovery.corruption.push(Corruption { path: path.clone(), offset: 0, what });
+                self.recovery.report.corruption.push(Corruption { path: path.clone(), offset: 0, what });
             }
             // It had its length before it was first written.
             if bytes < header.segment_bytes {
                 let what = "the file is shorter than it was made";
-                self.recovery.corruption.push(Corruption { path, offset: bytes, what });
+                self.recovery.report.corruption.push(Corruption { path, offset: bytes, what });
             }
         }
         if log_tail > 0 && files.iter().all(|(_, header)| header.sequence != log_tail) {
             let path = self.config.directory();
             let what = "the oldest segment is missing, or its header and all its frames are damaged";
-            self.recovery.corruption.push(Corruption { path, offset: 0, what });
+            self.recovery.report.corruption.push(Corruption { path, offset: 0, what });
         }
     }
 
     fn report_missing(&mut self, file: u16, offset: usize) {
-        let path = self.segments.get(file).path.clone();
+        let path = self.wal.segments.get(file).path.clone();
         let what = "frames are missing before the next segment";
-        self.recovery.corruption.push(Corruption { path, offset: offset as u64, what });
+        self.recovery.report.corruption.push(Corruption { path, offset: offset as u64, what });
     }
 
     pub(super) async fn scan_segment(&mut self, file: u16, header: SegmentHeader) -> Result<Scanned, Error> {
-        let segment = self.segments.get(file);
+        let segment = self.wal.segments.get(file);
         let (path, handle, length) = (segment.path.clone(), segment.file.clone(), segment.bytes);
         let step = self.config.limits.recovery_read_bytes;
         // Memory that is written for the first time costs as much as reading it: segments take turns with the same.
         let whole = usize::try_from(length).expect("segments fit memory");
-        let mut bytes = self.scan_buffers.pop().unwrap_or_else(|| AlignedBuffer::with_capacity(whole));
+        let mut bytes = self.recovery.scan_buffers.pop().unwrap_or_else(|| AlignedBuffer::with_capacity(whole));
         bytes.clear();
         while (bytes.len() as u64) < length {
             let part = handle.read_at(bytes.len() as u64, step).await;
@@ -176,8 +176,8 @@ impl<D: Disk> Engine<D> {
                     offset: bad_at as u64,
                     what: "a damaged frame lies before good ones",
                 };
-                if !self.recovery.corruption.contains(&corruption) {
-                    self.recovery.corruption.push(corruption);
+                if !self.recovery.report.corruption.contains(&corruption) {
+                    self.recovery.report.corruption.push(corruption);
                 }
             }
             let header = frame.header();
@@ -206,12 +206,12 @@ impl<D: Disk> Engine<D> {
         let previous_crc = next.previous_crc.expect("the next segment holds a frame");
         assert_eq!(before.header.instance, next.header.instance, "every instance has a chain of its own");
         if let Some(kept) = before.frames.iter().position(|(_, crc)| *crc == previous_crc) {
-            self.recovery.disregarded_frames += (before.frames.len() - kept - 1) as u64;
+            self.recovery.report.disregarded_frames += (before.frames.len() - kept - 1) as u64;
             before.end = before.frames.get(kept + 1).map_or(before.end, |(offset, _)| *offset);
             before.frames.truncate(kept + 1);
         } else if before.previous_crc == Some(previous_crc) {
             // The log continued from the segment before this one: this segment's first write had failed.
-            self.recovery.disregarded_frames += before.frames.len() as u64;
+            self.recovery.report.disregarded_frames += before.frames.len() as u64;
             before.frames.clear();
             before.end = SEGMENT_HEADER_BYTES;
         } else if let Some((file, _)) = empty {

@@ -12,8 +12,8 @@ use crate::engine::Engine;
 use crate::format::frame::{BLOCK_BYTES, FrameHeader, FrameRef};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader};
 use crate::gc::hint_watermark::WATERMARK_FILE;
+use crate::log::instance::{LARGE, SMALL};
 use crate::log::segments::{Segment, SegmentState};
-use crate::log::write_ahead_log::{LARGE, SMALL};
 use crate::partition_files::{parse_hints_name, parse_partition_name};
 
 impl<D: Disk> Engine<D> {
@@ -34,7 +34,7 @@ impl<D: Disk> Engine<D> {
             let Some(number) = segment_number(&name) else { continue };
             let path = format!("{directory}/{name}");
             if state == SegmentState::Sealed {
-                self.next_segment_number = self.next_segment_number.max(number);
+                self.wal.next_segment_number = self.wal.next_segment_number.max(number);
             }
             // A segment of this log is written again when it is reused: it must be open for that from the start.
             let mode = if state == SegmentState::Sealed { OpenMode::Log } else { OpenMode::Read };
@@ -43,7 +43,7 @@ impl<D: Disk> Engine<D> {
             let bytes = file.size().await.map_err(at(&path))? & !(BLOCK_BYTES as u64 - 1);
             let Some((header, header_damaged)) = self.identify(&file, (&name, &path), bytes, owner).await? else {
                 // The segment was never activated, or it is unreadable and was reported. An unreadable file stays for inspection.
-                let is_reported = self.recovery.corruption.last().is_some_and(|last| last.path == path);
+                let is_reported = self.recovery.report.corruption.last().is_some_and(|last| last.path == path);
                 if state == SegmentState::Sealed && !is_reported {
                     self.discard(&path).await;
                 }
@@ -58,8 +58,8 @@ impl<D: Disk> Engine<D> {
             self.config.progress.expect(bytes);
             let mut segment = Segment::new(file, path, bytes, state);
             (segment.sequence, segment.header_damaged) = (header.sequence, header_damaged);
-            let count = self.segments.len();
-            let file = self.segments.add(segment).ok_or(Error::TooManySegments(count + 1))?;
+            let count = self.wal.segments.len();
+            let file = self.wal.segments.add(segment).ok_or(Error::TooManySegments(count + 1))?;
             found.push((file, header));
         }
         found.sort_by_key(|(_, header)| header.sequence);
@@ -74,7 +74,7 @@ impl<D: Disk> Engine<D> {
             core,
             cores,
             segment_bytes: bytes,
-            node: self.identity.node,
+            node: self.wal.identity.node,
             cluster_id: self.config.cluster_id,
             instance,
         }
@@ -105,7 +105,7 @@ impl<D: Disk> Engine<D> {
         // A preparation that was cut off leaves zeros, or nothing.
         if !matches!(error, SegmentError::Empty | SegmentError::Truncated { .. }) {
             let what = "neither the segment's header nor its first frame can be read";
-            self.recovery.corruption.push(Corruption { path: path.to_owned(), offset: 0, what });
+            self.recovery.report.corruption.push(Corruption { path: path.to_owned(), offset: 0, what });
         }
         Ok(None)
     }
@@ -148,17 +148,17 @@ impl<D: Disk> Engine<D> {
     pub(super) async fn reuse(&mut self, instance: u8, files: VecDeque<u16>) -> Result<(), Error> {
         for file in files {
             // Its frames would be written over, or go with the file.
-            assert_eq!(self.segments.get(file).written, 0, "a segment whose frames count is kept");
-            let path = self.segments.get(file).path.clone();
-            let right_size = self.segments.get(file).bytes == self.config.segment_bytes(instance);
-            let log = &mut self.logs[usize::from(instance)];
+            assert_eq!(self.wal.segments.get(file).written, 0, "a segment whose frames count is kept");
+            let path = self.wal.segments.get(file).path.clone();
+            let right_size = self.wal.segments.get(file).bytes == self.config.segment_bytes(instance);
+            let log = &mut self.wal.instances[usize::from(instance)];
             if right_size && log.spares.len() < self.config.limits.spare_segments {
-                let segment = self.segments.get_mut(file);
+                let segment = self.wal.segments.get_mut(file);
                 segment.state = SegmentState::Spare;
                 segment.sequence = 0;
-                self.logs[usize::from(instance)].spares.push_back(file);
+                self.wal.instances[usize::from(instance)].spares.push_back(file);
             } else {
-                self.segments.remove(file);
+                self.wal.segments.remove(file);
                 self.discard(&path).await;
             }
         }

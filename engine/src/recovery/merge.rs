@@ -30,23 +30,23 @@ fn last_of(siblings: Option<&[Version]>, single_ends_at_ms: u64) -> u64 {
 
 impl<D: Disk> Engine<D> {
     pub(super) async fn merge_segment(&mut self, scanned: &Scanned, tip: &mut Tip) -> Result<(), Error> {
-        let path = self.segments.get(scanned.file).path.clone();
+        let path = self.wal.segments.get(scanned.file).path.clone();
         let Some((last, _)) = scanned.frames.last() else { return Ok(()) };
         assert!(
             *last < scanned.end && scanned.end <= scanned.bytes.len().next_multiple_of(BLOCK_BYTES),
             "frames lie before the end"
         );
-        assert_eq!(self.segments.get(scanned.file).written, 0, "a segment is merged once");
-        let handle = self.segments.get(scanned.file).file.clone();
+        assert_eq!(self.wal.segments.get(scanned.file).written, 0, "a segment is merged once");
+        let handle = self.wal.segments.get(scanned.file).file.clone();
         handle.sync().await.map_err(|error| Error::Disk { path: path.clone(), error })?;
-        let segment = self.segments.get_mut(scanned.file);
+        let segment = self.wal.segments.get_mut(scanned.file);
         segment.written = scanned.end as u64;
         segment.begin_use();
-        self.recovery.segments += 1;
+        self.recovery.report.segments += 1;
         for (offset, crc) in &scanned.frames {
             let frame = FrameRef::check_any(&scanned.bytes.as_slice()[*offset..]).expect("it was checked");
-            self.recovery.frames += 1;
-            self.clock.observe(frame.clock_ceiling());
+            self.recovery.report.frames += 1;
+            self.dots.clock.observe(frame.clock_ceiling());
             let header = frame.header();
             assert_eq!(header.sequence, scanned.header.sequence, "frames of an earlier use do not count");
             tip.crc = *crc;
@@ -54,8 +54,8 @@ impl<D: Disk> Engine<D> {
             for record in frame.records() {
                 let (at, record) = record.map_err(|error| Error::Frame { path: path.clone(), error })?;
                 let place = Place::at(scanned.file, (offset + FRAME_HEADER_BYTES + at) as u64);
-                self.segments.wrote(place.file, record.total_bytes(), size_class(record.total_bytes()));
-                let segment = self.segments.get_mut(place.file);
+                self.wal.segments.wrote(place.file, record.total_bytes(), size_class(record.total_bytes()));
+                let segment = self.wal.segments.get_mut(place.file);
                 segment.min_clock = segment.min_clock.min(record.oldest_clock());
                 self.merge_record(&record, place)?;
             }
@@ -65,12 +65,12 @@ impl<D: Disk> Engine<D> {
 
     /// Merges one record into the index.
     fn merge_record(&mut self, record: &RecordRef<'_>, place: Place) -> Result<(), Error> {
-        self.recovery.records += 1;
+        self.recovery.report.records += 1;
         if record.kind() == Kind::Mark {
             let clock = record.dot().clock;
-            self.clock.observe(clock);
-            if self.flush_marker.is_none_or(|(marker, _)| marker < clock) {
-                self.flush_marker = Some((clock, place.file));
+            self.dots.clock.observe(clock);
+            if self.flush_all.marker.is_none_or(|(marker, _)| marker < clock) {
+                self.flush_all.marker = Some((clock, place.file));
             }
             return Ok(());
         }
@@ -80,7 +80,7 @@ impl<D: Disk> Engine<D> {
                 return self.take_hint(record);
             }
             if !self.adopt_hints(partition, target_of(record.hash())) {
-                return Err(Error::HintsOfTwo { partition, path: self.segments.get(place.file).path.clone() });
+                return Err(Error::HintsOfTwo { partition, path: self.wal.segments.get(place.file).path.clone() });
             }
         } else if !self.partitions.owned().contains(&partition) {
             assert!(self.config.migrate_from.is_some(), "a core logs its own partitions only");
@@ -97,8 +97,8 @@ impl<D: Disk> Engine<D> {
     pub(super) fn merge_version(&mut self, partition: u16, view: &FieldsView<'_>, place: Place, bytes: usize) {
         view.dots().for_each(|dot| self.observe_dot(dot));
         let (hash, mut hides) = (IndexHash::of(view.hash), false);
-        if let Some(old) = self.index.get(partition, hash) {
-            match self.relation(partition, &old, view) {
+        if let Some(old) = self.keydir.index.get(partition, hash) {
+            match self.keydir.relation(partition, &old, view) {
                 Relation::Older => {
                     if last_purge_time(view) > self.last_purge_time_of(partition, &old) {
                         self.note_shadowed_records(partition, hash);
@@ -108,7 +108,7 @@ impl<D: Disk> Engine<D> {
                 Relation::Newer => hides = self.last_purge_time_of(partition, &old) > last_purge_time(view),
                 Relation::Concurrent => {
                     let (known, found, now_ms) =
-                        (self.versions_of_entry(partition, &old), view.versions(), self.config.now_unix_ms);
+                        (self.keydir.versions_of_entry(partition, &old), view.versions(), self.config.now_unix_ms);
                     if found.was_purgeable_before(&known, now_ms) {
                         return;
                     }
@@ -120,12 +120,12 @@ impl<D: Disk> Engine<D> {
                 // The same, copied. A value that has expired may have gone on as a tombstone; and one record that says it all
                 // counts for more than several.
                 Relation::Same if view.is_tombstone && !old.is_tombstone() => {}
-                Relation::Same if self.unmerged.has(partition, hash) => {}
+                Relation::Same if self.recovery.unmerged.has(partition, hash) => {}
                 // The later record may be the repair of a damaged one.
                 Relation::Same if old.place.is_cold() && view.is_tombstone == old.is_tombstone() => {}
                 Relation::Same => return,
             }
-            self.unmerged.remove(partition, hash);
+            self.recovery.unmerged.remove(partition, hash);
         }
         self.enter(partition, view, place, bytes);
         if hides {
@@ -136,23 +136,23 @@ impl<D: Disk> Engine<D> {
 
     /// When all of a key has ended, if it ever has: what is older and ends later would be left then.
     fn last_purge_time_of(&self, partition: u16, entry: &Entry) -> u64 {
-        let extra = self.extra_of(partition, entry).unwrap_or_default();
+        let extra = self.keydir.extra_of(partition, entry).unwrap_or_default();
         last_of(entry.has_siblings().then_some(extra.siblings), extra.ends_at_ms)
     }
 
     /// Whether a key's state in the index includes the versions of a record.
     pub(super) fn has_merged(&self, partition: u16, view: &FieldsView<'_>) -> bool {
-        let entry = self.index.get(partition, IndexHash::of(view.hash));
-        entry.is_some_and(|entry| self.versions_of_entry(partition, &entry).includes(&view.versions()))
+        let entry = self.keydir.index.get(partition, IndexHash::of(view.hash));
+        entry.is_some_and(|entry| self.keydir.versions_of_entry(partition, &entry).includes(&view.versions()))
     }
 
     /// Takes note of a dot: later stamps are above it. Clocks far ahead are adopted of this node only.
     pub(super) fn observe_dot(&mut self, dot: Dot) {
-        self.highest = self.highest.max(dot.clock);
+        self.dots.highest = self.dots.highest.max(dot.clock);
         let is_own = self.config.is_alone || dot.actor.node() == self.config.actor.node();
         let latest = self.config.now_unix_ms.saturating_add(self.config.limits.clock_adopt_ms);
         if is_own || dot.clock <= Clock::from_unix_ms(latest, 0) {
-            self.clock.observe(dot.clock);
+            self.dots.clock.observe(dot.clock);
         }
     }
 
@@ -160,7 +160,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn apply_flush_marker_at_start(&mut self, clock: Clock, partitions: impl Iterator<Item = u16>) {
         for partition in partitions {
             let (mut dropped, mut left): (Vec<IndexHash>, Vec<Entry>) = (Vec::new(), Vec::new());
-            self.index.retain(partition, |entry| {
+            self.keydir.index.retain(partition, |entry| {
                 let keep = entry.clock > clock;
                 if keep && entry.has_siblings() {
                     left.push(*entry);
@@ -170,7 +170,7 @@ impl<D: Disk> Engine<D> {
                 keep
             });
             dropped.into_iter().for_each(|hash| {
-                assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
+                assert!(self.keydir.side.remove(partition, hash), "an entry with the flag has a row");
             });
             // Some siblings may be older than the rest.
             left.into_iter().for_each(|entry| self.drop_siblings_below_marker(partition, &entry, clock));
@@ -179,16 +179,17 @@ impl<D: Disk> Engine<D> {
 
     /// Ends the recovery: drops entries that FLUSHALL deleted, counts entries by file, and notes expired values.
     pub(super) fn finish_recovery(&mut self) {
-        if let Some((clock, _)) = self.flush_marker {
+        if let Some((clock, _)) = self.flush_all.marker {
             self.apply_flush_marker_at_start(clock, self.partitions.all());
-            assert!(clock <= self.clock.last(), "stamps are above a FLUSHALL");
+            assert!(clock <= self.dots.clock.last(), "stamps are above a FLUSHALL");
         }
         // Records that migration wrote anew were counted when they became durable.
         let counts_log = self.config.migrate_from.is_none();
-        if let Some((_, file)) = self.flush_marker.filter(|_| counts_log) {
-            self.segments.add_flush_marker(file);
+        if let Some((_, file)) = self.flush_all.marker.filter(|_| counts_log) {
+            self.wal.segments.add_flush_marker(file);
         }
-        let Self { index, segments, partition_files, recovery, .. } = self;
+        let (index, recovery) = (&self.keydir.index, &mut self.recovery.report);
+        let (segments, partition_files) = (&mut self.wal.segments, &mut self.partition_files);
         for partition in self.partitions.all() {
             index.scan(partition, 0, usize::MAX, |entry| {
                 recovery.siblings += u64::from(entry.has_siblings());
@@ -198,17 +199,17 @@ impl<D: Disk> Engine<D> {
             });
         }
         if self.config.is_alone {
-            self.context_floor = self.clock.last();
-            assert!(self.highest <= self.context_floor, "the floor covers all that was merged");
+            self.dots.context_floor = self.dots.clock.last();
+            assert!(self.dots.highest <= self.dots.context_floor, "the floor covers all that was merged");
         }
         self.drop_hints_below_watermark();
-        self.build_trees();
+        self.keydir.build_trees();
         self.expire_all();
     }
 
     fn expire_all(&mut self) {
         let mut due = Vec::new();
-        self.side.due(self.config.now_unix_ms, usize::MAX / 2, &mut due);
+        self.keydir.side.due(self.config.now_unix_ms, usize::MAX / 2, &mut due);
         due.into_iter().for_each(|(partition, hash)| self.expire(partition, hash));
         self.counts.expired = 0;
     }

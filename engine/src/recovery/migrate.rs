@@ -22,8 +22,8 @@ use crate::format::segment::SegmentHeader;
 use crate::gc::hint_watermark::StoredWatermark;
 use crate::hints::{home_of, target_of};
 use crate::index::{IndexHash, Place};
+use crate::log::instance::{LARGE, SMALL, Write};
 use crate::log::segments::SegmentState;
-use crate::log::write_ahead_log::{LARGE, SMALL, Write};
 use crate::partition_files::parse_hints_name;
 use crate::write::merge::object_record;
 
@@ -47,30 +47,30 @@ impl<D: Disk> Engine<D> {
         let mut foreign = Vec::new();
         let mut below_marker = Vec::new();
         for (core, found) in (0..cores).zip(logs) {
-            self.hint_watermark.passed = self.hint_watermark_of(layout, core).await?;
+            self.gc.hint_watermark.passed = self.hint_watermark_of(layout, core).await?;
             // A mark deletes records of its own core only.
-            let marker = self.flush_marker.take();
+            let marker = self.flush_all.marker.take();
             for instance in [SMALL, LARGE] {
                 let files = found.iter().filter(|(_, header)| header.instance == instance).copied().collect();
                 self.recover_instance(files, tail_of(&tails, core, instance)).await?;
             }
-            if let Some((clock, _)) = self.flush_marker.take() {
+            if let Some((clock, _)) = self.flush_all.marker.take() {
                 let partitions = &owned[usize::from(core)];
                 // Records of an old core are of its partitions, in its log or in their files.
                 let own = self.partitions.owned();
                 self.apply_flush_marker_at_start(clock, partitions.clone().filter(|partition| own.contains(partition)));
                 below_marker.extend(self.partitions_below_marker(clock, partitions));
             }
-            self.flush_marker = marker;
+            self.flush_all.marker = marker;
             foreign.extend(found);
         }
         self.move_hints(layout, cores).await?;
         self.merge_unmerged(true).await?;
         self.write_anew(&foreign).await?;
-        tracing::info!(core = self.config.core, from = %layout_directory(layout), moved = self.recovery.moved, "moved");
+        tracing::info!(core = self.config.core, from = %layout_directory(layout), moved = self.recovery.report.moved, "moved");
         debug_assert!(self.names_nothing_in(&foreign), "all that counts was written anew");
         for (file, _) in foreign {
-            self.segments.remove(file);
+            self.wal.segments.remove(file);
         }
         Ok(below_marker)
     }
@@ -79,7 +79,7 @@ impl<D: Disk> Engine<D> {
     fn names_nothing_in(&self, segments: &[(u16, SegmentHeader)]) -> bool {
         let mut none = true;
         for partition in self.partitions.all() {
-            self.index.scan(partition, 0, usize::MAX, |entry| {
+            self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
                 none &= segments.iter().all(|(file, _)| *file != entry.place.file);
             });
         }
@@ -115,12 +115,12 @@ impl<D: Disk> Engine<D> {
 
     async fn write_anew(&mut self, foreign: &[(u16, SegmentHeader)]) -> Result<(), Error> {
         for (file, header) in foreign {
-            let written = self.segments.get(*file).written;
+            let written = self.wal.segments.get(*file).written;
             if written == 0 {
                 continue;
             }
             // It was scanned once already.
-            self.config.progress.expect(self.segments.get(*file).bytes);
+            self.config.progress.expect(self.wal.segments.get(*file).bytes);
             let scanned = self.scan_segment(*file, *header).await?;
             for (offset, _) in scanned.frames.iter().filter(|(offset, _)| (*offset as u64) < written) {
                 let frame = FrameRef::check_any(&scanned.bytes.as_slice()[*offset..]).expect("it was checked");
@@ -129,7 +129,7 @@ impl<D: Disk> Engine<D> {
                     if !self.partitions.owned().contains(&record.partition()) {
                         continue;
                     }
-                    let entry = self.index.get(record.partition(), IndexHash::of(record.hash()));
+                    let entry = self.keydir.index.get(record.partition(), IndexHash::of(record.hash()));
                     if entry.is_some_and(|entry| entry.place == place) {
                         self.copy_record(&record).await?;
                     }
@@ -144,21 +144,22 @@ impl<D: Disk> Engine<D> {
         assert!(self.partitions.contains(record.partition()), "a core writes records of its own partitions");
         let bytes = record.total_bytes();
         let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
-        if !self.logs[usize::from(instance)].has_room(bytes, &self.config.limits) {
+        if !self.wal.instances[usize::from(instance)].has_room(bytes, &self.config.limits) {
             self.write_waiting_frames(instance).await?;
         }
         // The copy takes the place of the record in the index, which must not look like a newer version.
-        self.index.remove(record.partition(), IndexHash::of(record.hash()));
-        let (_, place) = self.logs[usize::from(instance)].append(bytes, record.oldest_clock(), 0, &self.config.limits);
+        self.keydir.index.remove(record.partition(), IndexHash::of(record.hash()));
+        let (_, place) =
+            self.wal.instances[usize::from(instance)].append(bytes, record.oldest_clock(), 0, &self.config.limits);
         place.copy_from_slice(record.bytes());
-        self.recovery.moved += 1;
+        self.recovery.report.moved += 1;
         Ok(())
     }
 
     /// Writes all waiting frames of an instance, before the first turn.
     pub(super) async fn write_waiting_frames(&mut self, instance: u8) -> Result<(), Error> {
         let number = usize::from(instance);
-        while !self.logs[number].is_quiet() {
+        while !self.wal.instances[number].is_quiet() {
             let Write { file, offset, buffer, skip } = match self.next_write(number) {
                 Ok(write) => write,
                 Err(_) => {
@@ -166,18 +167,18 @@ impl<D: Disk> Engine<D> {
                     continue;
                 }
             };
-            let segment = self.segments.get(file);
+            let segment = self.wal.segments.get(file);
             let (path, handle) = (segment.path.clone(), segment.file.clone());
             let buffer = handle.write_at(offset, buffer, skip).await.map_err(|error| Error::Disk { path, error })?;
-            let written = self.logs[number].on_written(&mut self.segments);
+            let written = self.wal.instances[number].on_written(&mut self.wal.segments);
             self.apply(number, &written, written.payload(&buffer));
-            self.logs[number].recycle_buffer(buffer, &self.config.limits);
+            self.wal.instances[number].recycle_buffer(buffer, &self.config.limits);
         }
         assert!(self.pending.is_empty(), "nobody writes while a store opens");
         // Nobody waits for these events.
         self.work.clear();
-        self.preparing = [false; 2];
-        self.pending_keys = 0;
+        self.wal.preparing = [false; 2];
+        self.pending.added_keys = 0;
         self.events.retain(|event| !matches!(event, Event::Durable(_)));
         Ok(())
     }
@@ -194,7 +195,7 @@ impl<D: Disk> Engine<D> {
     /// Takes a hint of an old core, if its key is this core's now.
     pub(super) fn take_hint(&mut self, record: &RecordRef<'_>) -> Result<(), Error> {
         record.siblings().for_each(|sibling| self.observe_dot(sibling.dot));
-        let is_dropped = record.dot().clock <= self.hint_watermark.passed;
+        let is_dropped = record.dot().clock <= self.gc.hint_watermark.passed;
         if is_dropped || !self.partitions.owned().contains(&home_of(record.hash())) {
             return Ok(());
         }
@@ -215,7 +216,7 @@ impl<D: Disk> Engine<D> {
         let watermark =
             watermark.map(StoredWatermark::clock).map_err(|error| Error::Disk { path: directory, error })?;
         // A floor may be as high, and stamps are above it.
-        self.clock.observe(watermark);
+        self.dots.clock.observe(watermark);
         Ok(watermark)
     }
 
@@ -223,7 +224,7 @@ impl<D: Disk> Engine<D> {
     pub(super) async fn move_hints(&mut self, layout: u32, cores: u16) -> Result<(), Error> {
         for core in 0..cores {
             let directory = log_directory(layout, core);
-            self.hint_watermark.passed = self.hint_watermark_of(layout, core).await?;
+            self.gc.hint_watermark.passed = self.hint_watermark_of(layout, core).await?;
             for name in self.list(&directory).await? {
                 if let Some((partition, _, number)) = parse_hints_name(&name) {
                     self.take_hints_of(format!("{directory}/{name}"), partition, number).await?;
@@ -250,7 +251,7 @@ impl<D: Disk> Engine<D> {
         let owner = Owner { cluster_id: self.config.cluster_id, node: self.config.actor.node(), partition };
         let step = self.config.limits.recovery_read_bytes;
         let mut found = read_runs(self.disk.clone(), path.clone(), number, owner, step, |_| false).await?;
-        self.recovery.corruption.append(&mut found.damage);
+        self.recovery.report.corruption.append(&mut found.damage);
         for run in &found.runs {
             let (mut at, end) = (run.records().start, run.records().end);
             let (mut held, mut read_to): (Vec<u8>, u64) = (Vec::new(), at);

@@ -16,7 +16,7 @@ use crate::format::sealed_run::{RUN_BLOCK_BYTES, Replayed, Trailer};
 use crate::format::segment::SegmentHeader;
 use crate::index::update::FieldsView;
 use crate::index::{Place, class_bytes};
-use crate::log::write_ahead_log::{LARGE, SMALL};
+use crate::log::instance::{LARGE, SMALL};
 use crate::partition_files::{DIRECTORY, Run, parse_hints_name, parse_partition_name, partition_path};
 
 /// Partitions whose files are read side by side.
@@ -160,12 +160,12 @@ impl<D: Disk> Engine<D> {
     ) -> Result<(), Error> {
         let mut runs: Vec<(usize, FoundRun)> = Vec::new();
         for (number, file) in files.iter_mut().enumerate() {
-            self.recovery.rebuilt_runs += file.rebuilt;
-            self.recovery.interrupted_runs += file.interrupted;
+            self.recovery.report.rebuilt_runs += file.rebuilt;
+            self.recovery.report.interrupted_runs += file.interrupted;
             if !file.damage.is_empty() {
                 self.partition_files.set_mut(partition).damaged = true;
             }
-            self.recovery.corruption.append(&mut file.damage);
+            self.recovery.report.corruption.append(&mut file.damage);
             runs.extend(file.runs.drain(..).map(|run| (number, run)));
         }
         runs.sort_by_key(|(file, run)| (run.trailer.sequence, *file));
@@ -178,15 +178,15 @@ impl<D: Disk> Engine<D> {
             "runs are of the partition that they are merged into"
         );
         assert!(replaced == 0 || !runs.is_empty(), "the run that replaces others counts itself");
-        report_gaps(&mut self.recovery, &files, &runs, replaced);
+        report_gaps(&mut self.recovery.report, &files, &runs, replaced);
         let places = self.keep_files(partition, files, &runs, kept).await?;
         // Room for all at once: a table that grows run by run is laid out anew again and again, and searched while it is full.
-        self.index.reserve(partition, runs.iter().map(|(_, run)| run.footer().len()).sum());
+        self.keydir.index.reserve(partition, runs.iter().map(|(_, run)| run.footer().len()).sum());
         for (file, run) in runs {
             let place_file = places[file].expect("a file with a run is kept");
             self.merge_run(partition, place_file, &run);
         }
-        self.index.fit(partition);
+        self.keydir.index.fit(partition);
         let set = self.partition_files.set(partition);
         assert!(set.next_sequence() > replaced, "later runs are not taken for replaced ones");
         Ok(())
@@ -242,8 +242,8 @@ impl<D: Disk> Engine<D> {
             let place = Place { file: place_file, block: entry.place.block };
             self.merge_version(partition, &view, place, bytes);
         }
-        self.recovery.runs += 1;
-        self.recovery.run_records += footer.len() as u64;
+        self.recovery.report.runs += 1;
+        self.recovery.report.run_records += footer.len() as u64;
         self.partition_files.set_mut(partition).push_run(Run { file: place_file, trailer: run.trailer, classes });
     }
 }

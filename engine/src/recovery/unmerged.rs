@@ -23,7 +23,7 @@ use crate::format::record::{self, RecordRef};
 use crate::index::update::FieldsView;
 use crate::index::versions::Versions;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
-use crate::log::write_ahead_log::{LARGE, SMALL};
+use crate::log::instance::{LARGE, SMALL};
 use crate::write::merge::{fields_of, highest_dot, without_idle_expiry};
 use crate::write::oldest_clock;
 
@@ -61,26 +61,26 @@ impl<D: Disk> Engine<D> {
     /// Merges a record into an entry where neither includes the other.
     pub(super) fn note_unmerged(&mut self, partition: u16, old: &Entry, view: &FieldsView<'_>, found: RecordLocation) {
         let old_place = (old.place, class_bytes(old.size_class));
-        let mut merged = self.versions_of_entry(partition, old);
+        let mut merged = self.keydir.versions_of_entry(partition, old);
         merged.merge(&view.versions());
-        self.unmerged.note(partition, old.hash, old_place, Some(found));
+        self.recovery.unmerged.note(partition, old.hash, old_place, Some(found));
         // A tombstone does not say which database its key is of.
-        let database = view.database.max(self.database_of(partition, old));
+        let database = view.database.max(self.keydir.database_of(partition, old));
         self.enter_versions(partition, (view.hash, database), &merged, found);
         debug_assert!(self.has_merged(partition, view), "the index has the state that all records say together");
     }
 
     /// Takes the siblings that a FLUSHALL has deleted out of an entry that has others, too.
     pub(super) fn drop_siblings_below_marker(&mut self, partition: u16, entry: &Entry, marker: Clock) {
-        let mut versions = self.versions_of_entry(partition, entry);
+        let mut versions = self.keydir.versions_of_entry(partition, entry);
         if versions.siblings.first().is_none_or(|oldest| oldest.dot.clock > marker) {
             return;
         }
         versions.apply_flush_all(marker);
         let found = (entry.place, class_bytes(entry.size_class));
-        self.unmerged.note(partition, entry.hash, found, None);
+        self.recovery.unmerged.note(partition, entry.hash, found, None);
         let hash = u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << 56;
-        self.enter_versions(partition, (hash, self.database_of(partition, entry)), &versions, found);
+        self.enter_versions(partition, (hash, self.keydir.database_of(partition, entry)), &versions, found);
     }
 
     fn enter_versions(
@@ -107,14 +107,14 @@ impl<D: Disk> Engine<D> {
 
     /// Joins the records of every such key. With `moves`, the index lets go of the key first: its records are in logs that go.
     pub(super) async fn merge_unmerged(&mut self, moves: bool) -> Result<(), Error> {
-        let keys = std::mem::take(&mut self.unmerged.keys);
+        let keys = std::mem::take(&mut self.recovery.unmerged.keys);
         if keys.is_empty() {
             return Ok(());
         }
         tracing::warn!(core = self.config.core, keys = keys.len(), "recovery merges keys that have several records");
         for ((partition, hash), places) in keys {
             // FLUSHALL may have deleted it.
-            if let Some(entry) = self.index.get(partition, hash) {
+            if let Some(entry) = self.keydir.index.get(partition, hash) {
                 self.join_records((partition, &entry), &places, moves).await?;
             }
         }
@@ -128,7 +128,7 @@ impl<D: Disk> Engine<D> {
         places: &[RecordLocation],
         moves: bool,
     ) -> Result<(), Error> {
-        let versions = self.versions_of_entry(partition, entry);
+        let versions = self.keydir.versions_of_entry(partition, entry);
         let (mut records, mut unreadable) = (Vec::new(), None);
         for found in places {
             match self.read_record((partition, entry.hash), *found).await? {
@@ -156,19 +156,19 @@ impl<D: Disk> Engine<D> {
             return Ok(());
         };
         let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
-        if !self.logs[usize::from(instance)].has_room(bytes, &self.config.limits) {
+        if !self.wal.instances[usize::from(instance)].has_room(bytes, &self.config.limits) {
             self.write_waiting_frames(instance).await?;
         }
         if moves {
-            self.index.remove(partition, entry.hash);
-            self.side.remove(partition, entry.hash);
+            self.keydir.index.remove(partition, entry.hash);
+            self.keydir.side.remove(partition, entry.hash);
         }
-        let log = &mut self.logs[usize::from(instance)];
+        let log = &mut self.wal.instances[usize::from(instance)];
         let (_, place) = log.append(bytes, oldest_clock(&fields), 0, &self.config.limits);
         record::encode(&fields, place);
         let joined = Versions::of_record(&RecordRef::checked_before(place));
         assert!(joined.includes(&versions), "the new record says all that the old ones said");
-        self.recovery.joined += 1;
+        self.recovery.report.joined += 1;
         Ok(())
     }
 
@@ -202,7 +202,7 @@ impl<D: Disk> Engine<D> {
             let file = self.partition_files.set(partition).file(place.file);
             return (file.file.clone(), file.path.clone(), file.bytes);
         }
-        let segment = self.segments.get(place.file);
+        let segment = self.wal.segments.get(place.file);
         (segment.file.clone(), segment.path.clone(), segment.bytes)
     }
 
@@ -214,12 +214,12 @@ impl<D: Disk> Engine<D> {
         what: &'static str,
     ) {
         let (_, path, _) = self.file_of(partition, place);
-        self.recovery.corruption.push(Corruption { path, offset: place.offset(), what });
+        self.recovery.report.corruption.push(Corruption { path, offset: place.offset(), what });
         self.partition_files.set_mut(partition).damaged = true;
         if moves {
             // What goes is copied from where the entry says; what stays is not counted yet.
             let update = |entry: &mut Entry| entry.place = place;
-            self.index.update(partition, entry.hash, |entry| {
+            self.keydir.index.update(partition, entry.hash, |entry| {
                 if place.is_cold() {
                     update(entry)
                 }
@@ -227,7 +227,8 @@ impl<D: Disk> Engine<D> {
             return;
         }
         self.lost(partition, entry);
-        let moved = self.index.update(partition, entry.hash, |entry| entry.place = place).expect("the key is indexed");
+        let moved =
+            self.keydir.index.update(partition, entry.hash, |entry| entry.place = place).expect("the key is indexed");
         self.gained(partition, &moved);
     }
 }

@@ -18,7 +18,7 @@ use crate::disk::Disk;
 use crate::engine::{Engine, Key};
 use crate::format::frame::BLOCK_BYTES;
 use crate::index::{Entry, Flags, IndexHash, Place};
-use crate::log::write_ahead_log::{LARGE, SMALL};
+use crate::log::instance::{LARGE, SMALL};
 
 /// Damaged records that a core lists at a time.
 const RECORDS_MAX: usize = 16_384;
@@ -97,7 +97,7 @@ impl<D: Disk> Engine<D> {
 
     /// Lists the record at a place, if it still is its key's newest.
     pub(crate) fn list_damaged(&mut self, partition: u16, hash: IndexHash, place: Place) {
-        if self.damage.has_room() && self.index.get(partition, hash).is_some_and(|entry| entry.place == place) {
+        if self.damage.has_room() && self.keydir.index.get(partition, hash).is_some_and(|entry| entry.place == place) {
             self.damage.records.insert((partition, hash), (place, self.file_use(partition, place.file)));
         }
     }
@@ -113,7 +113,7 @@ impl<D: Disk> Engine<D> {
     }
 
     fn mark_segment_damaged(&mut self, segment: u16) {
-        if !std::mem::replace(&mut self.segments.get_mut(segment).damaged, true) {
+        if !std::mem::replace(&mut self.wal.segments.get_mut(segment).damaged, true) {
             self.append_behind_damage(segment);
         }
     }
@@ -123,26 +123,19 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn schedule_rewrite(&mut self, partition: u16, file: u16) {
         if file < Place::LOG_FILES {
             self.mark_segment_damaged(file);
-            self.pacing.force_flush_through = self.pacing.force_flush_through.max(self.segments.get(file).sequence);
+            self.pacing.force_flush_through = self.pacing.force_flush_through.max(self.wal.segments.get(file).sequence);
         } else {
             self.partition_files.set_mut(partition).needs_rewrite = true;
         }
     }
 
-    /// A segment other than `failing`. If the disk reads it, the disk works and `failing` has bad blocks. Each attempt
-    /// takes the next segment, because a probe may hit a bad block too.
-    pub(crate) fn probe_file(&self, failing: u16, attempt: u64) -> Option<D::File> {
-        let others = || self.segments.iter().filter(|(file, _)| *file != failing);
-        let chosen = usize::try_from(attempt).ok()?.checked_rem(others().count())?;
-        others().nth(chosen).map(|(_, segment)| segment.file.clone())
-    }
-
     /// A start takes a damaged last frame for a torn write, and reports nothing. So another frame has to follow.
     fn append_behind_damage(&mut self, segment: u16) {
         let may_write = !self.failures.read_only && !self.failures.awaits_incarnation && !self.closing;
-        let log = self.logs.iter_mut().find(|log| log.active_file().or(log.sealed.back().copied()) == Some(segment));
+        let log =
+            self.wal.instances.iter_mut().find(|log| log.active_file().or(log.sealed.back().copied()) == Some(segment));
         if let Some(log) =
-            log.filter(|log| may_write && log.is_quiet() && log.room(&self.segments) >= BLOCK_BYTES as u64)
+            log.filter(|log| may_write && log.is_quiet() && log.room(&self.wal.segments) >= BLOCK_BYTES as u64)
         {
             log.append_empty(self.now_us);
         }
@@ -162,7 +155,7 @@ impl<D: Disk> Engine<D> {
     /// Lists the records of a partition that lie at bad places; returns how many there are.
     pub(crate) fn list_damaged_at(&mut self, partition: u16, is_bad: impl Fn(Place) -> bool) -> usize {
         let mut found = Vec::new();
-        self.index.scan(partition, 0, usize::MAX, |entry| {
+        self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
             if is_bad(entry.place) && found.len() < RECORDS_MAX {
                 found.push((entry.hash, entry.place));
             }
@@ -175,7 +168,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn damaged_entry(&self, partition: u16, hash: IndexHash) -> Option<Entry> {
         let listed = *self.damage.records.get(&(partition, hash))?;
         let is_listed = |entry: &Entry| (entry.place, self.file_use(partition, entry.place.file)) == listed;
-        self.index.get(partition, hash).filter(is_listed)
+        self.keydir.index.get(partition, hash).filter(is_listed)
     }
 
     /// Takes the records off the list that were written anew, and lets go on what has waited for them.
@@ -186,8 +179,9 @@ impl<D: Disk> Engine<D> {
         self.damage.next_review_us = self.now_us + REVIEW_US;
         let listed: Vec<(u16, IndexHash)> = self.damage.records.keys().copied().collect();
         // Damage that waits for its repair may hold the drains back.
-        let can_flush_all_segments =
-            |instance| self.flushable_segments(instance).count() == self.logs[usize::from(instance)].sealed.len();
+        let can_flush_all_segments = |instance| {
+            self.flushable_segments(instance).count() == self.wal.instances[usize::from(instance)].sealed.len()
+        };
         let may_force_flush = !listed.is_empty()
             && self.may_flush_log()
             && can_flush_all_segments(SMALL)
@@ -196,7 +190,7 @@ impl<D: Disk> Engine<D> {
             match self.damaged_entry(partition, hash) {
                 // The log is emptied of the record, or of older ones that it hides: see `compaction::placeholders`.
                 Some(entry)
-                    if entry.is_gone() && (!entry.place.is_cold() || entry.clock >= self.replayed_from(&[])) =>
+                    if entry.is_gone() && (!entry.place.is_cold() || entry.clock >= self.wal.replayed_from(&[])) =>
                 {
                     if may_force_flush && self.pacing.dropped_partitions.is_none() {
                         self.note_dropped_partition(partition);
@@ -224,10 +218,10 @@ impl<D: Disk> Engine<D> {
         assert!(entry.place.is_cold(), "a start would not know of a damaged record in the log");
         self.pacing.compacts_purged = true;
         self.damage.remove(partition, entry.hash);
-        self.index.remove(partition, entry.hash);
+        self.keydir.index.remove(partition, entry.hash);
         self.lost(partition, entry);
         if entry.flags.contains(Flags::EXTRA) {
-            assert!(self.side.remove(partition, entry.hash), "an entry with the flag has a row");
+            assert!(self.keydir.side.remove(partition, entry.hash), "an entry with the flag has a row");
         }
     }
 }

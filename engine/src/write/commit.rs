@@ -13,22 +13,14 @@ use crate::disk::{Completion, Disk};
 use crate::engine::{Engine, Event};
 use crate::format::frame::frame_bytes;
 use crate::format::record::{Kind, RecordRef};
+use crate::index::directory::KeyDirectory;
 use crate::index::update::lost;
 use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
 use crate::index::{Entry, Flags, IndexHash, Place, size_class};
-use crate::log::write_ahead_log::{Commit, InFlightFrame};
+use crate::log::WriteAheadLog;
+use crate::log::instance::{Commit, InFlightFrame};
 use crate::write::{PendingWrite, commit_of};
-
-/// Records whose place in the index is asked for together.
-pub(crate) const PREFETCH_RECORDS: u32 = 16;
-
-/// The records for which memory has yet to be asked: that which says where a key's slots are (`far`), and the slots (`near`). Both stay
-/// some records ahead of the one that is entered, so that its memory has come.
-pub(crate) struct PrefetchCursor<'a> {
-    far: &'a [u8],
-    near: &'a [u8],
-}
 
 impl<D: Disk> Engine<D> {
     /// A frame's write has ended.
@@ -39,25 +31,25 @@ impl<D: Disk> Engine<D> {
             Ok(()) => {
                 let took_us = self.now_us.saturating_sub(self.pacing.write_began_us[instance]);
                 self.pacing.latency.note(took_us, self.compaction.is_some());
-                self.transfer_throttle.note(self.now_us, took_us);
-                let written = self.logs[instance].on_written(&mut self.segments);
+                self.transfers.throttle.note(self.now_us, took_us);
+                let written = self.wal.instances[instance].on_written(&mut self.wal.segments);
                 self.pacing.commit_weight = weight(written.records as usize, written.payload_bytes);
-                self.kept_clock = self.kept_clock.max(written.clock_ceiling);
+                self.dots.kept_clock = self.dots.kept_clock.max(written.clock_ceiling);
                 self.events.push_back(Event::Durable(commit_of(instance, written.ordinal)));
                 let (records, log_tail) = (written.records, written.log_tail);
-                self.logs[instance].unentered = Some((written, buffer));
+                self.wal.instances[instance].unentered = Some((written, buffer));
                 if !self.may_enter_later(records) {
                     self.enter_durable();
                 }
                 self.after_durable(instance, log_tail);
             }
             Err(error) => {
-                let failed = self.logs[instance].on_failed(&mut self.segments);
-                tracing::error!(core = self.config.core, segment = %self.segments.get(failed.file).path, %error, "a log write failed");
+                let failed = self.wal.instances[instance].on_failed(&mut self.wal.segments);
+                tracing::error!(core = self.config.core, segment = %self.wal.segments.get(failed.file).path, %error, "a log write failed");
                 self.counts.write_failures += 1;
                 self.roll_back_frame(commit_of(instance, failed.ordinal), failed.payload(&buffer), failed.records);
                 self.note_failure();
-                self.logs[instance].recycle_buffer(buffer, &self.config.limits);
+                self.wal.instances[instance].recycle_buffer(buffer, &self.config.limits);
             }
         }
         self.maybe_commit(instance);
@@ -66,7 +58,7 @@ impl<D: Disk> Engine<D> {
     /// Whether a frame of so many records may stay pending although it is durable.
     fn may_enter_later(&self, records: u32) -> bool {
         // A core that has become read-only may have given up the FLUSHALL that stood for an earlier one in this frame.
-        let may_have_flush_marker = self.pending_flush_marker.is_some() || self.failures.read_only;
+        let may_have_flush_marker = self.flush_all.pending.is_some() || self.failures.read_only;
         // Other owners compare by the index, and count on its having all that was acknowledged.
         self.config.is_alone && records >= self.config.limits.entered_later_records && !may_have_flush_marker
     }
@@ -74,28 +66,29 @@ impl<D: Disk> Engine<D> {
     /// Whether [`Engine::enter_durable`] has anything to do.
     #[inline]
     pub fn has_unentered(&self) -> bool {
-        self.logs.iter().any(|log| log.unentered.is_some())
+        self.wal.instances.iter().any(|log| log.unentered.is_some())
     }
 
     /// Enters the records of the last durable frame into the index, if they are still pending. To be called when there is time for it;
     /// the next [`Engine::tick`], or the end of the next write, does it otherwise. It leads to no event.
     pub fn enter_durable(&mut self) {
-        for instance in 0..self.logs.len() {
-            if let Some((written, buffer)) = self.logs[instance].unentered.take() {
+        for instance in 0..self.wal.instances.len() {
+            if let Some((written, buffer)) = self.wal.instances[instance].unentered.take() {
                 self.apply(instance, &written, written.payload(&buffer));
-                self.logs[instance].recycle_buffer(buffer, &self.config.limits);
+                self.wal.instances[instance].recycle_buffer(buffer, &self.config.limits);
             }
         }
     }
 
     /// Keeps a durable frame's bytes, and enters its records into the index.
     pub(crate) fn apply(&mut self, instance: usize, written: &InFlightFrame, payload: &[u8]) {
-        let segment = self.segments.get_mut(written.file);
-        let is_in_log_cache = self.log_cache.keep(payload, written.frame_offset, segment.bytes, &mut segment.log_cache);
+        let segment = self.wal.segments.get_mut(written.file);
+        let is_in_log_cache =
+            self.caches.log.keep(payload, written.frame_offset, segment.bytes, &mut segment.log_cache);
         let mut offset = 0;
-        let mut cursor = self.begin_prefetch(payload);
+        let mut cursor = self.keydir.begin_prefetch(payload);
         for _ in 0..written.records {
-            self.prefetch_next(&mut cursor);
+            self.keydir.prefetch_next(&mut cursor);
             let record = RecordRef::checked_before(&payload[offset..]);
             let bytes = record.total_bytes();
             let place = Place::at(written.file, written.payload_offset() + offset as u64);
@@ -103,47 +96,17 @@ impl<D: Disk> Engine<D> {
             offset += bytes;
         }
         assert_eq!(offset, payload.len(), "a frame holds the records that it counts");
-        if written.min_clock <= self.cluster_flush_all.to {
+        if written.min_clock <= self.flush_all.cluster.to {
             // Hints that were on their way when everything was deleted counted as such that would be there.
             self.recount_hints();
         }
         self.prune_dropped_hints();
-        self.has_hidden_writes &= !self.pending.is_empty();
-        self.writes_databases &= !self.pending.is_empty();
+        self.pending.has_hidden_writes &= !self.pending.is_empty();
+        self.pending.writes_databases &= !self.pending.is_empty();
         self.counts.commits += 1;
         self.counts.records_written += u64::from(written.records);
         self.counts.record_bytes_written += written.payload_bytes as u64;
         self.counts.bytes_written += frame_bytes(written.payload_bytes) as u64;
-    }
-
-    /// Asks for the index' memory of the first of some records; [`Engine::prefetch_next`] is to be called before each is entered.
-    pub(crate) fn begin_prefetch<'a>(&self, records: &'a [u8]) -> PrefetchCursor<'a> {
-        let mut cursor = PrefetchCursor { far: records, near: records };
-        (0..PREFETCH_RECORDS).for_each(|_| self.prefetch_first(&mut cursor.far, false));
-        (0..PREFETCH_RECORDS / 2).for_each(|_| self.prefetch_first(&mut cursor.near, true));
-        cursor
-    }
-
-    /// Goes on by one record.
-    #[inline]
-    pub(crate) fn prefetch_next(&self, cursor: &mut PrefetchCursor<'_>) {
-        self.prefetch_first(&mut cursor.far, false);
-        self.prefetch_first(&mut cursor.near, true);
-    }
-
-    #[inline(always)]
-    fn prefetch_first(&self, records: &mut &[u8], is_near: bool) {
-        if records.is_empty() {
-            return;
-        }
-        let record = RecordRef::checked_before(records);
-        if record.kind() != Kind::Mark {
-            let (partition, hash) = (record.partition(), IndexHash::of(record.hash()));
-            self.index.prefetch(partition, hash, is_near);
-            self.trees.prefetch(partition, hash, is_near);
-            self.side.prefetch(partition, hash, is_near);
-        }
-        *records = &records[record.total_bytes()..];
     }
 
     fn apply_record(&mut self, record: &RecordRef<'_>, place: Place, commit: Commit, is_in_log_cache: bool) {
@@ -152,31 +115,32 @@ impl<D: Disk> Engine<D> {
             return self.apply_flush_marker(dot.clock, place.file);
         }
         let hash = record.hash();
-        self.segments.wrote(place.file, record.total_bytes(), size_class(record.total_bytes()));
-        let pending = self.pending.remove_if(hash, |pending| pending.commit == commit && pending.view().dot() == dot);
-        self.drop_earlier_write(hash, commit);
+        self.wal.segments.wrote(place.file, record.total_bytes(), size_class(record.total_bytes()));
+        let pending =
+            self.pending.table.remove_if(hash, |pending| pending.commit == commit && pending.view().dot() == dot);
+        self.pending.drop_earlier_write(hash, commit);
         let was_pending = pending.is_some() || self.pending.get(hash).is_some();
         // A mark that is not durable yet may fail; until it is known, it only hides.
-        let is_deleted_by_flush_all = self.is_deleted_by_flush_all(dot.clock);
+        let is_deleted_by_flush_all = self.flush_all.has_deleted(dot.clock);
         let partition = record.partition();
-        if is_deleted_by_flush_all || self.was_hint_dropped(hash, commit) {
+        if is_deleted_by_flush_all || self.hints.was_dropped(hash, commit) {
             return;
         }
         let lists = RecordLists::of(record);
         let view = FieldsView::of_record(record, &lists);
         // Records of the other instance may become durable later than newer ones, which include them.
-        if let Some(entry) = self.index.get(partition, IndexHash::of(hash)) {
-            let relation = self.relation(partition, &entry, &view);
+        if let Some(entry) = self.keydir.index.get(partition, IndexHash::of(hash)) {
+            let relation = self.keydir.relation(partition, &entry, &view);
             // But for what has ended in the index since the record was written, was flushed, or was forgotten below a floor.
             debug_assert!(
                 relation != Relation::Concurrent
                     || record.has_ends()
-                    || record.oldest_clock() <= self.cluster_flush_all.to
+                    || record.oldest_clock() <= self.flush_all.cluster.to
                     || record.kind() == Kind::Siblings && record.siblings().any(|one| !one.is_live(u64::MAX)),
                 "a record includes what was written of its key before"
             );
             let is_past = relation == Relation::Concurrent
-                && view.versions().was_purgeable_before(&self.versions_of_entry(partition, &entry), self.now_ms);
+                && view.versions().was_purgeable_before(&self.keydir.versions_of_entry(partition, &entry), self.now_ms);
             if relation == Relation::Older || is_past {
                 return;
             }
@@ -187,39 +151,39 @@ impl<D: Disk> Engine<D> {
             Some(old) => self.lost(partition, &old),
             None => self.note_added_hint(partition, false),
         }
-        let dead = self.cluster_flush_all.to;
+        let dead = self.flush_all.cluster.to;
         if entry.has_siblings() && record.oldest_clock() <= dead {
             // It was on its way when everything was deleted.
             self.purge_siblings(partition, &entry, |version| version.dot.clock <= dead);
         }
         // There is no pending entry if a newer write had replaced it and has failed.
-        if self.pending_flush_marker.is_none() && was_pending && !self.partitions.is_hints(partition) {
+        if self.flush_all.pending.is_none() && was_pending && !self.partitions.is_hints(partition) {
             let was_live = old.is_some_and(|old| !old.is_tombstone());
-            self.pending_keys -= i64::from(!view.is_tombstone) - i64::from(was_live);
+            self.pending.added_keys -= i64::from(!view.is_tombstone) - i64::from(was_live);
         }
         // The cache may still hold an older record of the key. Readers compare its dot with the index.
         if let (Some(pending), false, false) = (pending, view.is_tombstone, is_in_log_cache) {
-            self.cache.insert(hash, pending.record);
+            self.caches.records.insert(hash, pending.record);
         }
     }
 
     /// A FLUSHALL is durable: everything at or below its clock goes.
     fn apply_flush_marker(&mut self, clock: Clock, file: u16) {
         // A drain may have written an old mark anew while a newer FLUSHALL was not durable yet.
-        if self.flush_marker.is_some_and(|(newest, _)| newest > clock) {
+        if self.flush_all.marker.is_some_and(|(newest, _)| newest > clock) {
             return;
         }
-        let old = self.flush_marker.replace((clock, file));
+        let old = self.flush_all.marker.replace((clock, file));
         if let Some((_, old)) = old {
-            self.segments.remove_flush_marker(old);
+            self.wal.segments.remove_flush_marker(old);
         }
-        self.segments.add_flush_marker(file);
+        self.wal.segments.add_flush_marker(file);
         // A drain writes the mark anew, as it is; and what a cluster deletes has gone before its mark is written.
-        if old.is_none_or(|(old, _)| old < clock) && clock > self.cluster_flush_all.to {
+        if old.is_none_or(|(old, _)| old < clock) && clock > self.flush_all.cluster.to {
             self.drop_up_to(clock);
         }
-        if self.pending_flush_marker.is_some_and(|pending| pending.clock <= clock) {
-            self.pending_flush_marker = None;
+        if self.flush_all.pending.is_some_and(|pending| pending.clock <= clock) {
+            self.flush_all.pending = None;
             self.recount_pending();
         }
     }
@@ -231,7 +195,7 @@ impl<D: Disk> Engine<D> {
             self.drop_entries(partition, |entry| entry.clock <= clock);
         }
         // Newer records stay in `pending`, or are read from the disk again.
-        self.cache.clear();
+        self.caches.records.clear();
     }
 
     /// Forgets all that this store has of one of its own partitions; nothing of it may be on its way to the disk (asserted).
@@ -248,7 +212,7 @@ impl<D: Disk> Engine<D> {
 
     /// Whether something of a partition is durable here.
     pub fn has_any(&self, partition: u16) -> bool {
-        self.index.len_in(partition) > 0
+        self.keydir.index.len_in(partition) > 0
     }
 
     /// Whether something of a partition is on its way to the disk, or waits for a record before it can be.
@@ -260,7 +224,13 @@ impl<D: Disk> Engine<D> {
 
     pub(crate) fn drop_entries(&mut self, partition: u16, goes: impl Fn(&Entry) -> bool) {
         let is_memory = self.is_memory();
-        let Self { index, side, segments, partition_files, store, .. } = self;
+        let Self {
+            keydir: KeyDirectory { index, side, .. },
+            wal: WriteAheadLog { segments, .. },
+            partition_files,
+            store,
+            ..
+        } = self;
         let mut dropped = Vec::new();
         let removed = index.retain(partition, |entry| {
             let keep = !goes(entry);
@@ -280,7 +250,7 @@ impl<D: Disk> Engine<D> {
             assert!(side.remove(partition, hash), "an entry with the flag has a row");
         }
         if removed > 0 {
-            self.rebuild_tree(partition);
+            self.keydir.rebuild_tree(partition);
         }
     }
 
@@ -293,18 +263,17 @@ impl<D: Disk> Engine<D> {
             let record = RecordRef::checked_before(&payload[offset..]);
             offset += record.total_bytes();
             if record.kind() == Kind::Mark {
-                self.pending_flush_marker =
-                    self.pending_flush_marker.filter(|marker| marker.clock != record.dot().clock);
-                self.cluster_flush_all.wants_marker |= record.dot().clock == self.cluster_flush_all.to;
+                self.flush_all.pending = self.flush_all.pending.filter(|marker| marker.clock != record.dot().clock);
+                self.flush_all.cluster.wants_marker |= record.dot().clock == self.flush_all.cluster.to;
             }
-            self.drop_earlier_write(record.hash(), commit);
-            if let Some(failed) = self.pending.remove_if(record.hash(), |pending| pending.commit == commit) {
+            self.pending.drop_earlier_write(record.hash(), commit);
+            if let Some(failed) = self.pending.table.remove_if(record.hash(), |pending| pending.commit == commit) {
                 self.restore_earlier_write(record.hash(), failed.earlier);
             }
         }
         assert_eq!(offset, payload.len(), "all records of a failed frame are taken back");
         assert!(
-            self.pending_flush_marker.is_none_or(|marker| marker.commit != commit),
+            self.flush_all.pending.is_none_or(|marker| marker.commit != commit),
             "a FLUSHALL that failed hides nothing"
         );
         debug_assert!(self.pending.iter().all(|(_, write)| write.commit != commit), "a failed write is not visible");
@@ -313,49 +282,34 @@ impl<D: Disk> Engine<D> {
         self.events.push_back(Event::Failed(commit));
     }
 
-    /// A commit has ended. Drops its write of this key if a later write of the other instance hides it.
-    fn drop_earlier_write(&mut self, hash: u128, commit: Commit) {
-        if !self.has_hidden_writes {
-            return;
-        }
-        let Some(newest) = self.pending.get_mut(hash) else {
-            return;
-        };
-        let mut link = &mut newest.earlier;
-        while link.as_ref().is_some_and(|earlier| earlier.commit != commit) {
-            link = &mut link.as_mut().expect("just seen").earlier;
-        }
-        *link = link.take().and_then(|settled| settled.earlier);
-    }
-
     /// Makes a write visible again that only a failed one hid, unless something newer is durable.
     fn restore_earlier_write(&mut self, hash: u128, earlier: Option<Box<PendingWrite>>) {
         let Some(earlier) = earlier else { return };
-        let entry = self.index.get(earlier.partition, IndexHash::of(hash));
+        let entry = self.keydir.index.get(earlier.partition, IndexHash::of(hash));
         let is_newer = entry.is_none_or(|entry| {
             let lists = RecordLists::of(&earlier.view());
             let view = FieldsView::of_record(&earlier.view(), &lists);
-            !matches!(self.relation(earlier.partition, &entry, &view), Relation::Older | Relation::Same)
+            !matches!(self.keydir.relation(earlier.partition, &entry, &view), Relation::Older | Relation::Same)
         });
         if is_newer {
             let bytes = earlier.record.len();
-            self.pending.insert(hash, *earlier, bytes);
+            self.pending.table.insert(hash, *earlier, bytes);
         }
     }
 
     /// Counts again by how much pending writes change the number of keys.
     pub(crate) fn recount_pending(&mut self) {
         self.recount_hints();
-        self.pending_keys = self.change_by_pending(|write| !self.partitions.is_hints(write.partition));
+        self.pending.added_keys = self.change_by_pending(|write| !self.partitions.is_hints(write.partition));
     }
 
     /// By how much some pending writes change the number of keys.
     pub(crate) fn change_by_pending(&self, is_wanted: impl Fn(&PendingWrite) -> bool) -> i64 {
-        let is_live = |entry: Entry| !entry.is_tombstone() && !self.is_hidden_by_flush_all(entry.clock);
+        let is_live = |entry: Entry| !entry.is_tombstone() && !self.flush_all.hides(entry.clock);
         let change = |(hash, write): (u128, &PendingWrite)| {
-            let entry = self.index.get(write.partition, IndexHash::of(hash));
+            let entry = self.keydir.index.get(write.partition, IndexHash::of(hash));
             let record = write.view();
-            let is_value = !record.deletes() && !self.is_hidden_by_flush_all(record.dot().clock);
+            let is_value = !record.deletes() && !self.flush_all.hides(record.dot().clock);
             i64::from(is_value) - i64::from(entry.is_some_and(is_live))
         };
         self.pending.iter().filter(|(_, write)| is_wanted(write)).map(change).sum()

@@ -24,8 +24,7 @@ use crate::engine::{Engine, Key};
 use crate::format::record::{self, Kind, RecordFields};
 use crate::index::versions::Versions;
 use crate::index::{Entry, IndexHash, Place};
-use crate::log::write_ahead_log::Commit;
-use crate::merkle::trees::version_of;
+use crate::log::instance::Commit;
 use crate::read::Stored;
 use crate::write::KeyPresence;
 use crate::write::waiting_merges::WaitingMerge;
@@ -65,8 +64,8 @@ impl<D: Disk> Engine<D> {
     /// another incarnation, when its store takes no writes, and when the clock has run out.
     pub fn stamp(&mut self, now_ms: u64, above: Clock) -> Option<Dot> {
         let is_able = !self.failures.awaits_incarnation && !self.failures.read_only;
-        above.max(self.clock.last()).checked_next().filter(|_| is_able)?;
-        Some(Dot::new(self.clock.stamp(now_ms, above), self.actor))
+        above.max(self.dots.clock.last()).checked_next().filter(|_| is_able)?;
+        Some(self.dots.next_dot(now_ms, above))
     }
 
     /// The versions of a key, from memory: the dots of its siblings, and its context. Includes writes in flight and objects that
@@ -75,7 +74,7 @@ impl<D: Disk> Engine<D> {
         let mut versions = self.known_versions(key, false);
         self.prune_context(key.partition, &mut versions);
         self.waiting_merges.join(key.hash, &mut versions);
-        if let Some(marker) = self.newest_flush_marker() {
+        if let Some(marker) = self.flush_all.newest() {
             versions.apply_flush_all(marker);
         }
         // That a FLUSHALL has deleted a key is no knowledge of it: all stores know that, and nobody is to ask for what is left.
@@ -89,13 +88,13 @@ impl<D: Disk> Engine<D> {
     #[inline]
     pub fn has_only(&self, key: &Key<'_>, dot: Dot) -> bool {
         let is_it = |entry: Entry| {
-            let actor = || version_of(&self.actors, &self.side, key.partition, &entry).0;
+            let actor = || self.keydir.version_of(key.partition, &entry).0;
             !entry.has_siblings() && !entry.is_gone() && entry.clock == dot.clock && actor() == dot.actor
         };
         let is_settled = self.pending.get(key.hash).is_none() && !self.waiting_merges.is_waiting(key.hash);
         let has_only = is_settled
-            && !self.is_hidden_by_flush_all(dot.clock)
-            && self.index.get(key.partition, IndexHash::of(key.hash)).is_some_and(is_it);
+            && !self.flush_all.hides(dot.clock)
+            && self.keydir.index.get(key.partition, IndexHash::of(key.hash)).is_some_and(is_it);
         debug_assert!(!has_only || matches!(*self.versions(key).siblings, [only] if only.dot == dot));
         has_only
     }
@@ -110,22 +109,15 @@ impl<D: Disk> Engine<D> {
         let mut versions = match self.pending.get(key.hash) {
             Some(pending) => Versions::of_record(&pending.view()),
             None => {
-                let entry = self.index.get(key.partition, IndexHash::of(key.hash));
+                let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
                 let entry = entry.filter(|entry| with_hidden || !entry.is_gone());
-                entry.map(|entry| self.versions_of_entry(key.partition, &entry)).unwrap_or_default()
+                entry.map(|entry| self.keydir.versions_of_entry(key.partition, &entry)).unwrap_or_default()
             }
         };
-        if let Some(marker) = self.newest_flush_marker() {
+        if let Some(marker) = self.flush_all.newest() {
             versions.apply_flush_all(marker);
         }
         versions
-    }
-
-    /// The newest FLUSHALL, durable or under way.
-    pub(crate) fn newest_flush_marker(&self) -> Option<Clock> {
-        let pending = self.pending_flush_marker.map(|marker| marker.clock);
-        let of_cluster = Some(self.cluster_flush_all.to).filter(|clock| *clock > Clock::ZERO);
-        pending.max(self.flush_marker.map(|(clock, _)| clock)).max(of_cluster)
     }
 
     /// Merges an object into the stored state of a key. Refusals change nothing. A tombstone is a version like any other; a merge
@@ -134,7 +126,7 @@ impl<D: Disk> Engine<D> {
     /// What has ended counts as merged, and is not kept.
     pub fn merge(&mut self, key: &Key<'_>, object: &ObjectView<'_>, now_ms: u64) -> Result<Merge, Refusal> {
         let mut rest = Vec::new();
-        let Some(object) = &self.without_purgeable(object, &mut rest) else {
+        let Some(object) = &self.gc.without_purgeable(object, &mut rest) else {
             self.counts.merges_unchanged += 1;
             return Ok(Merge::Done(Merged { changed: false, after: None }));
         };
@@ -210,7 +202,7 @@ impl<D: Disk> Engine<D> {
             return Ok(MergeAttempt::Done(Merged { changed: false, after }));
         }
         debug_assert!(merged.includes(&incoming), "a merge loses nothing of what it takes in");
-        if self.is_hint_drop_pending(key.hash) {
+        if self.hints.is_drop_pending(key.hash) {
             self.counts.stalls += 1;
             return Err(Refusal::Stall);
         }
@@ -311,7 +303,7 @@ impl<D: Disk> Engine<D> {
         let fields = fields_of(key, &siblings, &merged.context, &mut body);
         let bytes = self.check_length(&fields)?;
         if self.is_memory() {
-            let old = self.index.get(key.partition, IndexHash::of(key.hash));
+            let old = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
             self.write_to_memory(key, &fields, bytes, old);
             return Ok(None);
         }
@@ -325,9 +317,9 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn adopt_clocks(&mut self, dots: impl Iterator<Item = Dot>, now_ms: u64) {
         let latest = Clock::from_unix_ms(now_ms.saturating_add(self.config.limits.clock_adopt_ms), 0);
         for dot in dots {
-            self.highest = self.highest.max(dot.clock);
+            self.dots.highest = self.dots.highest.max(dot.clock);
             if dot.clock <= latest {
-                self.clock.observe(dot.clock);
+                self.dots.clock.observe(dot.clock);
             }
         }
     }

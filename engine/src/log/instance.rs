@@ -35,7 +35,7 @@ struct Active {
 
 /// One instance.
 #[derive(Debug)]
-pub(crate) struct WriteAheadLog {
+pub(crate) struct LogInstance {
     instance: u8,
     active: Option<Active>,
     waiting: VecDeque<WaitingFrame>,
@@ -72,7 +72,7 @@ pub(crate) struct SegmentIdentity {
     pub(crate) cluster_id: [u8; 16],
 }
 
-impl WriteAheadLog {
+impl LogInstance {
     pub(crate) fn new(instance: u8) -> Self {
         Self {
             instance,
@@ -451,7 +451,7 @@ pub(crate) enum NoWrite {
     NoSegment,
 }
 
-impl WriteAheadLog {
+impl LogInstance {
     /// True when a segment should be prepared: the next one when the active one is half full or there is none, and for small
     /// records one more, which stays in reserve when the disk is full: a start on a full disk then still has where to write
     /// deletes.

@@ -1,0 +1,217 @@
+//! The key directory: everything that a core keeps in memory about its durable keys. It does no I/O.
+//!
+//! The name is Bitcask's (Sheehy and Smith, 2010). Ours holds hashes and versions instead of keys, and a Merkle tree
+//! for each partition. Its methods that change entries are in `index::update` and `merkle::trees`.
+
+use annulus_object::{Actor, Clock, Context, Database, Dot, Version};
+
+use std::collections::VecDeque;
+
+use crate::format::record::{Kind, RecordRef};
+use crate::index::side_table::{DatabaseKeys, Extra, SideTable};
+use crate::index::update::{FieldsView, RecordLists};
+use crate::index::versions::{Relation, SiblingDots, Versions, relation_of_plain};
+use crate::index::{ActorTable, Entry, Flags, Index, IndexHash, Place};
+use crate::merkle::trees::Trees;
+use crate::partitions::Partitions;
+use crate::write::is_expired;
+
+/// Records whose place in the index is asked for together.
+pub(crate) const PREFETCH_RECORDS: u32 = 16;
+
+/// The records for which memory has yet to be asked: that which says where a key's slots are (`far`), and the slots (`near`). Both stay
+/// some records ahead of the one that is entered, so that its memory has come.
+pub(crate) struct PrefetchCursor<'a> {
+    far: &'a [u8],
+    near: &'a [u8],
+}
+
+/// The index, and the tables that change together with it.
+pub(crate) struct KeyDirectory {
+    pub(crate) index: Index,
+    pub(crate) actors: ActorTable,
+    pub(crate) side: SideTable,
+    pub(crate) trees: Trees,
+}
+
+impl KeyDirectory {
+    pub(crate) fn new(partitions: &Partitions) -> Self {
+        Self {
+            index: Index::over(partitions),
+            actors: ActorTable::new(),
+            side: SideTable::new(partitions),
+            trees: Trees::new(partitions),
+        }
+    }
+
+    /// Adds one partition for hints.
+    pub(crate) fn add_hints(&mut self) {
+        self.index.add_hints();
+        self.side.add_hints();
+        self.trees.add_hints();
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.index.bytes() + self.side.bytes() + self.trees.bytes()
+    }
+
+    /// Actor and context floor of an entry's version.
+    #[inline]
+    pub(crate) fn version_of(&self, partition: u16, entry: &Entry) -> (Actor, Clock) {
+        self.actors.resolve(entry.actor_slot).unwrap_or_else(|| {
+            let extra = self.side.get(partition, entry.hash);
+            extra.and_then(|extra| extra.actor).expect("an actor without a slot is in the side table")
+        })
+    }
+
+    /// An entry's row in the side table.
+    #[inline]
+    pub(crate) fn extra_of(&self, partition: u16, entry: &Entry) -> Option<Extra<'_>> {
+        if !entry.flags.contains(Flags::EXTRA) {
+            return None;
+        }
+        let extra = self.side.get(partition, entry.hash);
+        // Without it the version would count as one that has seen nothing, or that never expires.
+        assert!(extra.is_some(), "an entry with the flag has a row");
+        extra
+    }
+
+    /// Whether an entry is of one version, whose dot and floor say all that it has seen.
+    #[inline]
+    pub(crate) fn is_plain(&self, partition: u16, entry: &Entry) -> bool {
+        // Most rows are there for an expiry, and need not be looked for.
+        let may_have_context = entry.flags.contains(Flags::EXTRA) && self.side.has_contexts(partition);
+        let has_context = || self.extra_of(partition, entry).is_some_and(|extra| !extra.context.is_empty());
+        !(entry.has_siblings() || may_have_context && has_context())
+    }
+
+    /// The versions of an entry. Of one of which nothing is left, what it hides.
+    pub(crate) fn versions_of_entry(&self, partition: u16, entry: &Entry) -> Versions {
+        let extra = self.extra_of(partition, entry).unwrap_or_default();
+        let (actor, floor) = self.version_of(partition, entry);
+        if entry.has_siblings() {
+            let context = Context::from_parts(floor, extra.context.iter().copied());
+            return Versions { siblings: extra.siblings.into(), context };
+        }
+        if entry.is_gone() {
+            let mut context = Context::from_parts(floor, extra.context.iter().copied());
+            context.insert(Dot::new(entry.clock, actor));
+            return Versions { siblings: SiblingDots::new(), context };
+        }
+        let deletes = entry.is_tombstone() && !entry.flags.contains(Flags::EXPIRED);
+        let expires_at_ms = if deletes { 0 } else { extra.expires_at_ms };
+        let version =
+            Version { dot: Dot::new(entry.clock, actor), deletes, ends_at_ms: extra.ends_at_ms, expires_at_ms };
+        Versions::single(version, floor, extra.context)
+    }
+
+    /// The effect of merging a record into an entry.
+    pub(crate) fn relation(&self, partition: u16, old: &Entry, new: &FieldsView<'_>) -> Relation {
+        if let Some(new) = new.plain().filter(|_| !old.is_gone() && self.is_plain(partition, old)) {
+            let (actor, floor) = self.version_of(partition, old);
+            return relation_of_plain((Dot::new(old.clock, actor), floor), new);
+        }
+        self.versions_of_entry(partition, old).relation(&new.versions())
+    }
+
+    #[inline]
+    pub(crate) fn has_expired(&self, partition: u16, entry: &Entry, now_ms: u64) -> bool {
+        let has_expired = || self.expires_at(partition, entry).is_some_and(|at| is_expired(at, now_ms));
+        // A session is used far more often than one of its partition expires: then its row need not be looked for.
+        if entry.flags == Flags::EXTRA && !self.side.may_be_due(partition, now_ms) {
+            debug_assert!(!has_expired(), "nothing is due before the least instant");
+            return false;
+        }
+        has_expired()
+    }
+
+    /// When the entry's value expires.
+    #[inline]
+    pub(crate) fn expires_at(&self, partition: u16, entry: &Entry) -> Option<u64> {
+        self.extra_of(partition, entry).map(|extra| extra.expires_at_ms).filter(|at| *at > 0)
+    }
+
+    /// Whether it has siblings, and one of them is no tombstone. Which of them have expired only their record tells.
+    pub(crate) fn has_sibling_with_value(&self, partition: u16, entry: &Entry) -> bool {
+        let has_value = |extra: Extra<'_>| extra.siblings.iter().any(|version| !version.deletes);
+        entry.has_siblings() && self.extra_of(partition, entry).is_some_and(has_value)
+    }
+
+    /// Durable keys that a partition has of a database.
+    pub(crate) fn durable_keys_of(&self, partition: u16, database: Database) -> usize {
+        let keys = |count: &DatabaseKeys| usize::try_from(count.keys).expect("keys fit memory");
+        let counts = self.side.databases_in(partition);
+        match database {
+            // It has the rest.
+            Database::ZERO => self.index.live_in(partition) - counts.into_iter().flatten().map(keys).sum::<usize>(),
+            other => counts.map_or(0, |counts| keys(&counts[usize::from(other.number())])),
+        }
+    }
+
+    /// The database that an entry's key counts for.
+    pub(crate) fn database_of(&self, partition: u16, entry: &Entry) -> Database {
+        self.extra_of(partition, entry).unwrap_or_default().database
+    }
+
+    /// Whether a record says what the index has of its key. While a compaction moves the index over, or when it has replaced the
+    /// file that is being read, the index points at a copy.
+    pub(crate) fn is_current(&self, record: &RecordRef<'_>, place: Place) -> bool {
+        let partition = record.partition();
+        let entry = self.index.get(partition, IndexHash::of(record.hash()));
+        let is_it = |entry: &Entry| entry.clock == record.dot().clock && !entry.is_gone();
+        let Some(entry) = entry.filter(is_it) else { return false };
+        entry.place == place || {
+            let lists = RecordLists::of(record);
+            self.relation(partition, &entry, &FieldsView::of_record(record, &lists)) == Relation::Same
+        }
+    }
+
+    /// Offsets and keys of the records that the index names in a file of a partition, ascending.
+    pub(crate) fn records_in(&self, partition: u16, file: u16) -> VecDeque<(u64, IndexHash)> {
+        let mut records = Vec::new();
+        self.index.scan(partition, 0, usize::MAX, |entry| {
+            if entry.place.file == file {
+                records.push((entry.place.offset(), entry.hash));
+            }
+        });
+        records.sort_unstable();
+        records.into()
+    }
+
+    /// The keys that tell more than they need with such a floor.
+    pub(crate) fn prunable_contexts(&self, partition: u16, horizon: Clock) -> impl Iterator<Item = Entry> {
+        let entry_of = move |hash| self.index.get(partition, hash).expect("what has a row is indexed");
+        let entries = self.side.with_replaced(partition).map(entry_of);
+        entries.filter(move |entry| entry.clock <= horizon && !entry.is_only_tombstone() && !entry.is_gone())
+    }
+
+    /// Asks for the index' memory of the first of some records; [`KeyDirectory::prefetch_next`] is to be called before each is entered.
+    pub(crate) fn begin_prefetch<'a>(&self, records: &'a [u8]) -> PrefetchCursor<'a> {
+        let mut cursor = PrefetchCursor { far: records, near: records };
+        (0..PREFETCH_RECORDS).for_each(|_| self.prefetch_first(&mut cursor.far, false));
+        (0..PREFETCH_RECORDS / 2).for_each(|_| self.prefetch_first(&mut cursor.near, true));
+        cursor
+    }
+
+    /// Goes on by one record.
+    #[inline]
+    pub(crate) fn prefetch_next(&self, cursor: &mut PrefetchCursor<'_>) {
+        self.prefetch_first(&mut cursor.far, false);
+        self.prefetch_first(&mut cursor.near, true);
+    }
+
+    #[inline(always)]
+    fn prefetch_first(&self, records: &mut &[u8], is_near: bool) {
+        if records.is_empty() {
+            return;
+        }
+        let record = RecordRef::checked_before(records);
+        if record.kind() != Kind::Mark {
+            let (partition, hash) = (record.partition(), IndexHash::of(record.hash()));
+            self.index.prefetch(partition, hash, is_near);
+            self.trees.prefetch(partition, hash, is_near);
+            self.side.prefetch(partition, hash, is_near);
+        }
+        *records = &records[record.total_bytes()..];
+    }
+}
