@@ -86,7 +86,8 @@ pub struct Engine<D: Disk> {
     pub(crate) keydir: KeyDirectory,
     pub(crate) gc: GcState,
     pub(crate) caches: ReadCaches,
-    pub(crate) store: MemoryStore,
+    /// Empty unless the durability is `memory`.
+    pub(crate) memory_store: MemoryStore,
     pub(crate) pending: PendingWrites,
     /// Objects that cannot be merged before a record is read.
     pub(crate) waiting_merges: WaitingMerges,
@@ -132,7 +133,7 @@ impl<D: Disk> Engine<D> {
             keydir: KeyDirectory::new(&partitions),
             gc: GcState::new(&partitions),
             caches: ReadCaches::new(cache_bytes, config.limits.resident_bytes_max),
-            store: MemoryStore::new(),
+            memory_store: MemoryStore::new(),
             pending: PendingWrites::new(),
             waiting_merges: WaitingMerges::default(),
             flush_all: FlushAllState::default(),
@@ -166,12 +167,6 @@ impl<D: Disk> Engine<D> {
     pub fn key<'a>(&self, bytes: &'a [u8], partition: u16) -> Key<'a> {
         debug_assert!(self.partitions.owned().contains(&partition), "the core owns the partition");
         Key { bytes, partition, hash: keyed_hash(&self.config.hash_key, bytes) }
-    }
-
-    /// True when nothing is logged.
-    #[inline]
-    pub(crate) fn is_memory(&self) -> bool {
-        self.config.durability == Durability::Memory
     }
 
     /// The commit, if a reply that depends on it has to wait.
@@ -336,7 +331,7 @@ impl<D: Disk> Engine<D> {
         self.outside_bytes
             + self.keydir.memory_bytes()
             + self.caches.capacity_bytes()
-            + self.store.bytes()
+            + self.memory_store.bytes()
             + self.pending.table.bytes()
             + self.waiting_merges.bytes()
             + self.pacing.memory_bytes
@@ -359,7 +354,7 @@ impl<D: Disk> Engine<D> {
             cache_capacity_bytes: self.caches.capacity_bytes() as u64,
             cache_hits: self.caches.hits(),
             cache_misses: self.caches.records.misses(),
-            memory_store_bytes: self.store.bytes() as u64,
+            memory_store_bytes: self.memory_store.bytes() as u64,
             memory_bytes: self.memory_bytes() as u64,
             log_segments: self.wal.segments.len() as u64,
             log_segments_pinned: self.wal.segments.iter().filter(|(_, segment)| segment.pins > 0).count() as u64,

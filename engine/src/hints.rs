@@ -27,7 +27,7 @@ use annulus_object::{Clock, Dot};
 use crate::Record;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
-use crate::index::{Flags, IndexHash};
+use crate::index::IndexHash;
 use crate::log::instance::Commit;
 use crate::partition_files::{DIRECTORY, hints_path, partition_path};
 use crate::read::ObjectFound;
@@ -206,21 +206,12 @@ impl<D: Disk> Engine<D> {
         if known.and_then(|versions| versions.latest()).is_none_or(|latest| latest.dot != dot) {
             return false;
         }
-        let entry = self.keydir.index.remove(partition, hash).expect("it was just seen");
+        self.remove_entry(partition, hash);
         self.counts.hints_forgotten += 1;
         // An older record of it may still be on its way in the other instance.
         if !self.wal.is_quiet() {
             let first = [0, 1].map(|instance: usize| self.wal.instances[instance].next_ordinal());
             self.hints.dropped.insert(hint.hash, first);
-        }
-        if self.is_memory() {
-            self.drop_from_memory(partition, &entry);
-            return true;
-        }
-        self.lost(partition, &entry);
-        self.keydir.tree_remove(partition, &entry);
-        if entry.flags.contains(Flags::EXTRA) {
-            assert!(self.keydir.side.remove(partition, hash), "an entry with the flag has a row");
         }
         true
     }

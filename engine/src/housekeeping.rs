@@ -146,9 +146,8 @@ impl<D: Disk> Engine<D> {
             assert!(updated.is_some(), "what expires is indexed");
             return;
         }
-        if self.is_memory() {
-            let entry = self.keydir.index.remove(partition, hash).expect("what expires is indexed");
-            return self.drop_from_memory(partition, &entry);
+        if !self.needs_tombstones() {
+            return self.remove_entry(partition, hash);
         }
         self.convert_to_tombstone(partition, &entry);
     }

@@ -2,7 +2,7 @@
 //!
 //! * [`Engine`]: the store of one core. `read` and `write` are its two paths, `housekeeping` is its periodic work.
 //! * [`mod@format`]: the disk formats. `log`: the write-ahead log. `partition_files`: where the log is flushed to.
-//! * [`index`]: the current version and location of each key. `memory_store`: the records, with memory durability.
+//! * [`index`]: the current version and location of each key. `storage`: its record, in files or `memory_store`.
 //! * `compaction`: log flush and compaction of partition files. `gc`: tombstone GC and the purge of expired versions.
 //! * `recovery`: opening a store. `scrub`: detection and repair of damaged records. [`snapshot`]: point-in-time copies.
 //! * [`merkle`]: Merkle trees for anti-entropy. `hints`: hinted handoff. `transfer`: partition handoff.
@@ -33,6 +33,7 @@ mod recovery;
 mod scrub;
 pub mod snapshot;
 mod statistics;
+mod storage;
 mod transfer;
 mod work;
 mod write;

@@ -13,10 +13,13 @@
 
 pub(crate) mod cells;
 
-use annulus_object::{Clock, Dot, Key};
+use annulus_object::{Clock, Database, Dot, Key};
 
 use crate::base::slab::Slab;
 use crate::format::record::{self, Kind, RECORD_ALIGNMENT, RECORD_HEADER_BYTES, RecordFields, RecordHeader, RecordRef};
+use crate::index::directory::KeyDirectory;
+use crate::index::side_table::Extra;
+use crate::index::{Entry, Flags, size_class};
 use crate::memory_store::cells::{CELL_BYTES_MAX, Cells, cell_bytes};
 use crate::read::shows;
 
@@ -100,7 +103,7 @@ impl MemoryStore {
 
     /// Writes a record of `bytes` over that of `number`. False, and nothing is changed, where the two do not take the same room.
     #[inline]
-    pub(crate) fn overwrite(&mut self, number: u64, fields: &RecordFields<'_>, bytes: usize) -> bool {
+    fn overwrite(&mut self, number: u64, fields: &RecordFields<'_>, bytes: usize) -> bool {
         if number & IN_CELL == 0 {
             let old = self.boxed.get_mut(number).expect("the index names records that are there");
             let fits = old.len() == bytes;
@@ -194,6 +197,51 @@ impl MemoryStore {
     /// Bytes of memory in use, including what is rounded up.
     pub(crate) fn bytes(&self) -> usize {
         self.cells.bytes() + self.boxed_bytes + self.boxed.bytes()
+    }
+
+    /// Writes a plain value over the record of `old`, and updates the key directory. Returns false and changes nothing
+    /// unless both records have the same actor, floor and size; the caller then inserts a new record.
+    #[inline]
+    pub(crate) fn write_in_place(
+        &mut self,
+        keydir: &mut KeyDirectory,
+        key: &Key<'_>,
+        fields: &RecordFields<'_>,
+        bytes: usize,
+        old: &Entry,
+    ) -> bool {
+        // Nothing beside an expiry, before or after: the record is written over the old one.
+        let RecordFields { expires_at_ms, ends_at_ms, .. } = *fields;
+        let says_little = fields.kind == Kind::Value && fields.context.is_empty();
+        let is_plain = says_little
+            && match expires_at_ms {
+                0 => old.flags == Flags::NONE,
+                _ => {
+                    let is_purged_at_expiry = ends_at_ms == 0 || ends_at_ms == expires_at_ms;
+                    old.flags == Flags::EXTRA
+                        && is_purged_at_expiry
+                        && keydir.side.has_instant_only(key.partition, old.hash)
+                }
+            };
+        if is_plain
+            && keydir.actors.resolve(old.actor_slot) == Some((fields.dot.actor, fields.floor))
+            && old.size_class == size_class(bytes)
+            && self.overwrite(old.place.raw(), fields, bytes)
+        {
+            let clock = fields.dot.clock;
+            assert!(clock >= old.clock, "a write does not bring an older version back");
+            let updated = keydir.index.update(key.partition, old.hash, |entry| entry.clock = clock);
+            assert!(updated.is_some(), "the key is indexed");
+            if expires_at_ms > 0 {
+                let (database, _) = Database::split(key.bytes);
+                let extra = Extra { expires_at_ms, ends_at_ms, database, ..Extra::default() };
+                keydir.side.set(key.partition, old.hash, extra);
+            }
+            let before = Dot::new(old.clock, fields.dot.actor);
+            keydir.tree_insert(key.partition, old.hash, fields.dot, Some(before));
+            return true;
+        }
+        false
     }
 }
 

@@ -21,13 +21,13 @@ use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Completion, Disk, File, OperationId};
 use crate::engine::{Engine, Event, Key};
 use crate::format::record::RecordRef;
-use crate::index::update::file_use;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
 use crate::log::instance::Commit;
 use crate::log::segments::Segments;
 use crate::partition_files::PartitionFiles;
 use crate::read::cache::Cache;
 use crate::read::log_cache::LogCache;
+use crate::storage::file_use;
 
 pub use found::{Description, Found, ReadPlan, Record, ScanBatch, ScanEntry};
 pub use objects::ObjectFound;
@@ -174,7 +174,7 @@ impl<D: Disk> Engine<D> {
     pub fn value_in_memory(&self, key: &Key<'_>, now_ms: u64) -> Option<&[u8]> {
         assert!(self.is_memory(), "with files a value may be pending, or on the disk");
         let entry = self.visible(key.partition, IndexHash::of(key.hash), now_ms)?;
-        self.store.value(entry.place.raw(), key, now_ms)
+        self.memory_store.value(entry.place.raw(), key, now_ms)
     }
 
     /// Asks for memory that looking this key up, or writing it, will need. To be called for several keys with step 0, then
@@ -217,16 +217,7 @@ impl<D: Disk> Engine<D> {
         let Some(entry) = self.keydir.index.get(partition, hash) else {
             return;
         };
-        if entry.place.is_cold() && !self.is_memory() {
-            return;
-        }
-        let bytes = if self.is_memory() {
-            Some(self.store.memory(entry.place.raw()))
-        } else {
-            let blocks = &self.wal.segments.get(entry.place.file).log_cache;
-            self.caches.log.bytes(blocks, entry.place.offset()).map(|(bytes, _)| bytes)
-        };
-        if let Some(bytes) = bytes {
+        if let Some(bytes) = self.record_memory(&entry) {
             prefetch_bytes(bytes, class_bytes(entry.size_class).min(PREFETCH_BYTES));
         }
     }

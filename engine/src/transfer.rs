@@ -24,11 +24,12 @@ use crate::compaction::{InputReader, Layout, Next, RecordBatch};
 use crate::disk::Disk;
 use crate::engine::{Engine, Event};
 use crate::format::frame::BLOCK_BYTES;
-use crate::format::record::{self, RecordRef};
+use crate::format::record::RecordRef;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
 use crate::scrub::{Fetch, Fetched};
 use crate::transfer::throttle::TransferThrottle;
 use crate::work::Work;
+use crate::write::flush_all::FlushAllState;
 
 /// Entries of the index that are looked at in one turn.
 const ENTRIES_PER_ITERATION: usize = 4096;
@@ -204,7 +205,7 @@ impl<D: Disk> Engine<D> {
                 let start = usize::try_from(entry.place.offset() % BLOCK_BYTES as u64).expect("below a block");
                 match RecordRef::check(&fetched.bytes.as_slice()[start..]) {
                     Ok(record) if (IndexHash::of(record.hash()), record.dot().clock) == (entry.hash, entry.clock) => {
-                        self.give(&record, &mut transfer.bytes);
+                        give(&self.flush_all, &record, &mut transfer.bytes);
                     }
                     _ => self.counts.transfer_damaged_records += 1,
                 }
@@ -218,30 +219,18 @@ impl<D: Disk> Engine<D> {
         self.release_transfers();
     }
 
-    /// Gives a record, unless a FLUSHALL hides a part of it.
-    fn give(&self, record: &RecordRef<'_>, bytes: &mut Vec<u8>) {
-        if !self.flush_all.hides(record.oldest_clock()) {
-            bytes.extend_from_slice(record.bytes());
-        }
-    }
-
     /// Whether so many of these records have to be read one by one that the end of a drain comes first. Only the beginning of a
     /// transfer may make one begin.
     fn wants_log_flush(&self, found: &[Entry], may_begin: bool) -> bool {
-        let is_in_log_cache = |entry: &&Entry| {
-            let segment = self.wal.segments.get(entry.place.file);
-            self.caches.log.bytes(&segment.log_cache, entry.place.offset()).is_some()
-        };
-        !self.is_memory()
-            && found.len() - found.iter().filter(is_in_log_cache).count() >= READS_MAX
+        found.iter().filter(|entry| self.record_memory(entry).is_none()).count() >= READS_MAX
             && (self.is_flushing_log() || (may_begin && self.is_log_flush_worthwhile()))
     }
 
     /// The next entries of a partition whose records are in the log, or in memory.
     fn find_in_log(&mut self, transfer: &mut Transfer<D::File>, from: u64) -> Vec<Entry> {
-        let (is_memory, mut found) = (self.is_memory(), Vec::new());
+        let mut found = Vec::new();
         let next = self.keydir.index.scan(transfer.partition, from << 1, ENTRIES_PER_ITERATION, |entry| {
-            if (is_memory || !entry.place.is_cold()) && !entry.is_gone() {
+            if !self.is_in_partition_file(&entry) && !entry.is_gone() {
                 found.push(entry);
             }
         });
@@ -261,18 +250,12 @@ impl<D: Disk> Engine<D> {
                 break;
             }
             last = Some(hash);
-            if self.is_memory() {
-                let mut bytes = self.record_in_memory(transfer.partition, &entry, None).bytes().to_vec();
-                record::add_checksum(&mut bytes);
-                self.give(&RecordRef::checked_before(&bytes), &mut transfer.bytes);
+            let flush_all = self.flush_all;
+            if let Some(bytes) = self.checksummed_record(transfer.partition, &entry) {
+                give(&flush_all, &RecordRef::checked_before(&bytes), &mut transfer.bytes);
                 continue;
             }
-            let (segment, offset) = (self.wal.segments.get(entry.place.file), entry.place.offset());
-            if let Some((bytes, _)) = self.caches.log.bytes(&segment.log_cache, offset) {
-                self.give(&RecordRef::checked_before(bytes), &mut transfer.bytes);
-                continue;
-            }
-            let segment = self.wal.segments.get_mut(entry.place.file);
+            let (segment, offset) = (self.wal.segments.get_mut(entry.place.file), entry.place.offset());
             // The segment is not used anew until the read has ended.
             segment.pins += 1;
             let start = offset & !(BLOCK_BYTES as u64 - 1);
@@ -323,7 +306,7 @@ impl<D: Disk> Engine<D> {
             for &(offset, bytes) in &records {
                 let record = reader.record(offset, bytes);
                 if self.keydir.is_current(&record, Place::at(reader.place_file, offset)) {
-                    self.give(&record, &mut transfer.bytes);
+                    give(&self.flush_all, &record, &mut transfer.bytes);
                 }
             }
             match end {
@@ -339,5 +322,12 @@ impl<D: Disk> Engine<D> {
         self.counts.transfer_damaged_records += std::mem::take(&mut reader.damaged);
         transfer.position = Position::Files(number, reader.position());
         transfer.reader = Some((number, reader));
+    }
+}
+
+/// Gives a record, unless a FLUSHALL hides a part of it.
+fn give(flush_all: &FlushAllState, record: &RecordRef<'_>, bytes: &mut Vec<u8>) {
+    if !flush_all.hides(record.oldest_clock()) {
+        bytes.extend_from_slice(record.bytes());
     }
 }

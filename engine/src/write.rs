@@ -148,11 +148,8 @@ impl<D: Disk> Engine<D> {
         }
         self.check_may_assign_dot()?;
         self.check_may_write(false, true)?;
-        if self.is_memory() && self.config.is_alone {
-            // A node alone is its own floor, and there is no log that could bring the value back.
-            let hash = IndexHash::of(key.hash);
-            let entry = self.keydir.index.remove(key.partition, hash).expect("the key is there");
-            self.drop_from_memory(key.partition, &entry);
+        if !self.needs_tombstones() {
+            self.remove_entry(key.partition, IndexHash::of(key.hash));
             let dot = self.dots.next_dot(now_ms, before.above);
             return Ok(Some(Written { dot, existed: true, after: None }));
         }
@@ -168,7 +165,7 @@ impl<D: Disk> Engine<D> {
         if self.is_memory() {
             self.keydir.index.clear();
             self.keydir.side.clear();
-            self.store.clear();
+            self.memory_store.clear();
             self.keydir.build_trees();
             let dot = self.dots.next_dot(now_ms, before.above);
             return Ok(Written { dot, existed: true, after: None });
@@ -285,15 +282,10 @@ impl<D: Disk> Engine<D> {
         fields.dot.clock = before.above.next();
         let bytes = self.check_length(&fields)?;
         debug_assert!(kind == Kind::Mark || self.replaces_all(key, &fields), "a stamp covers all versions of its key");
-        if self.is_memory() {
-            fields.dot.clock = self.dots.clock.stamp(now_ms, before.above);
-            self.write_to_memory(key, &fields, bytes, before.counted.entry);
-            return Ok(Written { dot: fields.dot, existed: before.counted.existed, after: None });
-        }
-        let instance = self.instance_for(bytes)?;
+        let destination = self.destination_for(bytes)?;
         fields.dot.clock = self.dots.clock.stamp(now_ms, before.above);
-        let commit = self.append(key, &fields, (bytes, instance), &before.counted);
-        Ok(Written { dot: fields.dot, existed: before.counted.existed, after: self.wait_for(commit) })
+        let after = self.store_record(key, &fields, bytes, destination, &before.counted);
+        Ok(Written { dot: fields.dot, existed: before.counted.existed, after })
     }
 
     /// Whether a record's context covers every version that the key has now, so that none comes back (rule S2).

@@ -147,6 +147,7 @@ impl<D: Disk> Engine<D> {
             self.events.push_back(Event::Taken { token, result });
             return Ok(());
         }
+        self.check_may_queue(bytes.len())?;
         self.received.bytes += bytes.len() + size_of::<Batch>();
         let (records, bytes) = (bytes.to_vec(), bytes.len());
         self.received.batches.push_back(Batch { token, partition, records, bytes, error: None });
@@ -162,7 +163,12 @@ impl<D: Disk> Engine<D> {
             self.counts.refused_memory += 1;
             return Err(Refusal::OutOfMemory);
         }
-        if !self.is_memory() && !self.disk_stays_below(DiskLevel::NoTransfers, (self.received.bytes + bytes) as u64) {
+        Ok(())
+    }
+
+    /// Checks that the disk and the queue have room for a batch.
+    fn check_may_queue(&mut self, bytes: usize) -> Result<(), Refusal> {
+        if !self.disk_stays_below(DiskLevel::NoTransfers, (self.received.bytes + bytes) as u64) {
             self.counts.refused_disk += 1;
             return Err(Refusal::DiskFull);
         }

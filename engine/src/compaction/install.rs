@@ -221,12 +221,7 @@ impl<D: Disk> Engine<D> {
                 continue;
             };
             assert!(entry.is_only_tombstone() || entry.is_gone(), "no value is forgotten");
-            self.keydir.index.remove(partition, hash);
-            self.lost(partition, &entry);
-            self.keydir.tree_remove(partition, &entry);
-            if entry.flags.contains(Flags::EXTRA) {
-                assert!(self.keydir.side.remove(partition, hash), "an entry with the flag has a row");
-            }
+            self.remove_entry(partition, hash);
             self.counts.tombstones_reaped += 1;
         }
     }

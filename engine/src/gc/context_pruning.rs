@@ -81,16 +81,8 @@ impl<D: Disk> Engine<D> {
         // Siblings are few, and one of them replaces the others soon.
         let long =
             self.keydir.prunable_contexts(partition, self.floor(partition)).filter(|entry| !entry.has_siblings());
-        let long: Vec<Entry> = long.collect();
-        if self.is_memory() {
-            for entry in long {
-                if let Some(shorter) = with_pruned_context(&self.record_in_memory(partition, &entry, None), Clock::MAX)
-                {
-                    self.enter_in_memory(partition, shorter);
-                }
-            }
-            return;
-        }
+        let mut long: Vec<Entry> = long.collect();
+        long.retain(|entry| !self.rewrite_now(partition, entry, |record| with_pruned_context(record, Clock::MAX)));
         let in_log = long.iter().filter(|entry| !entry.place.is_cold()).count();
         let slot = self.partitions.slot(partition);
         self.gc.contexts.0[slot] = PrunableCounts { in_log: in_log as u64, in_files: (long.len() - in_log) as u64 };

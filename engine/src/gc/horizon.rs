@@ -159,17 +159,11 @@ impl<D: Disk> Engine<D> {
 
     /// Nothing is left of a key, and no tree has it any more. Its entry only hides older records.
     pub(crate) fn mark_purged(&mut self, partition: u16, entry: &Entry) {
-        if self.is_memory() {
-            assert!(self.keydir.index.remove(partition, entry.hash).is_some(), "the key is indexed");
-            self.store.remove(entry.place.raw());
-            self.keydir.side.remove(partition, entry.hash);
-            return;
-        }
-        if self.partitions.is_hints(partition) {
+        if !self.keeps_purged_entries(partition) {
             // An empty hint could never be handed over, and would keep every floor down.
             assert!(self.keydir.index.remove(partition, entry.hash).is_some(), "the key is indexed");
             self.keydir.side.remove(partition, entry.hash);
-            return self.lost(partition, entry);
+            return self.release_record(partition, entry);
         }
         let extra = self.keydir.extra_of(partition, entry).unwrap_or_default();
         let (actor, context) = (extra.actor, extra.context.to_vec());
@@ -214,7 +208,7 @@ impl<D: Disk> Engine<D> {
     /// Older records of a key may be on the disk that do not end with its newest one.
     pub(crate) fn note_shadowed_records(&mut self, partition: u16, hash: IndexHash) {
         // Of a hint everything goes when it has ended.
-        if !self.partitions.is_hints(partition) && !self.is_memory() {
+        if self.keeps_purged_entries(partition) {
             let updated =
                 self.keydir.index.update(partition, hash, |entry| entry.flags = entry.flags.with(Flags::HIDES));
             assert!(updated.is_some(), "the key is indexed");

@@ -76,10 +76,7 @@ impl<D: Disk> Engine<D> {
             return self.tree_remove_purged(partition, entry.hash, versions);
         }
         assert!(self.keydir.index.remove(partition, entry.hash).is_some(), "the key is indexed");
-        match self.is_memory() {
-            true => self.store.remove(entry.place.raw()),
-            false => self.lost(partition, entry),
-        }
+        self.release_record(partition, entry);
         assert!(self.keydir.side.remove(partition, entry.hash), "what ends is in the side table");
         self.tree_remove_purged(partition, entry.hash, versions);
     }
@@ -87,11 +84,9 @@ impl<D: Disk> Engine<D> {
     /// A value has expired everywhere: it goes on as a version that deletes.
     fn drop_value(&mut self, partition: u16, entry: &Entry) {
         assert!(entry.flags.contains(Flags::EXPIRED), "a value is dropped when its expiry was noted");
-        if self.is_memory() {
-            let tombstone = as_tombstone(&self.record_in_memory(partition, entry, None));
-            return self.enter_in_memory(partition, tombstone);
+        if !self.rewrite_now(partition, entry, |record| Some(as_tombstone(record))) {
+            self.convert_to_tombstone(partition, entry);
         }
-        self.convert_to_tombstone(partition, entry);
     }
 
     /// Only a tombstone is needed of a value that has expired: its bytes are garbage, and go when their file is compacted.

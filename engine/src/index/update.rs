@@ -1,25 +1,19 @@
-//! What index, side table and memory store take of a record, and how entries are counted in the files that they point into.
+//! Changes to the key directory, and the fields of a record that it needs.
 //!
 //! Not here: which of two versions counts. The caller has decided that.
 //!
-//! Invariants: an entry has a row in the side table exactly when its `EXTRA` flag says so. With durability on disk each entry is
-//! counted once: by the segment, or by the partition's files, that it points into.
+//! Invariant: an entry has a row in the side table exactly when its `EXTRA` flag says so.
 
 use annulus_object::{Actor, Clock, Context, Database, Dot, Version};
 
 use smallvec::SmallVec;
 
-use crate::disk::Disk;
-use crate::engine::{Engine, Key, keyed_hash};
-use crate::format::record::{self, Kind, RecordFields, RecordRef};
+use crate::format::record::{Kind, RecordRef};
 use crate::format::sealed_run::FooterEntry;
 use crate::index::directory::KeyDirectory;
 use crate::index::side_table::Extra;
 use crate::index::versions::{SiblingDots, Versions};
 use crate::index::{ACTOR_IN_SIDE_TABLE, Entry, Flags, IndexHash, Place, size_class};
-use crate::log::segments::Segments;
-use crate::memory_store::Indexed;
-use crate::partition_files::PartitionFiles;
 
 /// The fields of a record that the index needs. They come from a record, or from the footer of a run.
 pub(crate) struct FieldsView<'a> {
@@ -114,192 +108,6 @@ impl<'a> FieldsView<'a> {
     }
 }
 
-impl<D: Disk> Engine<D> {
-    pub(crate) fn write_to_memory(
-        &mut self,
-        key: &Key<'_>,
-        fields: &RecordFields<'_>,
-        bytes: usize,
-        old: Option<Entry>,
-    ) {
-        if let Some(old) = old {
-            // Nothing beside an expiry, before or after: the record is written over the old one.
-            let RecordFields { expires_at_ms, ends_at_ms, .. } = *fields;
-            let says_little = fields.kind == Kind::Value && fields.context.is_empty();
-            let is_plain = says_little
-                && match expires_at_ms {
-                    0 => old.flags == Flags::NONE,
-                    _ => {
-                        let is_purged_at_expiry = ends_at_ms == 0 || ends_at_ms == expires_at_ms;
-                        old.flags == Flags::EXTRA
-                            && is_purged_at_expiry
-                            && self.keydir.side.has_instant_only(key.partition, old.hash)
-                    }
-                };
-            if is_plain
-                && self.keydir.actors.resolve(old.actor_slot) == Some((fields.dot.actor, fields.floor))
-                && old.size_class == size_class(bytes)
-                && self.store.overwrite(old.place.raw(), fields, bytes)
-            {
-                let clock = fields.dot.clock;
-                assert!(clock >= old.clock, "a write does not bring an older version back");
-                let updated = self.keydir.index.update(key.partition, old.hash, |entry| entry.clock = clock);
-                assert!(updated.is_some(), "the key is indexed");
-                if expires_at_ms > 0 {
-                    let (database, _) = Database::split(key.bytes);
-                    let extra = Extra { expires_at_ms, ends_at_ms, database, ..Extra::default() };
-                    self.keydir.side.set(key.partition, old.hash, extra);
-                }
-                let before = Dot::new(old.clock, fields.dot.actor);
-                self.keydir.tree_insert(key.partition, old.hash, fields.dot, Some(before));
-                return;
-            }
-        }
-        self.enter_in_memory(key.partition, record::in_memory(fields));
-    }
-
-    /// Puts a record into the memory store as its key's newest; the one before it goes.
-    pub(crate) fn enter_in_memory(&mut self, partition: u16, encoded: Vec<u8>) {
-        let record = RecordRef::checked_before(&encoded);
-        let (lists, bytes) = (RecordLists::of(&record), record.total_bytes());
-        let view = FieldsView::of_record(&record, &lists);
-        let place = Place::from_raw(self.store.insert(encoded));
-        if let (_, Some(old)) = self.enter(partition, &view, place, bytes) {
-            assert!(old.place != place, "a record is stored before the one that it replaces goes");
-            self.store.remove(old.place.raw());
-        }
-    }
-
-    /// An entry's record in the memory store. `hash` is the whole hash of its key, where that is at hand.
-    #[inline]
-    pub(crate) fn record_in_memory(&mut self, partition: u16, entry: &Entry, hash: Option<u128>) -> RecordRef<'_> {
-        let (actor, floor) = self.keydir.version_of(partition, entry);
-        let indexed = Indexed { partition, dot: Dot::new(entry.clock, actor), floor };
-        let hash = hash.or_else(|| self.name_of_hint(partition, entry.hash));
-        self.store.get(entry.place.raw(), indexed, |key| hash.unwrap_or_else(|| keyed_hash(&self.config.hash_key, key)))
-    }
-
-    /// Drops the record and the row in the side table of an entry that has left the index.
-    pub(crate) fn drop_from_memory(&mut self, partition: u16, entry: &Entry) {
-        self.keydir.tree_remove(partition, entry);
-        self.store.remove(entry.place.raw());
-        if entry.flags.contains(Flags::EXTRA) {
-            assert!(self.keydir.side.remove(partition, entry.hash), "an entry with the flag has a row");
-        }
-    }
-
-    /// Makes a record the key's newest in index and side table. Returns its entry and the one that it replaced.
-    pub(crate) fn enter(
-        &mut self,
-        partition: u16,
-        record: &FieldsView<'_>,
-        place: Place,
-        bytes: usize,
-    ) -> (Entry, Option<Entry>) {
-        let hash = IndexHash::of(record.hash);
-        let (actor_slot, actor) = match self.keydir.actors.intern(record.dot.actor, record.floor) {
-            Ok(slot) => (slot, None),
-            Err(_) => (ACTOR_IN_SIDE_TABLE, Some((record.dot.actor, record.floor))),
-        };
-        let siblings = record.siblings.unwrap_or_default();
-        let (expires_at_ms, ends_at_ms) = (record.expires_at_ms, record.ends_at_ms);
-        let (context, database) = (record.context, record.database);
-        let extra = Extra { expires_at_ms, has_expired: false, ends_at_ms, actor, context, siblings, database };
-        let mut flags = if record.is_tombstone { Flags::TOMBSTONE } else { Flags::NONE };
-        if record.siblings.is_some() {
-            flags = flags.with(Flags::SIBLINGS);
-        }
-        if !extra.is_empty() {
-            flags = flags.with(Flags::EXTRA);
-        }
-        let entry = Entry { hash, clock: record.dot.clock, actor_slot, place, size_class: size_class(bytes), flags };
-        let old = self.keydir.index.insert(partition, entry);
-        if old.is_some_and(|old| old.is_gone() || old.flags.contains(Flags::HIDES)) {
-            self.note_shadowed_records(partition, hash);
-        }
-        if self.partitions.is_hints(partition) {
-            self.note_oldest_hint(partition, siblings.first().map_or(record.dot.clock, |first| first.dot.clock));
-        }
-        if record.siblings.is_none() && !old.is_some_and(|old| old.has_siblings()) {
-            let old_dot = old.filter(|old| !old.is_gone()).map(|old| {
-                let (actor, _) = self.keydir.version_of(partition, &old);
-                Dot::new(old.clock, actor)
-            });
-            self.keydir.tree_insert(partition, hash, record.dot, old_dot);
-        } else {
-            self.keydir.tree_insert_siblings(partition, record, old);
-        }
-        if !extra.is_empty() {
-            self.keydir.side.set(partition, hash, extra);
-        } else if old.is_some_and(|old| old.flags.contains(Flags::EXTRA)) {
-            assert!(self.keydir.side.remove(partition, hash), "an entry with the flag has a row");
-        } else {
-            debug_assert!(self.keydir.side.get(partition, hash).is_none(), "an entry without the flag has no row");
-        }
-        if old.is_none() {
-            self.keydir.grow_tree(partition);
-        }
-        (entry, old)
-    }
-}
-
-impl<D: Disk> Engine<D> {
-    /// The index has this entry from now on.
-    #[inline]
-    pub(crate) fn gained(&mut self, partition: u16, entry: &Entry) {
-        gained(&mut self.wal.segments, &mut self.partition_files, partition, entry);
-    }
-
-    /// The index has this entry no more.
-    #[inline]
-    pub(crate) fn lost(&mut self, partition: u16, entry: &Entry) {
-        lost(&mut self.wal.segments, &mut self.partition_files, partition, entry);
-    }
-
-    /// Which use of which file a number means now; `None` when there is none.
-    pub(crate) fn file_use(&self, partition: u16, file: u16) -> Option<u64> {
-        file_use(&self.wal.segments, &self.partition_files, partition, file)
-    }
-
-    /// How many index entries the files were told of. Between two changes of the index it has as many.
-    pub(crate) fn counted_entries(&self) -> u64 {
-        let in_log =
-            self.wal.segments.iter().map(|(_, segment)| u64::from(segment.live) - u64::from(segment.has_flush_marker));
-        in_log.sum::<u64>() + self.partition_files.iter().map(|(_, set)| set.live()).sum::<u64>()
-    }
-
-    /// About how many bytes of records the index names, wherever they are.
-    pub(crate) fn live_bytes(&self) -> u64 {
-        self.wal.segments.live_bytes() + self.partition_files.live_bytes()
-    }
-}
-
-/// As [`Engine::file_use`], where the engine is borrowed in parts.
-pub(crate) fn file_use<F>(segments: &Segments<F>, files: &PartitionFiles<F>, partition: u16, file: u16) -> Option<u64> {
-    if file < Place::LOG_FILES {
-        return segments.sequence(file);
-    }
-    files.set(partition).get(file).map(|file| file.id)
-}
-
-/// As [`Engine::gained`], where the engine is borrowed in parts.
-pub(crate) fn gained<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>, partition: u16, entry: &Entry) {
-    if entry.place.is_cold() {
-        files.set_mut(partition).gained(entry.live_class());
-    } else {
-        segments.gained(entry.place.file, entry.live_class());
-    }
-}
-
-/// As [`Engine::lost`], where the engine is borrowed in parts.
-pub(crate) fn lost<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>, partition: u16, entry: &Entry) {
-    if entry.place.is_cold() {
-        files.set_mut(partition).lost(entry.live_class());
-    } else {
-        segments.lost(entry.place.file, entry.live_class());
-    }
-}
-
 impl KeyDirectory {
     /// Of a key's siblings some have gone, and these are left. False where there are none: then nothing was changed.
     pub(crate) fn keep_siblings(
@@ -377,5 +185,63 @@ impl KeyDirectory {
                 self.index.update(partition, entry.hash, |entry| entry.flags = entry.flags.without(Flags::EXTRA));
             assert!(updated.is_some(), "the key is indexed");
         }
+    }
+
+    /// Makes a record the key's newest in index and side table. Returns its entry and the one that it replaced.
+    pub(crate) fn insert(
+        &mut self,
+        partition: u16,
+        record: &FieldsView<'_>,
+        place: Place,
+        bytes: usize,
+    ) -> (Entry, Option<Entry>) {
+        let hash = IndexHash::of(record.hash);
+        let (actor_slot, actor) = match self.actors.intern(record.dot.actor, record.floor) {
+            Ok(slot) => (slot, None),
+            Err(_) => (ACTOR_IN_SIDE_TABLE, Some((record.dot.actor, record.floor))),
+        };
+        let siblings = record.siblings.unwrap_or_default();
+        let (expires_at_ms, ends_at_ms) = (record.expires_at_ms, record.ends_at_ms);
+        let (context, database) = (record.context, record.database);
+        let extra = Extra { expires_at_ms, has_expired: false, ends_at_ms, actor, context, siblings, database };
+        let mut flags = if record.is_tombstone { Flags::TOMBSTONE } else { Flags::NONE };
+        if record.siblings.is_some() {
+            flags = flags.with(Flags::SIBLINGS);
+        }
+        if !extra.is_empty() {
+            flags = flags.with(Flags::EXTRA);
+        }
+        let entry = Entry { hash, clock: record.dot.clock, actor_slot, place, size_class: size_class(bytes), flags };
+        let old = self.index.insert(partition, entry);
+        if record.siblings.is_none() && !old.is_some_and(|old| old.has_siblings()) {
+            let old_dot = old.filter(|old| !old.is_gone()).map(|old| {
+                let (actor, _) = self.version_of(partition, &old);
+                Dot::new(old.clock, actor)
+            });
+            self.tree_insert(partition, hash, record.dot, old_dot);
+        } else {
+            self.tree_insert_siblings(partition, record, old);
+        }
+        if !extra.is_empty() {
+            self.side.set(partition, hash, extra);
+        } else if old.is_some_and(|old| old.flags.contains(Flags::EXTRA)) {
+            assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
+        } else {
+            debug_assert!(self.side.get(partition, hash).is_none(), "an entry without the flag has no row");
+        }
+        if old.is_none() {
+            self.grow_tree(partition);
+        }
+        (entry, old)
+    }
+
+    /// Removes a key from index, side table and Merkle tree. Returns its entry.
+    pub(crate) fn remove(&mut self, partition: u16, hash: IndexHash) -> Entry {
+        let entry = self.index.remove(partition, hash).expect("the key is indexed");
+        self.tree_remove(partition, &entry);
+        if entry.flags.contains(Flags::EXTRA) {
+            assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
+        }
+        entry
     }
 }

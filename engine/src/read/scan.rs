@@ -12,7 +12,6 @@ use annulus_object::Database;
 use super::{Record, ScanBatch, ScanEntry};
 use crate::disk::Disk;
 use crate::engine::Engine;
-use crate::format::record::RecordRef;
 use crate::index::{Entry, IndexHash};
 use crate::write::PendingWrite;
 
@@ -84,16 +83,9 @@ impl<D: Disk> Engine<D> {
     }
 
     fn scan_entry(&mut self, partition: u16, entry: &Entry) -> ScanEntry {
-        if self.is_memory() {
-            let bytes = self.record_in_memory(partition, entry, None).bytes();
-            return ScanEntry::InMemory(Rc::new(Record::new(Rc::from(bytes))));
+        match self.record_without_io(partition, entry) {
+            Some(record) => ScanEntry::InMemory(Rc::new(Record::new(Rc::from(record.bytes())))),
+            None => ScanEntry::OnDisk(self.plan(partition, entry)),
         }
-        let in_log = (!entry.place.is_cold()).then(|| self.wal.segments.get(entry.place.file));
-        let in_cache = in_log.and_then(|segment| self.caches.log.bytes(&segment.log_cache, entry.place.offset()));
-        if let Some((bytes, _)) = in_cache {
-            let record = RecordRef::checked_before(bytes).bytes();
-            return ScanEntry::InMemory(Rc::new(Record::new(Rc::from(record))));
-        }
-        ScanEntry::OnDisk(self.plan(partition, entry))
     }
 }

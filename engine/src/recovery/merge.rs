@@ -12,10 +12,10 @@ use crate::engine::Engine;
 use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameRef};
 use crate::format::record::{Kind, RecordRef};
 use crate::hints::target_of;
-use crate::index::update::gained;
 use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
 use crate::index::{Entry, Flags, IndexHash, Place, size_class};
+use crate::storage::gained;
 
 /// When all of a record has ended, if it ever has.
 fn last_purge_time(view: &FieldsView<'_>) -> u64 {

@@ -13,12 +13,9 @@ use crate::disk::{Completion, Disk};
 use crate::engine::{Engine, Event};
 use crate::format::frame::frame_bytes;
 use crate::format::record::{Kind, RecordRef};
-use crate::index::directory::KeyDirectory;
-use crate::index::update::lost;
 use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
-use crate::index::{Entry, Flags, IndexHash, Place, size_class};
-use crate::log::WriteAheadLog;
+use crate::index::{Entry, IndexHash, Place, size_class};
 use crate::log::instance::{Commit, InFlightFrame};
 use crate::write::{PendingWrite, commit_of};
 
@@ -220,38 +217,6 @@ impl<D: Disk> Engine<D> {
         self.pending.iter().any(|(_, write)| write.partition == partition)
             || self.waiting_merges.hashes_in(partition).next().is_some()
             || self.received.has_any_of(partition)
-    }
-
-    pub(crate) fn drop_entries(&mut self, partition: u16, goes: impl Fn(&Entry) -> bool) {
-        let is_memory = self.is_memory();
-        let Self {
-            keydir: KeyDirectory { index, side, .. },
-            wal: WriteAheadLog { segments, .. },
-            partition_files,
-            store,
-            ..
-        } = self;
-        let mut dropped = Vec::new();
-        let removed = index.retain(partition, |entry| {
-            let keep = !goes(entry);
-            if !keep {
-                if is_memory {
-                    store.remove(entry.place.raw());
-                } else {
-                    lost(segments, partition_files, partition, entry);
-                }
-                if entry.flags.contains(Flags::EXTRA) {
-                    dropped.push(entry.hash);
-                }
-            }
-            keep
-        });
-        for hash in dropped {
-            assert!(side.remove(partition, hash), "an entry with the flag has a row");
-        }
-        if removed > 0 {
-            self.keydir.rebuild_tree(partition);
-        }
     }
 
     /// Makes the writes of a failed frame invisible, and reports the failure.

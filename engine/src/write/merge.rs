@@ -302,14 +302,8 @@ impl<D: Disk> Engine<D> {
         let mut body = Vec::new();
         let fields = fields_of(key, &siblings, &merged.context, &mut body);
         let bytes = self.check_length(&fields)?;
-        if self.is_memory() {
-            let old = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
-            self.write_to_memory(key, &fields, bytes, old);
-            return Ok(None);
-        }
-        let instance = self.instance_for(bytes)?;
-        let commit = self.append(key, &fields, (bytes, instance), counted);
-        Ok(self.wait_for(commit))
+        let destination = self.destination_for(bytes)?;
+        Ok(self.store_record(key, &fields, bytes, destination, counted))
     }
 
     /// Raises the clock above the stamps of other nodes. Clocks far ahead are left out: a node whose clock

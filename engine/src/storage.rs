@@ -1,0 +1,287 @@
+//! Stores, finds and releases the record of an index entry, in the memory store or in files.
+//!
+//! With memory durability an entry's place is a number in the memory store; otherwise it is an offset in a log
+//! segment or a partition file. Other modules call this one instead of testing the durability. The exceptions are the
+//! hot paths of `read` and `write`, and the entry points of work that needs files, such as a snapshot.
+//!
+//! Invariant: with files, each index entry is counted once, by the segment or the partition's files that it points into.
+
+use std::borrow::Cow;
+
+use annulus_object::Dot;
+
+use crate::config::Durability;
+use crate::disk::Disk;
+use crate::engine::{Engine, Key, keyed_hash};
+use crate::error::Refusal;
+use crate::format::record::{self, RecordFields, RecordRef};
+use crate::index::directory::KeyDirectory;
+use crate::index::update::{FieldsView, RecordLists};
+use crate::index::{Entry, Flags, IndexHash, Place};
+use crate::log::WriteAheadLog;
+use crate::log::instance::Commit;
+use crate::log::segments::Segments;
+use crate::memory_store::Indexed;
+use crate::partition_files::PartitionFiles;
+use crate::write::KeyPresence;
+
+/// The store that has room for a new record.
+#[derive(Clone, Copy)]
+pub(crate) enum Destination {
+    Memory,
+    Log { instance: u8 },
+}
+
+impl<D: Disk> Engine<D> {
+    /// True when nothing is logged.
+    #[inline]
+    pub(crate) fn is_memory(&self) -> bool {
+        self.config.durability == Durability::Memory
+    }
+
+    /// Checks that there is room for a record of `bytes`.
+    #[inline]
+    pub(crate) fn destination_for(&mut self, bytes: usize) -> Result<Destination, Refusal> {
+        if self.is_memory() {
+            return Ok(Destination::Memory);
+        }
+        Ok(Destination::Log { instance: self.instance_for(bytes)? })
+    }
+
+    /// Stores a key's new record and makes it visible. Returns the commit that the reply has to wait for.
+    #[inline]
+    pub(crate) fn store_record(
+        &mut self,
+        key: &Key<'_>,
+        fields: &RecordFields<'_>,
+        bytes: usize,
+        destination: Destination,
+        presence: &KeyPresence,
+    ) -> Option<Commit> {
+        match destination {
+            Destination::Memory => {
+                if !presence
+                    .entry
+                    .is_some_and(|old| self.memory_store.write_in_place(&mut self.keydir, key, fields, bytes, &old))
+                {
+                    self.enter_in_memory(key.partition, record::in_memory(fields));
+                }
+                None
+            }
+            Destination::Log { instance } => {
+                let commit = self.append(key, fields, (bytes, instance), presence);
+                self.wait_for(commit)
+            }
+        }
+    }
+
+    /// Replaces an entry's record by the result of `rewrite`, if that gives one. Returns false and does nothing if the
+    /// record is in a file: only a compaction rewrites those.
+    pub(crate) fn rewrite_now(
+        &mut self,
+        partition: u16,
+        entry: &Entry,
+        rewrite: impl FnOnce(&RecordRef<'_>) -> Option<Vec<u8>>,
+    ) -> bool {
+        if !self.is_memory() {
+            return false;
+        }
+        if let Some(record) = rewrite(&self.record_in_memory(partition, entry, None)) {
+            self.enter_in_memory(partition, record);
+        }
+        true
+    }
+
+    /// An entry's record, if it needs no disk read. A record of the memory store has no checksum.
+    pub(crate) fn record_without_io(&mut self, partition: u16, entry: &Entry) -> Option<RecordRef<'_>> {
+        if self.is_memory() {
+            return Some(self.record_in_memory(partition, entry, None));
+        }
+        self.bytes_in_log_cache(entry).map(RecordRef::checked_before)
+    }
+
+    /// As [`Engine::record_without_io`], but always with a checksum.
+    pub(crate) fn checksummed_record(&mut self, partition: u16, entry: &Entry) -> Option<Cow<'_, [u8]>> {
+        let has_checksum = !self.is_memory();
+        let mut bytes = Cow::Borrowed(self.record_without_io(partition, entry)?.bytes());
+        if !has_checksum {
+            record::add_checksum(bytes.to_mut());
+        }
+        Some(bytes)
+    }
+
+    /// The memory at which an entry's record begins, if it needs no disk read. The record may lack its header.
+    #[inline]
+    pub(crate) fn record_memory(&self, entry: &Entry) -> Option<&[u8]> {
+        if self.is_memory() {
+            return Some(self.memory_store.memory(entry.place.raw()));
+        }
+        self.bytes_in_log_cache(entry)
+    }
+
+    #[inline]
+    fn bytes_in_log_cache(&self, entry: &Entry) -> Option<&[u8]> {
+        let segment = (!entry.place.is_cold()).then(|| self.wal.segments.get(entry.place.file))?;
+        self.caches.log.bytes(&segment.log_cache, entry.place.offset()).map(|(bytes, _)| bytes)
+    }
+
+    pub(crate) fn is_in_partition_file(&self, entry: &Entry) -> bool {
+        !self.is_memory() && entry.place.is_cold()
+    }
+
+    /// Whether a purged key keeps its index entry, to hide older records of the key from a recovery. The memory store
+    /// has no older records, and a hint is always purged entirely.
+    pub(crate) fn keeps_purged_entries(&self, partition: u16) -> bool {
+        !self.is_memory() && !self.partitions.is_hints(partition)
+    }
+
+    /// Whether a deleted key needs a tombstone: a replica or the log could bring its value back.
+    #[inline]
+    pub(crate) fn needs_tombstones(&self) -> bool {
+        !(self.is_memory() && self.config.is_alone)
+    }
+
+    /// Removes a key from the key directory, and releases its record.
+    pub(crate) fn remove_entry(&mut self, partition: u16, hash: IndexHash) {
+        let entry = self.keydir.remove(partition, hash);
+        self.release_record(partition, &entry);
+    }
+
+    /// Releases the record of an entry that has left the index: memory is freed, bytes in a file become garbage.
+    #[inline]
+    pub(crate) fn release_record(&mut self, partition: u16, entry: &Entry) {
+        if self.is_memory() {
+            self.memory_store.remove(entry.place.raw());
+        } else {
+            self.lost(partition, entry);
+        }
+    }
+
+    /// Makes a stored record the key's newest. Returns its entry and the one that it replaced.
+    #[inline]
+    pub(crate) fn enter(
+        &mut self,
+        partition: u16,
+        record: &FieldsView<'_>,
+        place: Place,
+        bytes: usize,
+    ) -> (Entry, Option<Entry>) {
+        let (entry, old) = self.keydir.insert(partition, record, place, bytes);
+        if old.is_some_and(|old| old.is_gone() || old.flags.contains(Flags::HIDES)) {
+            self.note_shadowed_records(partition, entry.hash);
+        }
+        if self.partitions.is_hints(partition) {
+            self.note_oldest_hint(partition, record.dots().next().unwrap_or(record.dot).clock);
+        }
+        (entry, old)
+    }
+
+    /// Puts a record into the memory store as its key's newest; the one before it goes.
+    pub(crate) fn enter_in_memory(&mut self, partition: u16, encoded: Vec<u8>) {
+        let record = RecordRef::checked_before(&encoded);
+        let (lists, bytes) = (RecordLists::of(&record), record.total_bytes());
+        let view = FieldsView::of_record(&record, &lists);
+        let place = Place::from_raw(self.memory_store.insert(encoded));
+        if let (_, Some(old)) = self.enter(partition, &view, place, bytes) {
+            assert!(old.place != place, "a record is stored before the one that it replaces goes");
+            self.memory_store.remove(old.place.raw());
+        }
+    }
+
+    /// An entry's record in the memory store. `hash` is the whole hash of its key, where that is at hand.
+    #[inline]
+    pub(crate) fn record_in_memory(&mut self, partition: u16, entry: &Entry, hash: Option<u128>) -> RecordRef<'_> {
+        let (actor, floor) = self.keydir.version_of(partition, entry);
+        let indexed = Indexed { partition, dot: Dot::new(entry.clock, actor), floor };
+        let hash = hash.or_else(|| self.name_of_hint(partition, entry.hash));
+        self.memory_store
+            .get(entry.place.raw(), indexed, |key| hash.unwrap_or_else(|| keyed_hash(&self.config.hash_key, key)))
+    }
+
+    /// The index has this entry from now on.
+    #[inline]
+    pub(crate) fn gained(&mut self, partition: u16, entry: &Entry) {
+        gained(&mut self.wal.segments, &mut self.partition_files, partition, entry);
+    }
+
+    /// The index has this entry no more.
+    #[inline]
+    pub(crate) fn lost(&mut self, partition: u16, entry: &Entry) {
+        lost(&mut self.wal.segments, &mut self.partition_files, partition, entry);
+    }
+
+    /// Which use of which file a number means now; `None` when there is none.
+    pub(crate) fn file_use(&self, partition: u16, file: u16) -> Option<u64> {
+        file_use(&self.wal.segments, &self.partition_files, partition, file)
+    }
+
+    /// How many index entries the files were told of. Between two changes of the index it has as many.
+    pub(crate) fn counted_entries(&self) -> u64 {
+        let in_log =
+            self.wal.segments.iter().map(|(_, segment)| u64::from(segment.live) - u64::from(segment.has_flush_marker));
+        in_log.sum::<u64>() + self.partition_files.iter().map(|(_, set)| set.live()).sum::<u64>()
+    }
+
+    /// About how many bytes of records the index names, wherever they are.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.wal.segments.live_bytes() + self.partition_files.live_bytes()
+    }
+
+    pub(crate) fn drop_entries(&mut self, partition: u16, goes: impl Fn(&Entry) -> bool) {
+        let is_memory = self.is_memory();
+        let Self {
+            keydir: KeyDirectory { index, side, .. },
+            wal: WriteAheadLog { segments, .. },
+            partition_files,
+            memory_store,
+            ..
+        } = self;
+        let mut dropped = Vec::new();
+        let removed = index.retain(partition, |entry| {
+            let keep = !goes(entry);
+            if !keep {
+                if is_memory {
+                    memory_store.remove(entry.place.raw());
+                } else {
+                    lost(segments, partition_files, partition, entry);
+                }
+                if entry.flags.contains(Flags::EXTRA) {
+                    dropped.push(entry.hash);
+                }
+            }
+            keep
+        });
+        for hash in dropped {
+            assert!(side.remove(partition, hash), "an entry with the flag has a row");
+        }
+        if removed > 0 {
+            self.keydir.rebuild_tree(partition);
+        }
+    }
+}
+
+/// As [`Engine::file_use`], where the engine is borrowed in parts.
+pub(crate) fn file_use<F>(segments: &Segments<F>, files: &PartitionFiles<F>, partition: u16, file: u16) -> Option<u64> {
+    if file < Place::LOG_FILES {
+        return segments.sequence(file);
+    }
+    files.set(partition).get(file).map(|file| file.id)
+}
+
+/// As [`Engine::gained`], where the engine is borrowed in parts.
+pub(crate) fn gained<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>, partition: u16, entry: &Entry) {
+    if entry.place.is_cold() {
+        files.set_mut(partition).gained(entry.live_class());
+    } else {
+        segments.gained(entry.place.file, entry.live_class());
+    }
+}
+
+/// As [`Engine::lost`], where the engine is borrowed in parts.
+fn lost<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>, partition: u16, entry: &Entry) {
+    if entry.place.is_cold() {
+        files.set_mut(partition).lost(entry.live_class());
+    } else {
+        segments.lost(entry.place.file, entry.live_class());
+    }
+}
