@@ -1,5 +1,9 @@
 //! Numbered places for values, in pages: grows without ever moving what it holds.
 //!
+//! The crate `slab` does not do this job. It keeps all slots in one `Vec`, and here there may be one slot for each key,
+//! so a doubling could copy millions of slots while clients wait. Its order of reuse differs too: it keeps its free
+//! list when it becomes empty, whereas this slab frees its pages and restarts at number 0.
+//!
 //! Invariant: a number belongs to one value from `insert` to `remove`; the numbers of removed values
 //! are handed out again before new ones, so that they stay below the largest count there ever was.
 
