@@ -5,29 +5,29 @@
 #![allow(clippy::unwrap_used, reason = "a test ends where it does not hold")]
 #![allow(clippy::print_stdout, reason = "how much was tested, and how it failed, shows")]
 
-mod comparing;
+mod anti_entropy;
 mod crash_images;
 mod crash_rules;
 mod damage;
 mod databases;
-mod ending;
-mod flushing;
-mod forgetting;
+mod flush_all;
 mod full_disk;
 mod histories;
 mod joining;
-mod moving;
-mod moving_faults;
+mod log_cache;
 mod object_crash_images;
 mod objects;
 mod partition_damage;
 mod portions;
+mod purge;
 mod repair;
-mod resident;
 mod rules;
 mod scripts;
 mod scrub;
 mod snapshots;
-mod sparse_drains;
+mod sparse_log_flushes;
 mod support;
+mod tombstone_gc;
 mod touched;
+mod transfer;
+mod transfer_faults;

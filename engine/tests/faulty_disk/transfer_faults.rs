@@ -3,10 +3,10 @@
 //!
 //! `ANNULUS_SEEDS=200` makes more runs; `ANNULUS_SEED=n ANNULUS_SEEDS=1` replays one.
 
-use crate::moving::{names, seeds, store};
 use crate::support::objects::moving::records_of;
 use crate::support::objects::{Met, Objects};
 use crate::support::{Node, PARTITIONS, Random, tiny};
+use crate::transfer::{names, seeds, store};
 use annulus_engine::disk::memory::{MemoryDisk, Replay};
 use annulus_engine::{Durability, Refusal, TakeError};
 use annulus_object::Clock;

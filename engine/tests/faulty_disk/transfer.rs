@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::comparing::{object, told};
+use crate::anti_entropy::{object, told};
 use crate::objects::{BASE, Mix, operate};
 use crate::support::objects::moving::records_of;
 use crate::support::objects::{Met, Objects};
