@@ -27,6 +27,7 @@ use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError};
 use crate::engine::Engine;
 use crate::gc::hint_watermark::StoredWatermark;
+use crate::log::WriteAheadLog;
 use crate::log::instance::{LARGE, SMALL};
 use crate::log::segments::SegmentState;
 use crate::partition_files;
@@ -95,6 +96,14 @@ pub(crate) struct Recovery {
     scan_buffers: Vec<AlignedBuffer>,
 }
 
+/// Opens and reads the segment files during a recovery. It borrows only the log, so it cannot change the index.
+struct LogScanner<'a, D: Disk> {
+    disk: &'a D,
+    config: &'a Config,
+    wal: &'a mut WriteAheadLog<D::File>,
+    recovery: &'a mut Recovery,
+}
+
 impl<D: Disk> Engine<D> {
     /// Opens a core's store.
     pub async fn open(disk: D, config: Config) -> Result<Self, Error> {
@@ -134,7 +143,7 @@ impl<D: Disk> Engine<D> {
 
     async fn recover_own(&mut self, directory: &str) -> Result<(), Error> {
         let (core, cores, layout) = (self.config.core, self.config.cores, self.config.layout);
-        let found = self.list_segments(directory, (layout, core, cores), SegmentState::Sealed).await?;
+        let found = self.log_scanner().list_segments(directory, (layout, core, cores), SegmentState::Sealed).await?;
         let tails = self.find_tails((layout, core), &found).await?;
         self.recover_partitions(&tails).await?;
         for instance in [SMALL, LARGE] {
@@ -157,7 +166,7 @@ impl<D: Disk> Engine<D> {
             let log_tail = sealed.first().map_or(log_tail, |file| self.wal.segments.get(*file).sequence.max(log_tail));
             let log = &mut self.wal.instances[usize::from(instance)];
             log.continue_after(sealed.into(), tip.crc, tip.ordinal, log_tail);
-            self.reuse(instance, spares).await?;
+            self.log_scanner().reuse(instance, spares).await?;
         }
         let newest = found.iter().map(|(_, header)| header.sequence).max().unwrap_or(0);
         // If the first write of a segment was torn, the disk may hold its frame without the header, and the sequence is not
@@ -194,5 +203,9 @@ impl<D: Disk> Engine<D> {
         })?;
         self.add_spare(instance, path, bytes, file);
         Ok(())
+    }
+
+    fn log_scanner(&mut self) -> LogScanner<'_, D> {
+        LogScanner { disk: &self.disk, config: &self.config, wal: &mut self.wal, recovery: &mut self.recovery }
     }
 }

@@ -2,11 +2,10 @@
 //!
 //! Invariant: a frame that is merged is whole and of its segment's present use; damage to acknowledged data is in the report.
 
-use super::Corruption;
+use super::{Corruption, LogScanner};
 use crate::Error;
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, File};
-use crate::engine::Engine;
 use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameHeader, FrameRef};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
@@ -31,57 +30,7 @@ pub(super) struct Tip {
     pub(super) log_tail: u64,
 }
 
-impl<D: Disk> Engine<D> {
-    /// Reads and merges the segments of one instance, given in the order of their sequences.
-    pub(super) async fn recover_instance(
-        &mut self,
-        files: Vec<(u16, SegmentHeader)>,
-        log_tail: u64,
-    ) -> Result<Tip, Error> {
-        self.report_damaged_files(&files, log_tail);
-        let mut tip = Tip { log_tail, ..Tip::default() };
-        let mut before: Option<Scanned> = None;
-        // The first segment without good frames behind `before`.
-        let mut empty: Option<(u16, u64)> = None;
-        let mut is_torn = false;
-        for (file, header) in files {
-            assert!(
-                before.as_ref().is_none_or(|before| before.header.sequence <= header.sequence),
-                "files are in order"
-            );
-            if header.sequence < log_tail {
-                self.config.progress.advance(self.wal.segments.get(file).bytes);
-                continue;
-            }
-            let scanned = self.scan_segment(file, header).await?;
-            is_torn = self.is_torn(&scanned);
-            if scanned.frames.is_empty() {
-                self.recovery.scan_buffers.push(scanned.bytes);
-                empty.get_or_insert((file, header.sequence));
-                continue;
-            }
-            match (before.replace(scanned), before.as_ref()) {
-                (Some(mut earlier), Some(next)) => {
-                    self.close_chain(&mut earlier, next, empty.take());
-                    self.merge_segment(&earlier, &mut tip).await?;
-                    self.recovery.scan_buffers.push(earlier.bytes);
-                }
-                // A segment that the log begins with has held a frame.
-                _ => {
-                    if let Some((file, _)) = empty.take().filter(|(_, sequence)| *sequence == log_tail) {
-                        self.report_missing(file, SEGMENT_HEADER_BYTES);
-                    }
-                }
-            }
-        }
-        self.recovery.report.torn_tails += u64::from(is_torn);
-        if let Some(last) = before {
-            self.merge_segment(&last, &mut tip).await?;
-            self.recovery.scan_buffers.push(last.bytes);
-        }
-        Ok(tip)
-    }
-
+impl<D: Disk> LogScanner<'_, D> {
     /// Where an instance of the log begins, as its newest frame says; `files` are its segments by sequence.
     pub(super) async fn find_log_tail(&mut self, files: &[(u16, SegmentHeader)]) -> Result<u64, Error> {
         for (file, header) in files.iter().rev() {
@@ -100,7 +49,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Reports files of the log that are missing, cut, or have a damaged header.
-    fn report_damaged_files(&mut self, files: &[(u16, SegmentHeader)], log_tail: u64) {
+    pub(super) fn report_damaged_files(&mut self, files: &[(u16, SegmentHeader)], log_tail: u64) {
         for (file, header) in files.iter().filter(|(_, header)| header.sequence >= log_tail) {
             let segment = self.wal.segments.get(*file);
             let (path, bytes) = (segment.path.clone(), segment.bytes);
@@ -121,7 +70,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    fn report_missing(&mut self, file: u16, offset: usize) {
+    pub(super) fn report_missing(&mut self, file: u16, offset: usize) {
         let path = self.wal.segments.get(file).path.clone();
         let what = "frames are missing before the next segment";
         self.recovery.report.corruption.push(Corruption { path, offset: offset as u64, what });
@@ -193,7 +142,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// True when bytes of this use lie behind the last good frame.
-    fn is_torn(&self, scanned: &Scanned) -> bool {
+    pub(super) fn is_torn(&self, scanned: &Scanned) -> bool {
         let behind = &scanned.bytes.as_slice()[scanned.end.min(scanned.bytes.len())..];
         let Some(block) = behind.get(..FRAME_HEADER_BYTES) else {
             return false;
@@ -202,7 +151,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Cuts a segment where the next one that holds frames says that the log went on; `empty` lies between them.
-    fn close_chain(&mut self, before: &mut Scanned, next: &Scanned, empty: Option<(u16, u64)>) {
+    pub(super) fn close_chain(&mut self, before: &mut Scanned, next: &Scanned, empty: Option<(u16, u64)>) {
         let previous_crc = next.previous_crc.expect("the next segment holds a frame");
         assert_eq!(before.header.instance, next.header.instance, "every instance has a chain of its own");
         if let Some(kept) = before.frames.iter().position(|(_, crc)| *crc == previous_crc) {

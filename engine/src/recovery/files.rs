@@ -4,11 +4,10 @@
 
 use std::collections::VecDeque;
 
-use super::Corruption;
+use super::{Corruption, LogScanner};
 use crate::Error;
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
-use crate::engine::Engine;
 use crate::format::frame::{BLOCK_BYTES, FrameHeader, FrameRef};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader};
 use crate::gc::hint_watermark::WATERMARK_FILE;
@@ -16,7 +15,7 @@ use crate::log::instance::{LARGE, SMALL};
 use crate::log::segments::{Segment, SegmentState};
 use crate::partition_files::{parse_hints_name, parse_partition_name};
 
-impl<D: Disk> Engine<D> {
+impl<D: Disk> LogScanner<'_, D> {
     /// Opens every segment of a directory; those that hold nothing become spare later.
     pub(super) async fn list_segments(
         &mut self,

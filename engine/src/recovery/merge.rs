@@ -11,6 +11,7 @@ use crate::disk::{Disk, File};
 use crate::engine::Engine;
 use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameRef};
 use crate::format::record::{Kind, RecordRef};
+use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::hints::target_of;
 use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
@@ -212,5 +213,55 @@ impl<D: Disk> Engine<D> {
         self.keydir.side.due(self.config.now_unix_ms, usize::MAX / 2, &mut due);
         due.into_iter().for_each(|(partition, hash)| self.expire(partition, hash));
         self.counts.expired = 0;
+    }
+
+    /// Reads and merges the segments of one instance, given in the order of their sequences.
+    pub(super) async fn recover_instance(
+        &mut self,
+        files: Vec<(u16, SegmentHeader)>,
+        log_tail: u64,
+    ) -> Result<Tip, Error> {
+        self.log_scanner().report_damaged_files(&files, log_tail);
+        let mut tip = Tip { log_tail, ..Tip::default() };
+        let mut before: Option<Scanned> = None;
+        // The first segment without good frames behind `before`.
+        let mut empty: Option<(u16, u64)> = None;
+        let mut is_torn = false;
+        for (file, header) in files {
+            assert!(
+                before.as_ref().is_none_or(|before| before.header.sequence <= header.sequence),
+                "files are in order"
+            );
+            if header.sequence < log_tail {
+                self.config.progress.advance(self.wal.segments.get(file).bytes);
+                continue;
+            }
+            let scanned = self.log_scanner().scan_segment(file, header).await?;
+            is_torn = self.log_scanner().is_torn(&scanned);
+            if scanned.frames.is_empty() {
+                self.recovery.scan_buffers.push(scanned.bytes);
+                empty.get_or_insert((file, header.sequence));
+                continue;
+            }
+            match (before.replace(scanned), before.as_ref()) {
+                (Some(mut earlier), Some(next)) => {
+                    self.log_scanner().close_chain(&mut earlier, next, empty.take());
+                    self.merge_segment(&earlier, &mut tip).await?;
+                    self.recovery.scan_buffers.push(earlier.bytes);
+                }
+                // A segment that the log begins with has held a frame.
+                _ => {
+                    if let Some((file, _)) = empty.take().filter(|(_, sequence)| *sequence == log_tail) {
+                        self.log_scanner().report_missing(file, SEGMENT_HEADER_BYTES);
+                    }
+                }
+            }
+        }
+        self.recovery.report.torn_tails += u64::from(is_torn);
+        if let Some(last) = before {
+            self.merge_segment(&last, &mut tip).await?;
+            self.recovery.scan_buffers.push(last.bytes);
+        }
+        Ok(tip)
     }
 }

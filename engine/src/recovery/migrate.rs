@@ -39,7 +39,8 @@ impl<D: Disk> Engine<D> {
         let (mut logs, mut tails) = (Vec::new(), Vec::new());
         for core in 0..cores {
             let directory = log_directory(layout, core);
-            let found = self.list_segments(&directory, (layout, core, cores), SegmentState::Foreign).await?;
+            let found =
+                self.log_scanner().list_segments(&directory, (layout, core, cores), SegmentState::Foreign).await?;
             tails.extend(self.find_tails((layout, core), &found).await?);
             logs.push(found);
         }
@@ -121,7 +122,7 @@ impl<D: Disk> Engine<D> {
             }
             // It was scanned once already.
             self.config.progress.expect(self.wal.segments.get(*file).bytes);
-            let scanned = self.scan_segment(*file, *header).await?;
+            let scanned = self.log_scanner().scan_segment(*file, *header).await?;
             for (offset, _) in scanned.frames.iter().filter(|(offset, _)| (*offset as u64) < written) {
                 let frame = FrameRef::check_any(&scanned.bytes.as_slice()[*offset..]).expect("it was checked");
                 for (at, record) in frame.records().map_while(Result::ok) {

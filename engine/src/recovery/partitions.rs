@@ -58,7 +58,7 @@ impl<D: Disk> Engine<D> {
         let mut tails = Vec::new();
         for instance in [SMALL, LARGE] {
             let files: Vec<_> = found.iter().filter(|(_, header)| header.instance == instance).copied().collect();
-            let log_tail = self.find_log_tail(&files).await?;
+            let log_tail = self.log_scanner().find_log_tail(&files).await?;
             let sequences = files.iter().map(|(_, header)| header.sequence).collect();
             tails.push(Tail { layout, core, instance, log_tail, sequences });
         }
