@@ -4,7 +4,7 @@
 //! `recovery`, and background work in `housekeeping`.
 //!
 //! Invariant: the index names exactly the durable, newest record of every key (with memory durability: the newest), which says
-//! the key's whole state: all siblings and their context. Newer writes that are not durable yet are in `write::pending`.
+//! the key's whole state: all siblings and their context. Newer writes that are not durable yet are in `pending`.
 
 use std::collections::VecDeque;
 

@@ -4,7 +4,7 @@
 //! segment or a partition file. Other modules call this one instead of testing the durability. The exceptions are the
 //! hot paths of `read` and `write`, and the entry points of work that needs files, such as a snapshot.
 //!
-//! Invariant: with files, each index entry is counted once, by the segment or the partition's files that it points into.
+//! Invariant: with files, each index entry is counted once, by the segment or partition that it points into.
 
 use std::borrow::Cow;
 

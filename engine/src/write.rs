@@ -2,9 +2,9 @@
 //!
 //! 1. look up the version that the write replaces ([`Engine::put`]);
 //! 2. stamp: above the clock, the stored dot and the floor;
-//! 3. encode the record straight into the waiting frame, and enter it into `write::pending`: visible from here on;
+//! 3. encode the record straight into the waiting frame, and enter it into `pending`: visible from here on;
 //! 4. [`Engine::end_turn`]: when no write is in flight, seal the frame and write it — one group commit;
-//! 5. when it is durable: the event that lets the replies go, and `write::pending` → index, side table, resident part of the log.
+//! 5. when it is durable: the event that lets the replies go, and `pending` → index, side table, resident part of the log.
 //!
 //! With memory durability, step 3 puts the record into the memory store and the index at once. Versions that other nodes or
 //! this node's coordinator have stamped come in by `write::merge` and continue with step 3.
