@@ -9,6 +9,10 @@ use annulus::command_line::{self, Invocation};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+// A release build has no deliberate bugs: `mutated` is a `const fn` only where they are left out, so this fails to compile otherwise.
+#[cfg(any(panic = "abort", not(debug_assertions)))]
+const _: () = assert!(!annulus_cluster::mutation::mutated(annulus_cluster::mutation::Mutation::AckBeforeW));
+
 fn main() -> ExitCode {
     let invocation = match command_line::parse() {
         Ok(invocation) => invocation,

@@ -1,7 +1,9 @@
 //! Deliberate bugs, by name: what the simulator must find.
 //!
-//! With the feature `mutations` one of them can be switched on per thread, and the places that [`mutated`] guards then do the
-//! wrong thing. Without the feature [`mutated`] is `false` at compile time and nothing of it is left.
+//! A build has the bugs only with both the feature `mutations` and debug assertions (the profiles `dev` and `sim`). A test can
+//! then switch one on per thread, and the places that [`mutated`] guards do the wrong thing. In any other build [`mutated`] is
+//! `false` at compile time. The feature alone would not do: Cargo unifies features, so `cargo build --release --workspace`
+//! passes it from the simulator to the server.
 //!
 //! It is not a fault of the world (those are injected from outside): each is a mistake that an earlier draft made, or that
 //! one might make while tidying up.
@@ -401,20 +403,17 @@ mutations! {
     LostIncarnationUsed = "lost-incarnation-used",
 }
 
+/// Whether this build has the deliberate bugs.
+pub const COMPILED_IN: bool = cfg!(all(feature = "mutations", debug_assertions));
+
 #[cfg(feature = "mutations")]
 mod switch {
     use std::cell::Cell;
 
-    use super::Mutation;
+    use super::{COMPILED_IN, Mutation};
 
     thread_local! {
-        static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
-    }
-
-    /// Whether a deliberate bug is on, on this thread.
-    #[must_use]
-    pub fn mutated(mutation: Mutation) -> bool {
-        ON.get() == Some(mutation)
+        pub(super) static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
     }
 
     /// Keeps a mutation on until it is dropped.
@@ -430,16 +429,24 @@ mod switch {
     /// Switches a mutation on for this thread, or none.
     #[must_use]
     pub fn switch(mutation: Option<Mutation>) -> Switched {
+        assert!(mutation.is_none() || COMPILED_IN, "deliberate bugs need debug assertions: use --profile sim");
         ON.set(mutation);
         Switched(())
     }
 }
 
 #[cfg(feature = "mutations")]
-pub use switch::{Switched, mutated, switch};
+pub use switch::{Switched, switch};
+
+/// Whether a deliberate bug is on, on this thread.
+#[cfg(all(feature = "mutations", debug_assertions))]
+#[must_use]
+pub fn mutated(mutation: Mutation) -> bool {
+    switch::ON.get() == Some(mutation)
+}
 
 /// Whether a deliberate bug is on: never, in this build.
-#[cfg(not(feature = "mutations"))]
+#[cfg(not(all(feature = "mutations", debug_assertions)))]
 #[inline(always)]
 #[must_use]
 pub const fn mutated(_mutation: Mutation) -> bool {

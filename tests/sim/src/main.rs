@@ -143,6 +143,11 @@ impl Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    #[cfg(feature = "mutations")]
+    if (arguments.hunt || arguments.mutation.is_some()) && !annulus_cluster::mutation::COMPILED_IN {
+        eprintln!("this build has no deliberate bugs: --hunt and --mutation need --profile sim instead of --release");
+        return ExitCode::FAILURE;
+    }
     if arguments.scale {
         return arguments.scaled.run(arguments.seed);
     }
@@ -222,10 +227,6 @@ fn many(arguments: &Arguments, options: &Options) -> ExitCode {
 fn hunt(arguments: &Arguments, options: &Options) -> ExitCode {
     use annulus_cluster::base::mutation::Mutation;
     use sim::hunt::known;
-    if cfg!(panic = "abort") {
-        println!("in this build a panic ends everything: hunt with --profile sim instead of --release");
-        return ExitCode::FAILURE;
-    }
     // Silence panics: assertions that a bug trips are expected here.
     std::panic::set_hook(Box::new(|_| {}));
     let begun = std::time::Instant::now();
