@@ -193,4 +193,9 @@ impl<D: Disk> Store for ReplicaStore<D> {
     fn is_stable(&self, _key: &Key<'_>) -> bool {
         self.is_stable
     }
+
+    /// The engine enters a write into its Merkle trees only after the commit.
+    fn is_at_risk(&self, _: PartitionId) -> bool {
+        false
+    }
 }

@@ -28,6 +28,9 @@ pub type HintCursor = u128;
 pub const LEAF_BITS_MAX: u32 = 16;
 
 /// The local store, as far as it answers at once.
+///
+/// Only the three optimisations have defaults: [`Store::object_at_once`], [`Store::has_only`] and [`Store::key_count`]. Every
+/// other method guards data, so a store or a wrapper that omits one must not compile.
 pub trait Store {
     /// What this node has of a key there; overwrites `versions`.
     fn versions(&self, home: Home, key: &Key<'_>, versions: &mut Versions);
@@ -101,97 +104,70 @@ pub trait Store {
     }
 
     /// Whether anything of a partition is here that this node has as an owner.
-    fn has_any(&self, _partition: PartitionId) -> bool {
-        false
-    }
+    fn has_any(&self, partition: PartitionId) -> bool;
 
     /// Whether something of a partition is on its way to the disk, and in no tree yet.
-    fn is_arriving(&self, _partition: PartitionId) -> bool {
-        false
-    }
+    fn is_arriving(&self, partition: PartitionId) -> bool;
 
     /// Whether trees and [`Store::visit_versions`] show something of a partition that is on its way to the disk, and may be lost.
-    fn is_at_risk(&self, _partition: PartitionId) -> bool {
-        false
-    }
+    fn is_at_risk(&self, partition: PartitionId) -> bool;
 
     /// Whether this replica has acknowledged a version of a partition, up to a clock, that its tree does not show yet (rule F9).
-    fn has_unwritten(&self, _partition: PartitionId, _up_to: Clock) -> bool {
-        false
-    }
+    fn has_unwritten(&self, partition: PartitionId, up_to: Clock) -> bool;
 
     /// The first partition at or behind `from` with damaged records or files. Trees and versions still show a damaged record.
-    fn damaged_partition_from(&self, _from: PartitionId) -> Option<PartitionId> {
-        None
-    }
+    fn damaged_partition_from(&self, from: PartitionId) -> Option<PartitionId>;
 
     /// Appends at most `max` keys of a partition whose records are damaged, ascending from a hash on, as [`Store::visit_versions`]
     /// names them. Storing an object with the values of such a key repairs it.
-    fn damaged_keys(&self, _partition: PartitionId, _from: u128, _max: usize, _out: &mut Vec<u128>) {}
+    fn damaged_keys(&self, partition: PartitionId, from: u128, max: usize, out: &mut Vec<u128>);
 
     /// Whether the record of a key there is known to be damaged.
-    fn is_damaged(&self, _home: Home, _key: &Key<'_>) -> bool {
-        false
-    }
+    fn is_damaged(&self, home: Home, key: &Key<'_>) -> bool;
 
     /// Lets the store replace the damaged files of a partition, unless a record of it still waits for its repair.
-    fn discard_damaged_files(&mut self, _partition: PartitionId) {}
+    fn discard_damaged_files(&mut self, partition: PartitionId);
 
     /// The clocks of most members have come to this instant, in Unix milliseconds; 0 while that is not known. What has ended by that,
     /// some time ago, a store lets go of ([`annulus_object::Sibling::ends_at_ms`]).
-    fn settle(&mut self, _unix_ms: u64) {}
+    fn settle(&mut self, unix_ms: u64);
 
     /// The floor of a partition: what was stamped up to it and is not here was replaced or deleted. Zero while that is not known, and
     /// after each start.
-    fn floor(&self, _partition: PartitionId) -> Clock {
-        Clock::ZERO
-    }
+    fn floor(&self, partition: PartitionId) -> Clock;
 
     /// Raises the floor of a partition: all its owners have the same up to there. Later stamps are above it.
-    fn raise_floor(&mut self, _partition: PartitionId, _floor: Clock) {}
+    fn raise_floor(&mut self, partition: PartitionId, floor: Clock);
 
     /// Takes deletes up to a clock out of a partition's tree, and tells nobody of them any more. Whether there were any.
-    fn leave_out(&mut self, _partition: PartitionId, _floor: Clock) -> bool {
-        false
-    }
+    fn leave_out(&mut self, partition: PartitionId, floor: Clock) -> bool;
 
     /// Another owner has told what is left of a key there, known by what [`Store::visit_versions`] tells of its hash. Whatever is here up
     /// to that one's floor, and not there, goes.
-    fn bury(&mut self, _partition: PartitionId, _hash: u128, _floor: Clock, _left: &Versions) {}
+    fn bury(&mut self, partition: PartitionId, hash: u128, floor: Clock, left: &Versions);
 
     /// Whether others are told of something up to a clock that a floor there would make this store forget: of deletes, or in contexts.
-    fn has_forgettable(&self, _partition: PartitionId, _floor: Clock) -> bool {
-        false
-    }
+    fn has_forgettable(&self, partition: PartitionId, floor: Clock) -> bool;
 
     /// This core has no hint at or below this clock, nor will it ever have one, over restarts too. It rises while it is asked for.
     /// An owner still takes older writes: see [`Store::has_unwritten`].
-    fn low(&mut self) -> Clock {
-        Clock::ZERO
-    }
+    fn low(&mut self) -> Clock;
 
     /// Whether a hint whose newest version is this is above all that [`Store::low`] has told, and will tell next.
-    fn takes_hint(&self, _newest: Dot) -> bool {
-        true
-    }
+    fn takes_hint(&self, newest: Dot) -> bool;
 
     /// The clock: at or above all that was stamped, or merged, or kept by [`Store::keep_clock`], before the last start too.
-    fn clock(&self) -> Clock {
-        Clock::ZERO
-    }
+    fn clock(&self) -> Clock;
 
-    /// Whether the clock will be at or above this one after every start. If not, [`crate::data_plane::event::Event::ClockKept`] says when to ask again.
-    fn keep_clock(&mut self, _clock: Clock) -> bool {
-        true
-    }
+    /// Whether the clock will be at or above this one after every start. If not,
+    /// [`crate::data_plane::event::Event::ClockKept`] says when to ask again.
+    fn keep_clock(&mut self, clock: Clock) -> bool;
 
     /// Whether the store takes writes of values now; deletes and merges of others it may take longer.
     fn takes_writes(&self) -> bool;
 
     /// Whether [`Store::keep_clock`] can succeed. A full disk still takes promises, or no key could be deleted from it.
-    fn takes_promises(&self) -> bool {
-        self.takes_writes()
-    }
+    fn takes_promises(&self) -> bool;
 
     /// Whether what this store confirms of a key is then on stable storage: what DW counts. Not so where the key's durability
     /// promises less.

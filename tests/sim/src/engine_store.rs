@@ -465,6 +465,15 @@ impl Store for EngineStore {
     fn is_stable(&self, key: &Key<'_>) -> bool {
         self.store.is_stable(key)
     }
+
+    fn is_at_risk(&self, partition: PartitionId) -> bool {
+        self.store.is_at_risk(partition)
+    }
+
+    /// Stricter than the server's store, which accepts a Paxos prepare on a full disk.
+    fn takes_promises(&self) -> bool {
+        self.takes_writes()
+    }
 }
 
 #[cfg(test)]

@@ -175,4 +175,8 @@ impl<S: Store> Store for Watched<S> {
     fn takes_writes(&self) -> bool {
         self.inner.takes_writes()
     }
+
+    fn takes_promises(&self) -> bool {
+        self.inner.takes_promises()
+    }
 }

@@ -56,4 +56,48 @@ impl Store for Stamps {
     fn clock(&self) -> Clock {
         Clock::from_raw(self.1).expect("a test gives a clock")
     }
+    fn has_any(&self, _: PartitionId) -> bool {
+        false
+    }
+    fn is_arriving(&self, _: PartitionId) -> bool {
+        false
+    }
+    fn is_at_risk(&self, _: PartitionId) -> bool {
+        false
+    }
+    fn has_unwritten(&self, _: PartitionId, _: Clock) -> bool {
+        false
+    }
+    fn damaged_partition_from(&self, _: PartitionId) -> Option<PartitionId> {
+        None
+    }
+    fn damaged_keys(&self, _: PartitionId, _: u128, _: usize, _: &mut Vec<u128>) {}
+    fn is_damaged(&self, _: Home, _: &Key<'_>) -> bool {
+        false
+    }
+    fn discard_damaged_files(&mut self, _: PartitionId) {}
+    fn settle(&mut self, _: u64) {}
+    fn floor(&self, _: PartitionId) -> Clock {
+        Clock::ZERO
+    }
+    fn raise_floor(&mut self, _: PartitionId, _: Clock) {}
+    fn leave_out(&mut self, _: PartitionId, _: Clock) -> bool {
+        false
+    }
+    fn bury(&mut self, _: PartitionId, _: u128, _: Clock, _: &Versions) {}
+    fn has_forgettable(&self, _: PartitionId, _: Clock) -> bool {
+        false
+    }
+    fn low(&mut self) -> Clock {
+        Clock::ZERO
+    }
+    fn takes_hint(&self, _: Dot) -> bool {
+        true
+    }
+    fn keep_clock(&mut self, _: Clock) -> bool {
+        true
+    }
+    fn takes_promises(&self) -> bool {
+        self.takes_writes()
+    }
 }

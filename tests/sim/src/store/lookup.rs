@@ -186,4 +186,24 @@ impl Store for PlainStore {
         let troubles = self.disk.borrow().troubles;
         !troubles.no_writes && !troubles.read_only
     }
+
+    fn has_unwritten(&self, _: PartitionId, _: Clock) -> bool {
+        false
+    }
+
+    fn damaged_partition_from(&self, _: PartitionId) -> Option<PartitionId> {
+        None
+    }
+
+    fn damaged_keys(&self, _: PartitionId, _: u128, _: usize, _: &mut Vec<u128>) {}
+
+    fn is_damaged(&self, _: Home, _: &Key<'_>) -> bool {
+        false
+    }
+
+    fn discard_damaged_files(&mut self, _: PartitionId) {}
+
+    fn takes_promises(&self) -> bool {
+        self.takes_writes()
+    }
 }

@@ -413,4 +413,24 @@ impl Store for ModelStore {
     fn is_stable(&self, _key: &Key<'_>) -> bool {
         self.is_stable
     }
+
+    fn is_arriving(&self, _: PartitionId) -> bool {
+        false
+    }
+
+    fn is_at_risk(&self, _: PartitionId) -> bool {
+        false
+    }
+
+    fn settle(&mut self, _: u64) {}
+
+    fn leave_out(&mut self, _: PartitionId, _: Clock) -> bool {
+        false
+    }
+
+    fn bury(&mut self, _: PartitionId, _: u128, _: Clock, _: &Versions) {}
+
+    fn clock(&self) -> Clock {
+        Clock::ZERO
+    }
 }
