@@ -30,7 +30,6 @@ pub use annulus_node_meta::Durability;
 pub(crate) use cluster::cluster_name;
 pub use cluster::{ClusterConfig, QuorumConfig, Seed};
 pub use environment::Environment;
-pub(crate) use keys::distance;
 pub use limits::ConfigLimits;
 pub use listing::{Setting, settings};
 pub use ports::Ports;

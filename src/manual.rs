@@ -6,8 +6,6 @@
 
 mod text;
 
-use crate::config::distance;
-
 /// One page.
 #[derive(Debug)]
 pub struct Page {
@@ -203,7 +201,7 @@ pub fn nearest(query: &str) -> Vec<(String, &'static Page)> {
         let mentions = if query.is_empty() { 0 } else { page.markdown.to_lowercase().matches(&query).count() };
         let names = page.entries().into_iter().flat_map(|entry| entry.names());
         let topics = page.topics().map(str::to_owned).chain(names);
-        let closest = topics.map(|topic| (distance(&query, &topic), topic)).min_by_key(|(edits, _)| *edits);
+        let closest = topics.map(|topic| (strsim::levenshtein(&query, &topic), topic)).min_by_key(|(edits, _)| *edits);
         if let Some((edits, topic)) = closest {
             let (edits, topic) = if mentions > 0 && edits > 2 { (2, page.name.to_owned()) } else { (edits, topic) };
             near.push(((edits, usize::MAX - mentions), topic, page));

@@ -210,22 +210,6 @@ pub(super) fn find(name: &str) -> Option<&'static Key> {
 /// The key that is meant by a misspelt name, if one is close.
 pub(super) fn similar(name: &str) -> Option<&'static str> {
     let name = name.replace('_', "-").to_ascii_lowercase();
-    let closest = KEYS.iter().map(|key| (distance(&name, key.name), key.name)).min();
+    let closest = KEYS.iter().map(|key| (strsim::levenshtein(&name, key.name), key.name)).min();
     closest.filter(|(distance, _)| *distance <= 2).map(|(_, name)| name)
-}
-
-/// The Levenshtein distance between two short names.
-pub(crate) fn distance(left: &str, right: &str) -> usize {
-    let right: Vec<u8> = right.bytes().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (index, byte) in left.bytes().take(64).enumerate() {
-        let mut diagonal = row[0];
-        row[0] = index + 1;
-        for column in 0..right.len() {
-            let replaced = diagonal + usize::from(byte != right[column]);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row[right.len()]
 }

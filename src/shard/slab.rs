@@ -1,67 +1,42 @@
-//! Things in flight, found again by a small number.
+//! Operations in flight, by number: the crate `slab` with `u32` keys, which fit into the tokens of queues and of the ring.
 //!
-//! Invariant: a number names one thing until that is removed; then it may name another.
+//! Invariant: a number names one value until that is removed; then it may name another. A vacant number panics.
 
 /// A table with reusable numbers.
 #[derive(Debug)]
-pub struct Slab<T> {
-    places: Vec<Option<T>>,
-    free: Vec<u32>,
-}
+pub struct Slab<T>(slab::Slab<T>);
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
-        Self { places: Vec::new(), free: Vec::new() }
+        Self(slab::Slab::new())
     }
 }
 
 impl<T> Slab<T> {
-    /// Adds a thing; its number is below 2³⁰.
-    pub fn insert(&mut self, thing: T) -> u32 {
-        let number = self.free.pop().unwrap_or_else(|| {
-            self.places.push(None);
-            u32::try_from(self.places.len() - 1).expect("bounded by what may be in flight")
-        });
+    /// Adds a value; its number is below 2³⁰.
+    pub fn insert(&mut self, value: T) -> u32 {
+        let number = self.0.insert(value);
         assert!(number < 1 << 30, "bounded by what may be in flight");
-        let before = self.places[number as usize].replace(thing);
-        assert!(before.is_none(), "a free number names nothing");
-        number
+        number as u32
     }
 
-    /// The thing with this number.
+    /// The value with this number.
     pub fn get_mut(&mut self, number: u32) -> &mut T {
-        self.places[number as usize].as_mut().expect("a number is used until its thing is removed")
+        &mut self.0[number as usize]
     }
 
-    /// Takes a thing out.
+    /// Takes a value out.
     pub fn remove(&mut self, number: u32) -> T {
-        let thing = self.places[number as usize].take().expect("a thing is removed once");
-        self.free.push(number);
-        thing
+        self.0.remove(number as usize)
     }
 
-    /// Things in flight.
+    /// Values in flight.
     pub fn len(&self) -> usize {
-        assert!(self.free.len() <= self.places.len(), "a number is free once");
-        self.places.len() - self.free.len()
+        self.0.len()
     }
 
     /// True when nothing is in flight.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn numbers_are_reused_after_removal_only() {
-        let mut slab = super::Slab::default();
-        let first = slab.insert('a');
-        let second = slab.insert('b');
-        assert_ne!(first, second);
-        assert_eq!(slab.remove(first), 'a');
-        assert_eq!(slab.insert('c'), first);
-        assert_eq!((*slab.get_mut(first), *slab.get_mut(second), slab.len()), ('c', 'b', 2));
+        self.0.is_empty()
     }
 }

@@ -3,6 +3,9 @@
 //! A place keeps what it held when its request ends: the next one takes over the buffers, so that nothing is allocated for a
 //! request once there have been as many at a time before.
 //!
+//! The crates `slab` and `slotmap` cannot replace it. Handles go on the wire as request ids, so their slots and generations are
+//! fixed: `slab` has no generations, `slotmap` counts them in steps of two, and both drop a value with its buffers on removal.
+//!
 //! Invariant: a handle names one request for ever; after the request's end it names nothing.
 
 use crate::base::ids::{RequestId, StoreToken};

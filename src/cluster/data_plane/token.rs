@@ -17,6 +17,8 @@
 use std::hash::Hasher;
 
 use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, Context, DecodeError, Dot};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use siphasher::sip::SipHasher13;
 
 use crate::base::limits::CLOCK_LAST;
@@ -82,7 +84,7 @@ impl Token {
         self.context.encode(&mut bytes);
         let tag = tag(hash, &bytes);
         bytes.extend_from_slice(&tag.to_le_bytes());
-        encode_base64(&bytes, out);
+        out.extend_from_slice(URL_SAFE_NO_PAD.encode(bytes).as_bytes());
     }
 
     /// Reads the text that a client sent for the key with this hash.
@@ -93,7 +95,7 @@ impl Token {
         if text.len() > TEXT_BYTES_MAX {
             return Err(TokenError::TooLong);
         }
-        let bytes = decode_base64(text).ok_or(TokenError::NotBase64)?;
+        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| TokenError::NotBase64)?;
         let (content, expected) = bytes.split_last_chunk::<TAG_BYTES>().ok_or(TokenError::Content)?;
         let version = *content.first().ok_or(TokenError::Content)?;
         if version != VERSION {
@@ -130,47 +132,6 @@ fn tag(hash: u128, bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-
-fn encode_base64(bytes: &[u8], out: &mut Vec<u8>) {
-    for chunk in bytes.chunks(3) {
-        let number = chunk.iter().fold(0u32, |number, byte| number << 8 | u32::from(*byte)) << (8 * (3 - chunk.len()));
-        let digits = (0..=chunk.len()).map(|digit| DIGITS[(number >> (18 - 6 * digit) & 63) as usize]);
-        out.extend(digits);
-    }
-}
-
-/// `None` where the text is not what [`encode_base64`] writes.
-fn decode_base64(text: &[u8]) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(text.len() / 4 * 3 + 2);
-    for chunk in text.chunks(4) {
-        let mut number = 0u32;
-        for digit in chunk {
-            number = number << 6 | u32::from(value(*digit)?);
-        }
-        number <<= 6 * (4 - chunk.len());
-        let count = chunk.len().checked_sub(1).filter(|count| *count > 0)?;
-        let number = number.to_be_bytes();
-        let (decoded, rest) = number[1..].split_at(count);
-        if rest.iter().any(|bits| *bits != 0) {
-            return None;
-        }
-        bytes.extend_from_slice(decoded);
-    }
-    Some(bytes)
-}
-
-fn value(digit: u8) -> Option<u8> {
-    match digit {
-        b'A'..=b'Z' => Some(digit - b'A'),
-        b'a'..=b'z' => Some(digit - b'a' + 26),
-        b'0'..=b'9' => Some(digit - b'0' + 52),
-        b'-' => Some(62),
-        b'_' => Some(63),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -195,16 +156,12 @@ mod tests {
     }
 
     #[test]
-    fn base64_is_the_url_alphabet_without_padding() {
-        for (bytes, text) in [(&b""[..], ""), (b"f", "Zg"), (b"fo", "Zm8"), (b"foo", "Zm9v"), (b"\xff\xef\xbe", "_---")]
-        {
-            let mut out = Vec::new();
-            encode_base64(bytes, &mut out);
-            assert_eq!(out, text.as_bytes());
-            assert_eq!(decode_base64(text.as_bytes()).as_deref(), Some(bytes));
-        }
-        for bad in ["A", "Zh", "Zm9", "Zg==", "Z g", "Zm9v\n"] {
-            assert!(decode_base64(bad.as_bytes()).is_none(), "{bad}");
+    fn the_text_is_canonical_base64url_without_padding() {
+        let own = Some(Dot::new(Clock::from_raw(7).unwrap(), Actor::from_raw(0xffff_ffff_befb_efbe)));
+        let token = Token { context: Context::default(), own };
+        assert_eq!(String::from_utf8(text(&token)).unwrap(), "AQEHAAAAAAAAAL7v-77_____AAAAAAAAAAAAAAAAhrkz_EPE4dk");
+        for bad in ["A", "Zh", "Zm9", "Zg==", "Zm8=", "Z g", "Zm9v\n", "/+++"] {
+            assert_eq!(Token::decode(bad.as_bytes(), HASH), Err(TokenError::NotBase64), "{bad}");
         }
     }
 
@@ -215,11 +172,9 @@ mod tests {
         assert_eq!(Token::decode(&good, HASH + 1), Err(TokenError::Tag), "another key");
         assert_eq!(Token::decode(b"!!!!", HASH), Err(TokenError::NotBase64));
         assert_eq!(Token::decode(b"AQAA", HASH), Err(TokenError::Content));
-        let mut other = decode_base64(&good).unwrap();
+        let mut other = URL_SAFE_NO_PAD.decode(&good).unwrap();
         other[0] = 2;
-        let mut encoded = Vec::new();
-        encode_base64(&other, &mut encoded);
-        assert_eq!(Token::decode(&encoded, HASH), Err(TokenError::Version(2)));
+        assert_eq!(Token::decode(URL_SAFE_NO_PAD.encode(other).as_bytes(), HASH), Err(TokenError::Version(2)));
         assert_eq!(Token::decode(&vec![b'A'; TEXT_BYTES_MAX + 1], HASH), Err(TokenError::TooLong));
         let late = Token { context: Context::with_floor(Clock::MAX), own: None };
         assert_eq!(Token::decode(&text(&late), HASH), Err(TokenError::Content));
