@@ -8,11 +8,9 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::node::Refusal;
+use annulus_cluster::control_plane::node::{MapChange, Refusal};
 use annulus_net::ring::Bell;
 use annulus_object::Actor;
-
-use crate::node::shared::admin_request::Fulfilled;
 
 /// Capacity of an inbox; far more than a core processes in one event-loop iteration.
 const INBOX_MAX: usize = 4096;
@@ -39,6 +37,36 @@ pub struct Connected {
     pub is_dialled: bool,
     /// How far the other node's clock is ahead of this one's, in milliseconds.
     pub skew_ms: i64,
+}
+
+/// The result of a successful admin request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fulfilled {
+    /// The change was applied.
+    Made,
+    /// Nothing was deleted, because a database other than 0 has keys.
+    Shared,
+    /// The result of a dry run.
+    Planned(Box<Plan>),
+}
+
+/// The rebalancing that some membership changes would cause.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    /// The changes.
+    pub changes: Vec<(NodeId, MapChange)>,
+    /// Fingerprint of the membership. It changes when any member does.
+    pub mark: u64,
+    /// Partition replicas that move to another node.
+    pub moves: u64,
+    /// Average size of a partition on the queried node; 0 if it has none.
+    pub partition_bytes: u64,
+    /// Replicas per partition, before and after.
+    pub copies: (usize, usize),
+    /// The configured replication factor.
+    pub wanted: usize,
+    /// Each node's number of partitions, before and after.
+    pub nodes: Vec<(NodeId, u64, u64)>,
 }
 
 /// An event in a core's inbox.

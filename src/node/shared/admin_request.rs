@@ -10,6 +10,8 @@
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::node::{MapChange, Refusal};
 
+pub use crate::peers::core_inbox::{Fulfilled, Plan};
+
 /// An operator's request to the control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminRequest {
@@ -45,36 +47,6 @@ pub struct Operation {
     pub token: u64,
     /// The admin request.
     pub wish: AdminRequest,
-}
-
-/// The result of a successful admin request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fulfilled {
-    /// The change was applied.
-    Made,
-    /// Nothing was deleted, because a database other than 0 has keys.
-    Shared,
-    /// The result of a dry run.
-    Planned(Box<Plan>),
-}
-
-/// The rebalancing that some membership changes would cause.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
-    /// The changes.
-    pub changes: Vec<(NodeId, MapChange)>,
-    /// Fingerprint of the membership. It changes when any member does.
-    pub mark: u64,
-    /// Partition replicas that move to another node.
-    pub moves: u64,
-    /// Average size of a partition on the queried node; 0 if it has none.
-    pub partition_bytes: u64,
-    /// Replicas per partition, before and after.
-    pub copies: (usize, usize),
-    /// The configured replication factor.
-    pub wanted: usize,
-    /// Each node's number of partitions, before and after.
-    pub nodes: Vec<(NodeId, u64, u64)>,
 }
 
 /// Why a change was not made.
