@@ -121,7 +121,7 @@ enum Command {
     Admin(AdminFlags),
     /// Run a local cluster until Ctrl-C, and try failures on it
     Dev(dev_options::DevFlags),
-    /// Print the version
+    /// Print the version and the commit
     Version,
     /// Print the completion script of a shell
     Completions {
@@ -277,10 +277,15 @@ pub fn parse_from(
     if let Some(answer) = help::of_topic(&arguments) {
         return answer;
     }
-    let cli = Cli::try_parse_from(arguments).map_err(|error| Refusal {
-        text: error.render().to_string().trim_end().to_owned(),
-        code: if error.use_stderr() { EXIT_USAGE } else { 0 },
-    })?;
+    let cli = match Cli::try_parse_from(arguments) {
+        Ok(cli) => cli,
+        // Only the binary knows its commit, so it prints `--version` too.
+        Err(error) if error.kind() == clap::error::ErrorKind::DisplayVersion => return Ok(Invocation::Version),
+        Err(error) => {
+            let code = if error.use_stderr() { EXIT_USAGE } else { 0 };
+            return Err(Refusal { text: error.render().to_string().trim_end().to_owned(), code });
+        }
+    };
     let build = |flags: NodeFlags| -> Result<Box<Config>, Refusal> {
         let sources = flags.sources()?;
         let environment =
@@ -352,7 +357,7 @@ fn endpoint(text: &str) -> Result<String, String> {
     }
 }
 
-/// `annulus` and its version.
+/// `annulus` and its version. The binary appends the commit.
 pub fn version_text() -> String {
     format!("annulus {}", env!("CARGO_PKG_VERSION"))
 }

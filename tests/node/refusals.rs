@@ -142,7 +142,9 @@ fn a_directory_from_a_newer_format() {
 #[test]
 fn the_other_subcommands() {
     let version = run(&["version"]);
-    assert!(version.status.success() && text(&version).contains(env!("CARGO_PKG_VERSION")), "{}", text(&version));
+    let start = concat!("annulus ", env!("CARGO_PKG_VERSION"), " (commit ");
+    assert!(version.status.success() && text(&version).starts_with(start), "{}", text(&version));
+    assert_eq!(run(&["--version"]), version);
     let help = run(&["help"]);
     assert!(help.status.success(), "{}", text(&help));
     let help = run(&["serve", "--help"]);
