@@ -3,6 +3,7 @@
 //! Each rule is a pure function of the sources to a list of findings; this file collects the sources, runs the rules and prints.
 
 mod documents;
+mod layering;
 mod licences;
 #[cfg(test)]
 mod tests;
@@ -64,6 +65,7 @@ pub fn run() -> Result<(), String> {
     let mut findings = Vec::new();
     findings.extend(documents::check(&sources, &root));
     findings.extend(sources.iter().flat_map(check_source));
+    findings.extend(layering::check(&sources));
     findings.extend(licences::check()?);
     findings.sort();
     for finding in &findings {

@@ -1,6 +1,6 @@
 //! Each rule finds what it is for, and leaves alone what only looks like it.
 
-use super::{Finding, Source, check_source, documents, licences};
+use super::{Finding, Source, check_source, documents, layering, licences};
 
 fn source(path: &str, text: &str) -> Source {
     Source { path: path.into(), text: text.into() }
@@ -57,4 +57,34 @@ fn documents_point_at_what_exists() {
     let found: Vec<String> =
         documents::check_document(&source, &exists).into_iter().map(|finding| finding.what).collect();
     assert_eq!(found, ["the link to gone.md leads nowhere", "there is no src/gone.rs"]);
+}
+
+#[test]
+fn a_room_uses_only_rooms_below_it_in_the_table() {
+    let found = |rooms: &[&str], path: &str, text: &str| -> Vec<usize> {
+        let rows: String = rooms.iter().map(|room| format!("| `{room}/` | text |\n")).collect();
+        let readme = source("src/README.md", &format!("| room | what |\n|---|---|\n{rows}\n| `crate/` | text |\n"));
+        layering::check(&[readme, source(path, text)]).into_iter().map(|finding| finding.line).collect()
+    };
+    let rooms = ["boot", "shard", "shard/clients", "shard/execution", "node"];
+    for (path, text) in [
+        ("src/node.rs", "use crate::boot::Start;"),
+        ("src/node/http.rs", "fn f() { super::super::shard::run() }"),
+        ("src/shard.rs", "use crate::{\n    node::{self, A as B, c::*},\n    boot::Start,\n};"),
+        ("src/shard/execution.rs", "use super::{core::Core, clients::Clients};"),
+        ("src/node.rs", "use crate::alias_in_compat::Thing;"),
+    ] {
+        assert_eq!(found(&rooms, path, text), [1], "{path}: {text}");
+    }
+    for (path, text) in [
+        ("src/boot.rs", "use crate::{limits, node::Node, shard::clients::Clients};"),
+        ("src/shard/clients/input.rs", "use super::*;\nuse crate::shard::{core::Core, execution::Reply};"),
+        ("src/node.rs", "/// [`crate::boot`]\n#[cfg(test)]\nmod tests {\n    use crate::boot;\n}"),
+        ("src/node/tests/http.rs", "use crate::boot;"),
+        ("src/node_meta/file.rs", "use crate::boot;"),
+    ] {
+        assert_eq!(found(&rooms, path, text), [0; 0], "{path}: {text}");
+    }
+    assert_eq!(found(&["node", "boot"], "src/boot.rs", "\nuse crate::node::Node;"), [2], "the table gives the order");
+    assert_eq!(found(&[], "src/boot.rs", ""), [0], "a missing table is a finding");
 }
