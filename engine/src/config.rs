@@ -1,4 +1,4 @@
-//! What a core's store is told when it opens.
+//! The configuration of a core's store.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use annulus_object::{Actor, Clock};
 use crate::limits::Limits;
 use crate::recovery::Progress;
 
-/// What a reply promises.
+/// The guarantee that the acknowledgement of a write gives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     /// On stable storage.
@@ -22,40 +22,40 @@ pub enum Durability {
     Memory,
 }
 
-/// One core's store.
+/// The settings that one core's store is opened with.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Number of the core.
     pub core: u16,
     /// Cores of the node.
     pub cores: u16,
-    /// Layout of the log: another for every change of the number of cores.
+    /// The log layout's generation, which changes whenever the number of cores does.
     pub layout: u32,
     /// The layout that this one replaces and the partitions of each of its cores, when the number of cores has changed.
     pub migrate_from: Option<(u32, Vec<Range<u16>>)>,
     /// The partitions of this core.
     pub partitions: Range<u16>,
-    /// Partitions of hints are numbered from here on: behind all partitions of the cluster.
+    /// The first hint partition number, above all partitions of the cluster.
     pub hints_from: u16,
-    /// Key of the keyed hash of keys.
+    /// The secret of the keyed hash that is applied to keys.
     pub hash_key: [u8; 16],
     /// The cluster that the files belong to.
     pub cluster_id: [u8; 16],
-    /// Who stamps.
+    /// The actor of the dots that this store assigns.
     pub actor: Actor,
-    /// Stamps are above it.
+    /// Assigned dots are above this clock.
     pub clock: Clock,
-    /// What a reply promises.
+    /// The guarantee that the acknowledgement of a write gives.
     pub durability: Durability,
-    /// No other node has versions of these keys, or will: a stamp covers all that was merged when the store opened, and deletes
-    /// and expired values may be forgotten when nothing older is left on the disk. Otherwise they stay. See
-    /// [`crate::Engine::join_others`].
+    /// Standalone mode: no other node has or will have versions of these keys. A write covers all versions merged when
+    /// the store opened, and tombstones and expired values may be purged once no older record is left on disk.
+    /// Otherwise they are kept. See [`crate::Engine::join_others`].
     pub is_alone: bool,
-    /// Budget of this core's log.
+    /// Size budget of this core's write-ahead log.
     pub hot_log_bytes: u64,
-    /// What the budget may grow to: with the data it is a twentieth of what is live.
+    /// Upper limit of the budget, which grows to a twentieth of the live data.
     pub hot_log_bytes_max: u64,
-    /// Cache of values.
+    /// Capacity of the read caches.
     pub cache_bytes: usize,
     /// Limit of everything this core's store holds in memory.
     pub memory_bytes: usize,
@@ -63,7 +63,7 @@ pub struct Config {
     pub limits: Limits,
     /// The time, Unix milliseconds.
     pub now_unix_ms: u64,
-    /// Where opening counts what it has read.
+    /// Recovery reports its progress here.
     pub progress: Arc<Progress>,
 }
 

@@ -1,10 +1,11 @@
-//! One core's store: its state, its events, and questions about the store itself.
+//! The [`Engine`] type: its state, events, life cycle and statistics.
 //!
-//! Writes are in `write` and `write::merge`, the end of a write in `write::commit` and `index::update`, reads in `read`, the start in
-//! `recovery`, and background work in `housekeeping`.
+//! Writes start in `write` and `write::merge` and finish in `write::commit` and `index::update`. Reads are in `read`,
+//! start-up in `recovery`, and background work in `housekeeping`.
 //!
-//! Invariant: the index names exactly the durable, newest record of every key (with memory durability: the newest), which says
-//! the key's whole state: all siblings and their context. Newer writes that are not durable yet are in `pending`.
+//! Invariant: the index points to exactly the newest durable record of every key (with memory durability: the newest).
+//! That record holds the key's full state: all siblings and their context. Newer writes that are not yet durable are in
+//! `pending`.
 
 use std::collections::VecDeque;
 
@@ -39,38 +40,38 @@ use crate::write::waiting_merges::WaitingMerges;
 use crate::write::{PendingWrite, PendingWrites};
 use crate::{ReadError, Statistics};
 
-/// An event of the store. Events are given out in their order.
+/// An event of the store. Events are delivered in order.
 #[derive(Debug)]
 pub enum Event {
-    /// Every commit of this instance up to this one is on stable storage.
+    /// All commits of this log instance up to this one are on stable storage.
     Durable(Commit),
-    /// This commit has failed. Its writes are not visible any more.
+    /// This commit failed. Its writes are no longer visible.
     Failed(Commit),
-    /// A read has ended.
+    /// A disk read has completed.
     Read {
-        /// The number given at its start.
+        /// The token passed when the read was started.
         token: u64,
         /// The record.
         result: Result<std::rc::Rc<Record>, ReadError>,
     },
-    /// Writes wait for [`Engine::adopt_incarnation`]: an own write was lost.
+    /// A write with a dot of this node was lost. Writes stall until [`Engine::adopt_incarnation`].
     NeedIncarnation,
-    /// The disk failed again: nothing more is written.
+    /// The disk failed again, and the store is now read-only.
     ReadOnly,
     /// A snapshot has ended.
     Snapshot(Result<SnapshotReport, SnapshotError>),
-    /// Records that were asked for by [`Engine::read_records`].
+    /// The result of [`Engine::read_records`].
     Records {
-        /// The number given with the request.
+        /// The token of the request.
         token: u64,
         /// The records.
         result: Result<Records, ReadError>,
     },
-    /// Records that came by [`Engine::take_records`] are on stable storage and in the index, or nothing of them counts.
+    /// The result of [`Engine::take_records`]: either all records are on stable storage and in the index, or none is.
     Taken {
-        /// The number given with them.
+        /// The token of the request.
         token: u64,
-        /// Whether they were taken.
+        /// Whether the records were ingested.
         result: Result<(), TakeError>,
     },
 }
@@ -80,7 +81,7 @@ pub struct Engine<D: Disk> {
     pub(crate) disk: D,
     pub(crate) config: Config,
     pub(crate) dots: DotGenerator,
-    /// Its own, and those for hints.
+    /// The core's data partitions and hint partitions.
     pub(crate) partitions: Partitions,
     pub(crate) hints: Hints,
     pub(crate) keydir: KeyDirectory,
@@ -89,16 +90,16 @@ pub struct Engine<D: Disk> {
     /// Empty unless the durability is `memory`.
     pub(crate) memory_store: MemoryStore,
     pub(crate) pending: PendingWrites,
-    /// Objects that cannot be merged before a record is read.
+    /// Merges that wait for a disk read of the stored record.
     pub(crate) waiting_merges: WaitingMerges,
     pub(crate) flush_all: FlushAllState,
     pub(crate) wal: WriteAheadLog<D::File>,
     pub(crate) partition_files: PartitionFiles<D::File>,
-    /// The compaction under way.
+    /// The running compaction.
     pub(crate) compaction: Option<Box<Compaction<D::File>>>,
     pub(crate) pacing: Pacing,
     pub(crate) transfers: Transfers<D::File>,
-    /// Records of other nodes that are on their way into partition files.
+    /// Records received from other nodes and not yet written to partition files.
     pub(crate) received: Received,
     pub(crate) scrub: Scrub<D::File>,
     pub(crate) damage: Damage,
@@ -113,7 +114,7 @@ pub struct Engine<D: Disk> {
     pub(crate) now_ms: u64,
     pub(crate) closing: bool,
     pub(crate) counts: Counts,
-    /// Memory of the core that is not the store's, and counts against the same limit.
+    /// Memory that the core uses outside the store. It counts against the same limit.
     pub(crate) outside_bytes: usize,
     pub(crate) recovery: Recovery,
 }
@@ -169,7 +170,7 @@ impl<D: Disk> Engine<D> {
         Key { bytes, partition, hash: keyed_hash(&self.config.hash_key, bytes) }
     }
 
-    /// The commit, if a reply that depends on it has to wait.
+    /// Returns `commit` if a reply that depends on it must wait for it.
     #[inline]
     pub(crate) fn wait_for(&self, commit: Commit) -> Option<Commit> {
         (self.config.durability == Durability::Sync && self.wal.is_open(commit)).then_some(commit)
@@ -180,7 +181,7 @@ impl<D: Disk> Engine<D> {
         self.config.actor
     }
 
-    /// The actor that stamps now: see [`Engine::adopt_incarnation`].
+    /// The actor of newly assigned dots: see [`Engine::adopt_incarnation`].
     pub fn present_actor(&self) -> Actor {
         self.dots.actor
     }
@@ -190,7 +191,7 @@ impl<D: Disk> Engine<D> {
         self.config.durability
     }
 
-    /// Bytes of a value, or of several siblings with their context, that can be stored whatever their key is.
+    /// The largest value, or set of siblings with their context, that can be stored under any key, in bytes.
     pub fn value_bytes_max(&self) -> usize {
         self.config.limits.value_bytes_max()
     }
@@ -200,12 +201,12 @@ impl<D: Disk> Engine<D> {
         &self.recovery.report
     }
 
-    /// Above everything that was stamped or met.
+    /// The hybrid logical clock: an upper bound on all clocks assigned or observed.
     pub fn clock(&self) -> Clock {
         self.dots.clock.last()
     }
 
-    /// Number of keys, with writes that are not durable yet.
+    /// Number of keys, including writes that are not yet durable.
     pub fn keys(&self) -> u64 {
         let visible = if self.flush_all.pending.is_some() { 0 } else { self.keydir.index.live() };
         let keys = i64::try_from(visible).expect("keys are counted in i64") + self.pending.added_keys;
@@ -217,18 +218,18 @@ impl<D: Disk> Engine<D> {
         self.keydir.side.expiring() as u64
     }
 
-    /// Number of keys of a partition that are on the disk, or in memory where nothing is, deleted ones included.
+    /// Number of index entries of a partition, including tombstones and excluding pending writes.
     pub fn entries_in(&self, partition: u16) -> u64 {
         self.keydir.index.len_in(partition) as u64
     }
 
-    /// Number of keys of a partition, with writes that are not durable yet.
+    /// Number of keys of a partition, including writes that are not yet durable.
     pub fn keys_in(&self, partition: u16) -> u64 {
         let durable = if self.flush_all.pending.is_some() { 0 } else { self.keydir.index.live_in(partition) };
         self.with_pending(durable, |write| write.partition == partition)
     }
 
-    /// So many durable keys, and what pending writes change of them.
+    /// Adjusts a count of durable keys by the pending writes that `is_wanted` selects.
     pub(crate) fn with_pending(&self, durable: usize, is_wanted: impl Fn(&PendingWrite) -> bool) -> u64 {
         let keys = i64::try_from(durable).expect("keys are counted in i64") + self.change_by_pending(is_wanted);
         u64::try_from(keys).unwrap_or(0)
@@ -246,14 +247,14 @@ impl<D: Disk> Engine<D> {
         self.work.pop_front()
     }
 
-    /// Tells the steady clock, as [`Engine::end_turn`] does. A core that has slept does so before a completion: how long log writes take
-    /// sets the pace of background work.
+    /// Sets the monotonic time, as [`Engine::end_turn`] does. After sleeping, a core calls this before it delivers a
+    /// completion, because the latency of log writes paces background work.
     pub fn set_time(&mut self, now_us: u64) {
         self.now_us = now_us;
     }
 
-    /// A started operation has ended. How often a disk may fail is judged by the steady clock of [`Engine::set_time`], not by this
-    /// one, which may be set.
+    /// Handles the completion of a disk operation. The rate of disk failures is measured on the monotonic clock of
+    /// [`Engine::set_time`], not on the wall clock passed here, which can jump.
     pub fn on_completion(&mut self, completion: Completion, _now_unix_ms: u64) {
         match completion.operation {
             OperationId(instance @ 0..2) => {
@@ -263,7 +264,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Stamps by another actor from now on, and takes writes again.
+    /// Switches to a new actor for assigning dots, and accepts writes again.
     pub fn adopt_incarnation(&mut self, actor: Actor) {
         assert_ne!(actor, self.dots.actor, "an actor that may have lost a write is not used again");
         let is_same_node = actor.node() == self.dots.actor.node();
@@ -272,7 +273,7 @@ impl<D: Disk> Engine<D> {
             "incarnations of a node only rise"
         );
         self.dots.actor = actor;
-        // A lone node's new actor replaces what earlier ones stamped, all of which this store has merged.
+        // On a standalone node the new actor supersedes all versions of earlier actors, which this store has merged.
         if self.config.is_alone {
             self.dots.context_floor = self.dots.clock.last();
         }
@@ -280,28 +281,28 @@ impl<D: Disk> Engine<D> {
         self.failures.awaits_incarnation = false;
     }
 
-    /// From now on other nodes may have versions of these keys, so the store stops everything that only a store on its own may
-    /// do. There is no way back while the store is open. Earlier stamps cover all versions that existed, and no other node had
-    /// any: a node that joins stamps above this store's clock.
+    /// Leaves standalone mode: other nodes may now hold versions of these keys. This cannot be undone while the store
+    /// is open. Earlier writes cover all versions that existed, and no other node had any: a joining node assigns dots
+    /// above this store's clock.
     pub fn join_others(&mut self) {
         self.enter_durable();
         self.config.is_alone = false;
-        // A later stamp must not cover the stamps of another node whose clock is behind.
+        // A later write must not cover the dots of another node whose clock is behind.
         self.dots.context_floor = Clock::ZERO;
     }
 
-    /// Takes no more writes: no new incarnation can be stored.
+    /// Makes the store read-only, for when a new incarnation cannot be persisted.
     pub fn refuse_writes(&mut self) {
         self.become_read_only();
     }
 
-    /// Lets everything become durable; see [`Engine::is_closed`].
+    /// Begins shutdown: all pending writes are made durable. See [`Engine::is_closed`].
     pub fn begin_close(&mut self) {
         self.closing = true;
         self.abandon_snapshot();
     }
 
-    /// True when nothing waits for the disk.
+    /// True when shutdown has begun and no read or write waits for the disk.
     pub fn is_closed(&self) -> bool {
         self.closing && self.wal.is_quiet() && self.reads.len() == 0
     }
@@ -311,17 +312,17 @@ impl<D: Disk> Engine<D> {
         self.wal.is_quiet()
     }
 
-    /// True when a write failed and nobody stamps by another actor yet: the next start must.
+    /// True when a write failed and the actor has not changed since. The next start must then use a new incarnation.
     pub fn may_have_lost_writes(&self) -> bool {
         self.failures.read_only || self.failures.awaits_incarnation
     }
 
-    /// Notes how much memory the core has beside the store: it counts against the same limit.
+    /// Sets the memory that the core uses outside the store. It counts against the same limit.
     pub fn set_outside_bytes(&mut self, bytes: usize) {
         self.outside_bytes = bytes;
     }
 
-    /// The same.
+    /// The memory that the core uses outside the store.
     pub fn outside_bytes(&self) -> usize {
         self.outside_bytes
     }

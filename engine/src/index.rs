@@ -1,12 +1,12 @@
-//! The index of one core: for each key of its partitions, which version is current and where it is.
+//! The in-memory hash index of one core (Bitcask's keydir): each key's current version and its location.
 //!
-//! What it is: a hash-ordered table of 24-byte slots for each partition (see `index/table.rs`). Keys
-//! are not in it; 72 bits of their keyed hash are. Two keys of one partition that share them cannot
-//! be told apart here: among n keys of a partition some pair does with probability n² / 2^73, about
-//! 10^-10 for a million, and as the hash is keyed nobody can aim for it. Readers compare whole keys.
+//! Each partition has a hash-ordered table of 24-byte slots (see `index/table.rs`). A slot holds 72 bits of the key's
+//! keyed hash, not the key. The index cannot distinguish two keys of a partition that share these bits. Among n keys
+//! some pair collides with probability n² / 2^73, about 10^-10 for a million, and the hash is keyed, so clients cannot
+//! provoke it. Readers compare full keys.
 //!
-//! What it is not: it does not merge versions or judge which is newer, and knows no time: an expired
-//! value is live here until its entry is changed.
+//! The index neither merges nor orders versions, and has no clock: an expired value is live here until its entry is
+//! changed.
 //!
 //! Invariant: at most one entry per hash and partition; the counts equal a recount at any moment.
 
@@ -38,7 +38,7 @@ pub struct Index {
     partitions: Partitions,
     tables: Vec<PartitionTable>,
     len: usize,
-    /// Hints are not counted: they are keys of other nodes.
+    /// Excludes hints, which are keys of other nodes.
     live: usize,
     slot_bytes: usize,
 }
@@ -55,13 +55,13 @@ impl Index {
         Index::over(&Partitions::new(partitions, u16::MAX))
     }
 
-    /// An empty index over what a core has.
+    /// An empty index over a core's data and hint partitions.
     pub(crate) fn over(partitions: &Partitions) -> Index {
         let tables = partitions.all().map(|partition| PartitionTable { table: Table::new(partition), live: 0 });
         Index { partitions: partitions.clone(), tables: tables.collect(), len: 0, live: 0, slot_bytes: 0 }
     }
 
-    /// Covers one more partition, for hints.
+    /// Adds a hint partition.
     pub(crate) fn add_hints(&mut self) {
         let partition = self.partitions.add_hints().expect("whoever adds a partition has a number for it");
         self.tables.push(PartitionTable { table: Table::new(partition), live: 0 });
@@ -80,7 +80,7 @@ impl Index {
         self.table(partition).table.get(hash).map(|slot| slot.unpack())
     }
 
-    /// Asks for the memory that [`Index::get`] will need: first for where it is, then (`is_near`) for the slots.
+    /// Prefetches for [`Index::get`]: first the chunk pointer, then (`is_near`) the slots.
     #[inline]
     pub(crate) fn prefetch(&self, partition: u16, hash: IndexHash, is_near: bool) {
         let table = &self.table(partition).table;
@@ -149,10 +149,10 @@ impl Index {
         Some(entry)
     }
 
-    /// Shows `visit` the entries of `partition` whose hash's upper 64 bits are at least `from`, in
-    /// hash order, tombstones included: at most `max`, but never only some of those that share the
-    /// upper bits. Returns where to go on, `None` at the end. What is in the index throughout a
-    /// sequence of such calls is seen exactly once, however the table changes meanwhile.
+    /// Visits the entries of `partition` whose hash's upper 64 bits are at least `from`, in hash order, tombstones
+    /// included. Stops after `max`, but never between entries with equal upper bits. Returns the next cursor, `None` at
+    /// the end. An entry that is present throughout a scan is visited exactly once, however the table changes between
+    /// calls.
     pub fn scan(&self, partition: u16, from: u64, max: usize, mut visit: impl FnMut(Entry)) -> Option<u64> {
         assert!(max > 0, "a scan that visits nothing does not advance");
         let mut last = None;
@@ -166,7 +166,7 @@ impl Index {
         None
     }
 
-    /// Removes the entries of `partition` that `keep` refuses; returns how many.
+    /// Removes the entries of `partition` for which `keep` returns false; returns how many.
     pub fn retain(&mut self, partition: u16, mut keep: impl FnMut(&Entry) -> bool) -> usize {
         let of = self.table_mut(partition);
         let (bytes, len, live) = (of.table.bytes(), of.table.len(), of.live);
@@ -203,9 +203,9 @@ impl Index {
         (self.len, self.live, self.slot_bytes) = (0, 0, 0);
     }
 
-    /// A live entry that `is_wanted` names and its partition, chosen by `random` (64 random bits); `None` when there is none. `live_in`
-    /// tells how many a partition has. Nearly uniform: an entry behind a gap is somewhat likelier. Costs two walks over the partitions'
-    /// counts, and one over what is not wanted in between.
+    /// Picks a live entry that satisfies `is_wanted`, with its partition, using 64 `random` bits; `None` if there is
+    /// none. `live_in` returns the number of such entries in a partition. Nearly uniform: an entry after a gap is
+    /// somewhat likelier. Costs two passes over the partitions' counts, plus skipping unwanted entries.
     #[must_use]
     pub fn random(
         &self,

@@ -1,4 +1,6 @@
-//! One core's data: keys, versions and values are bytes, partitions are numbers. Knows no sockets and no cluster.
+//! The storage engine of one core. It is log-structured with an in-memory hash index, like Bitcask (Sheehy and Smith
+//! 2010). Unlike Bitcask, it flushes its write-ahead log into sorted runs, per partition, and its index holds hashes
+//! instead of keys. Keys and values are bytes, partitions are numbers; the engine knows no sockets and no cluster.
 //!
 //! * [`Engine`]: the store of one core. `read` and `write` are its two paths, `housekeeping` is its periodic work.
 //! * [`mod@format`]: the disk formats. `log`: the write-ahead log. `partition_files`: where the log is flushed to.
@@ -8,7 +10,7 @@
 //! * [`merkle`]: Merkle trees for anti-entropy. `hints`: hinted handoff. `transfer`: partition handoff.
 //! * [`disk`]: the disk interface, and an in-memory disk that injects faults and builds crash images.
 //!
-//! The README beside the sources draws the formats and says what is durable when.
+//! The README beside the sources has diagrams of the formats and states when a write is durable.
 
 mod base;
 mod compaction;

@@ -14,10 +14,10 @@ use crate::log::segments::{SegmentState, Segments};
 pub(crate) struct WriteAheadLog<F> {
     pub(crate) instances: [LogInstance; 2],
     pub(crate) segments: Segments<F>,
-    /// The newest sequence that was given to a segment.
+    /// The highest sequence number assigned to a segment.
     pub(crate) sequence: u64,
     pub(crate) identity: SegmentIdentity,
-    /// A segment is being prepared for the instance.
+    /// Per instance: whether a segment is being preallocated.
     pub(crate) preparing: [bool; 2],
     pub(crate) next_segment_number: u32,
 }
@@ -56,12 +56,12 @@ impl<F: File> WriteAheadLog<F> {
         self.instances[usize::from(commit.instance)].is_open(commit.ordinal)
     }
 
-    /// The smallest clock that a start after a crash would find in the log; some segments are left out.
+    /// The smallest clock that crash recovery would replay from the log, ignoring the segments in `but`.
     pub(crate) fn replayed_from(&self, but: &[u16]) -> Clock {
         self.instances.iter().map(|log| log.min_clock(&self.segments, but)).min().expect("there are two instances")
     }
 
-    /// Lets go of the oldest segments that nothing needs.
+    /// Advances the log tail past the oldest segments that are no longer needed.
     pub(crate) fn advance_tail(&mut self, instance: usize) {
         while let Some(&file) = self.instances[instance].sealed.front() {
             let segment = self.segments.get(file);

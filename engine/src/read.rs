@@ -1,9 +1,9 @@
-//! The path of a read: pending writes → index → memory store, the log's resident part or cache → disk.
+//! The read path: pending writes → index → memory store, log cache or record cache → disk.
 //!
-//! A record from the disk is checked (checksum, whose key, which version) before anybody sees it. While it is read, its
-//! segment is pinned. It answers the question as it was when it was asked, whatever has been written since.
+//! A record from disk is verified (checksum, key, version) before it is returned. Its segment is pinned during the
+//! read. The read returns the key's state as of the lookup, regardless of later writes.
 //!
-//! Invariant (I8): bytes with a bad checksum are never given out.
+//! Invariant (I8): bytes with a bad checksum are never returned.
 
 pub(crate) mod cache;
 mod found;
@@ -33,38 +33,38 @@ pub use found::{Description, Found, ReadPlan, Record, ScanBatch, ScanEntry};
 pub use objects::ObjectFound;
 pub(crate) use objects::{Stored, expiries_in};
 
-/// Steps of [`Engine::warm`].
+/// Number of prefetch steps of [`Engine::warm`].
 pub const WARM_STEPS: u8 = 3;
-/// Bytes of a record that are asked for; the processor sees by itself where a longer read goes.
+/// Bytes of a record to prefetch. The hardware prefetcher follows longer reads.
 const PREFETCH_BYTES: usize = 256;
 
-/// What is needed of a key: see [`Engine::warm_keys`].
+/// The data to prefetch for a key: see [`Engine::warm_keys`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// Its versions, which the index has.
+    /// The key's versions, from the index.
     Versions,
-    /// Its record too.
+    /// The versions and the record.
     Read,
-    /// Also what a write changes.
+    /// The versions, the record, and the structures that a write changes.
     Write,
-    /// What a write changes that does not look at the old value.
+    /// The structures that a blind write changes.
     Overwrite,
 }
 
 /// A read in flight.
 pub(crate) struct Reading<F> {
     plan: ReadPlan,
-    /// A partition's file may be replaced while it is read; what is open stays.
+    /// Keeps the file open, because a partition file may be replaced during the read.
     file: F,
     token: u64,
     /// The bytes of the earlier parts of a long read.
     bytes: Vec<u8>,
-    /// Where the next part begins in the file.
+    /// File offset of the next part.
     next: u64,
     end: u64,
 }
 
-/// The records that a store with files can read without the disk.
+/// The caches of a store with files.
 pub(crate) struct ReadCaches {
     pub(crate) log: LogCache,
     pub(crate) log_hits: u64,
@@ -92,13 +92,14 @@ impl ReadCaches {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Looks a key up. Of siblings it shows what [`crate::format::record::RecordRef::shown`] does, and nothing where that is nothing.
+    /// Looks up a key. Siblings are resolved as by [`crate::format::record::RecordRef::shown`]; if that yields nothing,
+    /// the key is absent.
     #[inline]
     pub fn find(&mut self, key: &Key<'_>, now_ms: u64) -> Found<'_> {
         self.find_with(key, now_ms, None)
     }
 
-    /// Looks a key up; `fetched` serves while it is still the key's current record.
+    /// Looks up a key, using `fetched` if that is still the key's current record.
     pub fn find_with<'a>(&'a mut self, key: &Key<'_>, now_ms: u64, fetched: Option<&'a Rc<Record>>) -> Found<'a> {
         if self.is_memory() {
             return self.find_in_memory(key, now_ms);
@@ -117,11 +118,11 @@ impl<D: Disk> Engine<D> {
         let Some(entry) = self.visible(key.partition, hash, now_ms) else {
             return Found::Absent { after: self.after_flush_all() };
         };
-        // Two siblings may have one clock, of which only the larger actor's is shown.
+        // Two siblings may have the same clock; the larger actor wins.
         let dot = Dot::new(entry.clock, self.keydir.version_of(key.partition, &entry).0);
         let ReadCaches { records: cache, log: log_cache, log_hits } = &mut self.caches;
         let (segments, partition_files, side) = (&self.wal.segments, &self.partition_files, &self.keydir.side);
-        // An earlier record of the key has the same dot where only older siblings have come or gone since.
+        // An earlier record of the key has the same dot if only older siblings have been added or removed since.
         let has_same_siblings = |record: &RecordRef<'_>| {
             if !entry.has_siblings() {
                 return !record.has_siblings();
@@ -131,7 +132,7 @@ impl<D: Disk> Engine<D> {
         };
         if let Some(fetched) = fetched {
             let record = fetched.view();
-            // The entry's own record may have more siblings: some leave the index when they end.
+            // The entry's own record may have more siblings: purged ones leave the index first.
             let is_own = |(place, in_use): (Place, u64)| {
                 place == entry.place && file_use(segments, partition_files, key.partition, place.file) == Some(in_use)
             };
@@ -145,7 +146,7 @@ impl<D: Disk> Engine<D> {
             *log_hits += 1;
             let record = RecordRef::checked_before(bytes);
             if goes_soon {
-                // A record that is read is worth keeping.
+                // The record is about to leave the log cache but is still being read, so move it to the record cache.
                 cache.keep(key.hash, &record);
             }
             return shown_of(record, key, now_ms);
@@ -169,7 +170,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// The value that [`Engine::find`] would show, of a store without files (asserted). A short record's header is not put together for it.
+    /// The value that [`Engine::find`] would return, for memory durability only (asserted). Avoids rebuilding a short
+    /// record's header.
     #[inline]
     pub fn value_in_memory(&self, key: &Key<'_>, now_ms: u64) -> Option<&[u8]> {
         assert!(self.is_memory(), "with files a value may be pending, or on the disk");
@@ -177,17 +179,17 @@ impl<D: Disk> Engine<D> {
         self.memory_store.value(entry.place.raw(), key, now_ms)
     }
 
-    /// Asks for memory that looking this key up, or writing it, will need. To be called for several keys with step 0, then
-    /// for all with step 1, and so on below [`WARM_STEPS`]: each step follows the pointers that the one before asked for, and
-    /// the waits of all keys overlap.
+    /// Prefetches the memory that a lookup or write of this key needs. Call it for a batch of keys with step 0, then
+    /// with step 1, and so on below [`WARM_STEPS`]. Each step follows the pointers that the previous one prefetched, so
+    /// the cache misses of all keys overlap.
     #[inline]
     pub fn warm(&self, key: &Key<'_>, step: u8) {
         self.prefetch_for(Need::Write, key, step);
     }
 
-    /// All steps of [`Engine::warm`] for several keys, and for no more than is needed of them.
+    /// Runs all steps of [`Engine::warm`] for a batch of keys, prefetching only as much as `need` requires.
     pub fn warm_keys<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, need: Need, keys: impl Fn() -> Keys) {
-        // Written out, so that each step is a short loop of its own.
+        // Unrolled, so that each step is a short loop of its own.
         keys().for_each(|key| self.prefetch_for(need, key, 0));
         keys().for_each(|key| self.prefetch_for(need, key, 1));
         keys().for_each(|key| self.prefetch_for(need, key, 2));
@@ -197,11 +199,11 @@ impl<D: Disk> Engine<D> {
     fn prefetch_for(&self, need: Need, key: &Key<'_>, step: u8) {
         let hash = IndexHash::of(key.hash);
         if step < 2 {
-            // With files a tree changes only when the write is durable.
+            // With files, the Merkle tree changes only when the write is durable.
             if matches!(need, Need::Write | Need::Overwrite) && self.is_memory() {
                 self.keydir.trees.prefetch(key.partition, hash, step == 1);
             }
-            // A node alone seldom needs the row before a write is durable.
+            // A standalone node seldom needs the side table row before a write is durable.
             if !self.config.is_alone || self.is_memory() {
                 self.keydir.side.prefetch(key.partition, hash, step == 1);
             }
@@ -222,7 +224,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// The entry of a key that is there as far as the index knows.
+    /// A key's index entry, unless the index shows the key as deleted, expired or flushed.
     #[inline(always)]
     fn visible(&self, partition: u16, hash: IndexHash, now_ms: u64) -> Option<Entry> {
         let entry = self.keydir.index.get(partition, hash)?;
@@ -232,12 +234,12 @@ impl<D: Disk> Engine<D> {
         (!is_gone).then_some(entry)
     }
 
-    /// The commit of a FLUSHALL under way. A reply that calls a key absent waits for it.
+    /// The commit of a pending FLUSHALL. A reply that reports a key as absent waits for it.
     pub(crate) fn after_flush_all(&self) -> Option<Commit> {
         self.flush_all.pending.and_then(|marker| self.wait_for(marker.commit))
     }
 
-    /// The commit that decides what a key holds, while it is not durable. A reply waits for it only with sync durability.
+    /// The commit that determines a key's state, if not yet durable. A reply waits for it only with sync durability.
     pub fn open_commit(&self, key: &Key<'_>) -> Option<Commit> {
         let pending = self.pending.get(key.hash).filter(|pending| !self.flush_all.hides(pending.view().dot().clock));
         pending
@@ -246,7 +248,7 @@ impl<D: Disk> Engine<D> {
             .or(self.flush_all.pending.map(|marker| marker.commit))
     }
 
-    /// Describes a key without its record. Two keys with the same 72 bits of hash are not told apart.
+    /// Describes a key without reading its record. Keys with the same 72 bits of hash are not distinguished.
     pub fn describe(&self, key: &Key<'_>, now_ms: u64) -> Option<Description> {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
@@ -266,8 +268,8 @@ impl<D: Disk> Engine<D> {
         Some(Description { clock: entry.clock, expires_at_ms, record_bytes, needs_record, after: None })
     }
 
-    /// Starts to read a record; ends as [`Event::Read`]. `false` when too many reads are in flight: try later. A plan that was
-    /// kept until its segment was reused finds the key's record of now.
+    /// Starts a disk read, which completes with [`Event::Read`]. Returns `false` if too many reads are in flight: retry
+    /// later. If the plan's segment has been reused, the key's current record is read instead.
     pub fn start_read(&mut self, plan: &ReadPlan, token: u64) -> bool {
         if self.reads.len() >= self.config.limits.reads_max {
             return false;
@@ -286,7 +288,7 @@ impl<D: Disk> Engine<D> {
         true
     }
 
-    /// The file of a plan and its length; a segment is not used anew until the read has ended.
+    /// Returns a plan's file and its length. Pins a log segment, so that it is not reused during the read.
     fn pin(&mut self, plan: &ReadPlan) -> (D::File, u64) {
         if plan.file >= Place::LOG_FILES {
             let file = self.partition_files.set(plan.partition).file(plan.file);
@@ -302,7 +304,7 @@ impl<D: Disk> Engine<D> {
         plan(&self.wal.segments, &self.partition_files, partition, entry)
     }
 
-    /// The plan itself while its file is still in the same use, else one for the key's record of now.
+    /// Returns `old` unless its file has been reused or replaced; then a plan for the key's current record.
     fn current_plan(&self, old: &ReadPlan) -> Option<ReadPlan> {
         if self.file_use(old.partition, old.file) == Some(old.file_use) {
             return Some(old.clone());
@@ -322,7 +324,7 @@ impl<D: Disk> Engine<D> {
         reading.file.start_read(operation, reading.next, buffer);
     }
 
-    /// A part of a record came.
+    /// Handles the completion of one part of a read.
     pub(crate) fn on_record_read(&mut self, number: u64, completion: Completion) {
         let reading = self.reads.get_mut(number).expect("a read that ended was in flight");
         if completion.result.is_ok() {
@@ -349,7 +351,7 @@ impl<D: Disk> Engine<D> {
         self.events.push_back(Event::Read { token: reading.token, result });
     }
 
-    /// Lists a record that cannot be read for its repair, and takes one off the list that can.
+    /// Adds an unreadable record to the repair list, or removes a readable one from it.
     fn note_read(&mut self, plan: &ReadPlan, error: Option<&ReadError>) {
         let (partition, offset, place) = (plan.partition, plan.offset, Place::at(plan.file, plan.offset));
         let is_listed = self.damaged_entry(partition, plan.hash).is_some_and(|entry| entry.place == place);
@@ -364,7 +366,7 @@ impl<D: Disk> Engine<D> {
             let path = self.path_of(plan);
             tracing::error!(core = self.config.core, partition, file = %path, offset, %error, "a record cannot be read");
         }
-        // The disk may give next time what it has refused. That is no reason to hold a compaction back, or to drop a hint.
+        // An I/O error may be transient, so it neither holds back a compaction nor drops a hint.
         let is_certain = !matches!(error, ReadError::Disk(_));
         let is_same_file = self.file_use(partition, plan.file) == Some(plan.file_use);
         if is_same_file && (is_certain || !self.partitions.is_hints(partition)) {
@@ -383,7 +385,7 @@ impl<D: Disk> Engine<D> {
         file.map_or_else(|| "a file that was replaced".to_owned(), |file| file.path.clone())
     }
 
-    /// The record that a plan names, out of the blocks around it.
+    /// Extracts and verifies the plan's record from the blocks that were read.
     fn check(&mut self, plan: &ReadPlan, bytes: &[u8]) -> Result<Rc<Record>, ReadError> {
         let start = usize::try_from(plan.offset % 4096).expect("below 4096");
         let record = RecordRef::check(&bytes[start..]).map_err(ReadError::Corrupt)?;
@@ -415,7 +417,8 @@ fn shown_of<'a>(record: RecordRef<'a>, key: &Key<'_>, now_ms: u64) -> Found<'a> 
     if shows(&record, key, now_ms) { Found::Here { record, after: None } } else { Found::Absent { after: None } }
 }
 
-/// A record whose 72 bits of hash are the key's is nearly always the key's. That a single version is shown is known already.
+/// Whether `record` is visible and belongs to `key` (the 72-bit hash may collide). The caller has already checked the
+/// visibility of a single version.
 #[inline]
 pub(crate) fn shows(record: &RecordRef<'_>, key: &Key<'_>, now_ms: u64) -> bool {
     let shows = record.key() == key.bytes && (!record.has_siblings() || record.is_shown(now_ms));

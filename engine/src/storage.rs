@@ -75,8 +75,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Replaces an entry's record by the result of `rewrite`, if that gives one. Returns false and does nothing if the
-    /// record is in a file: only a compaction rewrites those.
+    /// Replaces an entry's record by the result of `rewrite`, if any. Returns false and does nothing if the record is
+    /// in a file: only a compaction rewrites those.
     pub(crate) fn rewrite_now(
         &mut self,
         partition: u16,
@@ -176,7 +176,7 @@ impl<D: Disk> Engine<D> {
         (entry, old)
     }
 
-    /// Puts a record into the memory store as its key's newest; the one before it goes.
+    /// Stores a key's newest record in the memory store and frees the previous one.
     pub(crate) fn enter_in_memory(&mut self, partition: u16, encoded: Vec<u8>) {
         let record = RecordRef::checked_before(&encoded);
         let (lists, bytes) = (RecordLists::of(&record), record.total_bytes());
@@ -188,7 +188,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// An entry's record in the memory store. `hash` is the whole hash of its key, where that is at hand.
+    /// An entry's record in the memory store. `hash` is the key's full hash, if known.
     #[inline]
     pub(crate) fn record_in_memory(&mut self, partition: u16, entry: &Entry, hash: Option<u128>) -> RecordRef<'_> {
         let (actor, floor) = self.keydir.version_of(partition, entry);
@@ -198,31 +198,32 @@ impl<D: Disk> Engine<D> {
             .get(entry.place.raw(), indexed, |key| hash.unwrap_or_else(|| keyed_hash(&self.config.hash_key, key)))
     }
 
-    /// The index has this entry from now on.
+    /// Accounts for an entry added to the index, in its segment or partition.
     #[inline]
     pub(crate) fn gained(&mut self, partition: u16, entry: &Entry) {
         gained(&mut self.wal.segments, &mut self.partition_files, partition, entry);
     }
 
-    /// The index has this entry no more.
+    /// Accounts for an entry removed from the index, in its segment or partition.
     #[inline]
     pub(crate) fn lost(&mut self, partition: u16, entry: &Entry) {
         lost(&mut self.wal.segments, &mut self.partition_files, partition, entry);
     }
 
-    /// Which use of which file a number means now; `None` when there is none.
+    /// The generation of a file number: the segment's sequence or the partition file's id. `None` if the number is
+    /// unused.
     pub(crate) fn file_use(&self, partition: u16, file: u16) -> Option<u64> {
         file_use(&self.wal.segments, &self.partition_files, partition, file)
     }
 
-    /// How many index entries the files were told of. Between two changes of the index it has as many.
+    /// The number of index entries that the files account for. Between index updates it equals the index's length.
     pub(crate) fn counted_entries(&self) -> u64 {
         let in_log =
             self.wal.segments.iter().map(|(_, segment)| u64::from(segment.live) - u64::from(segment.has_flush_marker));
         in_log.sum::<u64>() + self.partition_files.iter().map(|(_, set)| set.live()).sum::<u64>()
     }
 
-    /// About how many bytes of records the index names, wherever they are.
+    /// Approximate bytes of the records that the index points to, in the log and in partition files.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.wal.segments.live_bytes() + self.partition_files.live_bytes()
     }
@@ -260,7 +261,7 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// As [`Engine::file_use`], where the engine is borrowed in parts.
+/// As [`Engine::file_use`], for callers that borrow the engine's fields separately.
 pub(crate) fn file_use<F>(segments: &Segments<F>, files: &PartitionFiles<F>, partition: u16, file: u16) -> Option<u64> {
     if file < Place::LOG_FILES {
         return segments.sequence(file);
@@ -268,7 +269,7 @@ pub(crate) fn file_use<F>(segments: &Segments<F>, files: &PartitionFiles<F>, par
     files.set(partition).get(file).map(|file| file.id)
 }
 
-/// As [`Engine::gained`], where the engine is borrowed in parts.
+/// As [`Engine::gained`], for callers that borrow the engine's fields separately.
 pub(crate) fn gained<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>, partition: u16, entry: &Entry) {
     if entry.place.is_cold() {
         files.set_mut(partition).gained(entry.live_class());
@@ -277,7 +278,7 @@ pub(crate) fn gained<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F
     }
 }
 
-/// As [`Engine::lost`], where the engine is borrowed in parts.
+/// As [`Engine::lost`], for callers that borrow the engine's fields separately.
 fn lost<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>, partition: u16, entry: &Entry) {
     if entry.place.is_cold() {
         files.set_mut(partition).lost(entry.live_class());

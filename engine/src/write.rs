@@ -1,16 +1,17 @@
-//! The path of a write:
+//! The write path:
 //!
 //! 1. look up the version that the write replaces ([`Engine::put`]);
-//! 2. stamp: above the clock, the stored dot and the floor;
-//! 3. encode the record straight into the waiting frame, and enter it into `pending`: visible from here on;
-//! 4. [`Engine::end_turn`]: when no write is in flight, seal the frame and write it — one group commit;
-//! 5. when it is durable: the event that lets the replies go, and `pending` → index, side table, resident part of the log.
+//! 2. assign a dot, above the hybrid logical clock, the stored dot and the context floor;
+//! 3. encode the record directly into the queued frame and add it to `pending`, which makes it visible;
+//! 4. [`Engine::end_turn`]: when no log write is in flight, seal the frame and write it (group commit);
+//! 5. when it is durable: emit the event that releases the replies, and move `pending` → index, side table, log cache.
 //!
-//! With memory durability, step 3 puts the record into the memory store and the index at once. Versions that other nodes or
-//! this node's coordinator have stamped come in by `write::merge` and continue with step 3.
+//! With memory durability, step 3 puts the record into the memory store and the index at once. Versions whose dot was
+//! assigned by another node or by this node's coordinator enter through `write::merge` and continue with step 3.
 //!
-//! Invariants (rule S2): a stamp covers every earlier write of its key, also one that is still in flight. Every record of a key
-//! includes the state of the key's earlier records, so the later one of two records replaces the other.
+//! Invariants (rule S2): a write's dot and context cover every earlier write of its key, even one still in flight.
+//! Every record of a key includes the state of the key's earlier records, so the later of two records replaces the
+//! other.
 
 pub(crate) mod commit;
 pub(crate) mod dots;
@@ -35,22 +36,22 @@ use crate::index::{Entry, IndexHash};
 use crate::log::instance::{Commit, LARGE, NoWrite, SMALL, Write};
 use crate::write::pending::{Pending, PendingLimits};
 
-/// The log's own limits on waiting frames bind first; this bounds the table itself.
+/// Bounds the pending table itself. The log's limits on queued frames are reached first.
 const PENDING_LIMITS: PendingLimits = PendingLimits { entries_max: 4 << 20, bytes_max: 1 << 30 };
 
-/// A disk on which only so many segments of large records fit any more may be full before it is looked at again.
+/// A disk with room for only this many large segments may fill up before the next check of free space.
 const NEAR_SEGMENTS: u64 = 16;
 
-/// Kept for frames without records: one moves the tail, and another one is there if its write fails.
+/// Reserved for two empty frames: one advances the log tail, and one is for a retry if that write fails.
 pub(crate) const TAIL_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
 /// A write that is not durable yet.
 pub(crate) struct PendingWrite {
     pub(crate) commit: Commit,
     pub(crate) partition: u16,
-    /// The encoded record; goes into the cache when it is durable and the log's resident part cannot take it.
+    /// The encoded record. Once durable, it goes into the record cache if the log cache has no room for it.
     pub(crate) record: Rc<[u8]>,
-    /// An earlier write of the key in the other instance, whose outcome is open too: it counts again if this one fails.
+    /// An earlier pending write of the key in the other log instance. It becomes current again if this one fails.
     pub(crate) earlier: Option<Box<PendingWrite>>,
 }
 
@@ -59,7 +60,7 @@ impl PendingWrite {
         RecordRef::checked_before(&self.record)
     }
 
-    /// Whether its key is of a database.
+    /// Whether the key belongs to `database`.
     pub(crate) fn is_of(&self, database: Database) -> bool {
         Database::split(self.view().key()).0 == database
     }
@@ -70,9 +71,9 @@ pub(crate) struct PendingWrites {
     pub(crate) table: Pending<PendingWrite>,
     /// Some pending write may hide an earlier one of the other instance.
     has_hidden_writes: bool,
-    /// Some pending write may be of another database than 0.
+    /// Some pending write may belong to a database other than 0.
     pub(crate) writes_databases: bool,
-    /// Keys that pending writes add, less those that they remove.
+    /// Keys that pending writes add, minus those that they remove.
     pub(crate) added_keys: i64,
 }
 
@@ -96,7 +97,7 @@ impl PendingWrites {
         self.table.is_empty()
     }
 
-    /// A commit has ended. Drops its write of this key if a later write of the other instance hides it.
+    /// Called when a commit ends. Drops its write of this key if a later write in the other instance hides it.
     pub(crate) fn drop_earlier_write(&mut self, hash: u128, commit: Commit) {
         if !self.has_hidden_writes {
             return;
@@ -123,16 +124,16 @@ pub(crate) struct PendingFlushMarker {
 /// The result of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Written {
-    /// Its dot.
+    /// The dot assigned to the write.
     pub dot: Dot,
-    /// Whether the key was there before.
+    /// Whether the key existed before.
     pub existed: bool,
     /// The commit that the reply waits for; `None` if it need not wait.
     pub after: Option<Commit>,
 }
 
 impl<D: Disk> Engine<D> {
-    /// Stores a value that expires at `expires_at_ms` (0: never; must be ahead).
+    /// Stores a value that expires at `expires_at_ms`, which is 0 (never) or in the future.
     pub fn put(&mut self, key: &Key<'_>, value: &[u8], expires_at_ms: u64, now_ms: u64) -> Result<Written, Refusal> {
         let before = self.before(key, now_ms);
         self.check_may_assign_dot()?;
@@ -140,7 +141,7 @@ impl<D: Disk> Engine<D> {
         self.write(key, Kind::Value, value, expires_at_ms, &before, now_ms)
     }
 
-    /// Deletes a key; `None` when it was not there.
+    /// Deletes a key; `None` if it did not exist.
     pub fn delete(&mut self, key: &Key<'_>, now_ms: u64) -> Result<Option<Written>, Refusal> {
         let before = self.before(key, now_ms);
         if !before.counted.existed {
@@ -156,7 +157,7 @@ impl<D: Disk> Engine<D> {
         self.write(key, Kind::Tombstone, &[], 0, &before, now_ms).map(Some)
     }
 
-    /// Deletes every key of this core. The stamp is above all that there is, so that nothing is half deleted.
+    /// FLUSHALL for this core. The flush marker's clock is above all stored versions, so no key is partly deleted.
     pub fn flush_all(&mut self, now_ms: u64) -> Result<Written, Refusal> {
         self.check_may_assign_dot()?;
         self.check_may_write(false, true)?;
@@ -174,8 +175,8 @@ impl<D: Disk> Engine<D> {
         self.write(&key, Kind::Mark, &[], 0, &before, now_ms)
     }
 
-    /// Whether the disk takes a write: new values leave a quarter of a segment to deletes, and these the last blocks to frames
-    /// that only move the log's tail, without which nothing that was drained could go.
+    /// Checks for disk space. Values leave a quarter of a segment for deletes. Deletes leave the last blocks for frames
+    /// that only advance the log tail, without which flushed segments could not be freed.
     fn check_disk_room(&self, frees: bool) -> Result<(), Refusal> {
         let takes_writes = self.disk_state.level < DiskLevel::NoWrites;
         if !takes_writes && !frees {
@@ -183,8 +184,8 @@ impl<D: Disk> Engine<D> {
         }
         let log = &self.wal.instances[usize::from(SMALL)];
         let is_full = self.disk_state.is_full || !takes_writes;
-        // Between two looks a disk may become full. Before the first segment, and where the disk fails, a write finds out by
-        // itself.
+        // The disk may fill up between two checks of free space. Before the first segment exists, or on a failing disk,
+        // the write itself detects that.
         let is_near = self.disk_state.is_near(NEAR_SEGMENTS * self.config.segment_bytes(LARGE));
         if !is_full && (!is_near || log.is_fresh() || self.disk_state.is_failing) {
             return Ok(());
@@ -194,19 +195,19 @@ impl<D: Disk> Engine<D> {
         let kept_for_deletes = match (frees, is_full) {
             (true, _) => 0,
             (false, false) => quarter,
-            // Prepared segments need no more space on the disk. They stay in reserve.
+            // Preallocated segments need no further disk space. They stay in reserve.
             (false, true) => log.spare_bytes(&self.wal.segments).max(quarter) + frame,
         };
-        // A frame that does not fit the active segment any more leaves its end unused.
+        // A frame that does not fit the active segment leaves the segment's end unused.
         let unused = if log.spares.is_empty() { 0 } else { frame };
         if log.room(&self.wal.segments) > kept_for_deletes + unused + TAIL_BYTES {
             return Ok(());
         }
-        // Either the next segment is on its way, or it will turn out that there is none.
+        // Stall until the next segment is preallocated or the disk proves to be full.
         Err(if is_full { Refusal::DiskFull } else { Refusal::Stall })
     }
 
-    /// Whether this node may stamp: not while it waits for another incarnation.
+    /// Checks that this node may assign dots. It may not while it waits for a new incarnation.
     fn check_may_assign_dot(&mut self) -> Result<(), Refusal> {
         if self.failures.read_only {
             return Err(Refusal::ReadOnly);
@@ -218,7 +219,8 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Whether there is memory for a value that grows under few bytes of a client's. Other writes of keys that are there go on.
+    /// Checks the memory limit for a small request that grows a value by `bytes`. Other writes to existing keys are
+    /// exempt from the limit.
     pub fn check_may_grow(&mut self, bytes: usize) -> Result<(), Refusal> {
         if self.is_memory() && self.memory_bytes() + bytes > self.config.memory_bytes {
             self.counts.refused_memory += 1;
@@ -227,7 +229,7 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Whether the store takes a record: of a key that it does not have, or one that may let others go.
+    /// Admission control for a record. `is_new`: the store does not have the key. `frees`: the record may free space.
     pub(crate) fn check_may_write(&mut self, is_new: bool, frees: bool) -> Result<(), Refusal> {
         if self.failures.read_only {
             return Err(Refusal::ReadOnly);
@@ -257,8 +259,8 @@ impl<D: Disk> Engine<D> {
         before: &PriorState,
         now_ms: u64,
     ) -> Result<Written, Refusal> {
-        // The floor covers all versions that this node had merged when it opened, and the dot covers the actor's own later ones.
-        // Only other versions have entries in the context.
+        // The context floor covers all versions that this node had merged when it opened, and the dot covers the
+        // actor's own later ones. Only other versions need context entries.
         let seen = before.seen.as_ref().map(|seen| {
             let mut seen = seen.clone();
             seen.raise_floor(self.dots.context_floor);
@@ -288,13 +290,13 @@ impl<D: Disk> Engine<D> {
         Ok(Written { dot: fields.dot, existed: before.counted.existed, after })
     }
 
-    /// Whether a record's context covers every version that the key has now, so that none comes back (rule S2).
+    /// Whether a record's context covers every current version of the key, so that none is resurrected (rule S2).
     fn replaces_all(&self, key: &Key<'_>, fields: &RecordFields<'_>) -> bool {
         let context = Versions::single(Version::new(fields.dot, false), fields.floor, fields.context).context;
         self.versions(key).siblings.iter().all(|version| context.covers(version.dot))
     }
 
-    /// Bytes of a record, if they are not too many.
+    /// Returns the encoded length of a record, or refuses it as too large.
     pub(crate) fn check_length(&self, fields: &RecordFields<'_>) -> Result<usize, Refusal> {
         let max = self.config.limits.record_bytes_max();
         let (key_bytes, value_bytes, entries) = (fields.key.len(), fields.value.len(), fields.context.len());
@@ -305,7 +307,7 @@ impl<D: Disk> Engine<D> {
         if bytes > max { Err(Refusal::TooLarge { bytes, max }) } else { Ok(bytes) }
     }
 
-    /// The instance that a record of so many bytes goes to, if there is room.
+    /// Selects the log instance for a record of `bytes`, and checks that it has room.
     pub(crate) fn instance_for(&mut self, bytes: usize) -> Result<u8, Refusal> {
         let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
         let log = &self.wal.instances[usize::from(instance)];
@@ -320,7 +322,7 @@ impl<D: Disk> Engine<D> {
         Ok(instance)
     }
 
-    /// Appends a record to the waiting frame of its instance and makes the record visible. The caller has checked the room.
+    /// Appends a record to its instance's queued frame and makes it visible. The caller has checked for room.
     pub(crate) fn append(
         &mut self,
         key: &Key<'_>,
@@ -328,7 +330,7 @@ impl<D: Disk> Engine<D> {
         (bytes, instance): (usize, u8),
         counted: &KeyPresence,
     ) -> Commit {
-        // The record is found again by these two when it has become durable.
+        // Partition and hash identify the record when it has become durable.
         assert!((fields.partition, fields.hash) == (key.partition, key.hash), "the record is the key's");
         assert!(self.partitions.contains(key.partition), "a core writes records of its own partitions");
         let log = &mut self.wal.instances[usize::from(instance)];
@@ -360,7 +362,7 @@ impl<D: Disk> Engine<D> {
         commit
     }
 
-    /// Ends a turn: starts the write of waiting frames that are due.
+    /// Ends an event-loop iteration: starts writing the queued frames that are due.
     pub fn end_turn(&mut self, now_us: u64) {
         self.set_time(now_us);
         self.go_on_expiring();
@@ -395,16 +397,16 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether the clock will be at or above this one after every start. If not, it soon will: a frame on its way says so. While this is
-    /// asked again and again, such frames are written before they are needed. Where writes are answered before they are on the disk,
-    /// nothing has to be there that is more durable.
+    /// Whether the clock is guaranteed to be at or above `clock` after any restart. If not, queues a frame that
+    /// persists a higher clock ceiling. Under repeated calls such frames are written ahead of need. Always true without
+    /// sync durability: the clock need not be more durable than the writes.
     pub fn keep_clock(&mut self, clock: Clock) -> bool {
         if self.config.durability != Durability::Sync {
             return true;
         }
         self.dots.clock.observe(clock);
         let soon_ms = clock.unix_ms() + self.config.limits.clock_ceiling_ms / 2;
-        // Right behind a failed write, a second failure would make the core read-only.
+        // Right after a failed write, a second failure would make the core read-only.
         let may_write = || self.keeps_clocks() && !self.failures.awaits_incarnation && !self.closing;
         if self.dots.kept_clock.unix_ms() < soon_ms && may_write() {
             self.wal.instances[usize::from(SMALL)].append_nothing(self.now_us);
@@ -412,8 +414,8 @@ impl<D: Disk> Engine<D> {
         clock <= self.dots.kept_clock
     }
 
-    /// Whether [`Engine::keep_clock`] may write. On a full disk it may, because a delete in a cluster needs a promise. It
-    /// leaves the last half of the reserve to the deletes themselves.
+    /// Whether [`Engine::keep_clock`] may write. It may on a full disk, because a delete in a cluster needs a Paxos
+    /// promise. It leaves the last half of the reserve to the deletes themselves.
     pub fn keeps_clocks(&self) -> bool {
         let has_reserve =
             || self.wal.instances[usize::from(SMALL)].room(&self.wal.segments) > self.config.segment_bytes(SMALL) / 8;
@@ -423,7 +425,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn next_write(&mut self, instance: usize) -> Result<Write, NoWrite> {
         let ceiling_ms = self.dots.clock.last().unix_ms() + self.config.limits.clock_ceiling_ms;
         let ceiling = Clock::from_unix_ms(ceiling_ms, 0);
-        // After a crash the clock goes on above it: a smaller one would let a dot be issued twice.
+        // After a crash the clock resumes above the ceiling. A lower ceiling would let a dot be issued twice.
         assert!(ceiling >= self.dots.clock.last(), "the ceiling is above all stamps");
         if !self.wal.instances[instance].fits_active(&self.wal.segments) {
             self.enter_durable();
@@ -441,7 +443,7 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// The smallest clock of a version in a record. A mark is no version of any key.
+/// The smallest clock of a version in a record. A flush marker is not a version of any key.
 pub(crate) fn oldest_clock(fields: &RecordFields<'_>) -> Clock {
     if fields.kind == Kind::Mark {
         return Clock::MAX;
@@ -457,37 +459,36 @@ pub(crate) fn commit_of(instance: usize, ordinal: u64) -> Commit {
     Commit { instance: u8::try_from(instance).expect("there are two instances"), ordinal }
 }
 
-/// True when an expiry instant, 0 for none, has come.
+/// True when the expiry time (0: none) has been reached.
 #[inline]
 pub(crate) fn is_expired(expires_at_ms: u64, now_ms: u64) -> bool {
     (1..=now_ms).contains(&expires_at_ms)
 }
 
-/// The key's state before a write, as far as the write needs it. Nearly always a stamp covers all of it without naming anything:
-/// its own actor's earlier dots, and everything up to its floor.
+/// A key's state before a write. Nearly always the new dot covers all of it without context entries: the actor's own
+/// earlier dots, and everything up to the context floor.
 pub(crate) struct PriorState {
-    /// Whether the key is there, and whether it is counted.
     counted: KeyPresence,
-    /// The stamp must be above this clock.
+    /// The new dot must be above this clock.
     above: Clock,
-    /// The state's context, where a stamp's own actor and floor do not cover it.
+    /// The key's context, if the new dot's actor and the context floor do not cover it.
     seen: Option<Context>,
 }
 
-/// Whether a key is there before a write, and whether it is counted.
+/// Whether a key exists before a write, and whether the key count includes it.
 pub(crate) struct KeyPresence {
-    /// Whether it has a value to be shown, as far as is known without its record.
+    /// Whether the key has a visible value, as far as is known without reading its record.
     existed: bool,
-    /// Whether memory holds anything of it.
+    /// Whether the key has an index entry or a pending write.
     pub(crate) known: bool,
-    /// Whether [`Engine::keys`] counts it, by its latest sibling: also a value that has expired, until that is noted.
+    /// Whether [`Engine::keys`] counts it, judged by its latest sibling. An expired value counts until its expiry is
+    /// processed.
     pub(crate) counts: bool,
-    /// What the index has, unless a pending write hides it.
+    /// The index entry, unless a pending write hides it.
     pub(crate) entry: Option<Entry>,
 }
 
 impl<D: Disk> Engine<D> {
-    /// The key's state, as far as a write must know it.
     fn before(&mut self, key: &Key<'_>, now_ms: u64) -> PriorState {
         let counted = self.counted(key, now_ms);
         let plain = match (self.pending.get(key.hash), &counted.entry) {
@@ -502,7 +503,8 @@ impl<D: Disk> Engine<D> {
         PriorState { counted, above: seen.highest(), seen: Some(seen) }
     }
 
-    /// The clock of a state of which a stamp's own actor and floor cover everything: nearly always. `None` of another one.
+    /// The entry's clock if a new dot's actor and the context floor cover its whole state (the common case), else
+    /// `None`.
     #[inline]
     fn plain_clock_of_entry(&self, partition: u16, entry: &Entry) -> Option<Clock> {
         if !self.keydir.is_plain(partition, entry) {
@@ -512,7 +514,7 @@ impl<D: Disk> Engine<D> {
         self.dots.is_covered(Dot::new(entry.clock, actor), floor).then_some(entry.clock)
     }
 
-    /// What a key counts for. A value that has expired is noted to be, so that the count of keys changes once.
+    /// Looks up a key's presence. An expired value is marked as expired here, so that the key count changes only once.
     pub(crate) fn counted(&mut self, key: &Key<'_>, now_ms: u64) -> KeyPresence {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
@@ -534,7 +536,7 @@ impl<D: Disk> Engine<D> {
             entry = self.keydir.index.get(key.partition, hash);
             counts = false;
         }
-        // Of several siblings with values it is not known here that all have expired.
+        // With several siblings, the index cannot show that all of their values have expired.
         let existed = counts || entry.is_some_and(|entry| self.keydir.has_sibling_with_value(key.partition, &entry));
         KeyPresence { existed, known: entry.is_some(), counts, entry }
     }
