@@ -1,14 +1,14 @@
-//! Deliberate bugs, by name: what the simulator must find.
+//! Named deliberate bugs for mutation testing: the simulator must find each.
 //!
 //! A build has the bugs only with both the feature `mutations` and debug assertions (the profiles `dev` and `sim`). A test can
 //! then switch one on per thread, and the places that [`mutated`] guards do the wrong thing. In any other build [`mutated`] is
 //! `false` at compile time. The feature alone would not do: Cargo unifies features, so `cargo build --release --workspace`
 //! passes it from the simulator to the server.
 //!
-//! It is not a fault of the world (those are injected from outside): each is a mistake that an earlier draft made, or that
-//! one might make while tidying up.
+//! These are not environment faults, which are injected from outside. Each is a mistake that an earlier draft made, or
+//! that a refactoring might introduce.
 //!
-//! Invariant: no mutation is on unless a test has switched it on, on its own thread, and it is off again when that ends.
+//! Invariant: a mutation is enabled only by a test, on its own thread, and only until that test ends.
 
 macro_rules! mutations {
     (
@@ -39,24 +39,24 @@ macro_rules! mutations {
         }
 
         impl Mutation {
-            /// Those of the data plane, which the simulator has to find.
+            /// The data plane's bugs, which the simulator has to find.
             pub const ALL: &'static [Mutation] = &[$(Mutation::$name,)+ $(Mutation::$ends_name,)+ $(Mutation::$moves_name,)+
                 $(Mutation::$claims_name,)+ $(Mutation::$nodes_name,)+];
-            /// Of these, such as concern what expires and ends.
+            /// The subset that concerns expiry, purge times and GC horizons.
             pub const OF_ENDS: &'static [Mutation] = &[$(Mutation::$ends_name,)+];
-            /// Of these, such as concern who holds what while members come and go.
+            /// The subset that concerns rebalancing.
             pub const OF_MOVES: &'static [Mutation] = &[$(Mutation::$moves_name,)+];
-            /// Of these, such as concern claims of a key.
+            /// The subset that concerns CASPaxos.
             pub const OF_CLAIMS: &'static [Mutation] = &[$(Mutation::$claims_name,)+];
-            /// Of these, the bugs between a client's connection and the protocol. Only runs of whole nodes find them.
+            /// The subset between a client's connection and the protocol. Only simulations of entire nodes find them.
             pub const OF_NODES: &'static [Mutation] = &[$(Mutation::$nodes_name,)+];
-            /// Those of the data plane that break no promise and only cost work, or break one too seldom for the simulator to
-            /// find: `tests/data_plane` finds each, or the tests of `holdings` and `rebalancer`.
+            /// Data plane bugs that only cost work, or break a guarantee too rarely for the simulator to find.
+            /// `tests/data_plane` or the tests in `rebalance` find each.
             pub const NARROW: &'static [Mutation] = &[$(Mutation::$narrow_name,)+];
-            /// Those of the membership map and the ring: `tests/control/bugs.rs` names the story that finds each.
+            /// Bugs in the membership map and the ring: `tests/control/bugs.rs` names the scenario that finds each.
             pub const MAP: &'static [Mutation] = &[$(Mutation::$map_name,)+];
 
-            /// Whether it does harm only where everything is deleted.
+            /// Whether it does harm only in runs with FLUSHALL.
             #[must_use]
             pub const fn is_of_flushes(self) -> bool {
                 matches!(self, Mutation::FlushWithoutLifting)
@@ -76,7 +76,7 @@ macro_rules! mutations {
                 }
             }
 
-            /// What is wrong then, as a sentence.
+            /// A one-sentence description of the bug.
             #[must_use]
             pub const fn text(self) -> &'static str {
                 match self {
@@ -94,42 +94,42 @@ macro_rules! mutations {
 }
 
 mutations! {
-    // Stamps and incarnations.
-    /// A node that was killed stamps on as the same actor (S1).
+    // Dots and incarnations.
+    /// A node that was killed keeps assigning dots as the same actor (S1).
     SameActorAfterCrash = "same-actor-after-crash",
-    /// A node whose own append failed stamps on as the same actor (S1).
+    /// A node whose own append failed keeps assigning dots as the same actor (S1).
     SameActorAfterFailedAppend = "same-actor-after-failed-append",
     /// A node that lost its disk comes back as the same actor (S1).
     SameActorAfterWipe = "same-actor-after-wipe",
-    /// A node that cannot store its new incarnation starts with it nevertheless, and takes it again the next time (S1).
+    /// A node starts although it cannot persist its new incarnation, and reuses it at the next start (S1).
     IncarnationNotDurable = "incarnation-not-durable",
-    /// A stamp does not see writes of the key that are still in flight (S2).
+    /// A new write's context omits the key's writes that are still in flight (S2).
     StampIgnoresInFlight = "stamp-ignores-in-flight",
-    /// Two writes of a key are stamped in one event: the second does not see the first (S2).
+    /// Two writes of a key get their dots in one event, so the second does not see the first (S2).
     LineMovesAtOnce = "line-moves-at-once",
-    /// A stamp follows the clock and the request alone, not what is stored (S2).
+    /// A dot is assigned from the clock and the request alone, ignoring the stored versions (S2).
     StampIgnoresStored = "stamp-ignores-stored",
-    /// A stamp need not be above the dots in the request's context (S2).
+    /// A new dot need not be above the dots in the request's context (S2).
     StampIgnoresContext = "stamp-ignores-context",
     /// A blind write's context is the live dots only, without the retained context (S2).
     BlindContextLiveOnly = "blind-context-live-only",
-    /// A blind write has seen nothing: plain SETs become siblings (S2).
+    /// A blind write has an empty context, so plain SETs become siblings (S2).
     BlindContextEmpty = "blind-context-empty",
     /// The connection's own last dot is not counted as seen (S9).
     OwnLastIgnored = "own-last-ignored",
-    /// The connection's own last dot does not raise the stamp (S9).
+    /// A new dot need not be above the connection's own last dot (S9).
     OwnLastNotInStamp = "own-last-not-in-stamp",
-    /// Another core than the partition's stamps for it (S4).
+    /// A core assigns dots for a partition of another core (S4).
     AnyCoreStamps = "any-core-stamps",
-    /// A fallback does not read its own hints before it stamps (S4).
+    /// A fallback does not read its own hints before it assigns a dot (S4).
     FallbackIgnoresOwnHints = "fallback-ignores-own-hints",
-    /// A fallback that has forgotten a hint which it stamped stamps on as the same actor (S4).
+    /// A fallback keeps its actor after it has dropped a hint whose dot it assigned (S4).
     FallbackKeepsActor = "fallback-keeps-actor",
 
-    // What is replicated.
-    /// Single versions travel instead of objects (S3).
+    // Replication.
+    /// Single versions are replicated instead of entire objects (S3).
     SingleVersionOnWire = "single-version-on-wire",
-    /// The retained context does not travel with the siblings (S3).
+    /// The retained context is not sent with the siblings (S3).
     ContextNotOnWire = "context-not-on-wire",
     /// A store replaces its object by the one that arrives instead of merging.
     ReplaceInsteadOfMerge = "replace-instead-of-merge",
@@ -137,165 +137,165 @@ mutations! {
     NewestSiblingOnly = "newest-sibling-only",
     /// A store drops a tombstone as soon as it is stored (S6).
     TombstoneDropped = "tombstone-dropped",
-    /// A cap on siblings binds merges too (S14).
+    /// The limit on siblings applies to merges too (S14).
     SiblingCapOnMerge = "sibling-cap-on-merge",
     /// The request's context is ignored: every write with one becomes a sibling.
     ContextIgnored = "context-ignored",
     /// A write with a context replaces whatever the coordinator holds.
     ContextTakenAsBlind = "context-taken-as-blind",
 
-    // Counting.
-    /// A write is acknowledged one answer before W.
+    // Quorums.
+    /// A write is acknowledged after W - 1 replies.
     AckBeforeW = "ack-before-w",
     /// A write is acknowledged before the coordinator's own store has it.
     AckBeforeStored = "ack-before-stored",
     /// A replica acknowledges what it has only in memory.
     ReplicaAcksBeforeDurable = "replica-acks-before-durable",
-    /// An answer counts twice if it comes twice.
+    /// A duplicate reply counts twice.
     CountTwice = "count-twice",
     /// A refusal counts as an acknowledgement.
     FailureCounts = "failure-counts",
-    /// A fallback's copy counts for PW.
+    /// A write to a fallback counts for PW.
     FallbackCountsForPw = "fallback-counts-for-pw",
-    /// A hint that a coordinator keeps beside its own copy counts as another copy (I1).
+    /// A hint that a coordinator keeps besides its own replica counts as a second replica (I1).
     OwnHintCounts = "own-hint-counts",
-    /// At the deadline a write is acknowledged with as many copies as there are (I1).
+    /// A write that times out is acknowledged with however many replicas it has reached (I1).
     TimeoutAsSuccess = "timeout-as-success",
-    /// An owner and the fallback that stands in for it both count (I2).
+    /// A replica and the fallback that substitutes for it both count (I2).
     OwnerAndFallbackCount = "owner-and-fallback-count",
     /// A fallback's "not found" counts for R.
     FallbackNotFoundCounts = "fallback-not-found-counts",
 
-    // Hints.
-    /// A hint is forgotten when it has been sent.
+    // Hinted handoff.
+    /// A hint is dropped when it is sent, before it is acknowledged.
     HintForgottenWhenSent = "hint-forgotten-when-sent",
-    /// A hint is forgotten after a while.
+    /// A hint is dropped when it reaches a certain age.
     HintForgottenByAge = "hint-forgotten-by-age",
-    /// A hint is handed to any owner and then forgotten (S5).
+    /// A hint is delivered to any replica instead of its target, and then dropped (S5).
     HintToAnyOwner = "hint-to-any-owner",
-    /// What was added to a hint while it was handed over is forgotten with it.
+    /// Versions added to a hint during its delivery are dropped with it.
     HintForgetsAdded = "hint-forgets-added",
-    /// Hints of deletes are forgotten without being handed over.
+    /// Hints of deletes are dropped without being delivered.
     HintSkipsTombstones = "hint-skips-tombstones",
-    /// Hints are kept in memory only: a restart forgets them.
+    /// Hints are kept in memory only, so a restart loses them.
     HintLostAtRestart = "hint-lost-at-restart",
-    /// A fallback keeps what it took for another as if it were an owner.
+    /// A fallback stores a hinted write as if it were a replica.
     HintKeptAsOwn = "hint-kept-as-own",
-    /// Hints are never handed over.
+    /// Hints are never delivered.
     HintNeverReplayed = "hint-never-replayed",
 
     // Reads and repair.
-    /// What a node tells that has lost its disk and is not refilled counts as an owner's word (S11).
+    /// The reply of a node that has lost its disk counts before its bootstrap is complete (S11).
     RefillingOwnerCounts = "refilling-owner-counts",
-    /// A read answers with the object that came last, without merging.
+    /// A read returns the object that arrived last, without merging.
     ReadDoesNotMerge = "read-does-not-merge",
-    /// A read answers one owner too early.
+    /// A read returns after one reply too few.
     ReadAnswersEarly = "read-answers-early",
-    /// A read that runs out of time answers without what owners that count have told of.
+    /// A read that times out returns without versions that replicas of its quorum have reported.
     ReadAnswersWithoutTold = "read-answers-without-told",
-    /// A read does not look whether it has found the connection's own write.
+    /// A read does not check that it has found the connection's own write.
     ReadIgnoresOwnLast = "read-ignores-own-last",
     /// Equal newest dots are taken for equal versions (S3).
     ReadComparesHighestDot = "read-compares-highest-dot",
-    /// What the disk does not tell counts as nothing there.
+    /// A failed disk read counts as "not found".
     LoadFailureAsAbsent = "load-failure-as-absent",
-    /// A replica tells of a deleted key as if it had never heard of it.
+    /// A replica reports a deleted key as never written.
     DeletedAsAbsent = "deleted-as-absent",
     /// Read repair does nothing.
     RepairSkipped = "repair-skipped",
-    /// Read repair leaves deletes out.
+    /// Read repair skips tombstones.
     RepairSkipsTombstones = "repair-skips-tombstones",
-    /// A plain delete takes no versions from others before it stamps (S7).
+    /// A plain delete does not read other replicas' versions before it assigns its dot (S7).
     DeleteDoesNotRead = "delete-does-not-read",
-    /// A plain delete is content with fallbacks where owners were asked for (S7).
+    /// A plain delete's read accepts fallbacks where PR requires replicas (S7).
     DeleteReadsAnybody = "delete-reads-anybody",
 
-    // Exchanges.
-    /// An exchange leaves deletes out.
+    // Anti-entropy.
+    /// An anti-entropy exchange skips tombstones.
     ExchangeSkipsTombstones = "exchange-skips-tombstones",
-    /// An exchange sends the newest version alone (S3).
+    /// An anti-entropy exchange sends only the newest version (S3).
     ExchangeSendsSingleVersions = "exchange-sends-single-versions",
-    /// An exchange repairs the other side only.
+    /// An anti-entropy exchange repairs only the peer.
     ExchangeOneWay = "exchange-one-way",
-    /// Of keys that differ only those of the first message are compared.
+    /// An anti-entropy exchange compares only the first message of each differing key range.
     ExchangeFirstKeysOnly = "exchange-first-keys-only",
-    /// That an owner lacks a write of which nobody keeps a hint is forgotten.
+    /// A replica that missed a write without a hint is not scheduled for anti-entropy.
     DirtyForgotten = "dirty-forgotten",
 
-    // Forwards and deadlines.
+    // Forwarding and deadlines.
     /// A blind write whose coordinator does not answer is tried at another (S8).
     BlindPutRetried = "blind-put-retried",
-    /// Writes of a key that come back in one event are stamped in it: the second does not see the first (S2).
+    /// Returned writes of a key get their dots in one event, so the second does not see the first (S2).
     ReturnedPutsStampedAtOnce = "returned-puts-stamped-at-once",
-    /// A write that an owner may have executed is refused later as if nobody had (S14).
+    /// A write that a replica may have executed is later reported as refused (S14).
     SuspectedPutRefused = "suspected-put-refused",
     /// A write loses its context on the way to its coordinator, and is blind there.
     ForwardLosesContext = "forward-loses-context",
-    /// The connection's own last dot does not travel with a write to its coordinator (S9).
+    /// The connection's own last dot is not forwarded with a write to its coordinator (S9).
     ForwardLosesOwnLast = "forward-loses-own-last",
     /// A forwarded write is executed after its deadline (S8).
     ForwardIgnoresDeadline = "forward-ignores-deadline",
-    /// A write that waited past its deadline is stamped nevertheless (S8).
+    /// A write that waited past its deadline is still assigned a dot (S8).
     StampAfterDeadline = "stamp-after-deadline",
     /// A duplicate of a forwarded write is executed again (S8).
     ForwardExecutedTwice = "forward-executed-twice",
     /// A write in doubt is reported as refused (S14).
     InDoubtAsNoReplicas = "in-doubt-as-no-replicas",
-    /// A reply to an earlier life's request is taken for one of this life's.
+    /// A reply to a request from before a restart is accepted for a current request.
     StaleReplyAccepted = "stale-reply-accepted",
     /// A write that timed out is never answered.
     TimeoutForgotten = "timeout-forgotten",
-    /// An owner answers "the same" to a question about a version that it has seen, whatever it has now.
+    /// A replica answers a digest read with "same" if it has ever seen the version, whatever it holds now.
     SameIfSeen = "same-if-seen",
 
     ends:
-    /// FLUSHALL deletes up to the leader's clock, and asks nobody what it stamps.
+    /// FLUSHALL deletes up to the leader's clock, without asking for the other members' clocks.
     FlushWithoutLifting = "flush-without-lifting",
-    /// A version ends with its own expiry, whatever it has replaced (E1).
+    /// A version's purge time is its own expiry, ignoring the versions that it replaced (E1).
     EndsIsOwnExpiry = "ends-is-own-expiry",
-    /// A write that replaces what its coordinator does not have ends all the same (E1).
+    /// A write gets a purge time although it replaces versions that its coordinator lacks (E1).
     EndsOfUnseen = "ends-of-unseen",
-    /// What has expired is judged by each node's own clock (E2).
+    /// Expiry is judged by each node's own clock instead of the cluster time (E2).
     OwnClockExpires = "own-clock-expires",
-    /// A node says to have no hints though it has some (F1).
+    /// A node's hint watermark ignores the hints that it holds (F1).
     LowIgnoresHints = "low-ignores-hints",
-    /// A floor is raised without members that do not answer (F1).
+    /// A GC horizon advances without the members that are down (F1).
     SilentMemberSkipped = "silent-member-skipped",
-    /// A floor is raised though owners do not have the same (F3).
+    /// A GC horizon advances although the replicas differ (F3).
     FloorWithoutRoots = "floor-without-roots",
-    /// Hints that were forgotten are back after a start, whatever others were told of them.
+    /// Dropped hints reappear after a restart, despite the hint watermark that was reported.
     ForgottenHintsReturn = "forgotten-hints-return",
-    /// What a version has replaced is forgotten after a while, whatever other owners still have.
+    /// Replaced versions are pruned from a context by age, although other replicas may still hold them.
     ReplacedForgottenByAge = "replaced-forgotten-by-age",
 
     moves:
-    /// A node that has lost its disk says to hold what it held (C5).
+    /// A node that has lost its disk keeps declaring its old replica states (C5).
     LossForgotten = "loss-forgotten",
-    /// A new heir is whole when it was compared with any one holder (C1).
+    /// A target replica counts as complete after catching up with any one holder (C1).
     WholeByAnyOne = "whole-by-any-one",
-    /// Whoever holds something and shall own nothing keeps it for itself (K6).
+    /// A holder that is no longer a target replica never hands off its data (K6).
     LeaverKeepsSilent = "leaver-keeps-silent",
-    /// One promise is enough to delete a copy (K1).
+    /// One handoff acknowledgement is enough to drop a replica (K1).
     OnePromiseIsEnough = "one-promise-is-enough",
-    /// A node that gave a partition away goes on stamping for it as the actor that it was (K10).
+    /// A node that has handed off a partition keeps assigning its dots as the same actor (K10).
     ReleasedActorStamps = "released-actor-stamps",
-    /// That a key is unknown counts though a node without a seat may have it.
+    /// A "not found" counts although a non-serving holder may have the key.
     AbsentWithoutWitness = "absent-without-witness",
-    /// Who has got all batches of a partition's records is taken to have everything.
+    /// A catch-up ends after the last batch of records, without the Merkle tree walk.
     BatchesAreEnough = "batches-are-enough",
-    /// Records that come in a batch replace what stands there.
+    /// Records from a batch overwrite the stored versions.
     BatchReplaces = "batch-replaces",
 
     claims:
-    /// Less than most of the guards are asked to promise a key.
+    /// A proposer prepares with fewer than a majority of the acceptors.
     PromisesOfFewer = "promises-of-fewer",
-    /// A guard promises a key to an older ballot than before.
+    /// An acceptor promises a lower ballot than one that it has promised before.
     PromisesBroken = "promises-broken",
-    /// A claimed write is stamped anew: its dot is not the ballot that was promised.
+    /// A Paxos write gets a new dot instead of the ballot that was promised.
     BallotIsNoDot = "ballot-is-no-dot",
-    /// A claimed write replaces only what it has seen: one that ended in doubt comes back beside it.
+    /// A Paxos write replaces only the versions that it has seen, so one left in doubt reappears beside it.
     OlderBallotStays = "older-ballot-stays",
-    /// A guard takes a claimed write though it has promised a newer ballot.
+    /// An acceptor accepts a write although it has promised a higher ballot.
     PromisedWriteTaken = "promised-write-taken",
 
     nodes:
@@ -305,7 +305,7 @@ mutations! {
     WriteOvertakes = "write-overtakes",
     /// A command joins a Paxos round whose read began before the command arrived.
     LateCommandsShareRead = "late-commands-share-read",
-    /// A SET is acknowledged although an earlier value with a later timestamp is shown in its place (S16).
+    /// A SET is acknowledged although reads return an earlier value with a later timestamp (S16).
     HiddenSetStays = "hidden-set-stays",
     /// A SET leaves an earlier value beside itself, which comes back when the SET is deleted or expires (S16).
     ReplacedValueStays = "replaced-value-stays",
@@ -325,81 +325,81 @@ mutations! {
     RollbackUnnoticed = "rollback-unnoticed",
     /// The status line counts a replica whose disk is full.
     FullReplicaCounts = "full-replica-counts",
-    /// Members hear a second process with the id of a living member.
+    /// Members accept a second process with the node id of a live member.
     CloneIsHeard = "clone-is-heard",
     /// The replicas of a restored node count as complete.
     RestoredReplicaCounts = "restored-replica-counts",
 
     narrow:
-    /// A node with a new disk hears of its own role before any other member's, and takes its empty partitions for complete.
+    /// A node with a new disk learns its own role before any other member, and takes its empty replicas for complete.
     EmptyNodeIsOnlyReplica = "empty-node-is-only-replica",
-    /// A start forgets promises, and older ballots are promised after it.
+    /// An acceptor loses its promises in a restart, and then promises lower ballots.
     PromisesForgotten = "promises-forgotten",
-    /// Guards promise to nodes that know other guards.
+    /// An acceptor promises to a proposer that has a different set of acceptors.
     PromisesToOtherGuards = "promises-to-other-guards",
-    /// A key is claimed while fewer than most guards have a plain value of it.
+    /// A Paxos round proceeds while fewer than a majority of the acceptors have the key's plain value.
     PlainValueNotSpread = "plain-value-not-spread",
-    /// A hint is taken of which others were told that there is none (F2).
+    /// A node stores a hint below the hint watermark that it has reported (F2).
     OldHintTaken = "old-hint-taken",
-    /// What comes after it was forgotten is kept (F4).
+    /// A late version below the GC horizon is stored (F4).
     StrayTaken = "stray-taken",
     /// A replica's tree counts as equal while it lacks a write that the replica has acknowledged (F9).
     FloorOverUnwritten = "floor-over-unwritten",
-    /// A partial replica discards its damaged files, before other replicas have made up for what these have lost.
+    /// A partial replica discards its damaged files before other replicas have restored the lost data.
     DamageDiscardedEarly = "damage-discarded-early",
-    /// A write leaves before the question of an earlier read of its key.
+    /// A write is sent before the digest read of an earlier read of its key.
     WriteOvertakesQuestion = "write-overtakes-question",
-    /// Owners compare their trees of the moment, not those at a cut.
+    /// Replicas compare their current Merkle trees instead of those at the cutoff epoch.
     ExchangeIgnoresCut = "exchange-ignores-cut",
-    /// Heirs of a new ring have seats before holders of old ones (C3).
+    /// The target replicas of a new ring serve in preference to the older holders (C3).
     HeirsCountFirst = "heirs-count-first",
-    /// A copy that takes writes is deleted by the promises of before (K3).
+    /// A replica that has accepted new writes is dropped on earlier handoff acknowledgements (K3).
     ReleasedWhileTaking = "released-while-taking",
-    /// What a node said before it was removed counts when it is back (C8).
+    /// The replica states that a node declared before its removal count when it returns (C8).
     ReturnedCountsAtOnce = "returned-counts-at-once",
-    /// What was found on a disk and is nobody's is left there (K5).
+    /// Data found on disk for a partition that the node does not hold is never handed off (K5).
     FoundIsIgnored = "found-is-ignored",
-    /// Who is whole, has no seat and shall own nothing any more stays whole (C7).
+    /// A complete holder that is neither a serving nor a target replica stays complete (C7).
     SpareStaysWhole = "spare-stays-whole",
-    /// Who takes the seat of a node that has not handed over counts at once (C4).
+    /// A replica that replaces one that has not handed off counts at once, without a bootstrap (C4).
     MovesUpUncompared = "moves-up-uncompared",
-    /// A member that holds something else than is known is taken to have what it had (C2).
+    /// A member's stale replica states are trusted although its digest has changed (C2).
     UnheardHasNothing = "unheard-has-nothing",
-    /// An owner that is being filled counts for PW, while enough others have everything.
+    /// A bootstrapping replica counts for PW although enough others are complete.
     PartOwnerCountsForPw = "part-owner-counts-for-pw",
-    /// An owner counts for PW although it goes by other routes, by which it may have no seat.
+    /// A replica counts for PW although it has different routes, by which it may not be serving.
     UnseatedCountsForPw = "unseated-counts-for-pw",
-    /// An heir promises before it knows that the other heirs are whole, and so which of them has the next seat.
+    /// A target replica acknowledges a handoff before it knows that all targets are complete, and which serves next.
     PromisesOutOfTurn = "promises-out-of-turn",
-    /// A new heir that is whole takes the seat of an owner that is being filled.
+    /// A newly complete target replica displaces a serving replica that is still bootstrapping.
     TakesFilledSeat = "takes-filled-seat",
-    /// A copy is deleted before it is stored that this node has none (K9).
+    /// A replica's data is deleted before the end of its handoff is persisted (K9).
     DeletedBeforeStored = "deleted-before-stored",
-    /// Records that came in a batch count before they are on the disk.
+    /// Records from a batch count before they are on disk.
     BatchCountsBeforeTaken = "batch-counts-before-taken",
-    /// A copy is deleted though there are fewer heirs than copies are wanted (K7).
+    /// A replica is dropped although there are fewer target replicas than the replication factor (K7).
     ReleasedToFewer = "released-to-fewer",
-    /// A plain delete that waited for an actor does not ask again what there is, though this node may have given its copy away (S7).
+    /// A plain delete that waited for an actor does not read again, although a handoff may have happened (S7).
     DeleteForgetsOwn = "delete-forgets-own",
 
     map:
-    /// Of two maps' entries of a node the later one is kept whole (S13).
+    /// Merging maps keeps a node's later entry as a whole, instead of merging its fields (S13).
     WholeEntryLastWriterWins = "whole-entry-last-writer-wins",
     /// A node that announces a new incarnation is Active again (S13).
     IncarnationChangesRole = "incarnation-changes-role",
     /// A removal is carried out at once, without an intent (S13).
     RemovalWithoutIntent = "removal-without-intent",
-    /// A removal does not look whether another one was carried out since it was published (S13).
+    /// A removal does not check whether another one was carried out since it was published (S13).
     RemovalIgnoresOthers = "removal-ignores-others",
     /// A ring's fingerprint is that of the map (S13).
     FingerprintOfMap = "fingerprint-of-map",
-    /// What is written is stamped by the wall clock, not above what the map has.
+    /// A map update takes its timestamp from the wall clock, not above the map's timestamps.
     StampIgnoresMap = "stamp-ignores-map",
-    /// A forgotten node's tombstone is an entry like others: a later one takes its place.
+    /// A later entry replaces the tombstone of a forgotten node.
     ForgottenComesBack = "forgotten-comes-back",
-    /// A node does not look whether what the map says of it is what it says itself.
+    /// A node does not check that its entry in the map matches its own announcement.
     AnnouncedOnce = "announced-once",
-    /// A node whose disk was put back speaks on under an incarnation that was used (S1).
+    /// A node whose disk was rolled back reuses an incarnation (S1).
     LostIncarnationUsed = "lost-incarnation-used",
 }
 

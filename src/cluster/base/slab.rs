@@ -1,16 +1,16 @@
-//! Requests under way, found again by a number that is never used twice.
+//! A generational slab of in-flight requests, addressed by handles that are never reused.
 //!
-//! A place keeps what it held when its request ends: the next one takes over the buffers, so that nothing is allocated for a
-//! request once there have been as many at a time before.
+//! A slot keeps its contents when its request ends, and the next request reuses the buffers. So requests allocate
+//! nothing once the slab has reached its peak size.
 //!
 //! The crates `slab` and `slotmap` cannot replace it. Handles go on the wire as request ids, so their slots and generations are
 //! fixed: `slab` has no generations, `slotmap` counts them in steps of two, and both drop a value with its buffers on removal.
 //!
-//! Invariant: a handle names one request for ever; after the request's end it names nothing.
+//! Invariant: a handle identifies only one request, and nothing after that request has ended.
 
 use crate::base::ids::{RequestId, StoreToken};
 
-/// What a number names.
+/// The kind of request that a handle identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Put,
@@ -46,7 +46,7 @@ impl Kind {
     ];
 }
 
-/// One request.
+/// Identifies one in-flight request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Handle {
     pub(crate) kind: Kind,
@@ -55,17 +55,17 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    /// Its place: below the most requests of its kind at a time.
+    /// The slot index, below the slab's capacity.
     pub(crate) const fn slot(self) -> u32 {
         self.slot
     }
 
-    /// As it travels in messages.
+    /// The handle as a request id for messages.
     pub(crate) fn request(self) -> RequestId {
         RequestId(self.pack(0))
     }
 
-    /// As it goes to the store and back; `part` tells one of the request's operations from the others.
+    /// The handle as a token for the store; `part` distinguishes the request's operations.
     pub(crate) fn token(self, part: u8) -> StoreToken {
         StoreToken(self.pack(part))
     }
@@ -78,12 +78,12 @@ impl Handle {
         kind << 60 | u64::from(part) << 52 | u64::from(self.slot) << 32 | u64::from(self.generation)
     }
 
-    /// What a number from outside names, if it can name anything.
+    /// Parses an untrusted request id; `None` if it is malformed.
     pub(crate) fn of_request(request: RequestId) -> Option<Handle> {
         Self::unpack(request.0).and_then(|(handle, part)| (part == 0).then_some(handle))
     }
 
-    /// What a token names, and which of its operations; `None` where no request waits.
+    /// Parses a token into its handle and `part`; `None` if no request waits for it.
     pub(crate) fn of_token(token: StoreToken) -> Option<(Handle, u8)> {
         Self::unpack(token.0)
     }
@@ -106,20 +106,20 @@ struct Place<T> {
 pub(crate) struct Slab<T> {
     kind: Kind,
     places: Vec<Place<T>>,
-    /// One bit a place: in use. Apart from the places, so that a look through all of them touches little memory.
+    /// One bit per slot, set if it is in use. Stored apart from the slots, so that a scan touches little memory.
     live: Vec<u64>,
     free: Vec<u32>,
     max: usize,
 }
 
 impl<T: Default> Slab<T> {
-    /// Room for `max`.
+    /// A slab for at most `max` requests.
     pub(crate) fn new(kind: Kind, max: usize) -> Self {
         assert!(max <= crate::base::limits::SLOTS_MAX, "a slot has 20 bits");
         Self { kind, places: Vec::new(), live: Vec::new(), free: Vec::new(), max }
     }
 
-    /// A place for a new request, with whatever the last one there left; `None` when all are taken.
+    /// Allocates a slot, which still has its previous contents; `None` if all are in use.
     pub(crate) fn claim(&mut self) -> Option<Handle> {
         let slot = match self.free.pop() {
             Some(slot) => slot,
@@ -139,7 +139,7 @@ impl<T: Default> Slab<T> {
         Some(Handle { kind: self.kind, slot, generation: place.generation })
     }
 
-    /// The request, if it is still under way.
+    /// The request, if it is still in flight.
     pub(crate) fn get(&mut self, handle: Handle) -> Option<&mut T> {
         assert!(handle.kind == self.kind, "an answer to another kind of request would go to this one");
         let is_live = self.is_live(handle.slot);
@@ -151,7 +151,7 @@ impl<T: Default> Slab<T> {
         self.live.get(slot as usize / 64).is_some_and(|bits| bits >> (slot % 64) & 1 == 1)
     }
 
-    /// The same request under a new number: what is still to come for the old one comes too late.
+    /// Gives the request a new handle, so that replies to the old one count as late.
     pub(crate) fn renew(&mut self, handle: Handle) -> Handle {
         assert!(self.get(handle).is_some(), "what is renewed is under way");
         let place = &mut self.places[handle.slot as usize];
@@ -159,30 +159,30 @@ impl<T: Default> Slab<T> {
         Handle { generation: place.generation, ..handle }
     }
 
-    /// The end of a request.
+    /// Frees the slot of a finished request.
     pub(crate) fn release(&mut self, handle: Handle) {
         assert!(self.get(handle).is_some(), "a request ends once");
         self.live[handle.slot as usize / 64] &= !(1 << (handle.slot % 64));
         self.free.push(handle.slot);
     }
 
-    /// All requests, by place.
+    /// All requests, in slot order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         let live = |(slot, _): &(usize, &Place<T>)| self.is_live(*slot as u32);
         self.places.iter().enumerate().filter(live).map(|(_, place)| &place.thing)
     }
 
-    /// The request in a place.
+    /// The request in a slot.
     pub(crate) fn at(&self, slot: u32) -> Option<Handle> {
         self.is_live(slot).then(|| Handle { kind: self.kind, slot, generation: self.places[slot as usize].generation })
     }
 
-    /// Places that were ever in use.
+    /// The number of slots that were ever in use.
     pub(crate) fn slots(&self) -> u32 {
         self.places.len() as u32
     }
 
-    /// Requests under way.
+    /// The number of requests in flight.
     pub(crate) fn len(&self) -> usize {
         self.places.len() - self.free.len()
     }
