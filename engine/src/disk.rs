@@ -1,10 +1,9 @@
-//! What the engine asks of a disk. Production implements it over the core's ring, tests over memory.
+//! The engine's disk interface. Production implements it on the core's io_uring, tests in memory.
 //!
-//! Two ways in: plain async calls for everything off the hot path, and [`File::start_write`] / [`File::start_read`], whose
-//! completion whoever drives the core hands to `Engine::on_completion`.
+//! Everything off the hot path uses plain async calls. The hot path uses [`File::start_write`] / [`File::start_read`],
+//! whose completions the core's event loop passes to `Engine::on_completion`.
 //!
-//! Offsets and lengths are multiples of 4096. Paths are relative to the data directory, unless they begin at the
-//! root.
+//! Offsets and lengths are multiples of 4096. Paths are absolute or relative to the data directory.
 
 pub(crate) mod buffer;
 pub mod memory;
@@ -12,22 +11,22 @@ pub(crate) mod watermarks;
 
 use crate::disk::buffer::AlignedBuffer;
 
-/// Names one operation between its start and its completion.
+/// Identifies an operation between its start and its completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct OperationId(pub u64);
 
-/// The end of an operation that was started.
+/// The completion of a started operation.
 #[derive(Debug)]
 pub struct Completion {
-    /// Which one.
+    /// The operation that completed.
     pub operation: OperationId,
-    /// A part is an error.
+    /// The result. A partial read or write is an error.
     pub result: Result<(), DiskError>,
     /// The buffer given at the start.
     pub buffer: AlignedBuffer,
 }
 
-/// What a disk may answer instead.
+/// The error of a disk operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
     /// No such file.
@@ -47,22 +46,22 @@ pub enum DiskError {
         /// Which operation.
         what: &'static str,
     },
-    /// Fewer bytes than asked for.
+    /// A short read or write.
     #[error("{what} moved {bytes} of {expected} bytes")]
     Short {
         /// Which operation.
         what: &'static str,
-        /// Moved.
+        /// Bytes transferred.
         bytes: u64,
-        /// Asked for.
+        /// Bytes requested.
         expected: u64,
     },
 }
 
 impl DiskError {
-    /// Whether a link cannot be made there at all: between file systems, or in one that has none.
+    /// Whether hard links are impossible here: across file systems, or on one without support for them.
     pub(crate) fn is_no_link(&self) -> bool {
-        // As Linux numbers them, everywhere the same.
+        // Linux error numbers, the same on all architectures.
         const EPERM: i32 = 1;
         const EXDEV: i32 = 18;
         const EMLINK: i32 = 31;
@@ -74,9 +73,9 @@ impl DiskError {
 /// How a file is opened; always for direct I/O.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
-    /// Created if it is not there, to be read and written: durable only after [`File::sync`].
+    /// Read and write, created if missing. Writes are durable only after [`File::sync`].
     Prepare,
-    /// There already, for the log: every write is durable when it has ended.
+    /// An existing log segment. Every write is durable when it completes.
     Log,
     /// For reading.
     Read,
@@ -85,9 +84,9 @@ pub enum OpenMode {
 /// Space of the file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// All of it.
+    /// Total capacity.
     pub total_bytes: u64,
-    /// What may still be used.
+    /// Free space.
     pub available_bytes: u64,
 }
 
@@ -96,17 +95,17 @@ pub trait Disk: Clone + 'static {
     /// Its open files.
     type File: File;
 
-    /// Makes a directory and what is above it.
+    /// Creates a directory and its parents.
     async fn create_directory(&self, path: &str) -> Result<(), DiskError>;
-    /// Names in a directory, sorted; none for a directory that is not there.
+    /// The names in a directory, sorted; empty if the directory does not exist.
     async fn list(&self, directory: &str) -> Result<Vec<String>, DiskError>;
     /// Opens a file.
     async fn open(&self, path: &str, mode: OpenMode) -> Result<Self::File, DiskError>;
     /// Removes a file.
     async fn remove(&self, path: &str) -> Result<(), DiskError>;
-    /// Removes several files, in order, up to the first that cannot be; one that is not there is passed over.
+    /// Removes files in order, stopping at the first failure. Missing files are skipped.
     async fn remove_many(&self, paths: Vec<String>) -> Result<(), DiskError>;
-    /// Gives a file a second name, which must be free.
+    /// Creates a hard link; `to` must not exist.
     async fn link(&self, from: &str, to: &str) -> Result<(), DiskError>;
     /// Removes an empty directory.
     async fn remove_directory(&self, path: &str) -> Result<(), DiskError>;
@@ -114,9 +113,9 @@ pub trait Disk: Clone + 'static {
     async fn sync_directory(&self, path: &str) -> Result<(), DiskError>;
     /// Writes several buffers, in order; durable only after a sync.
     async fn write_many(&self, writes: Vec<(Self::File, u64, AlignedBuffer)>) -> Result<(), DiskError>;
-    /// As [`File::sync`] for several files: several at a time cost the device hardly more than one.
+    /// As [`File::sync`] for several files. Concurrent syncs cost the device little more than one.
     async fn sync_many(&self, files: Vec<Self::File>) -> Result<(), DiskError>;
-    /// Whether operations off the hot path may take their time from now on, so that those of clients wait less.
+    /// Sets whether background I/O may be slowed down to reduce the latency of client I/O.
     fn set_gentle(&self, _is_gentle: bool) {}
     /// Space of its file system.
     fn space(&self) -> Result<Space, DiskError>;
@@ -126,16 +125,16 @@ pub trait Disk: Clone + 'static {
 pub trait File: Clone + 'static {
     /// Its length.
     async fn size(&self) -> Result<u64, DiskError>;
-    /// Makes it `bytes` long, all of it zeros that were written: a later write into it changes no metadata. Durable only after
-    /// [`File::sync`].
+    /// Sets the length to `bytes` and writes zeros throughout, so that later writes change no metadata. Durable only
+    /// after [`File::sync`].
     async fn fill_zeros(&self, bytes: u64) -> Result<(), DiskError>;
-    /// Cuts it to `bytes`, which is not more than its length. Durable only after [`File::sync`].
+    /// Truncates the file to `bytes`, at most its length. Durable only after [`File::sync`].
     async fn truncate(&self, bytes: u64) -> Result<(), DiskError>;
-    /// Makes what was written durable.
+    /// Makes earlier writes durable.
     async fn sync(&self) -> Result<(), DiskError>;
     /// Reads; fewer bytes only at the end of the file.
     async fn read_at(&self, offset: u64, bytes: usize) -> Result<AlignedBuffer, DiskError>;
-    /// Writes the buffer from byte `skip` on, to `offset`; gives the buffer back.
+    /// Writes the buffer from byte `skip` on, to `offset`; returns the buffer.
     async fn write_at(&self, offset: u64, buffer: AlignedBuffer, skip: usize) -> Result<AlignedBuffer, DiskError>;
     /// Starts to write the buffer from byte `skip` on, to `offset`.
     fn start_write(&self, operation: OperationId, offset: u64, buffer: AlignedBuffer, skip: usize);

@@ -1,23 +1,24 @@
-//! Hints: objects that this core keeps for other nodes, until those have them.
+//! Storage for hinted handoff (Dynamo, DeCandia et al. 2007, section 4.6): objects kept until their target replica has
+//! them.
 //!
-//! Each target has a partition of its own, numbered from the number of the cluster's partitions on, whose records, files and
-//! index are like any other's. A hint's *name* takes the place of its key's hash, so that the same key may be kept for several
-//! nodes, and be this node's own as well; it says which partition of the cluster the key is of, and for whom it is kept:
+//! Each target node has its own hint partition, numbered after the cluster's partitions, with ordinary records, files
+//! and index. A hint's *name* replaces its key's hash, so that one key can be stored for several targets and for this
+//! node too. The name encodes the key's home partition and the target:
 //!
 //! ```text
 //! hash of the key, its upper 58 bits │ partition of the key 14 │ zeros 8 │ target 48
 //! ```
 //!
-//! Of that the index knows the first 72 bits, and the rest is the same for all hints of a partition: whatever lists hints needs
-//! no record. The target is in every record and in the names of files, so numbers need no list on disk: a number is its
-//! target's as long as anything of it is on the disk. Two keys of one partition that share 58 bits of hash are not told apart
-//! among the hints of a node.
+//! The index holds the first 72 bits, and the rest is the same for all hints of a partition, so listing hints reads no
+//! record. The target is in every record and file name, so no mapping is stored: a partition number belongs to its
+//! target while any of its data is on disk. Among one target's hints, two keys of one partition that share 58 bits of
+//! hash are not distinguished.
 //!
-//! **Forgetting** is not written: a hint leaves the index, and its record goes when its file does. Until then a start finds it
-//! again. What is so old that others were told that it is gone (`gc::hint_watermark`), the start passes over; the rest is handed over once more, which
-//! changes nothing there.
+//! **Dropping** a hint is not logged: the hint leaves the index, and its record disappears with its file. Until then
+//! recovery finds it again. Recovery skips hints below the hint watermark that other nodes were given
+//! (`gc::hint_watermark`). The rest are handed off again, which is idempotent.
 //!
-//! Invariant: a partition for hints has one target, and a target one partition.
+//! Invariant: a hint partition has one target, and a target has one hint partition.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -33,7 +34,7 @@ use crate::partition_files::{DIRECTORY, hints_path, partition_path};
 use crate::read::ObjectFound;
 use crate::recovery::MovedHint;
 
-/// A node id has so many bits.
+/// Bits of a node id.
 const TARGET_BITS: u32 = 48;
 const PARTITION_SHIFT: u32 = 56;
 const PARTITION_BITS: u32 = 14;
@@ -42,19 +43,19 @@ const HASH_SHIFT: u32 = PARTITION_SHIFT + PARTITION_BITS;
 /// The nodes that this core keeps hints for.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
-    /// By the partitions' slots among those for hints; `None` is free.
+    /// The target of each hint slot; `None` if the slot is free.
     targets: Vec<Option<u64>>,
     by_target: BTreeMap<u64, u16>,
     /// Keys that pending writes add, by slot.
     added: Vec<u64>,
-    /// The oldest version of any hint since there was none, by slot.
+    /// Per slot: the oldest version of any hint since the partition was last empty.
     oldest: Vec<Clock>,
-    /// Names that were forgotten while something was in flight: of each instance the first commit that is not older. Nothing of
-    /// them is stored before all older ones have ended.
+    /// Hints dropped while log writes were in flight, with each instance's first commit after the drop. Nothing is
+    /// stored under such a name until all earlier commits have ended.
     dropped: BTreeMap<u128, [u64; 2]>,
-    /// While a store opens with another number of cores: the hints that belong to this core now, by name.
+    /// While the store opens with a changed core count: the hints that now belong to this core, by name.
     pub(crate) moved: BTreeMap<u128, MovedHint>,
-    /// Bytes of the records that this came from.
+    /// Bytes of the records that `moved` was built from.
     pub(crate) moved_bytes: usize,
 }
 
@@ -65,12 +66,12 @@ fn name_of(hash: u128, partition: u16, target: u64) -> u128 {
     hash >> HASH_SHIFT << HASH_SHIFT | u128::from(partition) << PARTITION_SHIFT | u128::from(target)
 }
 
-/// The same, from what the index knows of it.
+/// The name of a hint, rebuilt from its index hash.
 fn name_in_index(hash: IndexHash, target: u64) -> u128 {
     u128::from(hash.high) << 64 | u128::from(hash.low) << PARTITION_SHIFT | u128::from(target)
 }
 
-/// The partition of the key of a hint.
+/// The home partition of a hint's key.
 pub(crate) fn home_of(name: u128) -> u16 {
     (name >> PARTITION_SHIFT) as u16 & ((1 << PARTITION_BITS) - 1)
 }
@@ -81,7 +82,8 @@ pub(crate) fn target_of(name: u128) -> u64 {
 }
 
 impl<D: Disk> Engine<D> {
-    /// The partition for hints of a node (48 bits), made if there is none; `None` when there are as many as there may be.
+    /// Returns the hint partition of a node (48-bit id), creating it if needed. `None` if the limit of hint partitions
+    /// is reached.
     pub fn add_hint_partition(&mut self, target: u64) -> Option<u16> {
         assert!(!self.config.is_alone && target < 1 << TARGET_BITS, "hints are for other nodes of a cluster");
         if let Some(partition) = self.hint_partition(target) {
@@ -99,37 +101,37 @@ impl<D: Disk> Engine<D> {
         Some(partition)
     }
 
-    /// The partition for hints of a node.
+    /// The hint partition of a node.
     pub fn hint_partition(&self, target: u64) -> Option<u16> {
         self.hints.by_target.get(&target).copied()
     }
 
-    /// The name of the hint that the index knows by this hash; `None` in a partition of the cluster.
+    /// The name of the hint with this index hash; `None` in a data partition.
     pub(crate) fn name_of_hint(&self, partition: u16, hash: IndexHash) -> Option<u128> {
         let target = self.partitions.is_hints(partition).then(|| self.hints.targets[self.hint_slot(partition)])?;
         Some(name_in_index(hash, target.expect("a partition with hints has a target")))
     }
 
-    /// Nodes for which this core keeps anything, ascending, and of how many keys.
+    /// The nodes for which this core has hints, ascending, with the number of hints.
     pub fn hint_targets(&self) -> impl Iterator<Item = (u64, u64)> {
         let counts = self.hints.by_target.keys().map(|target| (*target, self.hint_count(*target)));
         counts.filter(|(_, count)| *count > 0)
     }
 
-    /// How many keys are kept for a node, with those that are not durable yet.
+    /// Number of hints for a node, including those that are not yet durable.
     pub fn hint_count(&self, target: u64) -> u64 {
         let Some(partition) = self.hint_partition(target) else { return 0 };
         self.keydir.index.len_in(partition) as u64 + self.hints.added[self.hint_slot(partition)]
     }
 
-    /// A key's hint for a node, for [`Engine::versions`], [`Engine::merge`] and whatever else takes a key. `None` where the node
-    /// has no partition for hints.
+    /// The key under which `key`'s hint for a node is stored, for [`Engine::versions`], [`Engine::merge`] and other
+    /// methods that take a key. `None` if the node has no hint partition.
     pub fn hint_key<'a>(&self, key: &Key<'a>, target: u64) -> Option<Key<'a>> {
         let partition = self.hint_partition(target)?;
         Some(Key { bytes: key.bytes, partition, hash: name_of(key.hash, key.partition, target) })
     }
 
-    /// Shows `visit` the nodes for which something of a key is kept, ascending.
+    /// Visits the nodes for which a hint of `key` is stored, ascending.
     pub fn hinted_for(&self, key: &Key<'_>, mut visit: impl FnMut(u64)) {
         for target in self.hints.by_target.keys() {
             let hint = self.hint_key(key, *target).expect("the target has a partition");
@@ -144,8 +146,8 @@ impl<D: Disk> Engine<D> {
         is_pending || self.keydir.index.get(hint.partition, IndexHash::of(hint.hash)).is_some()
     }
 
-    /// Shows `visit` at most `max` hints of a node, in the order of their names, from the first at or behind `from`: the
-    /// partition of the key, the hint's name, and its newest dot. What is not durable yet is among them.
+    /// Visits at most `max` hints of a node in name order, starting at `from`, including those not yet durable. `visit`
+    /// receives the key's home partition, the hint's name, and its newest dot.
     pub fn hints(&self, target: u64, from: u128, max: usize, mut visit: impl FnMut(u16, u128, Dot)) {
         let Some(partition) = self.hint_partition(target) else { return };
         let mut found: Vec<(u128, Dot)> = Vec::new();
@@ -174,8 +176,7 @@ impl<D: Disk> Engine<D> {
         found.into_iter().for_each(|(name, dot)| visit(home_of(name), name, dot));
     }
 
-    /// Appends the key of a hint that is known by its name, and its encoded object; `fetched` as for
-    /// [`Engine::object_with`].
+    /// Appends the key and the encoded object of the hint called `name`; `fetched` as for [`Engine::object_with`].
     pub fn hint_object(
         &mut self,
         target: u64,
@@ -187,8 +188,8 @@ impl<D: Disk> Engine<D> {
         self.object_by_hash((partition, name), fetched, key_out, object_out)
     }
 
-    /// Forgets a hint that was handed over. `dot` is the newest dot that was handed over: a hint with another one stays. It also
-    /// stays while a write of it is in flight or waits to be merged. Returns whether it was forgotten.
+    /// Drops a hint after its handoff, and returns whether it did. `dot` is the newest dot that was delivered. The hint
+    /// stays if its newest dot differs, or if a write or merge of it is pending.
     pub fn forget(&mut self, hint: &Key<'_>, dot: Dot) -> bool {
         assert!(self.partitions.is_hints(hint.partition), "only hints are forgotten");
         assert_eq!(
@@ -200,7 +201,7 @@ impl<D: Disk> Engine<D> {
             return false;
         }
         let (partition, hash) = (hint.partition, IndexHash::of(hint.hash));
-        // Siblings of it may have ended since it was written.
+        // Some siblings may have been purged since the hint was written.
         let known =
             self.keydir.index.get(partition, hash).map(|entry| self.keydir.versions_of_entry(partition, &entry));
         if known.and_then(|versions| versions.latest()).is_none_or(|latest| latest.dot != dot) {
@@ -208,7 +209,7 @@ impl<D: Disk> Engine<D> {
         }
         self.remove_entry(partition, hash);
         self.counts.hints_forgotten += 1;
-        // An older record of it may still be on its way in the other instance.
+        // An older record of the hint may still be in flight in the other instance.
         if !self.wal.is_quiet() {
             let first = [0, 1].map(|instance: usize| self.wal.instances[instance].next_ordinal());
             self.hints.dropped.insert(hint.hash, first);
@@ -216,7 +217,7 @@ impl<D: Disk> Engine<D> {
         true
     }
 
-    /// Lets go of forgotten names of which nothing older is on its way any more.
+    /// Stops tracking dropped hints once no older write is in flight.
     pub(crate) fn prune_dropped_hints(&mut self) {
         if !self.hints.dropped.is_empty() {
             let logs = &self.wal.instances;
@@ -229,7 +230,7 @@ impl<D: Disk> Engine<D> {
         usize::from(partition - self.partitions.hints().start)
     }
 
-    /// One more partition for hints, without a target.
+    /// Adds a hint partition without a target.
     fn grow_hints(&mut self) -> Option<u16> {
         let partition = self.partitions.add_hints()?;
         self.keydir.add_hints();
@@ -247,7 +248,7 @@ impl<D: Disk> Engine<D> {
         assert!(known.is_none() && other.is_none(), "a partition for hints has one target, and a target one partition");
     }
 
-    /// Notes the target of a partition for hints, as a file or a record on the disk says. False if another one says otherwise.
+    /// Sets a hint partition's target from a file or record on disk. Returns false on a conflict with an earlier one.
     pub(crate) fn adopt_hints(&mut self, partition: u16, target: u64) -> bool {
         while !self.partitions.hints().contains(&partition) {
             if self.grow_hints().is_none() {
@@ -263,25 +264,25 @@ impl<D: Disk> Engine<D> {
         true
     }
 
-    /// A hint enters the index; this is its oldest version.
+    /// Records the oldest version of a hint that enters the index.
     pub(crate) fn note_oldest_hint(&mut self, partition: u16, oldest: Clock) {
         let slot = self.hint_slot(partition);
         let known = &mut self.hints.oldest[slot];
         *known = oldest.min(*known);
     }
 
-    /// The oldest version of a hint that there was since there was none.
+    /// The oldest version of any hint since the partition was last empty.
     pub(crate) fn oldest_hint_since_none(&self, partition: u16) -> Clock {
         self.hints.oldest[self.hint_slot(partition)]
     }
 
-    /// There is none.
+    /// Called when the partition has no hints.
     pub(crate) fn reset_oldest_hint(&mut self, partition: u16) {
         let slot = self.hint_slot(partition);
         self.hints.oldest[slot] = Clock::MAX;
     }
 
-    /// A pending write adds a key, or ceases to: it has become durable.
+    /// Counts a hint that a pending write adds, or uncounts it (`adds` false) when the write has become durable.
     pub(crate) fn note_added_hint(&mut self, partition: u16, adds: bool) {
         if self.partitions.is_hints(partition) {
             let slot = self.hint_slot(partition);
@@ -290,7 +291,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Counts anew which hints pending writes add.
+    /// Recounts the hints that pending writes add.
     pub(crate) fn recount_hints(&mut self) {
         self.hints.added.fill(0);
         let hints = self.pending.iter().filter(|(_, write)| self.partitions.is_hints(write.partition));
@@ -309,7 +310,7 @@ impl<D: Disk> Engine<D> {
         hints_path(&self.config.directory(), partition, target, number)
     }
 
-    /// Where partitions' files are.
+    /// The directories that hold partition files.
     pub(crate) fn partition_directories(&self) -> Vec<String> {
         let of_hints = (!self.hints.targets.is_empty()).then(|| self.config.directory());
         std::iter::once(DIRECTORY.to_owned()).chain(of_hints).collect()
@@ -317,13 +318,13 @@ impl<D: Disk> Engine<D> {
 }
 
 impl Hints {
-    /// Whether a name was forgotten and older records of it may be on their way.
+    /// Whether a hint was dropped while older records of it may still be in flight.
     #[inline]
     pub(crate) fn is_drop_pending(&self, name: u128) -> bool {
         !self.dropped.is_empty() && self.dropped.contains_key(&name)
     }
 
-    /// Whether a record that has become durable is of a hint that was forgotten since it was written.
+    /// Whether a record that has become durable belongs to a hint that was dropped after it was written.
     #[inline]
     pub(crate) fn was_dropped(&self, name: u128, commit: Commit) -> bool {
         if self.dropped.is_empty() {

@@ -1,12 +1,12 @@
-//! A store's work beside reads and writes: segments prepared and reused, expired keys noted, tombstones dropped, the
-//! disk's space watched, failures counted.
+//! Periodic work: preallocating and recycling log segments, expiring keys, dropping tombstones, monitoring disk space
+//! and handling write failures.
 //!
-//! A *tombstone* (an expired value is one too) hides older records of its key. It goes with its segment, and only when
-//! nothing that it could hide is left: its segment is the oldest of its instance, and everything the other instance still
-//! has was begun after it was closed.
+//! A *tombstone* (including an expired value) hides older records of its key. It is dropped with its segment, and only
+//! when nothing that it could hide is left: its segment is the oldest of its instance, and all remaining segments of
+//! the other instance were started after it was closed.
 //!
-//! Invariant: a segment is reused only when no index entry and no read needs it, and a durable frame says that the log
-//! begins behind it. Until then a crash replays it.
+//! Invariant: a segment is reused only when no index entry and no read needs it, and a durable frame has moved the log
+//! tail past it. Until then crash recovery replays it.
 
 use crate::Refusal;
 use crate::disk::watermarks::DiskLevel;
@@ -18,65 +18,65 @@ use crate::log::segments::{Segment, SegmentState};
 use crate::work::{Done, PrepareError, Work, WorkDone};
 use crate::write::commit_of;
 
-/// The log is quiet while less than this part of the least rate of compaction is written.
+/// The log counts as idle while its write rate is below the minimum compaction rate divided by this.
 const QUIET_SHARE: u64 = 64;
-/// Keys that expire, and keys that end, between two looks at the clients. Each takes up to 1.5 µs.
+/// Keys expired, and keys purged, per event-loop iteration. Each takes up to 1.5 µs.
 const EXPIRIES_PER_ITERATION: usize = 64;
 
-/// The disk's space at the last look.
+/// Disk space as of the last check.
 #[derive(Debug, Default)]
 pub(crate) struct DiskState {
     pub(crate) level: DiskLevel,
     pub(crate) available_bytes: u64,
-    /// The part of these bytes that compaction needs before it frees any.
+    /// The part of the available bytes that compaction needs before it frees any.
     reserve_bytes: u64,
     looked_ms: u64,
-    /// No segment of an instance is prepared before this time: the last try failed.
+    /// Per instance: after a failed preallocation, the earliest time for a retry.
     prepare_after_ms: [u64; 2],
-    /// The last segment that was wanted did not fit on the disk.
+    /// The last requested segment did not fit on the disk.
     pub(crate) is_full: bool,
-    /// Or could not be prepared for another reason.
+    /// The last requested segment could not be preallocated for another reason.
     pub(crate) is_failing: bool,
 }
 
 impl DiskState {
-    /// The water mark that is reached where so much is left. Values are also refused where compaction has no room to work.
+    /// The disk watermark for this much free space. Values are also refused when compaction has no room to work.
     fn level_of(&self, total_bytes: u64, available_bytes: u64) -> DiskLevel {
         let level = DiskLevel::of(total_bytes, available_bytes);
         if available_bytes < self.reserve_bytes { level.max(DiskLevel::NoWrites) } else { level }
     }
 
-    /// Whether so many bytes, or fewer, were left at the last look.
+    /// Whether at most `bytes` were free at the last check.
     pub(crate) fn is_near(&self, bytes: u64) -> bool {
         self.looked_ms > 0 && self.available_bytes <= bytes
     }
 
-    /// Whether space is short, so that garbage should go now.
+    /// Whether space is short, so that garbage should be reclaimed now.
     pub(crate) fn is_space_short(&self) -> bool {
         self.is_full || self.level >= DiskLevel::Hurry
     }
 
-    /// Whether values are refused for want of space.
+    /// Whether values are refused for lack of space.
     pub(crate) fn is_space_out(&self) -> bool {
         self.is_full || self.level >= DiskLevel::NoWrites
     }
 }
 
-/// Failed writes, and what follows from them.
+/// Failed log writes and the resulting state.
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
-    /// When a write last failed, on the steady clock: setting the wall clock changes nothing about a disk.
+    /// Time of the last failed write, on the monotonic clock, so that wall clock jumps have no effect.
     last_us: Option<u64>,
     pub(crate) awaits_incarnation: bool,
     pub(crate) read_only: bool,
 }
 
 impl<D: Disk> Engine<D> {
-    /// About every 20 ms.
+    /// Runs periodic work. Call it about every 20 ms.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.enter_durable();
-        // Where turns were too few for the last tick's portions, the rest is made up for now.
+        // If there were too few event-loop iterations for the last tick's batches, catch up now.
         let missed = std::mem::replace(&mut self.gc.expiries_left, self.config.limits.expire_per_tick);
         self.expire_some(missed.max(EXPIRIES_PER_ITERATION));
         if self.is_memory() {
@@ -97,16 +97,16 @@ impl<D: Disk> Engine<D> {
         self.pace_scrub(now_ms);
     }
 
-    /// Whether the next turn goes on with keys that have expired or ended. A core does not sleep then.
+    /// Whether keys remain to be expired or purged in the next event-loop iteration. If so, the core does not sleep.
     pub fn is_expiring(&self) -> bool {
         self.gc.expiries_left > 0
     }
 
-    /// Takes one more portion of the keys that were due at the last tick. [`Engine::end_turn`] does so too.
+    /// Processes one more batch of the keys that were due at the last tick. [`Engine::end_turn`] also does this.
     #[inline]
     pub fn go_on_expiring(&mut self) {
         if self.is_expiring() {
-            // All pending writes are counted anew behind a portion, which must not cost more than the portion.
+            // All pending writes are recounted after a batch, which must not cost more than the batch itself.
             let most = self.gc.expiries_left.min(EXPIRIES_PER_ITERATION.max(self.pending.table.len() / 4));
             self.gc.expiries_left -= most;
             self.expire_some(most);
@@ -123,7 +123,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Notes what has expired; whether anything has.
+    /// Expires up to `most` due keys; returns whether there were any.
     fn expire_due(&mut self, most: usize) -> bool {
         let mut due = Vec::new();
         self.keydir.side.due(self.now_ms, most, &mut due);
@@ -131,9 +131,9 @@ impl<D: Disk> Engine<D> {
         !due.is_empty()
     }
 
-    /// Notes that a value has expired, or the latest of several siblings. Of a node alone it is a tombstone, with memory
-    /// durability nothing; where others have copies, or siblings are beside it, it stays until its instant has passed everywhere,
-    /// or something replaces it.
+    /// Marks a value, or the latest of several siblings, as expired. On a standalone node it becomes a tombstone, or is
+    /// removed with memory durability. In a cluster, or beside siblings, it stays until its expiry time has passed on
+    /// all nodes or a write replaces it.
     pub(crate) fn expire(&mut self, partition: u16, hash: IndexHash) {
         self.counts.expired += 1;
         let entry = self.keydir.index.get(partition, hash).expect("what expires is indexed");
@@ -152,13 +152,13 @@ impl<D: Disk> Engine<D> {
         self.convert_to_tombstone(partition, &entry);
     }
 
-    /// Whether so many bytes may be taken without reaching the mark at which writes are refused.
+    /// Whether `bytes` can be allocated without reaching the watermark at which writes are refused.
     fn disk_takes(&self, bytes: u64) -> bool {
         self.disk_stays_below(DiskLevel::NoWrites, bytes)
     }
 
-    /// Whether so many bytes may be taken without reaching a mark. Asked each time, because a fast disk can be filled between
-    /// two looks.
+    /// Whether `bytes` can be allocated without reaching the watermark `level`. Queries the disk each time, because a
+    /// fast disk can fill up between two periodic checks.
     pub(crate) fn disk_stays_below(&self, level: DiskLevel, bytes: u64) -> bool {
         self.disk.space().map_or(true, |space| {
             let left = space.available_bytes.saturating_sub(bytes);
@@ -169,7 +169,7 @@ impl<D: Disk> Engine<D> {
     fn watch_disk(&mut self, now_ms: u64) {
         let takes_more = self.disk_takes(self.config.segment_bytes(LARGE));
         let state = &self.disk_state;
-        // A clock that was set back must not stop this.
+        // A clock that was set back must not stop the checks.
         if (state.looked_ms..state.looked_ms + self.config.limits.space_interval_ms).contains(&now_ms) {
             return;
         }
@@ -194,8 +194,8 @@ impl<D: Disk> Engine<D> {
         (0..self.wal.instances.len()).for_each(|instance| self.trim_spares(instance));
     }
 
-    /// Gives a spare segment back that the log's budget has no room for, while hardly anything is written: what a burst has made stays as
-    /// long as that goes on.
+    /// Deletes a spare segment that exceeds the log's budget, but only while the log is idle: segments created for a
+    /// burst stay while the burst lasts.
     fn trim_spares(&mut self, instance: usize) {
         let is_busy = self.pacing.write_rate > self.config.limits.compaction_rate_min / QUIET_SHARE;
         let has_many = self.wal.instances[instance].spares.len() > self.config.limits.spare_segments;
@@ -226,13 +226,13 @@ impl<D: Disk> Engine<D> {
             let log = &mut self.wal.instances[instance];
             let number = u8::try_from(instance).expect("there are two instances");
             let right_size = self.wal.segments.get(file).bytes == self.config.segment_bytes(number);
-            // Within the budget a segment is worth more than its space: making another one writes it twice.
+            // Within the budget, keep the segment: a new one would be written twice (zeros, then data).
             let is_wanted = log.spares.len() < self.config.limits.spare_segments || is_within_budget;
             if right_size && is_wanted {
                 self.disk_state.is_full = false;
                 let segment = self.wal.segments.get_mut(file);
                 segment.state = SegmentState::Spare;
-                // A plan for a read of the old use must not match.
+                // A read plan from before the reuse must not match.
                 segment.sequence = 0;
                 log.spares.push_back(file);
                 self.counts.segments_recycled += 1;
@@ -244,7 +244,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Prepares a segment, unless that is under way or has just failed.
+    /// Preallocates a segment, unless a preallocation is in flight or has just failed.
     pub(crate) fn want_segment(&mut self, instance: usize) {
         let number = u8::try_from(instance).expect("there are two instances");
         if !self.may_prepare(instance) {
@@ -260,7 +260,7 @@ impl<D: Disk> Engine<D> {
         self.prepare_segment(instance);
     }
 
-    /// Prepares a segment for the frame that lets others go, if there is any space for it at all.
+    /// Preallocates a segment for the frame that advances the log tail, ignoring the disk watermarks.
     pub(crate) fn want_tail_segment(&mut self, instance: usize) {
         let number = u8::try_from(instance).expect("there are two instances");
         let bytes = self.config.segment_bytes(number);
@@ -287,12 +287,12 @@ impl<D: Disk> Engine<D> {
         self.wal.next_segment_number += 1;
         let name = if instance == usize::from(SMALL) { "small" } else { "large" };
         let path = format!("{}/{name}-{:05}.log", self.config.directory(), self.wal.next_segment_number);
-        // Preparing a segment fills its file with zeros.
+        // Preallocating a segment fills its file with zeros.
         assert!(self.wal.segments.iter().all(|(_, segment)| segment.path != path), "a new segment has a new name");
         path
     }
 
-    /// A piece of background work has ended.
+    /// Handles the result of background work.
     pub fn on_work_done(&mut self, done: WorkDone<D>, now_ms: u64) {
         match done.0 {
             Done::Prepared { instance, path, bytes, result } => {
@@ -313,7 +313,7 @@ impl<D: Disk> Engine<D> {
                 }
             }
         }
-        // A compaction that waits for its pace leaves room in between.
+        // The scrub runs in the pauses of a throttled compaction.
         self.continue_scrub();
     }
 
@@ -346,13 +346,13 @@ impl<D: Disk> Engine<D> {
             // After a failed sync nothing that the disk reports as durable can be trusted.
             return self.become_read_only();
         }
-        // Writes that wait for the segment fail now: they cannot be kept, and must not look as if they were under way.
+        // Writes that wait for the segment fail now: they cannot be stored and must not appear to be in flight.
         if self.fail_waiting(instance) && !self.disk_state.is_full {
             self.note_failure();
         }
     }
 
-    /// Fails the frames that have no segment to go to; whether there were any.
+    /// Fails the queued frames that have no segment; returns whether any held records.
     fn fail_waiting(&mut self, instance: usize) -> bool {
         let mut any = false;
         while self.wal.instances[instance].in_flight.is_none()
@@ -369,7 +369,8 @@ impl<D: Disk> Engine<D> {
         any
     }
 
-    /// An own write was lost: another incarnation first, and no third chance.
+    /// Handles a lost local write: requests a new incarnation, or becomes read-only on a second failure within the
+    /// window.
     pub(crate) fn note_failure(&mut self) {
         let again = self
             .failures
@@ -397,12 +398,12 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether a new value would be taken now, as far as the disk is concerned.
+    /// Whether the disk's state allows new values now.
     pub fn takes_values(&self) -> bool {
         !self.failures.read_only && !self.disk_state.is_full && self.disk_state.level < DiskLevel::NoWrites
     }
 
-    /// Whether a value under a new key would be taken: the disk takes values, and memory is below its limit.
+    /// Whether a value under a new key would be accepted: the disk allows it, and memory is below its limit.
     pub fn takes_new_keys(&self) -> bool {
         self.takes_values() && self.memory_bytes() <= self.config.memory_bytes
     }

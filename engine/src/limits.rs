@@ -1,4 +1,4 @@
-//! Every size and count of a core's store, as a value, so that tests pass small ones.
+//! All size and count limits of a core's store. They are values, not constants, so that tests can use small ones.
 
 use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES};
 use crate::format::record::{RECORD_BYTES_MAX, VALUE_BYTES_MAX};
@@ -7,93 +7,96 @@ use crate::format::segment::SEGMENT_HEADER_BYTES;
 /// Sizes and counts of one core.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// A segment is an eighth of the log's budget, but at least this long.
+    /// Minimum length of a segment, which is otherwise an eighth of the log's budget.
     pub segment_bytes_min: u64,
-    /// And at most this long.
+    /// Maximum length of a segment.
     pub segment_bytes_max: u64,
-    /// Segments of large records are at least this long: one of the longest fits.
+    /// Minimum length of a segment for large records. The largest record fits.
     pub large_segment_bytes_min: u64,
-    /// Records up to this many bytes go into the instance of small ones.
+    /// Records up to this many bytes go into the log instance for small records.
     pub small_record_bytes_max: usize,
     /// Payload of one frame of small records.
     pub frame_bytes_max: usize,
     /// With interval durability a frame is written when it has this many bytes.
     pub frame_bytes_eager: usize,
-    /// Bytes of frames that wait in one instance before writers wait.
+    /// Bytes of queued frames per log instance before writers stall.
     pub waiting_bytes_max: usize,
-    /// Frames that wait in one instance.
+    /// Queued frames per log instance.
     pub waiting_frames_max: usize,
-    /// The newest bytes of the log that stay in memory: at most so many, and half of the cache.
+    /// Size limit of the log cache, which holds the newest bytes of the log. It also gets at most half of the cache
+    /// memory.
     pub resident_bytes_max: usize,
-    /// On a node alone, a durable frame of so many records enters the index only behind its replies.
+    /// On a standalone node, a durable frame with at least this many records is indexed only after its replies.
     pub entered_later_records: u32,
     /// Record reads in flight.
     pub reads_max: usize,
-    /// One read moves at most so many bytes.
+    /// Maximum length of one disk read.
     pub read_bytes_max: usize,
-    /// Recovery reads so many bytes at a time.
+    /// Length of one read during recovery.
     pub recovery_read_bytes: usize,
-    /// How far above the clock a frame says that stamps stay.
+    /// How far the clock ceiling in a frame is ahead of the clock.
     pub clock_ceiling_ms: u64,
-    /// Clocks of others are adopted up to so far ahead of the wall clock.
+    /// Remote clocks are adopted only up to this far ahead of the wall clock.
     pub clock_adopt_ms: u64,
-    /// Nodes that hints can be kept for.
+    /// Maximum number of nodes for which hints are stored.
     pub hint_partitions_max: usize,
-    /// Keys that expire between two ticks, a portion with each turn.
+    /// Keys expired per tick, in one batch per event-loop iteration.
     pub expire_per_tick: usize,
-    /// An instant has passed everywhere so long after the clocks of most members came to it: more than the others are behind, and
-    /// more than a message takes.
+    /// A time counts as passed on all nodes this long after a majority of the members' clocks reached it. Must exceed
+    /// the lag of the other clocks and the message delay.
     pub passed_after_ms: u64,
-    /// A hint that is older than this is not taken from others: so it is known of later ones that there are none.
+    /// Hints older than this are rejected, so that no new hint can appear below the hint watermark.
     pub hint_age_ms: u64,
-    /// What is known of hints is stored so often, while somebody asks.
+    /// Interval at which the hint watermark is persisted, while it is being requested.
     pub low_every_ms: u64,
     /// Emptied segments kept for reuse.
     pub spare_segments: usize,
-    /// More of them are kept while an instance takes less than this share of its budget: to make them anew would cost more.
+    /// More spare segments are kept while an instance uses less than this share of its budget: recreating them costs
+    /// more.
     pub log_kept_per_mille: u64,
-    /// Compaction reads so many bytes at a time.
+    /// Length of one read during compaction.
     pub compaction_read_bytes: usize,
-    /// About so many microseconds of a compaction's work go into one turn, unless log writes are long.
+    /// Approximate microseconds of compaction work per event-loop iteration, unless log writes are slow.
     pub compaction_step_weight: usize,
-    /// Bytes of all files, per thousand live bytes of records, from which on partitions are compacted.
+    /// Space amplification at which partitions are compacted: bytes of all files per thousand live record bytes.
     pub space_per_mille: u64,
-    /// Garbage below this share of its files is not worth a compaction of a partition: per thousand.
+    /// A partition is not compacted if garbage is below this share of its files, per thousand.
     pub garbage_per_mille_min: u64,
-    /// Partitions are compacted together while their files are not longer than this in sum: they share their syncs.
+    /// Partitions are compacted together, sharing their syncs, while their files total at most this many bytes.
     pub compaction_sets_bytes: u64,
-    /// What compaction may hold back of the runs that it writes, footers aside; the longest record is taken all the same.
+    /// Compaction's output buffer, excluding footers. The largest record is accepted regardless.
     pub compaction_buffer_bytes: usize,
-    /// Runs are sealed until so many bytes are to be written.
+    /// Runs are sealed in batches of about this many bytes.
     pub compaction_seal_bytes: usize,
-    /// Index entries that move over to their new places in one turn.
+    /// Index entries updated to their new locations per event-loop iteration.
     pub compaction_move_entries: usize,
-    /// Compaction goes on at least at so many bytes a second.
+    /// Minimum compaction rate, in bytes per second.
     pub compaction_rate_min: u64,
-    /// The log is emptied for the sake of deleted keys at most so often, in microseconds.
+    /// Minimum interval between log flushes forced in order to purge deleted keys, in microseconds.
     pub log_emptied_every_us: u64,
-    /// So long after the last partition was given up their records are taken off the disk, in microseconds.
+    /// Delay between dropping the last partition and removing the dropped records from disk, in microseconds.
     pub leftovers_kept_us: u64,
     /// After a failure, microseconds until compaction is tried again.
     pub compaction_retry_us: u64,
-    /// A run is begun in another file when the newest one is so long.
+    /// The next run starts a new file once the newest file has this length.
     pub partition_file_bytes_max: u64,
-    /// Bytes of other nodes' records that may wait until they are written; a single batch may be longer.
+    /// Bytes of records received from other nodes that may be buffered before they are written. One batch may be
+    /// larger.
     pub received_bytes_max: usize,
-    /// The scrub reads everything once in so many seconds.
+    /// Duration of one full scrub cycle, in seconds.
     pub scrub_cycle_s: u64,
-    /// But never more than so many bytes a second, unless it was told to hurry.
+    /// Maximum scrub rate in bytes per second, unless a fast scrub was requested.
     pub scrub_rate_max: u64,
-    /// Index entries that are looked at in one turn, to find what damage concerns.
+    /// Index entries examined per event-loop iteration to find the keys affected by damage.
     pub scrub_judge_entries: usize,
     /// A second failed write within this time makes the core read-only.
     pub failure_window_ms: u64,
-    /// Time between two looks at the disk's space, and before a failed preparation is tried again.
+    /// Interval between checks of free disk space, and before a failed segment preallocation is retried.
     pub space_interval_ms: u64,
 }
 
 impl Limits {
-    /// What production uses.
+    /// The production limits.
     pub const PRODUCTION: Self = Self {
         segment_bytes_min: 4 << 20,
         segment_bytes_max: 64 << 20,
@@ -116,7 +119,7 @@ impl Limits {
         hint_age_ms: 60_000,
         low_every_ms: 10_000,
         spare_segments: 3,
-        // It stays below, as writers are delayed most at one and a half.
+        // The log stays below this, because write throttling is at its maximum at 1.5 times the budget.
         log_kept_per_mille: 2_000,
         compaction_read_bytes: 256 << 10,
         compaction_step_weight: 96,
@@ -139,7 +142,7 @@ impl Limits {
         space_interval_ms: 1000,
     };
 
-    /// Asserts how they relate.
+    /// Asserts that the limits are consistent with each other.
     pub fn assert_valid(&self) {
         let overhead = SEGMENT_HEADER_BYTES + FRAME_HEADER_BYTES + BLOCK_BYTES;
         assert!(self.segment_bytes_min <= self.segment_bytes_max);
@@ -156,7 +159,7 @@ impl Limits {
         self.assert_compaction_valid();
     }
 
-    /// Asserts how those of compaction relate; part of [`Limits::assert_valid`].
+    /// The compaction and scrub part of [`Limits::assert_valid`].
     fn assert_compaction_valid(&self) {
         assert!(self.compaction_read_bytes.is_multiple_of(BLOCK_BYTES) && self.compaction_read_bytes > 0);
         assert!(self.compaction_move_entries > 0 && self.compaction_step_weight > 0 && self.compaction_rate_min > 0);
@@ -165,7 +168,7 @@ impl Limits {
         assert!(longest < crate::index::Place::FILE_BYTES_MAX, "places name every record of a file");
     }
 
-    /// The longest value, and the longest encoded set of siblings, that can be stored whatever its key and its context are.
+    /// The longest value, or encoded set of siblings, that can be stored with any key and context.
     pub fn value_bytes_max(&self) -> usize {
         self.record_bytes_max().saturating_sub(RECORD_BYTES_MAX - VALUE_BYTES_MAX).min(VALUE_BYTES_MAX)
     }

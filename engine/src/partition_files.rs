@@ -1,9 +1,9 @@
 //! The partition files of a core: for each partition a chain of sealed runs, in one file or several.
 //!
-//! Not here: how runs are made (`compaction`), and their format (`format::sealed_run`).
+//! Runs are written by `compaction`; their format is in `format::sealed_run`.
 //!
-//! Invariants: the runs of a partition have consecutive sequences, and the newest one is at the end of the newest file; the
-//! class bytes of a partition are those of its runs' records and of the index entries that point at them.
+//! Invariants: the runs of a partition have consecutive sequences, and the newest is at the end of the newest file. A
+//! partition's `class_bytes` sum the size classes of its runs' records and of the index entries that point to them.
 
 use std::cell::Cell;
 
@@ -30,12 +30,12 @@ pub fn parse_partition_name(name: &str) -> Option<(u16, u64)> {
     Some((partition.parse().ok()?, number.parse().ok()?))
 }
 
-/// The path of a file of hints: with the log of the core that keeps them, because they belong to it.
+/// The path of a hint file. Hints belong to a core, so the file is in that core's log directory.
 pub(crate) fn hints_path(log_directory: &str, partition: u16, target: u64, number: u64) -> String {
     format!("{log_directory}/h{partition:05}-{target:012x}-{number:08}.part")
 }
 
-/// Partition, target and number of the name of a file of hints; `None` for other files.
+/// Parses partition, target and number from a hint file's name; `None` for other files.
 pub(crate) fn parse_hints_name(name: &str) -> Option<(u16, u64, u64)> {
     let (partition, rest) = name.strip_prefix('h')?.strip_suffix(".part")?.split_once('-')?;
     let (target, number) = rest.split_once('-')?;
@@ -52,19 +52,19 @@ pub(crate) struct PartitionFile<F> {
     pub(crate) number: u64,
     /// Id of the node that made it.
     pub(crate) node: u64,
-    /// Where the newest run ends. Bytes behind it do not count.
+    /// The end of the newest run. Later bytes are ignored.
     pub(crate) bytes: u64,
-    /// Tells this file from another one that had the same place in the table.
+    /// Distinguishes this file from earlier ones in the same table slot.
     pub(crate) id: u64,
 }
 
 /// A run, and which file of the partition it is in.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Run {
-    /// As in a [`Place`].
+    /// The file number, as in a [`Place`].
     pub(crate) file: u16,
     pub(crate) trailer: Trailer,
-    /// Size classes of its records, in bytes.
+    /// Sum of its records' size classes, in bytes.
     pub(crate) classes: u64,
 }
 
@@ -74,16 +74,16 @@ impl Run {
     }
 }
 
-/// Where a compaction has put the records of files that it has replaced: places in these, ascending, and in the new ones, each a
-/// file's number and an offset. All records behind an old place are behind the new one.
+/// A sparse, ascending map from positions (file number, offset) in files that a compaction replaced to positions in the
+/// new files. All records after an old position are after the new one.
 #[derive(Debug, Default)]
 pub(crate) struct Relocations(Vec<((u64, u64), (u64, u64))>);
 
-/// So many places of a partition are noted at least; a transfer goes on at the last one before its own.
+/// Minimum number of positions recorded per partition. A transfer resumes at the last one before its cursor.
 const RELOCATIONS_MIN: u64 = 64;
 
 impl Relocations {
-    /// Notes a place, if it is far enough from the last one; `bytes` are those of all files.
+    /// Records a position if it is far enough from the last one; `bytes` is the size of all files.
     pub(crate) fn note(&mut self, old: (u64, u64), new: (u64, u64), bytes: u64) {
         let is_far = |last: (u64, u64)| last.0 != old.0 || old.1 - last.1 >= bytes / RELOCATIONS_MIN;
         if self.0.last().is_none_or(|(last, _)| is_far(*last)) {
@@ -91,7 +91,7 @@ impl Relocations {
         }
     }
 
-    /// Where to go on when a file is no more; the beginning for one of which nothing is known.
+    /// The position at which to resume after a file was replaced; the beginning if `old` is unknown.
     fn follow(&self, old: (u64, u64)) -> (u64, u64) {
         let behind = self.0.partition_point(|(place, _)| *place <= old);
         behind.checked_sub(1).map_or((0, 0), |last| self.0[last].1)
@@ -103,35 +103,36 @@ impl Relocations {
 pub(crate) struct FileSet<F> {
     files: Vec<Option<PartitionFile<F>>>,
     runs: Vec<Run>,
-    /// The smallest clock in these. A drain asks for it with every record that it copies.
+    /// The smallest clock in `runs`, cached because a log flush needs it for every record that it copies.
     min_clock: Option<Clock>,
-    /// The number of the newest file that there ever was.
+    /// The highest file number ever used.
     newest_number: u64,
-    /// The sequence of the newest run that there ever was.
+    /// The highest run sequence ever used.
     newest_sequence: u64,
-    /// Size classes of the records, and of those that the index names, in bytes.
+    /// Sum of size classes, in bytes: of all records, and of those that the index points to.
     class_bytes: (u64, u64),
     /// Bytes of all records.
     record_bytes: u64,
     /// Index entries that point here.
     live: u64,
-    /// Those of them of whose keys nothing is left.
+    /// Index entries among these whose keys are purged.
     purged: u64,
-    /// The newest of these that the last compaction kept, because the log had older records.
+    /// The clock of the newest purged entry that the last compaction kept because the log had older records.
     held_to: Clock,
-    /// The FLUSHALL mark by which it was compacted last.
+    /// The clock of the FLUSHALL marker that the last compaction applied.
     pub(crate) flush_all_clock: Clock,
-    /// A compaction is to begin, whatever the garbage: the partition was given up, or its footers tell too little.
+    /// Forces a compaction regardless of garbage: the partition was dropped, or its footers lack information.
     pub(crate) must_compact: bool,
-    /// That was so when the last compaction began, which may yet fail.
+    /// The value of `must_compact` when the last compaction began, which may yet fail.
     pub(crate) had_to_compact: bool,
-    /// Damage was found: nothing of it is moved or removed until it is repaired.
+    /// Damage was found: the files are not rewritten or removed until it is repaired.
     pub(crate) damaged: bool,
-    /// No record that counts is known to be damaged any more: a compaction may replace the files.
+    /// No live record is known to be damaged any more: a compaction may replace the files.
     pub(crate) is_repaired: bool,
-    /// The scrub found damage that affects no current record. A start could lose records by it, so a compaction is due.
+    /// The scrub found damage that affects no current record. It could make recovery lose records, so a compaction is
+    /// due.
     pub(crate) needs_rewrite: bool,
-    /// Of the last compaction.
+    /// The relocations of the last compaction.
     pub(crate) relocations: Relocations,
 }
 
@@ -141,14 +142,15 @@ pub(crate) struct PartitionFiles<F> {
     partitions: Partitions,
     sets: Vec<FileSet<F>>,
     next_id: u64,
-    /// The totals of each [`GROUP_SETS`] sets, unless one of them may have changed since. Every tick asks for them several times.
+    /// Cached totals per [`GROUP_SETS`] sets; `None` if one of them may have changed. Every tick reads them several
+    /// times.
     totals: Vec<Cell<Option<Totals>>>,
 }
 
-/// So many sets share their totals: a change of one has these counted again.
+/// Sets per cached total. A change of one set causes a recount of its group.
 const GROUP_SETS: usize = 16;
 
-/// What some partitions have together.
+/// Sums over several partitions.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Totals {
     pub(crate) files: u64,
@@ -220,8 +222,8 @@ impl<F> FileSet<F> {
         &self.runs
     }
 
-    /// The runs that hold records and that no other one replaces, from a place on that once was in a file of the partition: the
-    /// number of the file, and an offset. Also gives where that place is now.
+    /// The non-empty, not superseded runs from `place` on, a current or former position (file number, offset) in the
+    /// partition's files. Also returns the current equivalent of `place`.
     pub(crate) fn runs_from(&self, place: (u64, u64)) -> ((u64, u64), impl Iterator<Item = &Run>) {
         let replaced = self.runs.iter().map(|run| run.trailer.replaces_below).max().unwrap_or(0);
         let counted = move |run: &&Run| run.trailer.sequence >= replaced;
@@ -249,12 +251,12 @@ impl<F> FileSet<F> {
         self.newest_sequence + 1
     }
 
-    /// No number up to this one is given to a new file.
+    /// Ensures that new files are numbered above `number`.
     pub(crate) fn note_number(&mut self, number: u64) {
         self.newest_number = self.newest_number.max(number);
     }
 
-    /// The newest run is in place: it belongs to the chain from now on.
+    /// Appends a written run to the chain.
     pub(crate) fn push_run(&mut self, run: Run) {
         let Run { file, trailer, classes } = run;
         assert!(trailer.sequence > self.newest_sequence, "sequences only grow");
@@ -268,7 +270,7 @@ impl<F> FileSet<F> {
         self.runs.push(run);
     }
 
-    /// Takes out every run below `sequence`, and the files that hold no other; nothing may point at them.
+    /// Removes the runs below `sequence` and returns the files left without a run. No index entry may point into them.
     pub(crate) fn remove_below(&mut self, sequence: u64) -> Vec<PartitionFile<F>> {
         self.runs.retain(|run| run.trailer.sequence >= sequence);
         self.min_clock = self.runs.iter().filter_map(Run::min_clock).min();
@@ -283,14 +285,14 @@ impl<F> FileSet<F> {
         slots.filter(|(file, _)| runs.iter().all(|run| run.file != *file)).filter_map(|(_, slot)| slot.take()).collect()
     }
 
-    /// An index entry points here from now on.
+    /// Accounts for an index entry that now points here.
     pub(crate) fn gained(&mut self, class: u8) {
         self.live += 1;
         self.purged += u64::from(class == GONE_CLASS);
         self.class_bytes.1 += class_bytes(class) as u64;
     }
 
-    /// An index entry points here no more.
+    /// Accounts for an index entry that no longer points here.
     pub(crate) fn lost(&mut self, class: u8) {
         assert!(self.live > 0, "an entry is counted once");
         self.live -= 1;
@@ -314,12 +316,12 @@ impl<F> FileSet<F> {
         self.record_bytes
     }
 
-    /// About how many of them the index still names.
+    /// Approximate bytes of the records that the index points to.
     pub(crate) fn live_bytes(&self) -> u64 {
         share(self.record_bytes(), self.class_bytes)
     }
 
-    /// The bytes that a compaction would free: records that do not count, and padding and trailers of all runs but one.
+    /// The bytes that a compaction would free: dead records, and padding and trailers of all runs but one.
     /// `replayed_from`: see [`FileSet::is_held`].
     pub(crate) fn garbage_bytes(&self, replayed_from: Clock) -> u64 {
         let blocks = 2 * RUN_BLOCK_BYTES as u64 * (self.runs.len() as u64).saturating_sub(1);
@@ -328,22 +330,24 @@ impl<F> FileSet<F> {
         self.record_bytes() - share(self.record_bytes(), (all, live + held)) + blocks
     }
 
-    /// Entries of whose keys nothing is left.
+    /// Number of index entries of purged keys.
     pub(crate) fn purged(&self) -> u64 {
         self.purged
     }
 
-    /// A compaction has to keep such an entry, because the log has older records than this one.
+    /// Records that a compaction had to keep a purged entry, because the log has records older than `clock`.
     pub(crate) fn note_held(&mut self, clock: Clock) {
         self.held_to = self.held_to.max(clock);
     }
 
-    /// Whether another compaction would have to keep some again, now that the log has no records older than this.
+    /// Whether a compaction would again have to keep purged entries, given that the log has no record older than
+    /// `replayed_from`.
     pub(crate) fn is_held(&self, replayed_from: Clock) -> bool {
         self.purged > 0 && self.held_to >= replayed_from
     }
 
-    /// Whether a compaction may take its files. Damaged ones are kept, unless they are repaired, or were given up and need not be read.
+    /// Whether the files may be compacted. Damaged files may only if repaired, or if the partition was dropped and they
+    /// need not be read.
     pub(crate) fn may_compact(&self) -> bool {
         !self.is_empty() && (!self.damaged || self.is_repaired || self.must_compact && self.live() == 0)
     }
@@ -358,21 +362,21 @@ impl<F> FileSet<F> {
         self.min_clock
     }
 
-    /// Whether some file is there.
+    /// Whether the partition has no file.
     pub(crate) fn is_empty(&self) -> bool {
         self.files.iter().all(Option::is_none)
     }
 }
 
 impl<F> PartitionFiles<F> {
-    /// None, for the partitions of a core.
+    /// Empty file sets for the partitions of a core.
     pub(crate) fn new(partitions: &Partitions) -> Self {
         let sets: Vec<_> = partitions.all().map(|_| FileSet::default()).collect();
         let totals = vec![Cell::new(None); sets.len().div_ceil(GROUP_SETS)];
         Self { partitions: partitions.clone(), sets, next_id: 1, totals }
     }
 
-    /// One more partition, of hints.
+    /// Adds a hint partition.
     pub(crate) fn add_hints(&mut self) {
         self.partitions.add_hints().expect("whoever adds a partition has a number for it");
         self.sets.push(FileSet::default());
@@ -424,12 +428,12 @@ impl<F> PartitionFiles<F> {
         self.totals().bytes
     }
 
-    /// About how many bytes of records the index still names.
+    /// Approximate bytes of the records that the index points to.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.totals().live_bytes
     }
 
-    /// What all partitions have together.
+    /// Sums over all partitions.
     pub(crate) fn totals(&self) -> Totals {
         let of_group = |(kept, sets): (&Cell<Option<Totals>>, &[FileSet<F>])| {
             let totals = kept.get().unwrap_or_else(|| sets.iter().map(Totals::of).fold(Totals::default(), Totals::and));

@@ -1,11 +1,11 @@
-//! Which partitions a core has: a range of the cluster's, and behind the cluster's last one for each node that it keeps hints
-//! for.
+//! The partitions of a core: a range of the cluster's data partitions, and one hint partition per target node, numbered
+//! after all data partitions.
 //!
-//! Invariant: a partition keeps its slot; slots count from 0, those of the range first.
+//! Invariant: a partition keeps its slot. Slots count from 0, data partitions first.
 
 use std::ops::Range;
 
-/// Partitions, and where each is in tables over all of them.
+/// Maps a core's partitions to slots in per-partition tables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Partitions {
     owned: Range<u16>,
@@ -14,45 +14,43 @@ pub(crate) struct Partitions {
 }
 
 impl Partitions {
-    /// Those of a range; partitions of hints, of which there are none yet, are numbered from `hints_from` on, which is behind
-    /// the range (asserted).
+    /// Starts with the data partitions `owned`. Hint partitions will be numbered from `hints_from`, which must lie
+    /// after that range (asserted).
     pub(crate) fn new(owned: Range<u16>, hints_from: u16) -> Self {
         assert!(owned.end <= hints_from, "partitions of hints are behind the cluster's");
         Self { owned, hints_from, hints: 0 }
     }
 
-    /// The range.
+    /// The data partitions.
     pub(crate) fn owned(&self) -> Range<u16> {
         self.owned.clone()
     }
 
-    /// Those of hints.
+    /// The hint partitions.
     pub(crate) fn hints(&self) -> Range<u16> {
         self.hints_from..self.hints_from + self.hints
     }
 
-    /// All of them, by slot.
+    /// All partitions, in slot order.
     pub(crate) fn all(&self) -> impl Iterator<Item = u16> + use<> {
         self.owned().chain(self.hints())
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.owned.len() + usize::from(self.hints)
     }
 
-    /// Whether a partition is one of them.
     pub(crate) fn contains(&self, partition: u16) -> bool {
         self.owned.contains(&partition) || self.hints().contains(&partition)
     }
 
-    /// Whether a partition is for hints, this core's or not.
+    /// Whether a number is that of a hint partition, this core's or not.
     #[inline]
     pub(crate) fn is_hints(&self, partition: u16) -> bool {
         partition >= self.hints_from
     }
 
-    /// Where a partition is in tables over all; somewhere behind them if it is none of these.
+    /// A partition's slot; out of range if this core does not have the partition.
     #[inline]
     pub(crate) fn slot(&self, partition: u16) -> usize {
         let index = partition.wrapping_sub(self.owned.start);
@@ -63,7 +61,7 @@ impl Partitions {
         usize::from(owned) + usize::from(partition.wrapping_sub(self.hints_from))
     }
 
-    /// One more for hints; `None` when no number is left.
+    /// Adds a hint partition; `None` when no number is left.
     pub(crate) fn add_hints(&mut self) -> Option<u16> {
         let partition = self.hints_from.checked_add(self.hints).filter(|partition| *partition < u16::MAX)?;
         self.hints += 1;

@@ -1,4 +1,4 @@
-//! Background work: what a store wants done beside its turns, as futures that whoever drives the core runs.
+//! Background work: I/O tasks of the store, as futures that the core's event loop runs.
 
 use crate::base::join;
 use crate::compaction::{CompactionStep, CompactionStepDone};
@@ -38,13 +38,13 @@ pub(crate) enum Done<D: Disk> {
     HintWatermark(Result<(), DiskError>),
 }
 
-/// Why a segment could not be prepared.
+/// A failure to preallocate a segment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PrepareError {
-    /// It can be tried again.
+    /// A retry is safe.
     #[error("{0}")]
     Disk(DiskError),
-    /// The disk cannot say what is durable.
+    /// A sync failed, so it is unknown what is durable.
     #[error("syncing failed: {0}")]
     Sync(DiskError),
 }
@@ -66,7 +66,7 @@ impl<D: Disk> Work<D> {
         Self { disk, kind: WorkKind::Scrub { fetch, probe } }
     }
 
-    /// Reads for a transfer, side by side.
+    /// Concurrent reads for a transfer.
     pub(crate) fn transfer(disk: D, transfer: Box<Transfer<D::File>>, reads: Vec<Fetch<D::File>>) -> Self {
         Self { disk, kind: WorkKind::Transfer(transfer, reads) }
     }
@@ -79,7 +79,7 @@ impl<D: Disk> Work<D> {
         Self { disk, kind: WorkKind::HintWatermark { directory, watermark } }
     }
 
-    /// Does it.
+    /// Performs the work.
     pub async fn run(self) -> WorkDone<D> {
         let Self { disk, kind } = self;
         WorkDone(match kind {
@@ -107,13 +107,13 @@ impl<D: Disk> Work<D> {
     }
 }
 
-/// Makes a segment: space reserved and filled with zeros, all durable, so that log writes change no metadata.
+/// Preallocates a segment: zero-filled and synced, so that log writes change no file metadata.
 pub(crate) async fn prepare<D: Disk>(disk: &D, path: &str, bytes: u64) -> Result<D::File, PrepareError> {
     assert!(bytes.is_multiple_of(BLOCK_BYTES as u64));
     let file = disk.open(path, OpenMode::Prepare).await.map_err(PrepareError::Disk)?;
     let filled = fill(&file, bytes).await;
     if let Err(error) = filled {
-        // What was reserved must not stay: a disk that is full would stay full.
+        // Release the allocated space, or a full disk would stay full.
         let _ = disk.remove(path).await;
         return Err(error);
     }
