@@ -1,7 +1,9 @@
-//! Records of an engine without files, by number. The index keeps a record's number where it would keep its place.
+//! The record store for memory durability. Records are numbered, and the index holds the number instead of a file
+//! location.
 //!
-//! The header would be a third of a usual record, and the index knows nearly all that it says. So a short record of one value lies in a
-//! cell without it, and gets it back when it is read. Other records lie whole, each in an allocation of its own.
+//! The header would be a third of a typical record, and the index has nearly all of its fields. So a short single-value
+//! record is stored in a cell without its header, which is rebuilt on reads. Other records are stored in full, each in
+//! its own allocation.
 //!
 //! ```text
 //! cell   value_bytes u16 │ key_bytes u8 │ optional_bytes u8 │ optional fields │ key │ value
@@ -9,7 +11,7 @@
 //!
 //! Nothing is evicted. A record gets its checksum when it leaves memory.
 //!
-//! Invariant: a number is in use from `insert` to `remove`; any other one is refused with a panic.
+//! Invariant: a number is valid from `insert` to `remove`; using any other number panics.
 
 pub(crate) mod cells;
 
@@ -23,16 +25,16 @@ use crate::index::{Entry, Flags, size_class};
 use crate::memory_store::cells::{CELL_BYTES_MAX, Cells, cell_bytes};
 use crate::read::shows;
 
-/// Set in the numbers of cells: the highest of the 38 bits that a place of the index has.
+/// Set in the numbers of cells: the highest of the 38 bits of an index place.
 const IN_CELL: u64 = 1 << 37;
 /// Bytes of the lengths in front of a cell.
 const LENGTHS_BYTES: usize = 4;
-/// Where a freed cell had the length of its optional fields, which is a multiple of 8.
+/// Marks a freed cell. Stored as the length of the optional fields, which is otherwise a multiple of 8.
 const FREED: u8 = u8::MAX;
-/// The longest record that may lie in a cell.
+/// The longest record that may be stored in a cell.
 const SHORT_BYTES_MAX: usize = RECORD_HEADER_BYTES + CELL_BYTES_MAX - RECORD_ALIGNMENT;
 
-/// What the index knows of a record.
+/// The header fields of a record that the index holds.
 #[derive(Clone, Copy)]
 pub(crate) struct Indexed {
     pub(crate) partition: u16,
@@ -45,11 +47,11 @@ pub(crate) struct MemoryStore {
     cells: Cells,
     boxed: Slab<Box<[u8]>>,
     boxed_bytes: usize,
-    /// A short record with its header, on its way out of a cell.
+    /// Buffer for rebuilding a short record with its header.
     scratch: [u8; SHORT_BYTES_MAX],
 }
 
-/// The lengths and the rest of the cell that a record would take; `None` where it lies whole.
+/// The length prefix and body of a record's cell; `None` if the record must be stored in full.
 #[inline]
 fn cell_of(record: &[u8]) -> Option<([u8; LENGTHS_BYTES], &[u8])> {
     let header = RecordRef::checked_before(record).header();
@@ -60,7 +62,7 @@ fn cell_of(record: &[u8]) -> Option<([u8; LENGTHS_BYTES], &[u8])> {
     Some((lengths_of(optional, key, value)?, &record[RECORD_HEADER_BYTES..][..optional + key + value]))
 }
 
-/// The beginning of a cell; `None` where a length has no room there.
+/// A cell's length prefix; `None` if a length does not fit.
 #[inline]
 fn lengths_of(optional: usize, key: usize, value: usize) -> Option<[u8; LENGTHS_BYTES]> {
     let [low, high] = u16::try_from(value).ok()?.to_le_bytes();
@@ -101,7 +103,8 @@ impl MemoryStore {
         number | kind
     }
 
-    /// Writes a record of `bytes` over that of `number`. False, and nothing is changed, where the two do not take the same room.
+    /// Overwrites the record of `number` with one of `bytes`. Returns false and changes nothing if they differ in
+    /// allocation size.
     #[inline]
     fn overwrite(&mut self, number: u64, fields: &RecordFields<'_>, bytes: usize) -> bool {
         if number & IN_CELL == 0 {
@@ -126,7 +129,8 @@ impl MemoryStore {
         fits
     }
 
-    /// The value that the record of `number` shows, if the record is of this key. The caller knows that a single version has not expired.
+    /// The visible value of the record of `number`, if it belongs to `key`. The caller has checked that a single
+    /// version has not expired.
     #[inline]
     pub(crate) fn value(&self, number: u64, key: &Key<'_>, now_ms: u64) -> Option<&[u8]> {
         if number & IN_CELL == 0 {
@@ -168,7 +172,7 @@ impl MemoryStore {
         RecordRef::checked_before(record)
     }
 
-    /// The memory in which the record of `number` lies.
+    /// The memory that holds the record of `number`.
     #[inline]
     pub(crate) fn memory(&self, number: u64) -> &[u8] {
         match number & IN_CELL {
@@ -194,7 +198,7 @@ impl MemoryStore {
         *self = Self::new();
     }
 
-    /// Bytes of memory in use, including what is rounded up.
+    /// Bytes of memory in use, including allocator rounding.
     pub(crate) fn bytes(&self) -> usize {
         self.cells.bytes() + self.boxed_bytes + self.boxed.bytes()
     }
@@ -210,7 +214,7 @@ impl MemoryStore {
         bytes: usize,
         old: &Entry,
     ) -> bool {
-        // Nothing beside an expiry, before or after: the record is written over the old one.
+        // Overwrite in place only if neither record has side table data other than an expiry time.
         let RecordFields { expires_at_ms, ends_at_ms, .. } = *fields;
         let says_little = fields.kind == Kind::Value && fields.context.is_empty();
         let is_plain = says_little
@@ -245,8 +249,8 @@ impl MemoryStore {
     }
 }
 
-/// What an allocation of `bytes` costs, as the allocators in use round: to 16 bytes when small, to a
-/// quarter of a power of two up to 16 KiB, to pages beyond, since the rest is never touched.
+/// The real size of an allocation of `bytes`. The allocators in use round to 16 bytes when small, to a quarter of a
+/// power of two up to 16 KiB, and beyond that to pages, since the rest is never touched.
 #[must_use]
 #[inline]
 pub fn allocation_bytes(bytes: usize) -> usize {

@@ -1,15 +1,14 @@
-//! Hot records of one core, within a given number of bytes.
+//! The record cache: hot records of one core, within a byte budget.
 //!
-//! What it is: quick_cache's Clock-PRO, which resists scans, over whole encoded records, weighed by
-//! what they really cost. A large cache is several such caches, which share the keys by their hashes: one
-//! table for gigabytes would hold the core for a fifth of a second, whether it grows or is first touched.
+//! It is quick_cache's scan-resistant CLOCK-Pro over encoded records, weighted by their real memory cost. A large cache
+//! is sharded by key hash: one table for gigabytes would block the core for a fifth of a second when it grows or is
+//! first touched.
 //!
-//! What it is not: an authority. It may drop anything at any time, and does not know which version is
-//! current: readers compare its clock with the index.
+//! The cache is not authoritative. It may evict anything at any time, and does not know which version is current:
+//! readers compare a record's clock with the index.
 //!
-//! Invariant: records, the cache's own structures and its memory of recently dropped keys together
-//! stay within the capacity. What the allocator rounds is counted; what it cannot use again after the
-//! sizes of records have changed altogether is not.
+//! Invariant: records, the cache's own structures and its ghost entries (recently evicted keys) together stay within
+//! the capacity. Allocator rounding is counted; fragmentation after a complete change of record sizes is not.
 
 use crate::base::keyed_hash::{BuildPassThrough, KeyedHash};
 use crate::format::record::RecordRef;
@@ -19,21 +18,20 @@ use quick_cache::unsync::{Cache as QuickCache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use std::rc::Rc;
 
-/// What one cached record costs beyond its bytes, measured: 56 bytes of slab, and up to 12 of hash
-/// table, more while that grows.
+/// Measured overhead of one cached record: 56 bytes of slab, and up to 12 of hash table (more while that grows).
 pub const CACHE_ENTRY_BYTES: usize = 80;
 
 /// Counters in front of the bytes of an `Rc<[u8]>`.
 const RC_HEADER_BYTES: usize = 2 * size_of::<usize>();
-/// One in this many bytes of capacity is an item, for sizing the memory of dropped keys.
+/// Assumed bytes of capacity per item, for sizing the ghost entries.
 const BYTES_PER_ITEM: usize = 1024;
 /// Weight of a small record, for sizing the cache's structures.
 const RECORD_WEIGHT_USUAL: usize = 256;
-/// Dropped keys remembered per item that fits.
+/// Ghost entries per item of capacity.
 const GHOSTS_PER_ITEM: f64 = 0.5;
-/// The least capacity of a part where there are several. The longest record fits.
+/// Minimum capacity of a shard when there are several. The longest record fits.
 const PART_BYTES: usize = 64 << 20;
-/// A part doubles its table by itself up to between one and two times so many records, which is quick.
+/// A shard's table grows by doubling, which is fast at this size, up to between one and two times this many records.
 const GROWN_RECORDS: usize = 2048;
 
 type RecordCache = QuickCache<KeyedHash, Rc<[u8]>, Weigh, BuildPassThrough>;
@@ -50,18 +48,18 @@ impl Weighter<KeyedHash, Rc<[u8]>> for Weigh {
 
 /// A byte-bounded cache of encoded records, by keyed hash.
 pub struct Cache {
-    /// None when the capacity is too small for anything: the cache is off.
+    /// Empty when the capacity is too small for anything: the cache is off.
     parts: Vec<CacheShard>,
     capacity_bytes: usize,
     hits: u64,
     misses: u64,
 }
 
-/// The records of some hashes.
+/// The records of one hash range.
 struct CacheShard {
     records: RecordCache,
     capacity_bytes: usize,
-    /// With so many records it takes room for all that it will have. Each part does that at another moment.
+    /// At this many records the shard reserves its full table. Each shard does so at a different count.
     reserves_at: Option<usize>,
 }
 
@@ -116,8 +114,8 @@ impl Cache {
         }
     }
 
-    /// Caches `record` for the key in place of an older one. A record larger than the cache is not
-    /// kept, and the older one goes all the same.
+    /// Caches `record` for the key in place of an older one. A record larger than the cache is not kept, but still
+    /// evicts the older one.
     #[inline]
     pub fn insert(&mut self, hash: u128, record: Rc<[u8]>) {
         let number = self.part_of(hash);
@@ -126,18 +124,18 @@ impl Cache {
         }
     }
 
-    /// Drops everything and frees the memory; the counters go on.
+    /// Drops everything and frees the memory; the counters are kept.
     pub fn clear(&mut self) {
         self.parts = Cache::build(self.capacity_bytes);
     }
 
-    /// Bytes of memory in use, with what is set aside for remembering dropped keys.
+    /// Bytes of memory in use, including the share reserved for ghost entries.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.parts.iter().map(|part| part.records.weight() as usize + ghost_bytes(part.capacity_bytes)).sum()
     }
 
-    /// The most that [`Cache::bytes`] may be.
+    /// The upper bound of [`Cache::bytes`].
     #[must_use]
     pub fn capacity_bytes(&self) -> usize {
         self.capacity_bytes
@@ -155,7 +153,7 @@ impl Cache {
         self.misses
     }
 
-    /// By one half of the hash. A part's own table mixes in the other one.
+    /// Selects the shard by one half of the hash. A shard's own table mixes in the other half.
     #[inline]
     fn part_of(&self, hash: u128) -> usize {
         fast_range(hash as u64, self.parts.len())
@@ -171,7 +169,7 @@ impl Cache {
     }
 }
 
-/// What a cached record of `bytes` counts as.
+/// The cache weight of a record of `bytes`.
 #[must_use]
 #[inline]
 pub fn record_weight(bytes: usize) -> usize {
@@ -180,7 +178,7 @@ pub fn record_weight(bytes: usize) -> usize {
     allocation + allocation / 16 + CACHE_ENTRY_BYTES
 }
 
-/// The share of the capacity that remembering dropped keys may take.
+/// The share of the capacity reserved for ghost entries.
 fn ghost_bytes(capacity_bytes: usize) -> usize {
     let ghosts = (capacity_bytes / BYTES_PER_ITEM) as f64 * GHOSTS_PER_ITEM;
     ghosts as usize * CACHE_ENTRY_BYTES

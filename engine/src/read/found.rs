@@ -1,6 +1,6 @@
-//! What reads give: records, where to read one, what is known without it.
+//! Results of reads: records, read plans, and metadata from the index.
 //!
-//! Invariant: the bytes of a [`Record`] have been checked.
+//! Invariant: the bytes of a [`Record`] have been verified.
 
 use std::rc::Rc;
 
@@ -10,11 +10,11 @@ use crate::format::record::RecordRef;
 use crate::index::{IndexHash, Place};
 use crate::log::instance::Commit;
 
-/// A whole record, checked.
+/// A complete, verified record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     bytes: Rc<[u8]>,
-    /// Where it was read from the disk, if it was, and in which use of that file: numbers of files are given out again.
+    /// If read from disk: its location and the file's generation, since file numbers are reused.
     pub(super) place: Option<(Place, u64)>,
 }
 
@@ -27,7 +27,7 @@ impl Record {
         Self { bytes, place: Some(place) }
     }
 
-    /// What it says.
+    /// A parsed view of the record.
     pub fn view(&self) -> RecordRef<'_> {
         RecordRef::checked_before(&self.bytes)
     }
@@ -37,7 +37,7 @@ impl Record {
         self.view().key()
     }
 
-    /// Its value; of siblings that of the one which is shown.
+    /// Its value; with siblings, that of the visible one.
     pub fn value(&self, now_ms: u64) -> &[u8] {
         self.view().value(now_ms)
     }
@@ -47,17 +47,17 @@ impl Record {
         self.view().dot()
     }
 
-    /// True when there is a value to be shown: some sibling is neither a tombstone nor expired.
+    /// True if the record has a visible value: some sibling is neither a tombstone nor expired.
     pub fn is_shown(&self, now_ms: u64) -> bool {
         self.view().is_shown(now_ms)
     }
 }
 
-/// Where a record has to be read from.
+/// The disk location from which a record must be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadPlan {
     pub(super) file: u16,
-    /// Which use of the file.
+    /// The file's generation.
     pub(super) file_use: u64,
     pub(super) offset: u64,
     pub(super) bytes: usize,
@@ -66,7 +66,7 @@ pub struct ReadPlan {
     pub(crate) partition: u16,
 }
 
-/// What a look-up gives without waiting.
+/// The result of a lookup without I/O.
 #[derive(Debug)]
 pub enum Found<'a> {
     /// No such key, or it has expired.
@@ -81,20 +81,20 @@ pub enum Found<'a> {
         /// The write that this depends on, while it is not durable.
         after: Option<Commit>,
     },
-    /// It must be read.
+    /// The record must be read from disk.
     OnDisk(ReadPlan),
 }
 
-/// What is known of a key without reading its record.
+/// The metadata of a key that is available without reading its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Description {
     /// Clock of its version.
     pub clock: Clock,
-    /// When it expires, 0 for never; 0 where the record is needed.
+    /// The expiry time; 0 for none, and when `needs_record` is set.
     pub expires_at_ms: u64,
     /// Bytes of its record, rounded up by at most 6.25 % and 256.
     pub record_bytes: usize,
-    /// It has siblings: whether any of them is shown, and when that expires, only the record tells.
+    /// The key has siblings: only the record shows whether one is visible and when it expires.
     pub needs_record: bool,
     /// The write that this depends on, while it is not durable.
     pub after: Option<Commit>,
@@ -109,11 +109,11 @@ pub enum ScanEntry {
     OnDisk(ReadPlan),
 }
 
-/// A part of a scan.
+/// One batch of a scan.
 #[derive(Debug)]
 pub struct ScanBatch {
     /// Keys that are not durable yet, then the others in the order of their hashes.
     pub entries: Vec<ScanEntry>,
-    /// The hash to go on from; `None` at the partition's end.
+    /// The hash at which to resume; `None` at the partition's end.
     pub next: Option<u64>,
 }

@@ -1,36 +1,37 @@
-//! The newest bytes of the hot log, kept in memory: a value that was just written is read from here.
+//! The log cache: the newest bytes of the write-ahead log, from which recently written values are read.
 //!
-//! Frames are copied one behind the other into an arena that is written round and round, so keeping a value costs its share
-//! of one sequential copy, and nothing is allocated or looked up by hash: the index says where a record lies in the log, and
-//! [`CachedBlocks`] says where that part of the log lies here.
+//! Frames are appended to a ring buffer (the arena), so caching a value costs only its share of one sequential copy,
+//! with no allocation or hash lookup. The index gives a record's location in the log, and [`CachedBlocks`] maps that to
+//! the arena.
 //!
-//! Invariant: a position is good until the arena's capacity has been written after it.
+//! Invariant: a position is valid until the arena's capacity has been written after it.
 
 use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES};
 
 /// No position.
 const NOWHERE: u64 = u64::MAX;
 
-/// The arena. Positions count every byte ever written, so an old one is told from a new one.
+/// The ring buffer. Positions count every byte ever written, so stale ones can be detected.
 #[derive(Debug)]
 pub(crate) struct LogCache {
     arena: Vec<u8>,
     head: u64,
 }
 
-/// Where the blocks of one segment lie in the arena, if they do.
+/// The arena positions of one segment's cached blocks.
 #[derive(Debug, Default)]
 pub(crate) struct CachedBlocks {
     positions: Vec<u64>,
 }
 
 impl LogCache {
-    /// An arena of so many bytes; 0 keeps nothing. Memory is taken as it is first written.
+    /// An arena of `capacity_bytes`; 0 caches nothing. Pages are committed when first written.
     pub(crate) fn new(capacity_bytes: usize) -> Self {
         Self { arena: vec![0; capacity_bytes], head: 0 }
     }
 
-    /// Keeps the records of a frame that begins at `frame_offset` of a segment of `segment_bytes`; `false` when it does not.
+    /// Caches the records of the frame at `frame_offset` of a segment of `segment_bytes`; returns `false` if it
+    /// declines.
     pub(crate) fn keep(
         &mut self,
         payload: &[u8],
@@ -38,9 +39,9 @@ impl LogCache {
         segment_bytes: u64,
         blocks: &mut CachedBlocks,
     ) -> bool {
-        // The header is not kept, but has its room, so that blocks map to the arena as they lie.
+        // The header is not copied, but its space is kept, so that offsets within blocks are preserved.
         let bytes = FRAME_HEADER_BYTES + payload.len();
-        // A frame that would take much of the arena is not worth what it would push out.
+        // A frame that would take much of the arena is not worth the evictions.
         if bytes > self.arena.len() / 8 {
             return false;
         }
@@ -57,7 +58,7 @@ impl LogCache {
         true
     }
 
-    /// The bytes from `offset` of a segment on, with whatever follows; and whether they will be written over soon.
+    /// The cached bytes from a segment's `offset` to the arena's end, and whether they will soon be overwritten.
     #[inline]
     pub(crate) fn bytes(&self, blocks: &CachedBlocks, offset: u64) -> Option<(&[u8], bool)> {
         let (block, rest) = (offset / BLOCK_BYTES as u64, offset % BLOCK_BYTES as u64);
@@ -94,7 +95,7 @@ impl CachedBlocks {
         }
     }
 
-    /// Forgets everything: the segment is used anew.
+    /// Drops all positions when the segment is reused.
     pub(crate) fn clear(&mut self) {
         self.positions = Vec::new();
     }

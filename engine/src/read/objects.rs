@@ -1,9 +1,9 @@
-//! Whole objects: all siblings of a key, with their context.
+//! Reads of full objects: all siblings of a key, with their context.
 //!
-//! Memory has the dots of the live siblings and the context. A record only gives the values of dots. So any record of the key
-//! that has all live ones serves, wherever it is, also an older one.
+//! The dots of the live siblings and the context are in memory; a record only supplies the values. So any record of the
+//! key that has all live dots will do, even an older one.
 //!
-//! Invariant: a look-up gives the state at the time of the request, or a later one.
+//! Invariant: a lookup returns the state at the time of the request, or a later one.
 
 use std::rc::Rc;
 
@@ -21,15 +21,15 @@ use crate::log::instance::Commit;
 use crate::read::ReadCaches;
 use crate::write::merge::without_idle_expiry;
 
-/// The result of a look-up of a whole object, without waiting.
+/// The result of looking up a full object without I/O.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ObjectFound {
-    /// Nothing was ever seen of the key, or it is forgotten.
+    /// The key was never written, or has been purged.
     Absent {
         /// The commit that this depends on, while it is not durable.
         after: Option<Commit>,
     },
-    /// The object was appended to what the caller gave.
+    /// The object was appended to the caller's buffer.
     Here {
         /// The write that this depends on, while it is not durable.
         after: Option<Commit>,
@@ -38,7 +38,7 @@ pub enum ObjectFound {
     OnDisk(ReadPlan),
 }
 
-/// The record of a key that is there.
+/// The record of an existing key.
 pub(crate) enum Stored<'a> {
     /// It is in memory.
     Here(RecordRef<'a>),
@@ -52,7 +52,7 @@ impl<D: Disk> Engine<D> {
         self.object_with(key, None, out)
     }
 
-    /// As [`Engine::object`]; `fetched`, from the plan of an earlier look-up, serves while it has all that is live now.
+    /// As [`Engine::object`]. Uses `fetched`, read for the plan of an earlier lookup, if it still has all live values.
     pub fn object_with(&mut self, key: &Key<'_>, fetched: Option<&Rc<Record>>, out: &mut Vec<u8>) -> ObjectFound {
         if !self.is_known(key) {
             return ObjectFound::Absent { after: self.after_flush_all() };
@@ -75,7 +75,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// As [`Engine::object_with`], of a key that is known by its hash; its bytes are appended to `key_out`.
+    /// As [`Engine::object_with`], for a key identified by its hash. The key's bytes are appended to `key_out`.
     pub(crate) fn object_by_hash(
         &mut self,
         (partition, hash): (u16, u128),
@@ -101,7 +101,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Appends the key of an entry, and its encoded object: its versions are known, and its record has their values.
+    /// Appends an entry's key and its encoded object, built from `versions` and the values in its record.
     pub(crate) fn object_of_entry(
         &mut self,
         (partition, entry): (u16, &Entry),
@@ -124,7 +124,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether anything was seen of a key that no FLUSHALL hides.
+    /// Whether a key has state that is neither purged nor hidden by a FLUSHALL.
     fn is_known(&self, key: &Key<'_>) -> bool {
         let clock = match self.pending.get(key.hash) {
             Some(pending) => Some(pending.view().dot().clock),
@@ -136,7 +136,7 @@ impl<D: Disk> Engine<D> {
         clock.is_some_and(|clock| !self.flush_all.hides(clock))
     }
 
-    /// A record of a key that is there (asserted), with the values of all `wanted` dots, which are live.
+    /// A record of an existing key (asserted) with the values of all `wanted` dots, which must be live.
     pub(crate) fn stored_record<'a>(
         &'a mut self,
         (partition, hash): (u16, u128),
@@ -151,7 +151,7 @@ impl<D: Disk> Engine<D> {
         self.indexed_record((partition, &entry), Some(hash), wanted, fetched)
     }
 
-    /// As [`Engine::stored_record`], of what is durable; `hash` is the whole hash, where it is known: the cache asks for it.
+    /// As [`Engine::stored_record`], for durable state only. The record cache is used only if the full `hash` is given.
     fn indexed_record<'a>(
         &'a mut self,
         (partition, entry): (u16, &Entry),
@@ -189,13 +189,13 @@ fn live_dots(versions: &Versions) -> SmallVec<[Dot; 2]> {
     versions.siblings.iter().filter(|version| !version.deletes).map(|version| version.dot).collect()
 }
 
-/// When the siblings of a record expire, of those that do.
+/// The expiry times of a record's expiring siblings.
 pub(crate) fn expiries_in(record: &RecordRef<'_>) -> SmallVec<[(Dot, u64); 2]> {
     let expiring = record.siblings().filter(|sibling| sibling.value.is_some() && sibling.expires_at_ms > 0);
     expiring.map(|sibling| (sibling.dot, sibling.expires_at_ms)).collect()
 }
 
-/// Appends an object: its versions are known, its values are the record's.
+/// Appends an object built from `versions` and the values in `record`.
 fn encode(versions: &Versions, record: Option<&RecordRef<'_>>, out: &mut Vec<u8>) {
     let value_of = |dot: Dot| record.and_then(|record| record.siblings().find(|sibling| sibling.dot == dot));
     let siblings: SmallVec<[SiblingRef<'_>; 4]> = versions

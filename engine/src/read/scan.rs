@@ -1,9 +1,9 @@
-//! Walking through the keys of a partition, and picking one at random.
+//! Scanning the keys of a partition, and picking one at random.
 //!
-//! Every key with a sibling that is no tombstone is told of; whether all of those have expired, [`Record::is_shown`] tells of
-//! the record.
+//! A scan returns every key with a sibling that is not a tombstone. [`Record::is_shown`] determines whether all of
+//! those have expired.
 //!
-//! Invariant: a key that is there from a scan's beginning to its end is told of.
+//! Invariant: a key that exists throughout a scan is returned.
 
 use std::rc::Rc;
 
@@ -16,14 +16,14 @@ use crate::index::{Entry, IndexHash};
 use crate::write::PendingWrite;
 
 impl<D: Disk> Engine<D> {
-    /// Keys of a partition from a hash on: about `max` of them.
+    /// About `max` keys of a partition, starting at the hash `from`.
     pub fn scan(&mut self, partition: u16, from: u64, max: usize, now_ms: u64) -> ScanBatch {
         assert!(max > 0, "a scan looks at a key");
         let mut found = Vec::with_capacity(max.min(1024));
         let next = self.keydir.index.scan(partition, from, max, |entry| found.push(entry));
         let mut entries = Vec::with_capacity(found.len());
         let is_in_range = |hash: IndexHash| hash.high >= from && next.is_none_or(|next| hash.high < next);
-        // What is pending counts, not what it replaces.
+        // A pending write takes precedence over the entry that it replaces.
         let mut replaced: Vec<IndexHash> = Vec::new();
         for (hash, pending) in self.pending.iter().filter(|(_, pending)| pending.partition == partition) {
             let hash = IndexHash::of(hash);
@@ -42,8 +42,8 @@ impl<D: Disk> Engine<D> {
         ScanBatch { entries, next }
     }
 
-    /// Any key of a database in the partitions that `is_wanted` names, each about as likely as the others; `None` when there is none, or
-    /// by bad luck.
+    /// A nearly uniformly random key of a database, from the partitions that `is_wanted` selects. `None` if there is
+    /// none, or if all attempts miss.
     pub fn random_entry(
         &mut self,
         database: Database,

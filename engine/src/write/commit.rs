@@ -1,10 +1,12 @@
-//! The end of a frame's write: its records enter the index, or they vanish.
+//! Completion of a log write: the frame's records are applied to the index, or rolled back.
 //!
-//! Entering takes a fifth of a write's time, and no reply depends on it: a pending record is shown just the same. So on a node alone a
-//! frame of many records stays pending until the core has nothing else to do, which is mostly while the disk writes the next one.
+//! Indexing takes a fifth of a write's time, and no reply depends on it, since pending records are visible too. So on a
+//! standalone node a frame with many records stays pending until the core is idle, which is mostly while the disk
+//! writes the next frame.
 //!
-//! Invariants: only durable records change the index. Frames enter in the order in which their writes ended, and before their segment
-//! is sealed. A failed write leaves nothing behind, and an older write that only the failed one hid is visible again.
+//! Invariants: only durable records change the index. Frames are indexed in the order in which their writes completed,
+//! and before their segment is sealed. A failed write leaves nothing behind, and an older write that only the failed
+//! one hid is visible again.
 
 use annulus_object::Clock;
 
@@ -20,7 +22,7 @@ use crate::log::instance::{Commit, InFlightFrame};
 use crate::write::{PendingWrite, commit_of};
 
 impl<D: Disk> Engine<D> {
-    /// A frame's write has ended.
+    /// Handles the completion of a frame's write.
     pub(crate) fn on_log_write(&mut self, instance: usize, completion: Completion) {
         let Completion { result, buffer, .. } = completion;
         self.enter_durable();
@@ -52,11 +54,12 @@ impl<D: Disk> Engine<D> {
         self.maybe_commit(instance);
     }
 
-    /// Whether a frame of so many records may stay pending although it is durable.
+    /// Whether the indexing of a durable frame with `records` records may be deferred.
     fn may_enter_later(&self, records: u32) -> bool {
-        // A core that has become read-only may have given up the FLUSHALL that stood for an earlier one in this frame.
+        // A core that has become read-only may have rolled back a FLUSHALL that superseded an earlier one in this
+        // frame.
         let may_have_flush_marker = self.flush_all.pending.is_some() || self.failures.read_only;
-        // Other owners compare by the index, and count on its having all that was acknowledged.
+        // Other replicas compare against the index, and rely on it to contain every acknowledged write.
         self.config.is_alone && records >= self.config.limits.entered_later_records && !may_have_flush_marker
     }
 
@@ -66,8 +69,8 @@ impl<D: Disk> Engine<D> {
         self.wal.instances.iter().any(|log| log.unentered.is_some())
     }
 
-    /// Enters the records of the last durable frame into the index, if they are still pending. To be called when there is time for it;
-    /// the next [`Engine::tick`], or the end of the next write, does it otherwise. It leads to no event.
+    /// Indexes the records of the last durable frame, if they are still pending. Call it when the core is idle;
+    /// otherwise the next [`Engine::tick`] or log write completion does. Emits no event.
     pub fn enter_durable(&mut self) {
         for instance in 0..self.wal.instances.len() {
             if let Some((written, buffer)) = self.wal.instances[instance].unentered.take() {
@@ -77,7 +80,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Keeps a durable frame's bytes, and enters its records into the index.
+    /// Copies a durable frame into the log cache, and indexes its records.
     pub(crate) fn apply(&mut self, instance: usize, written: &InFlightFrame, payload: &[u8]) {
         let segment = self.wal.segments.get_mut(written.file);
         let is_in_log_cache =
@@ -94,7 +97,7 @@ impl<D: Disk> Engine<D> {
         }
         assert_eq!(offset, payload.len(), "a frame holds the records that it counts");
         if written.min_clock <= self.flush_all.cluster.to {
-            // Hints that were on their way when everything was deleted counted as such that would be there.
+            // Hints that were in flight during the FLUSHALL had been counted as added.
             self.recount_hints();
         }
         self.prune_dropped_hints();
@@ -117,7 +120,7 @@ impl<D: Disk> Engine<D> {
             self.pending.table.remove_if(hash, |pending| pending.commit == commit && pending.view().dot() == dot);
         self.pending.drop_earlier_write(hash, commit);
         let was_pending = pending.is_some() || self.pending.get(hash).is_some();
-        // A mark that is not durable yet may fail; until it is known, it only hides.
+        // A flush marker that is not yet durable may fail. Until then it only hides records.
         let is_deleted_by_flush_all = self.flush_all.has_deleted(dot.clock);
         let partition = record.partition();
         if is_deleted_by_flush_all || self.hints.was_dropped(hash, commit) {
@@ -128,7 +131,8 @@ impl<D: Disk> Engine<D> {
         // Records of the other instance may become durable later than newer ones, which include them.
         if let Some(entry) = self.keydir.index.get(partition, IndexHash::of(hash)) {
             let relation = self.keydir.relation(partition, &entry, &view);
-            // But for what has ended in the index since the record was written, was flushed, or was forgotten below a floor.
+            // Exceptions: versions that the index lost since the record was written, to a purge, a FLUSHALL or the GC
+            // horizon.
             debug_assert!(
                 relation != Relation::Concurrent
                     || record.has_ends()
@@ -150,7 +154,7 @@ impl<D: Disk> Engine<D> {
         }
         let dead = self.flush_all.cluster.to;
         if entry.has_siblings() && record.oldest_clock() <= dead {
-            // It was on its way when everything was deleted.
+            // The record was in flight during the FLUSHALL.
             self.purge_siblings(partition, &entry, |version| version.dot.clock <= dead);
         }
         // There is no pending entry if a newer write had replaced it and has failed.
@@ -164,9 +168,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// A FLUSHALL is durable: everything at or below its clock goes.
+    /// Applies a durable FLUSHALL: drops everything at or below its clock.
     fn apply_flush_marker(&mut self, clock: Clock, file: u16) {
-        // A drain may have written an old mark anew while a newer FLUSHALL was not durable yet.
+        // A log flush may have rewritten an old marker while a newer FLUSHALL was not yet durable.
         if self.flush_all.marker.is_some_and(|(newest, _)| newest > clock) {
             return;
         }
@@ -175,7 +179,8 @@ impl<D: Disk> Engine<D> {
             self.wal.segments.remove_flush_marker(old);
         }
         self.wal.segments.add_flush_marker(file);
-        // A drain writes the mark anew, as it is; and what a cluster deletes has gone before its mark is written.
+        // Nothing to drop if a log flush only rewrote the marker, or for a cluster FLUSHALL, which drops entries before
+        // its marker is written.
         if old.is_none_or(|(old, _)| old < clock) && clock > self.flush_all.cluster.to {
             self.drop_up_to(clock);
         }
@@ -185,7 +190,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Drops every entry at or below a mark.
+    /// Drops every version at or below a flush marker's clock.
     pub(crate) fn drop_up_to(&mut self, clock: Clock) {
         for partition in self.partitions.all() {
             self.drop_siblings_up_to(partition, clock);
@@ -195,9 +200,9 @@ impl<D: Disk> Engine<D> {
         self.caches.records.clear();
     }
 
-    /// Forgets all that this store has of one of its own partitions; nothing of it may be on its way to the disk (asserted).
+    /// Drops all data of one of this core's data partitions. No write to it may be in flight (asserted).
     ///
-    /// Its records leave the disk soon (`compaction::dropped_partitions`). A store that opens before that finds them again.
+    /// Its records are soon removed from disk (`compaction::dropped_partitions`). A restart before that recovers them.
     pub fn drop_partition(&mut self, partition: u16) {
         assert!(self.partitions.owned().contains(&partition), "hints are forgotten one by one");
         assert!(!self.is_arriving(partition), "what arrives now would be all that is left of the partition");
@@ -207,12 +212,12 @@ impl<D: Disk> Engine<D> {
         assert!(!self.has_any(partition), "a partition that was given up is empty");
     }
 
-    /// Whether something of a partition is durable here.
+    /// Whether the index has any entry of a partition.
     pub fn has_any(&self, partition: u16) -> bool {
         self.keydir.index.len_in(partition) > 0
     }
 
-    /// Whether something of a partition is on its way to the disk, or waits for a record before it can be.
+    /// Whether a partition has pending writes, waiting merges, or received records that are not yet written.
     pub fn is_arriving(&self, partition: u16) -> bool {
         self.pending.iter().any(|(_, write)| write.partition == partition)
             || self.waiting_merges.hashes_in(partition).next().is_some()
@@ -221,7 +226,7 @@ impl<D: Disk> Engine<D> {
 
     /// Makes the writes of a failed frame invisible, and reports the failure.
     pub(crate) fn roll_back_frame(&mut self, commit: Commit, payload: &[u8], records: u32) {
-        // A write that fails may have taken the place of an acknowledged one in `pending`.
+        // The failed write may have replaced an acknowledged one in `pending`.
         self.enter_durable();
         let mut offset = 0;
         for _ in 0..records {
@@ -262,13 +267,13 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Counts again by how much pending writes change the number of keys.
+    /// Recounts the change that pending writes make to the number of keys.
     pub(crate) fn recount_pending(&mut self) {
         self.recount_hints();
         self.pending.added_keys = self.change_by_pending(|write| !self.partitions.is_hints(write.partition));
     }
 
-    /// By how much some pending writes change the number of keys.
+    /// The change that the selected pending writes make to the number of keys.
     pub(crate) fn change_by_pending(&self, is_wanted: impl Fn(&PendingWrite) -> bool) -> i64 {
         let is_live = |entry: Entry| !entry.is_tombstone() && !self.flush_all.hides(entry.clock);
         let change = |(hash, write): (u128, &PendingWrite)| {

@@ -11,9 +11,9 @@ pub(crate) struct DotGenerator {
     pub(crate) clock: HybridClock,
     /// After a crash the clock is at or above this.
     pub(crate) kept_clock: Clock,
-    /// What every stamp's context covers: of a node alone, all that was merged when this store opened.
+    /// The context floor of every new dot. On a standalone node it covers all versions merged when this store opened.
     pub(crate) context_floor: Clock,
-    /// The largest clock of a sibling that was met, whoever stamped it.
+    /// The largest clock of any sibling observed, from any actor.
     pub(crate) highest: Clock,
 }
 
@@ -34,7 +34,7 @@ impl DotGenerator {
         Dot::new(self.clock.stamp(now_ms, above), self.actor)
     }
 
-    /// Whether a stamp of now covers a version without saying so.
+    /// Whether a new dot covers a version implicitly, without a context entry.
     #[inline]
     pub(crate) fn is_covered(&self, dot: Dot, floor: Clock) -> bool {
         floor <= self.context_floor && (dot.actor == self.actor || dot.clock <= self.context_floor)

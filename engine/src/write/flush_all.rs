@@ -1,9 +1,10 @@
-//! FLUSHALL of a cluster: everything that was stamped up to a clock is dead, wherever it comes from.
+//! Cluster-wide FLUSHALL: every version up to a flush clock is deleted, whichever node it comes from.
 //!
-//! The members agree on the clock, and each remembers it beside its stores. So a store is told of it anew at every start, before it serves.
-//! It lets go of what is older in memory at once. The mark that it writes besides tells tools, snapshots and compaction.
+//! The members agree on the clock, and each persists it outside its stores. So a store receives it again at every
+//! start, before it serves. The store drops older versions from memory at once. It also logs a flush marker, for tools,
+//! snapshots and compaction.
 //!
-//! Invariant: the clock only rises, and every later stamp is above it.
+//! Invariant: the flush clock only rises, and every later dot is above it.
 
 use annulus_object::Clock;
 
@@ -12,12 +13,12 @@ use crate::engine::Engine;
 use crate::index::Entry;
 use crate::write::PendingFlushMarker;
 
-/// What a store knows of FLUSHALLs of its cluster.
+/// A store's view of cluster-wide FLUSHALLs.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ClusterFlushAll {
-    /// Everything up to here is dead.
+    /// The flush clock: all versions up to it are deleted.
     pub(crate) to: Clock,
-    /// The log has no mark of that yet.
+    /// The flush marker for `to` has yet to be logged.
     pub(crate) wants_marker: bool,
 }
 
@@ -26,26 +27,25 @@ pub(crate) struct ClusterFlushAll {
 pub(crate) struct FlushAllState {
     /// A FLUSHALL that is not durable yet. It hides all versions with a clock up to its own.
     pub(crate) pending: Option<PendingFlushMarker>,
-    /// Of the cluster.
     pub(crate) cluster: ClusterFlushAll,
-    /// The newest durable one, and where it lies.
+    /// The newest durable flush marker: its clock and its segment.
     pub(crate) marker: Option<(Clock, u16)>,
 }
 
 impl FlushAllState {
-    /// Whether a FLUSHALL, durable or under way, hides what was stamped at `clock`.
+    /// Whether a durable or pending FLUSHALL hides a version with this clock.
     #[inline]
     pub(crate) fn hides(&self, clock: Clock) -> bool {
         self.pending.is_some_and(|marker| clock <= marker.clock) || self.has_deleted(clock)
     }
 
-    /// Whether a durable FLUSHALL has deleted what was stamped at `clock`.
+    /// Whether a durable FLUSHALL has deleted versions with this clock.
     #[inline]
     pub(crate) fn has_deleted(&self, clock: Clock) -> bool {
         clock <= self.cluster.to || self.marker.is_some_and(|(marker, _)| clock <= marker)
     }
 
-    /// The newest FLUSHALL, durable or under way.
+    /// The clock of the newest FLUSHALL, durable or pending.
     pub(crate) fn newest(&self) -> Option<Clock> {
         let pending = self.pending.map(|marker| marker.clock);
         let of_cluster = Some(self.cluster.to).filter(|clock| *clock > Clock::ZERO);
@@ -54,15 +54,16 @@ impl FlushAllState {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Every later stamp is above this clock. Returns the newest stamp so far that this store has made, or met from elsewhere: a write
-    /// may have been acknowledged by it.
+    /// Makes every later dot greater than `clock`. Returns the highest clock that this store had assigned or observed:
+    /// a write with that clock may have been acknowledged.
     pub fn stamp_above(&mut self, clock: Clock) -> Clock {
         let newest = self.dots.clock.last().max(self.dots.highest);
         self.dots.clock.observe(clock);
         newest
     }
 
-    /// Everything that was stamped up to a clock is dead, what comes later from elsewhere too. A lower one changes nothing.
+    /// Deletes every version up to `clock`, including those that arrive later from other nodes. A lower clock than
+    /// before has no effect.
     pub fn flush_to(&mut self, clock: Clock) {
         if clock <= self.flush_all.cluster.to {
             return;
@@ -75,20 +76,20 @@ impl<D: Disk> Engine<D> {
         self.write_flush_marker();
     }
 
-    /// Writes the mark that is missing, if there is room.
+    /// Logs the outstanding flush marker, if there is room.
     pub(crate) fn write_flush_marker(&mut self) {
         if self.flush_all.cluster.wants_marker {
             self.flush_all.cluster.wants_marker = !self.append_flush_marker(self.flush_all.cluster.to);
         }
     }
 
-    /// Whether the disk has records that a mark deletes; some segments are left out.
+    /// Whether the disk has records that a flush marker deletes, ignoring the segments in `but`.
     pub(crate) fn hides_anything(&self, marker: Clock, but: &[u16]) -> bool {
         let in_files = self.partition_files.iter().filter_map(|(_, set)| set.min_clock()).min();
         self.wal.replayed_from(but) <= marker || in_files.is_some_and(|min| min <= marker)
     }
 
-    /// Takes the siblings that a FLUSHALL deletes out of entries that have others, too.
+    /// Removes the siblings that a FLUSHALL deletes from entries that also have newer ones.
     pub(crate) fn drop_siblings_up_to(&mut self, partition: u16, clock: Clock) {
         if self.keydir.side.len_in(partition) == 0 {
             return;

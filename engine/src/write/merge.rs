@@ -1,18 +1,19 @@
-//! The path of a merge: an object that another node or this node's coordinator has stamped joins the stored state of its key.
+//! The merge path: an object whose dots another node or this node's coordinator assigned is merged into its key's
+//! stored state, as dotted version vectors (Preguiça et al. 2010).
 //!
-//! 1. versions: memory has the dots of the stored state. If the object would leave its siblings as they are, nothing is written,
-//!    unless the stored record is damaged and the object has all its values;
-//! 2. values: where the object has every live value of the result, the stored record is not needed. Otherwise the record is taken
-//!    from memory, or the merge waits until it is read ([`Merge::NeedsRead`]);
-//! 3. the result is one record, which goes the path of a write from its step 3 on.
+//! 1. versions: the dots of the stored state are in memory. If the object would not change the siblings, nothing is
+//!    written, unless the stored record is damaged and the object has all its values;
+//! 2. values: if the object has every live value of the result, the stored record is not needed. Otherwise the record
+//!    is taken from memory, or the merge waits for a disk read ([`Merge::NeedsRead`]);
+//! 3. the result is one record, which joins the write path at step 3.
 //!
-//! **A waiting object is not stored.** No command reads it and a crash loses it. The caller that gets [`Merge::NeedsRead`] reads
-//! the plan and ends the merge with [`Engine::merge_with`], or with [`Engine::abandon_merge`] where the disk does not give the
-//! record. If this node had stamped an abandoned object, the node takes another incarnation (rule S1). Meanwhile
-//! [`Engine::versions`], stamps and writes see the object, so the key need not be locked. Merges of one key may end in any
-//! order: the result is the same.
+//! **A waiting object is not stored.** No command reads it and a crash loses it. On [`Merge::NeedsRead`] the caller
+//! executes the read plan and finishes with [`Engine::merge_with`], or with [`Engine::abandon_merge`] if the read
+//! fails. If this node assigned an abandoned object's dot, the node takes a new incarnation (rule S1). Meanwhile
+//! [`Engine::versions`], dot assignment and writes see the object, so the key needs no lock. Merges of one key commute:
+//! they may finish in any order.
 //!
-//! Invariant: a record's values belong to its dots; of one dot there is one value, so it does not matter which record gives it.
+//! Invariant: each dot has exactly one value, so the value may be taken from any record that has it.
 
 use std::rc::Rc;
 
@@ -35,16 +36,16 @@ use crate::{MergeTicket, ReadPlan, Record, Refusal};
 pub enum Merge {
     /// The stored state includes the object.
     Done(Merged),
-    /// The stored value must be read first; see the module.
+    /// The stored record must be read from disk before the merge can finish.
     NeedsRead {
-        /// Names the merge.
+        /// Identifies the merge.
         ticket: MergeTicket,
         /// The record to read.
         plan: ReadPlan,
     },
 }
 
-/// A merge that has ended.
+/// The outcome of a finished merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Merged {
     /// Whether anything was written.
@@ -53,23 +54,22 @@ pub struct Merged {
     pub after: Option<Commit>,
 }
 
-/// One try.
 enum MergeAttempt {
     Done(Merged),
     NeedsRead(ReadPlan),
 }
 
 impl<D: Disk> Engine<D> {
-    /// A new dot: above the clock, everything stamped before, and `above`. `None` while this node must not stamp: until it has
-    /// another incarnation, when its store takes no writes, and when the clock has run out.
+    /// Assigns a new dot, above the clock, all earlier dots, and `above`. Returns `None` while the node waits for a new
+    /// incarnation, when the store is read-only, and when the clock would overflow.
     pub fn stamp(&mut self, now_ms: u64, above: Clock) -> Option<Dot> {
         let is_able = !self.failures.awaits_incarnation && !self.failures.read_only;
         above.max(self.dots.clock.last()).checked_next().filter(|_| is_able)?;
         Some(self.dots.next_dot(now_ms, above))
     }
 
-    /// The versions of a key, from memory: the dots of its siblings, and its context. Includes writes in flight and objects that
-    /// wait for a read before they are merged (rule S2). Two keys with the same 72 bits of hash are not told apart.
+    /// The versions of a key, from memory: its siblings' dots and its context. Includes writes in flight and waiting
+    /// merges (rule S2). Keys with the same 72 bits of hash are not distinguished.
     pub fn versions(&self, key: &Key<'_>) -> Versions {
         let mut versions = self.known_versions(key, false);
         self.prune_context(key.partition, &mut versions);
@@ -77,14 +77,15 @@ impl<D: Disk> Engine<D> {
         if let Some(marker) = self.flush_all.newest() {
             versions.apply_flush_all(marker);
         }
-        // That a FLUSHALL has deleted a key is no knowledge of it: all stores know that, and nobody is to ask for what is left.
+        // Report a key deleted by FLUSHALL as unknown: every store has the flush clock, and no replica should fetch the
+        // remainder.
         if versions.siblings.is_empty() && versions.context.entries().is_empty() {
             return Versions::default();
         }
         versions
     }
 
-    /// True only if [`Engine::versions`] has this one sibling; it is found out faster. False also where the index alone does not tell.
+    /// Fast check that [`Engine::versions`] has `dot` as its only sibling. Also false if the index alone cannot decide.
     #[inline]
     pub fn has_only(&self, key: &Key<'_>, dot: Dot) -> bool {
         let is_it = |entry: Entry| {
@@ -99,8 +100,8 @@ impl<D: Disk> Engine<D> {
         has_only
     }
 
-    /// As [`Engine::versions`], without waiting objects, and with what a key hides of which nothing is left: a record of it has to
-    /// include that.
+    /// As [`Engine::versions`], but without waiting merges, and with the context of a purged key, which a new record of
+    /// the key must include.
     pub(crate) fn stored_versions(&self, key: &Key<'_>) -> Versions {
         self.known_versions(key, true)
     }
@@ -120,10 +121,10 @@ impl<D: Disk> Engine<D> {
         versions
     }
 
-    /// Merges an object into the stored state of a key. Refusals change nothing. A tombstone is a version like any other; a merge
-    /// is not bound by any number of siblings, only by the length of a record.
+    /// Merges an object into the stored state of a key. A refusal changes nothing. A tombstone is an ordinary version.
+    /// The number of siblings is limited only by the length of a record.
     ///
-    /// What has ended counts as merged, and is not kept.
+    /// Versions past their purge time count as merged, but are not stored.
     pub fn merge(&mut self, key: &Key<'_>, object: &ObjectView<'_>, now_ms: u64) -> Result<Merge, Refusal> {
         let mut rest = Vec::new();
         let Some(object) = &self.gc.without_purgeable(object, &mut rest) else {
@@ -145,13 +146,13 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Goes on with a merge that waited, with the record that its plan has given. After a refusal it waits on: try again. The
-    /// key's record may have become another one meanwhile; then that has to be read.
+    /// Resumes a waiting merge with the record read for its plan. After a refusal the merge keeps waiting: retry. If
+    /// the key's record has changed meanwhile, another read may be needed.
     pub fn merge_with(&mut self, ticket: MergeTicket, fetched: &Rc<Record>, now_ms: u64) -> Result<Merge, Refusal> {
         self.go_on(ticket, Some(fetched), now_ms)
     }
 
-    /// Tries a merge that waited once more, as if it were new: its record was gone before it could be read.
+    /// Restarts a waiting merge whose record disappeared before it could be read.
     pub fn merge_again(&mut self, ticket: MergeTicket, now_ms: u64) -> Result<Merge, Refusal> {
         self.go_on(ticket, None, now_ms)
     }
@@ -169,13 +170,13 @@ impl<D: Disk> Engine<D> {
         })
     }
 
-    /// Shows `visit` the objects of a key that wait for a read before they can be merged: [`Engine::versions`] tells of them,
-    /// [`Engine::object`] does not have them yet.
+    /// Visits a key's objects whose merge waits for a read. [`Engine::versions`] includes them; [`Engine::object`] does
+    /// not yet.
     pub fn waiting_objects(&self, key: &Key<'_>, visit: impl FnMut(ObjectView<'_>)) {
         self.waiting_merges.objects(key.hash).for_each(visit);
     }
 
-    /// Gives up a merge that waited: it was not stored.
+    /// Abandons a waiting merge. Its object is not stored.
     pub fn abandon_merge(&mut self, ticket: MergeTicket) {
         drop(self.waiting_merges.remove(ticket));
     }
@@ -221,7 +222,7 @@ impl<D: Disk> Engine<D> {
             },
         };
         let source = joined.as_deref().map_or(*object, ObjectView::checked_before);
-        // Where another key has the same hash its state is none of this one's.
+        // On a hash collision the stored state belongs to another key, and is ignored.
         let merged = if has_all || joined.is_some() { merged } else { incoming };
         self.write_merged(key, &merged, &source, &counted).map(|after| {
             self.adopt_clocks(merged.siblings.iter().map(|version| version.dot), now_ms);
@@ -236,14 +237,14 @@ impl<D: Disk> Engine<D> {
         })
     }
 
-    /// The place of a key's damaged record, if an object has all that is needed to write the `stored` versions anew.
+    /// The location of a key's damaged record, if `object` has all values needed to rewrite the `stored` versions.
     fn repaired_by(&self, key: &Key<'_>, stored: &Versions, object: &ObjectView<'_>) -> Option<Place> {
         let entry = self.damaged_entry(key.partition, IndexHash::of(key.hash))?;
         let has_all = stored.siblings.iter().all(|version| version.deletes || value_in(object, version.dot).is_some());
         (has_all && !entry.is_gone() && self.pending.get(key.hash).is_none()).then_some(entry.place)
     }
 
-    /// An object of all live values of the result; `None` where the stored record is another key's.
+    /// Encodes an object with all live values of the result; `None` if the stored record belongs to another key.
     fn join_stored(
         &mut self,
         key: &Key<'_>,
@@ -306,8 +307,8 @@ impl<D: Disk> Engine<D> {
         Ok(self.store_record(key, &fields, bytes, destination, counted))
     }
 
-    /// Raises the clock above the stamps of other nodes. Clocks far ahead are left out: a node whose clock
-    /// is wrong would make everybody's so. Where one of its versions is to be replaced, the stamp is put above that alone.
+    /// Advances the hybrid logical clock past other nodes' dots. Clocks far ahead are ignored, so that one wrong clock
+    /// does not spread through the cluster. Only a write that replaces such a version gets a dot above it.
     pub(crate) fn adopt_clocks(&mut self, dots: impl Iterator<Item = Dot>, now_ms: u64) {
         let latest = Clock::from_unix_ms(now_ms.saturating_add(self.config.limits.clock_adopt_ms), 0);
         for dot in dots {
@@ -324,7 +325,7 @@ fn value_in<'a>(object: &ObjectView<'a>, dot: Dot) -> Option<SiblingRef<'a>> {
     object.sibling(dot).filter(|sibling| sibling.value.is_some())
 }
 
-/// The fields of a record of some siblings and their context. Several siblings are encoded into `body`.
+/// The record fields for `siblings` and their context. Several siblings are encoded into `body`.
 pub(crate) fn fields_of<'a>(
     key: &Key<'a>,
     siblings: &[SiblingRef<'a>],
@@ -355,7 +356,7 @@ pub(crate) fn fields_of<'a>(
     RecordFields { value: body, ..fields }
 }
 
-/// The record of an object, as a store writes it; `None` where it is too long for one.
+/// Encodes an object as the record that a store would write; `None` if it is too long.
 pub fn object_record(key: &Key<'_>, object: &ObjectView<'_>) -> Option<Vec<u8>> {
     let (context, mut body) = (object.context().to_context(), Vec::new());
     let siblings: Vec<SiblingRef<'_>> = object.siblings().map(without_idle_expiry).collect();
@@ -374,7 +375,7 @@ pub(crate) fn highest_dot(context: &Context) -> Dot {
     newest.unwrap_or_else(|| Dot::new(context.floor(), annulus_object::Actor::from_raw(0)))
 }
 
-/// A tombstone does not expire, whatever it says.
+/// Clears the expiry time of a tombstone, which never expires.
 pub(crate) fn without_idle_expiry(sibling: SiblingRef<'_>) -> SiblingRef<'_> {
     let expires_at_ms = if sibling.value.is_some() { sibling.expires_at_ms } else { 0 };
     SiblingRef { expires_at_ms, ..sibling }

@@ -1,22 +1,22 @@
 //! Writes that are not yet durable, by key: commands see them before the index does.
 //!
-//! It is a bounded table from a key's keyed hash to its newest write in flight. A later write
-//! of the key replaces an earlier one; when a commit ends, only entries that still belong to it go.
+//! A bounded table maps a key's keyed hash to its newest write in flight. A later write of the key replaces an earlier
+//! one. When a commit ends, only the entries that still belong to it are removed.
 //!
-//! It knows neither commits nor records: the caller chooses the type of the entries.
+//! The table knows neither commits nor records: the caller chooses the entry type.
 //!
-//! Invariant: at most one entry per key; `bytes` is the sum of what its entries were said to take;
-//! both are bounded, except that a lone entry may be of any size.
+//! Invariant: there is at most one entry per key, and `bytes` is the sum of the entries' declared sizes. Count and
+//! bytes are bounded, except that a sole entry may have any size.
 
 use crate::base::keyed_hash::{BuildPassThrough, KeyedHash};
 use std::collections::HashMap;
 
-/// How much may be pending.
+/// Limits of the pending table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingLimits {
-    /// Entries at most.
+    /// Maximum number of entries.
     pub entries_max: usize,
-    /// Sum of the entries' bytes at most.
+    /// Maximum sum of the entries' bytes.
     pub bytes_max: usize,
 }
 
@@ -102,7 +102,7 @@ impl<T> Pending<T> {
         self.entries.is_empty()
     }
 
-    /// Sum of the bytes that the entries were said to take.
+    /// Sum of the entries' declared sizes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes

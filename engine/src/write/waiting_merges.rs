@@ -1,7 +1,7 @@
-//! Objects that wait for a record from the disk before they can be merged.
+//! Objects whose merge waits for a disk read of the stored record.
 //!
-//! They are not stored yet, and no command reads them. But their versions are part of every answer about the key's versions, so
-//! that a new stamp covers every dot that this node has issued for the key (rule S2).
+//! They are not stored yet, and no command reads them. But every lookup of the key's versions includes theirs, so that
+//! a new write covers every dot that this node has issued for the key (rule S2).
 //!
 //! Invariant: every waiting merge is in `by_key` once, under its key's hash.
 
@@ -14,11 +14,10 @@ use crate::base::keyed_hash::{BuildPassThrough, KeyedHash};
 use crate::engine::Key;
 use crate::index::versions::Versions;
 
-/// A merge that waits: for [`crate::Engine::merge_with`] or [`crate::Engine::abandon_merge`].
+/// Identifies a waiting merge, for [`crate::Engine::merge_with`] or [`crate::Engine::abandon_merge`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MergeTicket(u64);
 
-/// One of them.
 pub(crate) struct WaitingMerge {
     key: Box<[u8]>,
     partition: u16,
@@ -46,7 +45,7 @@ impl WaitingMerge {
     }
 }
 
-/// All of a core.
+/// All waiting merges of a core.
 #[derive(Default)]
 pub(crate) struct WaitingMerges {
     merges: BTreeMap<MergeTicket, WaitingMerge>,
@@ -62,13 +61,13 @@ impl WaitingMerges {
         MergeTicket(self.issued)
     }
 
-    /// The oldest of the newest versions of all that wait.
+    /// The smallest clock among the latest versions of the waiting objects.
     pub(crate) fn oldest(&self) -> Option<Clock> {
         let newest = |waiting: &WaitingMerge| waiting.versions.latest().map(|latest| latest.dot.clock);
         self.merges.values().filter_map(newest).min()
     }
 
-    /// Keeps an object until its record comes.
+    /// Keeps an object until its stored record has been read.
     pub(crate) fn insert(&mut self, ticket: MergeTicket, waiting: WaitingMerge) {
         self.bytes += waiting.bytes();
         self.by_key.entry(KeyedHash::new(waiting.hash)).or_default().push(ticket);
@@ -76,7 +75,7 @@ impl WaitingMerges {
         assert!(old.is_none(), "a ticket is one merge's");
     }
 
-    /// Takes one out. Panics when it does not wait any more.
+    /// Removes a merge. Panics if it is not waiting.
     pub(crate) fn remove(&mut self, ticket: MergeTicket) -> WaitingMerge {
         let waiting = self.merges.remove(&ticket).expect("the ticket is of a merge that waits");
         self.bytes -= waiting.bytes();
@@ -93,18 +92,18 @@ impl WaitingMerges {
         waiting
     }
 
-    /// The hashes of the keys of a partition whose records something waits for.
+    /// The key hashes of a partition's waiting merges.
     pub(crate) fn hashes_in(&self, partition: u16) -> impl Iterator<Item = u128> {
         self.merges.values().filter(move |merge| merge.partition == partition).map(|merge| merge.hash)
     }
 
-    /// Whether something waits for a key's record.
+    /// Whether a merge waits for a key's record.
     #[inline]
     pub(crate) fn is_waiting(&self, hash: u128) -> bool {
         !self.by_key.is_empty() && self.by_key.contains_key(&KeyedHash::new(hash))
     }
 
-    /// Joins the versions of everything that waits for a key's record.
+    /// Merges the versions of a key's waiting objects into `versions`.
     #[inline]
     pub(crate) fn join(&self, hash: u128, versions: &mut Versions) {
         if self.by_key.is_empty() {
@@ -121,7 +120,6 @@ impl WaitingMerges {
         tickets.into_iter().flatten().map(|ticket| self.merges[ticket].object())
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.merges.len()
     }
