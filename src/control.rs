@@ -47,7 +47,6 @@ use annulus_cluster::control_plane::membership::{Announced, Membership, ReplicaS
 use annulus_cluster::control_plane::node::{ControlNode, NodeEffects, NodeSetup};
 use annulus_cluster::control_plane::route_table::Routing;
 use annulus_cluster::placement::ring::Ring;
-use annulus_cluster::placement::route::Routes;
 use annulus_cluster::rebalance::safety::Safety;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -306,11 +305,12 @@ impl<H: Host> Control<H> {
     /// Publishes the current view and wakes the cores.
     fn publish(&mut self) {
         let number = self.node.view.get().number + 1;
-        let routes = Arc::clone(self.routing.table(self.control.holdings()));
-        // After losing its disk, a node may learn its own role first. It must not serve as a single-node cluster.
-        let knows_only_itself = self.is_newcomer && self.control.map().stamps().all(|(node, _)| node == self.own);
-        if knows_only_itself && !routes.owners(0).is_empty() {
-            return;
+        let mut routes = Arc::clone(self.routing.table(self.control.holdings()));
+        // After losing its disk, a node may learn its own role first. It must not serve as a single-node cluster, as it
+        // also would without any published view.
+        if self.is_newcomer && self.control.map().stamps().all(|(node, _)| node == self.own) {
+            let mut empty = Routing::new(self.own, self.routing.ring().partitions(), self.node.config.quorums.copies);
+            routes = Arc::clone(empty.table(self.control.holdings()));
         }
         let heard = |node| self.control.detector().members().find(|member| member.node() == node);
         let address = |node| heard(node).map(|member| member.address()).or_else(|| self.joiner.address(node));

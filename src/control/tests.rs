@@ -331,6 +331,22 @@ fn who_may_lack_something_says_so_and_has_it_stored() {
     world.until("the others know", |world| pending(world, 0, id) > Some(0));
 }
 
+#[test]
+fn a_node_that_restarts_knowing_only_its_own_role_serves_nothing() {
+    let mut world = founded();
+    let (id, data) = (world.id(1), world.data(1));
+    (0..3).for_each(|at| world.stop(at));
+    let full = members_file::read(&data).unwrap().unwrap();
+    let (mut map, entry) = (Membership::default(), full.get(id).unwrap());
+    map.announce(id, full.epoch(), entry.announced().unwrap().clone()).unwrap();
+    map.set_role(id, full.epoch(), id, Role::Active).unwrap();
+    members_file::write(&data, &map).unwrap();
+    world.start(1, &Options { seeds: &[0], ..Options::NONE });
+    assert!(!world.node(1).view.get().has_owners());
+    world.start(0, &Options { seeds: &[1], ..Options::NONE });
+    world.until("it knows the others", |world| world.roles(1).len() == 3 && world.node(1).view.get().has_owners());
+}
+
 /// Only the node itself knew what it held, and what it has stamped for partitions that it gave up.
 #[test]
 fn who_has_lost_its_holdings_is_compared_again_as_a_new_actor() {
