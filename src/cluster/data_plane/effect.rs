@@ -108,7 +108,8 @@ pub enum Effect {
         /// One encoded message.
         message: Span,
     },
-    /// Merge an object into the local store; [`crate::data_plane::event::Event::Stored`] follows when it is durable, or has failed.
+    /// Merge an object into the local store; [`crate::data_plane::event::Event::Stored`] follows when it is durable, or
+    /// has failed.
     Store {
         /// Returned in the event.
         token: StoreToken,

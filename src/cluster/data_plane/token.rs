@@ -1,16 +1,16 @@
-//! What a client holds of a key's past: an opaque text that it gets with a value and sends with the write that replaces it.
+//! The causal context as a client sees it (Dynamo, section 4.1): an opaque token that it gets with a value, and sends
+//! with the write that replaces that value.
 //!
 //! ```text
 //! base64url, without padding, of
 //!   version u8 │ flags u8: 1 = own dot │ [own dot: clock u64, actor u64] │ context │ tag u64
 //! ```
 //!
-//! The tag is SipHash-1-3 of everything before it, keyed with the hash of the key that it belongs to (rule S14): a token of
-//! another key, a damaged one and an invented one are told from a good one. The empty text is the context of a client that has
-//! seen nothing.
+//! The tag is SipHash-1-3 of the preceding bytes, keyed with the key's hash (rule S14). It exposes a token that is
+//! damaged, made up or meant for another key. The empty text is the empty context.
 //!
-//! The own dot is that of a write beside which others stood: an entry in the context would cover what the same actor stamped
-//! before, which this client has not read; alone it says just that its own write was seen.
+//! The own dot is that of a write that had siblings. As a context entry it would cover the actor's earlier dots, which
+//! this client has not read; by itself it covers only the client's own write.
 //!
 //! Invariant: a token that decodes was encoded by a node of this cluster for the same key.
 
@@ -27,10 +27,10 @@ const VERSION: u8 = 1;
 const HAS_OWN: u8 = 1;
 const TAG_BYTES: usize = 8;
 const BYTES_MAX: usize = 1 + 1 + 16 + 12 + 16 * CONTEXT_ENTRIES_MAX + TAG_BYTES;
-/// The longest text that is looked at.
+/// The longest token text that is parsed.
 pub const TEXT_BYTES_MAX: usize = BYTES_MAX.div_ceil(3) * 4;
 
-/// What the client has seen.
+/// The versions that a client has seen.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Token {
     /// For [`crate::data_plane::event::Put::context`].
@@ -39,22 +39,22 @@ pub struct Token {
     pub own: Option<Dot>,
 }
 
-/// Why a text is not a token for this key. The command is refused with it.
+/// Why a text is not a valid token for this key. The command fails with this error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// Longer than any token.
     #[error("the context is too long")]
     TooLong,
-    /// A character or a length that base64url does not have.
+    /// A character or a length that is invalid in base64url.
     #[error("the context is not base64url")]
     NotBase64,
-    /// Of another build.
+    /// A format version of another build.
     #[error("the context has the unknown version {0}")]
     Version(u8),
-    /// Of another key, or changed on the way.
+    /// The token belongs to another key, or was altered.
     #[error("the context is damaged, or belongs to another key")]
     Tag,
-    /// What is inside does not decode, or is impossible.
+    /// The content does not decode, or is out of range.
     #[error("the context does not decode")]
     Content,
 }
@@ -66,7 +66,7 @@ impl From<DecodeError> for TokenError {
 }
 
 impl Token {
-    /// What a client is given with an answer to a write: see [`crate::data_plane::effect::Answer::Written`].
+    /// The token for the reply to a write: see [`crate::data_plane::effect::Answer::Written`].
     #[must_use]
     pub fn of_write(dot: Dot, is_alone: bool, context: Context) -> Self {
         Self { context, own: (!is_alone).then_some(dot) }
@@ -87,7 +87,7 @@ impl Token {
         out.extend_from_slice(URL_SAFE_NO_PAD.encode(bytes).as_bytes());
     }
 
-    /// Reads the text that a client sent for the key with this hash.
+    /// Parses the text that a client sent for the key with this hash.
     pub fn decode(text: &[u8], hash: u128) -> Result<Self, TokenError> {
         if text.is_empty() {
             return Ok(Self::default());

@@ -56,8 +56,8 @@ impl Versions {
         self.siblings.binary_search_by_key(&dot, |version| version.dot).is_ok()
     }
 
-    /// Whether merging `other` into this would change nothing: a sibling of `other` that this lacks is dead here, and one of
-    /// this that `other` lacks is not dead there.
+    /// Whether merging `other` into this would change nothing: a sibling of `other` that this lacks is dead here, and
+    /// one of this that `other` lacks is not dead there.
     #[must_use]
     pub fn includes(&self, other: &Versions) -> bool {
         self.context.includes(&other.context)

@@ -5,10 +5,10 @@
 //! proposer is one of them. It assigns a dot, the *ballot*, and asks the acceptors for a promise:
 //!
 //! ```text
-//! proposer ── prepare, ballot ──▶ acceptors   each promises, unless it has promised a higher ballot, and reports its versions
+//! proposer ── prepare, ballot ──▶ acceptors   each promises, unless it promised a higher one, and reports its versions
 //!          ◀── versions ───────               from a majority: they include the latest write
 //!          the command runs
-//!          ── accept (write) ───▶ replicas    its clock is the ballot's; an acceptor that promised a higher one refuses it
+//!          ── accept (write) ───▶ replicas    its clock is the ballot's; a higher promise since then rejects it
 //!          ◀── stored ─────────               by a majority: the write is committed
 //! ```
 //!

@@ -424,8 +424,8 @@ impl Hints {
     }
 }
 
-/// Drops a hint whose record is damaged. It can never be handed over, and would stop tombstone GC in the whole cluster. Anti-entropy
-/// brings its target the write from the other replicas.
+/// Drops a hint whose record is damaged. It can never be handed over, and would stop tombstone GC in the whole cluster.
+/// Anti-entropy brings its target the write from the other replicas.
 fn drop_if_damaged(turn: &mut EventContext<'_>, target: NodeId, name: &Key<'_>) {
     let (home, mut lost) = (Home::Hinted { partition: name.partition, target }, Versions::default());
     if !turn.store.is_damaged(home, name) {

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! request   partition u16 │ hash u128 │ dot 16, zeros for none
-//! reply     0: same │ 1: unknown │ 2, or 3 from a complete replica: fingerprint u64 │ length of the versions u32 │ versions
+//! reply     0: same │ 1: unknown │ 2, or 3 from a complete replica: fingerprint u64 │ length u32 │ versions
 //! ```
 //!
 //! Invariant: a list that was checked has between one and [`QUESTIONS_MAX`] entries, and all of them decode.
