@@ -1,21 +1,23 @@
-//! Compaction: copies records that still count into sealed runs, and then frees the segments or files that they came from.
+//! Compaction, like Bitcask's merge: copies live records into sealed runs, then frees the segments or files that held
+//! them.
 //!
-//! One routine for three inputs: the oldest segments of the log (a *drain*), which gives each partition of theirs one more run;
-//! the whole set of a partition's files, which becomes one run that replaces all others; and records that other nodes have sent
-//! (`ingest`), which become one more run of their partition as those of a drain do.
+//! One routine serves three inputs. A *log flush* takes the oldest segments of the write-ahead log and appends one run
+//! to each partition that has records in them. A *partition compaction* takes all files of a partition (its file set)
+//! and writes one run that replaces them. *Ingest* takes records received from other nodes and appends one run per
+//! partition.
 //!
 //! ```text
-//! (a drain: Searching) → Reading → Sealing → Syncing → (but a drain: Trailers) → Moving → Releasing → Removing
-//!           index                  footers                                       index    segments    files
+//! (log flush: Searching) → Reading → Sealing → Syncing → (other inputs: Trailers) → Moving → Releasing → Removing
+//!             index                  footers                                        index    segments    files
 //! ```
 //!
-//! Each stage is a row of steps. A step is I/O in the background (`step`); a turn ([`Engine::on_work_done`]) then works on its
-//! result, a bounded amount at a time. One compaction runs at a time. The next one begins only when a start after a crash would
-//! not replay the segments that the last one has drained. So a crash can leave only the newest runs of a partition half-done,
-//! and those runs say which segments they were drained from.
+//! Each stage is a series of steps. A step is background I/O (`step`); [`Engine::on_work_done`] then processes a
+//! bounded part of its result per event-loop iteration. One compaction runs at a time, and the next begins only when
+//! crash recovery would no longer replay the segments that the last one flushed. So a crash can leave only a
+//! partition's newest runs incomplete, and those runs record which segments they came from.
 //!
-//! Invariants: a record is moved verbatim, with its checksum verified; the index points to a run only when all of it is on
-//! stable storage; the input goes only when the index points to nothing in it.
+//! Invariants: a record is moved verbatim, with its checksum verified; the index points to a run only when all of it is
+//! on stable storage; the input is freed only when no index entry points into it.
 
 mod copy;
 mod dropped_partitions;
@@ -51,75 +53,76 @@ pub(crate) use self::step::{CompactionStep, CompactionStepDone, CompactionStepEr
 /// The input of a compaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CompactionInput {
-    /// The oldest segments of an instance of the log.
+    /// The oldest segments of one log instance.
     LogFlush { instance: u8, segments: Vec<u16>, through: u64 },
-    /// All files of each of some partitions.
+    /// All files of the given partitions.
     Partitions { partitions: Vec<u16> },
-    /// Batches of records that other nodes have sent: those that [`Received`] counts to it.
+    /// Batches of records from other nodes: those that [`Received`] has assigned to this compaction.
     Received,
 }
 
-/// How far it is.
+/// The stages of a compaction, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CompactionStage {
-    /// The index tells which records of a drain count, where these are few.
+    /// A log flush scans the index for the live records of sparse segments.
     Searching,
-    /// Records are read, judged and copied.
+    /// Records are read, and the live ones are copied.
     Reading,
-    /// Records that are left, footers, and a drain's trailers are written.
+    /// Buffered records, footers, and a log flush's trailers are written.
     Sealing,
-    /// All that was written becomes durable.
+    /// The written files are synced.
     Syncing,
-    /// Trailers are written and become durable: of a run that nothing else has the records of, and of a set's, which makes
-    /// everything before it go.
+    /// Deferred trailers are written and synced: those of ingested runs, whose records exist nowhere else on this disk,
+    /// and those of partition compactions, which invalidate all earlier runs.
     Trailers,
-    /// The index moves over.
+    /// Index entries are repointed to the new runs.
     Moving,
-    /// The input is let go of.
+    /// The input is released.
     Releasing,
     /// Files that were replaced are removed.
     Removing,
 }
 
-/// One compaction.
+/// The state of a running compaction.
 pub(crate) struct Compaction<F> {
     pub(crate) input: CompactionInput,
     stage: CompactionStage,
     search: search::IndexSearch,
     readers: VecDeque<InputReader<F>>,
     writers: BTreeMap<RunId, RunWriter<F>>,
-    /// Writers that are sealed and wait for the index to move over.
+    /// Sealed runs to which the index has yet to be repointed.
     sealed: VecDeque<output::Sealed>,
-    /// Tombstones that nothing needs any more.
+    /// Tombstones that were not copied, to be removed from the index.
     dropped: Vec<(u16, IndexHash, Clock)>,
-    /// Where the records of each partition of a set went.
+    /// Maps old to new record positions, for each compacted partition.
     relocations: BTreeMap<u16, Relocations>,
-    /// Bytes that writers hold.
+    /// Bytes buffered in `writers`.
     buffered: usize,
-    /// Bytes that the footers of `writers` and `sealed` take. A drain has a thousand of them, too many to go through in a turn.
+    /// Memory of the footers in `writers` and `sealed`. Cached: a log flush has a thousand, too many to sum per
+    /// iteration.
     footer_bytes: usize,
     /// Writers that are written out next, the fullest last.
     fullest: Vec<RunId>,
     /// Writers before this one are sealed.
     sealed_before: RunId,
-    /// A mark of the input was written anew.
+    /// A FLUSHALL marker in the input was appended to the log again.
     flush_marker_rewritten: bool,
-    /// The first reader holds records that no turn has had time for yet.
+    /// The first reader holds records that have not been filtered yet.
     has_unfiltered: bool,
-    /// It goes on with a kept drain, whose runs count only when the tail passes all its segments at once.
+    /// This resumes a suspended log flush, whose runs are valid only once the log tail passes all its segments at once.
     is_resumed: bool,
-    /// A step is under way.
+    /// A step is in flight.
     busy: bool,
-    /// Records of other nodes cannot be taken: known while a step was under way.
+    /// An ingest error that occurred while a step was in flight.
     refused: Option<TakeError>,
     pub(crate) read_bytes: u64,
-    /// Bytes of the segments of which single records were read.
+    /// Total size of the segments from which only single records were read.
     spared_bytes: u64,
     pub(crate) written_bytes: u64,
     began_us: u64,
 }
 
-/// How fast compaction may go, and the reasons to hold it back.
+/// Compaction's rate limit, and the conditions that suspend it.
 #[derive(Debug, Default)]
 pub(crate) struct Pacing {
     /// Bytes that may be read before the next tick.
@@ -131,53 +134,55 @@ pub(crate) struct Pacing {
     /// Bytes written to the log at the last refill, and the rate since, in bytes a second.
     pub(crate) log_bytes: u64,
     pub(crate) write_rate: u64,
-    /// Log writes are that far apart at least, because compaction is behind.
+    /// Back-pressure: the minimum interval between log writes while compaction is behind.
     pub(crate) write_delay_us: u64,
     /// Live bytes at the last tick.
     pub(crate) live_bytes: u64,
-    /// Bytes of partitions' files that may be compacted before the next drain.
+    /// Bytes of partition files that may be compacted before the next log flush.
     pub(crate) owed_bytes: u64,
-    /// When the last log write of each instance began: where both wait, neither goes first each time.
+    /// When each instance's last log write began, so that the two alternate when both wait.
     pub(crate) log_write_us: [u64; 2],
-    /// When the log was to be emptied last, and the newest segment that it had.
+    /// When a forced log flush was last considered, and the newest segment that a forced flush must cover.
     pub(crate) forced_flush_us: u64,
     pub(crate) force_flush_through: u64,
-    /// Partitions of which much is gone are to be compacted, whatever their garbage.
+    /// Compact partitions with many purged keys, regardless of their share of garbage.
     pub(crate) compacts_purged: bool,
-    /// So are partitions of which anything is gone; and when that was so last.
+    /// Also compact partitions with any purged key (a sweep); and the time of the last sweep.
     pub(crate) sweeps: bool,
     pub(crate) swept_us: u64,
     pub(crate) dropped_partitions: Option<dropped_partitions::DroppedPartitions>,
-    /// Clients write, and nothing is short: background work goes in small steps.
+    /// Clients are writing and space is sufficient, so background work takes small steps.
     pub(crate) is_gentle: bool,
-    /// The [`weight`] of the last log write. Clients that bring much in a turn feel little of a longer step, and it has to keep up with them.
+    /// The [`weight`] of the last log write. Clients that write large batches hardly notice longer steps, and
+    /// compaction must keep up with them.
     pub(crate) commit_weight: usize,
-    /// What the compaction under way took at the last tick. Every write of a new key asks, and counting goes through all its runs.
+    /// The running compaction's memory at the last tick. Cached: every write of a new key needs it, and summing visits
+    /// all runs.
     pub(crate) memory_bytes: usize,
-    /// After a failure nothing is begun before this time.
+    /// Backoff after a failure: no compaction begins before this time.
     pub(crate) not_before_us: u64,
-    /// Nothing is compacted any more until the next start, or until `suspended_flush` ends.
+    /// Compaction is stopped until a restart, or until `suspended_flush` is resumed.
     pub(crate) stopped: bool,
-    /// A drain that could not read records that count. It keeps its segments until these are repaired.
+    /// A log flush that could not read live records. It keeps its segments until those are repaired.
     pub(crate) suspended_flush: Option<CompactionInput>,
-    /// No tombstone goes, whatever else says that it may.
+    /// Overrides all other rules: no tombstone is purged.
     pub(crate) keeps_tombstones: bool,
-    /// An abandoned compaction is being tidied up.
+    /// The output of an aborted compaction is being removed.
     pub(crate) is_cleaning_up: bool,
-    /// Held back by an operator, to measure the node without it.
+    /// Paused by an operator, to measure the node without compaction.
     pub(crate) paused: bool,
-    /// The last one was of received records: where something else is due, that comes next.
+    /// The last compaction was an ingest, so any other due compaction runs next.
     pub(crate) took_received: bool,
 }
 
 impl Pacing {
-    /// How much one step takes of what it may: no more than `gentle` beside clients.
+    /// The size of one step: `most`, capped at `gentle` while clients write.
     pub(crate) fn portion(&self, most: usize, gentle: usize) -> usize {
         if self.is_gentle { most.min(gentle) } else { most }
     }
 }
 
-/// A step may work on so many times as much as the last log write brought.
+/// A step may process this many times the weight of the last log write.
 const STEP_PER_COMMIT: usize = 4;
 
 /// How long work on records takes, in units of about a microsecond: one for each record, and one for every 512 bytes.
@@ -186,7 +191,7 @@ pub(crate) fn weight(records: usize, bytes: usize) -> usize {
 }
 
 impl<D: Disk> Engine<D> {
-    /// The [`weight`] that one turn of a compaction may work on.
+    /// The [`weight`] that a compaction may process per event-loop iteration.
     fn step_weight(&self) -> usize {
         self.config.limits.compaction_step_weight.max(STEP_PER_COMMIT * self.pacing.commit_weight)
     }
@@ -200,7 +205,7 @@ impl<F> Compaction<F> {
         self.buffered + self.footer_bytes + self.readers.front().map_or(0, InputReader::memory_bytes)
     }
 
-    /// Whether a step is under way.
+    /// Whether a step is in flight.
     pub(crate) fn is_busy(&self) -> bool {
         self.busy
     }
@@ -218,7 +223,7 @@ impl<F> Compaction<F> {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Starts the next step of the compaction under way, if its pace allows that.
+    /// Starts the running compaction's next step, if the rate limit allows it.
     pub(crate) fn continue_compaction(&mut self) {
         let Some(mut job) = self.compaction.take() else { return };
         let takes_files =
@@ -249,17 +254,17 @@ impl<D: Disk> Engine<D> {
             job.busy = true;
             self.work.push_back(Work::compact(self.disk.clone(), step));
             if job.input == CompactionInput::Received && job.stage == CompactionStage::Reading {
-                // The disk writes what was copied before.
+                // Copy the next batch while the disk writes the previous one.
                 job.refused = self.copy_received(&mut job).err();
             }
         }
         self.compaction = Some(job);
     }
 
-    /// A step has ended.
+    /// Handles the completion of a step.
     pub(crate) fn on_step_done(&mut self, done: CompactionStepDone<D::File>) {
         let Some(mut job) = self.compaction.take() else {
-            // The step has tidied up behind an abandoned compaction.
+            // This step cleaned up after an aborted compaction.
             return self.on_cleaned_up(done);
         };
         assert!(job.busy, "a step that ended is of the compaction under way");
@@ -291,7 +296,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Goes to the next stage when the present one is through; whether that was the last.
+    /// Advances to the next stage if the current one is complete. Returns whether the compaction has finished.
     fn advance_stage(&mut self, job: &mut Compaction<D::File>) -> bool {
         let before = job.stage;
         job.stage = match before {
@@ -319,7 +324,7 @@ impl<D: Disk> Engine<D> {
         false
     }
 
-    /// Gives a compaction up: everything stays as it was.
+    /// Aborts a compaction and leaves its input unchanged.
     fn abandon(&mut self, job: Compaction<D::File>, error: &CompactionStepError) {
         tracing::error!(core = self.config.core, what = %job.input, %error, "a compaction is aborted; nothing is lost");
         self.counts.compactions_failed += 1;
@@ -330,7 +335,7 @@ impl<D: Disk> Engine<D> {
         self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
         if matches!(error, CompactionStepError::Disk(DiskError::Full)) {
             self.disk_state.is_full = true;
-            // Draining makes no room before it is through; compacting partitions may, so that comes first.
+            // A log flush frees no space until it completes. A partition compaction may, so it runs first.
             self.pacing.owed_bytes = self.pacing.owed_bytes.max(job.read_bytes * policy::COMPACTED_PER_FLUSHED).max(1);
         }
         if matches!(error, CompactionStepError::Sync(_)) {
@@ -350,7 +355,7 @@ impl<D: Disk> Engine<D> {
         self.clean_up(job);
     }
 
-    /// Gives a compaction up because a record that counts cannot be read: its files stay as they are.
+    /// Aborts a compaction because a live record is unreadable, and keeps its input files.
     fn quarantine(&mut self, job: Compaction<D::File>, (partition, what): (u16, &'static str)) {
         self.counts.compactions_failed += 1;
         match job.input {

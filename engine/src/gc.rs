@@ -18,9 +18,9 @@ pub(crate) struct GcState {
     horizons: GcHorizons,
     pub(crate) contexts: PrunableContexts,
     pub(crate) hint_watermark: HintWatermark,
-    /// All instants up to this one have passed everywhere; 0 while that is not known.
+    /// Times up to this one have passed on all nodes; 0 while unknown.
     pub(crate) passed_ms: u64,
-    /// So many keys may still expire before the next tick; 0 where none is due.
+    /// The number of keys that may still expire before the next tick; 0 if none is due.
     pub(crate) expiries_left: usize,
 }
 
@@ -35,7 +35,7 @@ impl GcState {
         }
     }
 
-    /// What is to be merged of an object: all of it where nothing has ended. `None` where all of it has.
+    /// The object without the siblings whose purge time has passed. `None` if no sibling remains.
     pub(crate) fn without_purgeable<'a>(
         &self,
         object: &ObjectView<'a>,
@@ -51,7 +51,7 @@ impl GcState {
         Some(ObjectView::checked_before(rest))
     }
 
-    /// Whether everything that a record says has ended.
+    /// Whether the purge times of all of a record's versions have passed.
     pub(crate) fn is_purgeable(&self, record: &RecordRef<'_>) -> bool {
         record.has_ends() && record.siblings().all(|sibling| sibling.has_ended(self.passed_ms))
     }

@@ -1,7 +1,7 @@
-//! Judges records as they are read, and copies those that count.
+//! Filters a compaction's input and copies the live records.
 //!
-//! Invariant: a record is copied exactly when the index points at it; a tombstone is left out only when nothing that it hides
-//! could come back.
+//! Invariant: a record is copied exactly when the index points at it; a tombstone is dropped only when no record that
+//! it shadows could reappear.
 
 use annulus_object::Clock;
 
@@ -20,17 +20,18 @@ use crate::gc::purge::as_tombstone;
 use crate::index::{Flags, IndexHash, Place, class_bytes, size_class};
 use crate::read::expiries_in;
 
-/// Of records of other nodes no more is held back than this.
+/// The maximum buffered during ingest.
 const RECEIVED_BUFFER_BYTES: usize = 2 << 20;
 /// Bytes that a gentle step reads, writes or seals.
 const GENTLE_BYTES: usize = 64 << 10;
-/// Bytes that another step takes out of the writers beyond their budget. Each run that is written costs the turn an allocation.
+/// The maximum that a non-gentle step spills beyond the excess over the budget. Each spilled run costs an allocation.
 const SPILLED_BYTES_MAX: usize = 1 << 20;
 /// Entries of a footer that are sorted and encoded in the time of one [`weight`].
 const SEALED_PER_WEIGHT: usize = 8;
 
 impl<F> Compaction<F> {
-    /// One of the fullest writers, if any has a whole block. A quarter of them is listed at a time, since that means looking at all.
+    /// One of the fullest writers, if any holds a whole block. Ranking visits all writers, so the top quarter is
+    /// cached.
     fn next_fullest(&mut self) -> Option<RunId> {
         if self.fullest.is_empty() {
             let sizes = self.writers.iter().map(|(part, writer)| (writer.buffer.len(), *part));
@@ -48,7 +49,7 @@ impl<D: Disk> Engine<D> {
         self.pacing.portion(self.config.limits.compaction_read_bytes, GENTLE_BYTES)
     }
 
-    /// The next read, with writes of the fullest writers where these hold too much.
+    /// Builds the next read step, which also spills the fullest writers if the buffers exceed their budget.
     pub(super) fn read_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
         let mut step = CompactionStep { writes: self.spill_writers(job), ..CompactionStep::default() };
         if let Some(reader) = job.readers.front().filter(|_| !job.has_unfiltered) {
@@ -67,7 +68,7 @@ impl<D: Disk> Engine<D> {
     /// When writers hold more than the budget, the fullest are written out until they are well below it.
     fn spill_writers(&mut self, job: &mut Compaction<D::File>) -> Vec<WriteOp<D::File>> {
         let budget = match job.input {
-            // Their sender waits until they are on the disk, so writing begins early.
+            // The sender waits until the records are durable, so writing begins early.
             CompactionInput::Received => self.config.limits.compaction_buffer_bytes.min(RECEIVED_BUFFER_BYTES),
             CompactionInput::LogFlush { .. } | CompactionInput::Partitions { .. } => {
                 self.config.limits.compaction_buffer_bytes
@@ -96,7 +97,7 @@ impl<D: Disk> Engine<D> {
         self.counts.compaction_written_bytes += bytes as u64;
     }
 
-    /// Works on the bytes of a read, or on what the last turn has left of them. An error names a record that counts and cannot be read.
+    /// Filters newly read bytes, or those left from the last iteration. Fails if a live record is unreadable.
     pub(super) fn filter_records(
         &mut self,
         job: &mut Compaction<D::File>,
@@ -124,7 +125,7 @@ impl<D: Disk> Engine<D> {
         self.note_relocation(job, &reader);
         self.counts.compaction_damaged_records += reader.damaged;
         if reader.damaged > 0 && matches!(job.input, CompactionInput::Partitions { .. }) {
-            // Damage may hide whole records behind it. Only a reader of listed records knows which ones are lost.
+            // Damage may hide the records after it. Only a `Layout::Listed` reader knows which ones are lost.
             let is_bad = |place: Place| place.file == reader.place_file && reader.is_bad(place.offset());
             if !reader.is_listed() || self.list_damaged_at(reader.partition, is_bad) > 0 {
                 return Err((reader.partition, "a record cannot be read"));
@@ -133,7 +134,7 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Asks for the index' memory of some records, all at once.
+    /// Prefetches the index entries of a batch of records.
     pub(crate) fn prefetch_batch(&self, reader: &InputReader<D::File>, records: &RecordBatch) {
         for is_near in [false, true] {
             let records = records.iter().map(|(offset, bytes)| reader.record(*offset, *bytes));
@@ -143,7 +144,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Notes how far the input and the output of a set have come.
+    /// Records matching input and output positions of a partition compaction.
     fn note_relocation(&self, job: &mut Compaction<D::File>, reader: &InputReader<D::File>) {
         let (partition, writers) = (reader.partition, &job.writers);
         let last = writers.range((partition, 0)..=(partition, u16::MAX)).next_back();
@@ -154,7 +155,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Tombstones below this clock hide nothing that a crash could bring back from the log.
+    /// Tombstones below this clock shadow no record that recovery could replay from the log.
     pub(super) fn hidden_from(&self, job: &Compaction<D::File>) -> Clock {
         if self.pacing.keeps_tombstones {
             return Clock::ZERO;
@@ -187,13 +188,13 @@ impl<D: Disk> Engine<D> {
         };
         if entry.clock != record.dot().clock {
             self.list_damaged(partition, hash, place);
-            // A drain goes on, and keeps its segments until the record is repaired.
+            // A log flush continues, and keeps its segments until the record is repaired.
             return if place.is_cold() { Err("another record lies where the index says") } else { Ok(()) };
         }
         if entry.has_siblings() {
             self.keydir.learn_expiry(partition, hash, &expiries_in(&record));
         }
-        // A drain leaves older runs of the partition in place, which may have older records of the key.
+        // A log flush leaves the partition's older runs in place, and they may hold older records of the key.
         let older_run = match job.input {
             CompactionInput::LogFlush { .. } => self.partition_files.set(partition).min_clock(),
             CompactionInput::Partitions { .. } | CompactionInput::Received => None,
@@ -211,7 +212,7 @@ impl<D: Disk> Engine<D> {
             "only a delete, or a value that is over, is left out"
         );
         let hides_run = older_run.is_some_and(|min| min <= entry.clock);
-        // Where others may have older versions, nothing that hides them is forgotten.
+        // In a cluster other replicas may hold older versions, so only purged entries are dropped.
         let is_purgeable = self.config.is_alone || entry.is_gone();
         if is_purgeable && entry.clock < hidden_from && !hides_run {
             job.dropped.push((partition, hash, entry.clock));
@@ -223,7 +224,7 @@ impl<D: Disk> Engine<D> {
         if record.kind() != Kind::Value {
             return self.copy(job, &record);
         }
-        // An expired value goes on as the tombstone that it is: its bytes are needed no more.
+        // An expired value is copied as a tombstone: its bytes are no longer needed.
         self.copy(job, &RecordRef::checked_before(&as_tombstone(&record)))
     }
 
@@ -238,7 +239,7 @@ impl<D: Disk> Engine<D> {
                 let target = self.target(job, partition, part > 0).ok_or("a partition has as many files as it can")?;
                 let mut writer = RunWriter::new(target, self.keydir.index.len_in(partition));
                 if self.gc.passed_ms > 0 {
-                    // All members know that versions end, so nobody goes back to a program that does not.
+                    // All members support purge times, so no downgrade to a version without them can follow.
                     writer.footer.tell_expiry();
                 }
                 job.buffered += writer.buffer.len();
@@ -253,7 +254,8 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Where a partition's next run goes: to the end of the newest file, while that is not too long; a set's to a new one.
+    /// Chooses where a partition's next run goes: the end of the newest file unless that is too long. A partition
+    /// compaction always starts a new file.
     pub(super) fn target(
         &mut self,
         job: &Compaction<D::File>,
@@ -290,8 +292,8 @@ impl<D: Disk> Engine<D> {
                 .filter(|partition| !job.writers.contains_key(&(*partition, 0)))
                 .collect::<Vec<_>>()
             {
-                // No record of the partition counts any more. An empty run replaces the old ones, so that none comes back when a
-                // crash leaves some of the old files.
+                // The partition has no live record. An empty run replaces the old ones, so that no record reappears if
+                // a crash leaves some old files.
                 let target = self.target(job, partition, false).expect("a set that goes leaves room for a file");
                 let writer = RunWriter::new(target, 0);
                 job.buffered += writer.buffer.len();

@@ -1,25 +1,26 @@
-//! Takes the records of partitions that were given up off the disk, however few they are.
+//! Removes the records of dropped (handed-off) partitions from the disk, however few they are.
 //!
-//! A start finds them again. The node then drops them once more if it remembers that it gave them up. After a loss it does not, and offers
-//! them to the owners, which may have forgotten that some of these keys were deleted. So they count like hints: while any can still be
-//! removed, this core lets no floor rise ([`Engine::low`]).
+//! Recovery finds such records again, and the node drops them again if it remembers the handoff. After data loss it
+//! does not, and offers them to the replicas, which may have purged the tombstones of some of these keys. So the
+//! records are treated like hints: while any can still be removed, this core holds back every GC horizon
+//! ([`Engine::low`]).
 
 use super::CompactionInput;
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::log::instance::{LARGE, SMALL};
 
-/// Records of partitions that were given up may be on the disk.
+/// Present while records of dropped partitions may be on disk.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DroppedPartitions {
-    /// When the last one was given up.
+    /// When the last partition was dropped.
     since_us: u64,
-    /// The newest segment of the log that may have any.
+    /// The newest log segment that may hold such records.
     through: u64,
 }
 
 impl<D: Disk> Engine<D> {
-    /// A partition was given up.
+    /// Schedules the removal of a dropped partition's records.
     pub(crate) fn note_dropped_partition(&mut self, partition: u16) {
         if !self.is_memory() {
             self.partition_files.set_mut(partition).must_compact = true;
@@ -28,7 +29,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Asks for the drains and compactions that are still needed.
+    /// Requests the log flushes and compactions that are still needed.
     pub(super) fn clean_up_dropped_partitions(&mut self) {
         let Some(DroppedPartitions { since_us, through }) = self.pacing.dropped_partitions else { return };
         let is_blocked = |instance: u8| {
@@ -36,12 +37,13 @@ impl<D: Disk> Engine<D> {
             first.is_some_and(|damaged| self.wal.segments.get(*damaged).sequence <= through)
         };
         if self.pacing.stopped || self.failures.read_only || is_blocked(SMALL) || is_blocked(LARGE) {
-            // One core that cannot empty its log must not keep the whole cluster from forgetting.
+            // One core that cannot flush its log must not block tombstone GC in the whole cluster.
             tracing::warn!(core = self.config.core, "records of partitions that were handed off cannot be removed");
             self.pacing.dropped_partitions = None;
             return;
         }
-        // Partitions are given up many at a time, and one drain is to serve them all. Where nothing else is left a drain costs nothing.
+        // Partitions are dropped many at a time, so wait and let one log flush serve all. With an empty index a flush
+        // is free.
         let waits = !self.keydir.index.is_empty() && self.now_us < since_us + self.config.limits.leftovers_kept_us;
         if waits || !self.may_flush_log() {
             return;
@@ -61,7 +63,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Closes the segment that an instance writes to, if it is no newer than `through`. Whether a start would still read such a segment.
+    /// Seals an instance's active segment if it is no newer than `through`. Returns whether recovery would still replay
+    /// such a segment.
     fn close_through(&mut self, instance: usize, through: u64) -> bool {
         let log = &self.wal.instances[instance];
         let (active, mut old) = (log.active_file(), log.replayed(&self.wal.segments));
@@ -69,7 +72,7 @@ impl<D: Disk> Engine<D> {
             self.wal.segments.get(*file).sequence <= through
                 && (Some(*file) != active || log.has_active_records(&self.wal.segments))
         });
-        // A log that is never quiet soon fills its segment.
+        // A log that is never idle soon fills its segment anyway.
         if active.is_some_and(|active| old.contains(&active)) && log.is_quiet() {
             if log.spares.is_empty() {
                 self.want_segment(instance);

@@ -1,16 +1,16 @@
-//! Records that another node has sent: checked, written as sealed runs, and then entered into the index.
+//! Ingest: validates records from another node, writes them as sealed runs, then indexes them.
 //!
-//! [`Engine::take_records`] keeps a batch. The next compaction takes batches that wait, checks them, copies their records into
-//! one run for each partition, and enters these into the index when they are durable. Only then the batches have ended. Each batch is
-//! checked in a turn of its own, because dozens may come in one.
+//! [`Engine::take_records`] queues a batch. The next compaction validates the queued batches, copies their records into
+//! one run per partition, and indexes them once they are durable. Only then do the batches complete. Each batch is
+//! validated in its own event-loop iteration, because dozens may arrive in one.
 //!
-//! A record may lie in a file without the index pointing at it: its key was written while the batch was on its way. That does no
-//! harm. Until the store closes the record is garbage, which the next compaction of its partition leaves out. A start that still
-//! finds it merges it as any other record, as if it had just come from its node. A tombstone or a FLUSHALL mark that hides the
-//! record stays as long as the run does, because the smallest clock of the run counts.
+//! A record may be in a file but not in the index, if its key was written while the batch was in flight. That is
+//! harmless. Until the store closes, the record is garbage, which the partition's next compaction drops. If recovery
+//! still finds it, it is merged like any other record, as if it had just arrived. A tombstone or FLUSHALL marker that
+//! shadows it is kept as long as the run, because the run's smallest clock is taken into account.
 //!
-//! Invariants: nothing of a batch with a bad record is written; a run has one record of a key; a key's entry is replaced only by
-//! a record that includes it.
+//! Invariants: no part of a batch with a bad record is written; a run has one record per key; a key's entry is replaced
+//! only by a record that supersedes it.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -26,21 +26,21 @@ use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
 
-/// Why a batch of records was not taken. Nothing of it counts.
+/// Why a batch of records was rejected. None of its records takes effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TakeError {
     /// There is no record at this byte of the batch.
     #[error("there is no record at byte {offset} of the batch: {error}")]
     Record {
-        /// Where it should begin.
+        /// The offset at which a record should begin.
         offset: usize,
-        /// What is wrong.
+        /// The decoding error.
         error: RecordError,
     },
-    /// A whole record, but none that this store could have written for the partition.
+    /// An intact record that this store could not have written for the partition.
     #[error("the record at byte {0} of the batch is not one of this partition")]
     Foreign(usize),
-    /// The disk refused.
+    /// A disk operation failed.
     #[error("{0}")]
     Disk(DiskError),
     /// The store cannot write.
@@ -48,31 +48,31 @@ pub enum TakeError {
     NotStored(&'static str),
 }
 
-/// Records of one partition, as they came.
+/// Records of one partition, as received.
 struct Batch {
     token: u64,
     partition: u16,
     /// Empty when its records were copied.
     records: Vec<u8>,
-    /// How many bytes came.
+    /// The size as received.
     bytes: usize,
-    /// What was wrong with it: nothing of it was copied.
+    /// Set if validation failed; no record was copied then.
     error: Option<TakeError>,
 }
 
-/// The batches that have not ended, oldest first.
+/// The uncompleted batches, oldest first.
 #[derive(Default)]
 pub(crate) struct Received {
     batches: VecDeque<Batch>,
-    /// So many of them are the input of the compaction under way.
+    /// The number of batches that are input to the running compaction.
     begun: usize,
-    /// The records of so many were copied.
+    /// The number of batches already copied.
     copied: usize,
     /// The keys whose records were copied, and their partitions.
     keys: HashSet<KeyedHash, BuildPassThrough>,
     /// Bytes of all batches.
     bytes: usize,
-    /// Bytes of those that are begun.
+    /// Bytes of the `begun` batches.
     begun_bytes: usize,
 }
 
@@ -82,7 +82,7 @@ impl Received {
         self.batches.len() > self.begun
     }
 
-    /// The oldest batches, about `portion` bytes of them, are the input of the compaction that begins. Returns their bytes.
+    /// Assigns the oldest batches, about `portion` bytes, to the new compaction. Returns their size.
     pub(super) fn begin(&mut self, portion: usize) -> usize {
         assert_eq!((self.begun, self.copied), (0, 0), "one compaction runs at a time");
         while let Some(batch) = self.batches.get(self.begun).filter(|_| self.begun_bytes <= portion) {
@@ -106,14 +106,14 @@ impl Received {
         self.bytes + self.keys.capacity() * size_of::<KeyedHash>()
     }
 
-    /// Whether a batch of a partition has not ended.
+    /// Whether a partition has an uncompleted batch.
     pub(crate) fn has_any_of(&self, partition: u16) -> bool {
         self.batches.iter().any(|batch| batch.partition == partition)
     }
 
-    /// Notes that a record is copied; false if another one of its key was.
+    /// Notes that a record is copied. Returns false if a record of its key already was.
     fn note(&mut self, record: &RecordRef<'_>) -> bool {
-        // What the index cannot tell apart is one key. The lower bits are free for the partition.
+        // Keys that the index cannot distinguish count as one. The low bits are free for the partition.
         let hash = record.hash() >> UNKNOWN_BITS << UNKNOWN_BITS;
         self.keys.insert(KeyedHash::new(hash | u128::from(record.partition())))
     }
@@ -122,7 +122,7 @@ impl Received {
 /// Bits of a key's hash that the index does not know.
 const UNKNOWN_BITS: u32 = 56;
 
-/// The records of bytes that were checked.
+/// Iterates over the records in validated bytes.
 fn records_of(mut bytes: &[u8]) -> impl Iterator<Item = RecordRef<'_>> {
     std::iter::from_fn(move || {
         let record = (!bytes.is_empty()).then(|| RecordRef::checked_before(bytes))?;
@@ -132,11 +132,11 @@ fn records_of(mut bytes: &[u8]) -> impl Iterator<Item = RecordRef<'_>> {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Takes records of a partition that another node has sent, back to back. [`Event::Taken`] tells when they are on stable
-    /// storage and in the index. What the store knows already is left out, and so is a record that neither includes nor is
-    /// included by what the store has of its key: comparing the partitions finds it later.
+    /// Ingests a partition's records from another node, given back to back. [`Event::Taken`] reports when they are
+    /// durable and indexed. Records that the store already knows are skipped. So is a record that is concurrent with
+    /// the stored state of its key: anti-entropy finds it later.
     ///
-    /// [`Refusal::Stall`] means that too much is on its way: try again after the next event.
+    /// [`Refusal::Stall`] means that too much is queued: try again after the next event.
     pub fn take_records(&mut self, token: u64, partition: u16, bytes: &[u8]) -> Result<(), Refusal> {
         self.check_may_take(bytes.len())?;
         if self.is_memory() {
@@ -180,7 +180,7 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Checks everything that can be wrong with records of another node.
+    /// Fully validates records from another node, and logs a failure.
     fn check_records(&self, partition: u16, bytes: &[u8]) -> Result<(), TakeError> {
         self.check_each(partition, bytes).inspect_err(|error| {
             tracing::error!(core = self.config.core, partition, %error, "a bootstrap batch from another node is refused");
@@ -203,7 +203,7 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Whether a record says all that the store knows of its key, and more.
+    /// Whether a record is strictly newer than the stored state of its key.
     fn supersedes_stored(&self, record: &RecordRef<'_>) -> bool {
         let (partition, hash) = (record.partition(), record.hash());
         let is_arriving = self.pending.get(hash).is_some() || self.waiting_merges.is_waiting(hash);
@@ -224,7 +224,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Copies the records of the next batch that are news into the runs of their partition.
+    /// Copies the next batch's new records into their partition's runs.
     pub(super) fn copy_received(&mut self, job: &mut Compaction<D::File>) -> Result<(), TakeError> {
         let next = self.received.copied;
         let Some(batch) = self.received.batches.get_mut(next) else { return Ok(()) };
@@ -250,11 +250,11 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Enters records of a run into the index, unless the store has got something else of their keys meanwhile. Returns how many
-    /// were looked at.
+    /// Indexes a run's records, except those whose keys have changed in conflict meanwhile. Returns the number
+    /// examined.
     pub(super) fn enter_received(&mut self, sealed: &Sealed, entries: impl Iterator<Item = Entry>) -> usize {
         let partition = sealed.partition;
-        // Entries come in the order of their hashes: a table that grew under them would be full at its beginning, and searched.
+        // Entries arrive in hash order: a table that grew meanwhile would be crowded at its start, with long probes.
         self.keydir.index.reserve(partition, sealed.footer.entries() as usize - sealed.moved);
         let arriving = self.arriving_in(partition);
         let mut count = 0;
@@ -281,7 +281,7 @@ impl<D: Disk> Engine<D> {
         count
     }
 
-    /// What the index would know of the keys of a partition that are on their way to the disk, or wait for a record; sorted.
+    /// The sorted index hashes of a partition's keys that have a pending write or a waiting merge.
     fn arriving_in(&self, partition: u16) -> Vec<IndexHash> {
         let pending = self.pending.iter().filter(|(_, write)| write.partition == partition).map(|(hash, _)| hash);
         let mut hashes: Vec<_> = pending.chain(self.waiting_merges.hashes_in(partition)).map(IndexHash::of).collect();
@@ -289,7 +289,7 @@ impl<D: Disk> Engine<D> {
         hashes
     }
 
-    /// The batches of the compaction that was under way have ended.
+    /// Completes the batches of the current compaction with `result`.
     pub(super) fn end_received(&mut self, result: &Result<(), TakeError>) {
         self.transfers.throttle.note_moving(self.now_us);
         let count = std::mem::take(&mut self.received.begun);
@@ -298,7 +298,7 @@ impl<D: Disk> Engine<D> {
         self.end_batches(count, result);
     }
 
-    /// The batches that wait will not be written.
+    /// Fails all queued batches.
     pub(super) fn refuse_waiting(&mut self) {
         assert_eq!(self.received.begun, 0, "what is being written ends by itself");
         self.end_batches(self.received.batches.len(), &Err(TakeError::NotStored("the store writes no more")));

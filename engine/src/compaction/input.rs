@@ -1,9 +1,9 @@
-//! Reads the input of a compaction: frame after frame of a segment, or run after run of a file, as their bytes come in.
+//! Incremental parser of a compaction's input: the frames of a segment, or the runs of a partition file.
 //!
-//! It judges nothing but checksums. A record that cannot be read is skipped and counted: whether it mattered shows when the
-//! index still points at it in the end.
+//! It verifies only checksums. An unreadable record is skipped and counted; it mattered if the index still points at it
+//! at the end.
 //!
-//! Invariant: a record that is given out is whole, and is given out with the place it was read from.
+//! Invariant: every returned record is intact, and comes with the place it was read from.
 
 use std::collections::VecDeque;
 
@@ -18,17 +18,18 @@ use crate::index::directory::PREFETCH_RECORDS;
 /// The layout of the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Layout {
-    /// Frames of a segment in this use.
+    /// Frames of the segment with this sequence.
     Frames { sequence: u64 },
     /// Records, back to back, in these ranges. Bytes between the ranges are read and passed over.
     Records { ranges: VecDeque<(u64, u64)> },
-    /// One record. What lies behind it is not looked at.
+    /// A single record. The bytes after it are ignored.
     One,
-    /// The records of these keys at these ascending offsets, in a damaged file. No record is hidden by a wrong length before it.
+    /// The records of these keys at these ascending offsets, in a damaged file. A corrupt length cannot hide later
+    /// records.
     Listed { records: VecDeque<(u64, IndexHash)> },
 }
 
-/// One input.
+/// Reads one input file.
 #[derive(Debug)]
 pub(crate) struct InputReader<F> {
     pub(crate) file: F,
@@ -37,7 +38,7 @@ pub(crate) struct InputReader<F> {
     /// The partition of the records; 0 for a segment, which holds records of many.
     pub(crate) partition: u16,
     layout: Layout,
-    /// Where the next bytes are read.
+    /// The offset of the next read.
     next: u64,
     end: u64,
     bytes: AlignedBuffer,
@@ -49,14 +50,14 @@ pub(crate) struct InputReader<F> {
     within: Option<(u64, u64)>,
     /// Records or frames that could not be read.
     pub(crate) damaged: u64,
-    /// Where they are, in ascending order. Neighbours are joined into one range.
+    /// The unreadable ranges, ascending. Adjacent ones are joined.
     pub(crate) bad: Vec<(u64, u64)>,
     /// Checksum of the present frame so far, if frames are checked as a whole.
     frame: Option<FrameSum>,
     checks_frames: bool,
 }
 
-/// The checksum of a frame, gathered while its records pass.
+/// A frame's checksum, computed as its records are parsed.
 #[derive(Debug)]
 struct FrameSum {
     start: u64,
@@ -65,16 +66,16 @@ struct FrameSum {
     is_complete: bool,
 }
 
-/// Offsets and lengths of records whose places in the index are asked for together.
+/// Offsets and lengths of records whose index entries are prefetched together.
 pub(crate) type RecordBatch = SmallVec<[(u64, usize); PREFETCH_RECORDS as usize]>;
 
 /// The next item of the input.
 pub(crate) enum Next {
-    /// A record of so many bytes, at this offset of the file; [`InputReader::record`] gives it.
+    /// A record of this length at this file offset; [`InputReader::record`] returns it.
     Record { offset: u64, bytes: usize },
     /// More bytes have to be read first.
     NeedsBytes,
-    /// Nothing.
+    /// The input is exhausted.
     End,
 }
 
@@ -100,14 +101,14 @@ impl<F> InputReader<F> {
         }
     }
 
-    /// A reader of the one record of a segment that begins at `offset` and is over by `end`.
+    /// A reader of the single record in a segment that begins at `offset` and ends at or before `end`.
     pub(crate) fn of_record(file: F, place_file: u16, (offset, end): (u64, u64)) -> Self {
         assert!(offset < end, "a record lies in what was written of its segment");
         let from = offset - offset % BLOCK_BYTES as u64;
         Self { at: offset, within: Some((end, end)), ..Self::new(file, (place_file, 0), Layout::One, (from, end)) }
     }
 
-    /// A reader of the listed records of a damaged file, which are over by `end`.
+    /// A reader of the listed records of a damaged file, which end at or before `end`.
     pub(crate) fn of_listed(file: F, place: (u16, u16), records: VecDeque<(u64, IndexHash)>, end: u64) -> Self {
         let from = records.front().map_or(end, |(offset, _)| *offset);
         Self::new(file, place, Layout::Listed { records }, (from - from % BLOCK_BYTES as u64, end))
@@ -124,8 +125,7 @@ impl<F> InputReader<F> {
         self.bad.get(behind).is_some_and(|(from, _)| *from <= offset)
     }
 
-    /// Compares the checksums of whole frames too. Compaction has no need of it: it asks for nothing but records, and they have
-    /// their own.
+    /// Also verifies frame checksums. Compaction does not need that: it uses only records, which have their own.
     pub(crate) fn checking_frames(self) -> Self {
         Self { checks_frames: true, ..self }
     }
@@ -136,10 +136,10 @@ impl<F> InputReader<F> {
         (self.next, left.min(most))
     }
 
-    /// Takes the bytes that were wanted.
+    /// Appends the bytes that `wanted` asked for.
     pub(crate) fn push(&mut self, bytes: &AlignedBuffer) {
         assert_eq!(self.start + self.bytes.len() as u64, self.next, "new bytes follow those that are held");
-        // Bytes that were given out go first, in whole blocks, so that the rest stays aligned.
+        // Discard consumed bytes first, in whole blocks, so that the rest stays aligned.
         let done = usize::try_from(self.at.min(self.next) - self.start).expect("what is held fits memory");
         let done = done & !(BLOCK_BYTES - 1);
         if done > 0 {
@@ -161,7 +161,7 @@ impl<F> InputReader<F> {
         self.at
     }
 
-    /// Where the last one ends.
+    /// The end offset of the input.
     pub(crate) fn end(&self) -> u64 {
         self.end
     }
@@ -171,13 +171,13 @@ impl<F> InputReader<F> {
         self.bytes.capacity()
     }
 
-    /// The record that [`InputReader::next`] told of.
+    /// The record that [`InputReader::next`] reported.
     pub(crate) fn record(&self, offset: u64, bytes: usize) -> RecordRef<'_> {
         RecordRef::checked_before(&self.held(offset)[..bytes])
     }
 
-    /// Goes on over the next few records, until they have `bytes_max`: their offsets and lengths replace `records`. Tells what has
-    /// ended them before that. They can be looked at until more bytes are pushed.
+    /// Replaces `records` by the offsets and lengths of the next few records, up to about `bytes_max`. Returns the
+    /// reason if it stopped early. The records stay accessible until the next `push`.
     pub(crate) fn next_batch(&mut self, records: &mut RecordBatch, bytes_max: usize) -> Option<Next> {
         records.clear();
         let mut room = bytes_max;
@@ -194,7 +194,7 @@ impl<F> InputReader<F> {
         None
     }
 
-    /// Goes on to the next record.
+    /// Advances to the next record.
     pub(crate) fn next(&mut self) -> Next {
         loop {
             let Some((end, next)) = self.within else {
@@ -224,7 +224,7 @@ impl<F> InputReader<F> {
                     return Next::Record { offset, bytes };
                 }
                 Measure::NeedsBytes => return Next::NeedsBytes,
-                // Where the next record begins is not known if the length is wrong; the next frame's start is.
+                // If the length is corrupt the next record's start is unknown, but the next frame's is known.
                 Measure::Damaged(bytes) => {
                     let next = bytes.map_or(end, |bytes| self.at + bytes as u64);
                     self.frame.iter_mut().for_each(|frame| frame.is_complete = false);
@@ -235,7 +235,8 @@ impl<F> InputReader<F> {
         }
     }
 
-    /// Ends a record that is read by itself. A listed one must be its key's, and its damage says nothing of the bytes behind it.
+    /// Finishes a record that is read individually. A listed one must match its key, and damage to it does not affect
+    /// the bytes after it.
     fn end_single(&mut self, measure: Measure) -> Measure {
         let listed = match &mut self.layout {
             Layout::Frames { .. } | Layout::Records { .. } => return measure,
@@ -262,13 +263,13 @@ impl<F> InputReader<F> {
 
     fn end_frame(&mut self) {
         let Some(frame) = self.frame.take() else { return };
-        // With all its records whole it is the header that is not.
+        // All records are intact, so the damage is in the header.
         if frame.is_complete && frame.hasher.finalize() != frame.expected {
             self.note_bad(frame.start, frame.start + FRAME_HEADER_BYTES as u64);
         }
     }
 
-    /// Enters the next frame or range; what to answer if there is none yet.
+    /// Enters the next frame or range. If that is not possible, returns the result for `next`.
     fn enter(&mut self) -> Option<Next> {
         match &mut self.layout {
             Layout::One => Some(Next::End),
@@ -280,7 +281,7 @@ impl<F> InputReader<F> {
             }
             Layout::Records { ranges } => {
                 let Some((from, end)) = ranges.pop_front() else { return Some(Next::End) };
-                // Records before it would be passed over, and their file removed all the same.
+                // Otherwise earlier records would be skipped, and their file still removed.
                 assert!(self.at <= from && from <= end, "ranges ascend");
                 self.at = from;
                 self.within = Some((end, end));
@@ -333,7 +334,7 @@ impl<F> InputReader<F> {
         }
     }
 
-    /// The bytes from `offset` on that are there.
+    /// The buffered bytes from `offset` on.
     fn held(&self, offset: u64) -> &[u8] {
         let at = usize::try_from(offset - self.start).expect("what is held fits memory");
         self.bytes.as_slice().get(at..).unwrap_or_default()
@@ -343,6 +344,6 @@ impl<F> InputReader<F> {
 enum Measure {
     Complete(usize),
     NeedsBytes,
-    /// And how long it is, if its lengths agree.
+    /// With the record's length, if its length fields agree.
     Damaged(Option<usize>),
 }

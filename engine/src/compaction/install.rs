@@ -1,6 +1,6 @@
-//! The end of a compaction: its runs join the chains, the index moves over to them, and the input is let go of.
+//! Installs a compaction's output: adds its runs to their partitions, repoints the index, and releases the input.
 //!
-//! Invariant: an entry moves only if it still is the one whose record was copied.
+//! Invariant: an entry is repointed only if it still refers to the record that was copied.
 
 use annulus_object::{Clock, Dot};
 
@@ -17,11 +17,11 @@ use crate::partition_files::Run;
 use crate::work::Work;
 use crate::write::oldest_clock;
 
-/// Entries of the index that move in the time of one [`super::weight`].
+/// Index entries that can be repointed in one [`super::weight`].
 const MOVED_PER_WEIGHT: usize = 4;
 
 impl<D: Disk> Engine<D> {
-    /// Makes all that was written durable.
+    /// Syncs all written files.
     pub(super) fn sync_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
         assert_eq!(job.buffered, 0, "all that was held is written before it is synced");
         assert!(job.readers.is_empty(), "all input was read before the runs are synced");
@@ -31,8 +31,8 @@ impl<D: Disk> Engine<D> {
         CompactionStep { syncs, names_in, ..CompactionStep::default() }
     }
 
-    /// Writes trailers that were kept back, of each partition the next one: a run counts when those before it do, and the last
-    /// one of a set makes its old files go.
+    /// Writes each partition's next deferred trailer. A run is valid only if the earlier ones are, and the last run of
+    /// a partition compaction invalidates the old files.
     pub(super) fn trailer_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
         let (mut step, mut last) = (CompactionStep::default(), None);
         for (part, writer) in job.writers.iter_mut().filter(|(_, writer)| !writer.has_trailer) {
@@ -69,7 +69,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Lets the index point at the new runs, some entries at a time.
+    /// Repoints a bounded number of index entries to the new runs.
     pub(super) fn move_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
         let mut left = self.config.limits.compaction_move_entries.min(MOVED_PER_WEIGHT * self.step_weight());
         while left > 0
@@ -126,7 +126,7 @@ impl<D: Disk> Engine<D> {
         self.counts.siblings_moved += u64::from(entry.has_siblings());
     }
 
-    /// Lets the input go; `None` while something else has to happen first.
+    /// Releases the input. Returns `None` while a FLUSHALL marker in it must first be rewritten.
     pub(super) fn release_step(&mut self, job: &mut Compaction<D::File>) -> Option<CompactionStep<D::File>> {
         self.drop_tombstones(job);
         match &job.input {
@@ -146,13 +146,13 @@ impl<D: Disk> Engine<D> {
                 self.counts.drains += 1;
                 self.counts.segments_drained += segments.len() as u64;
                 self.wal.advance_tail(instance);
-                // A run that was drained from several segments does not count while the log has one of them.
+                // A flushed run is not valid while the log still has any of its source segments.
                 let are_passed = segments.iter().all(|file| self.wal.segments.get(*file).state == SegmentState::Passed);
                 assert!(are_passed, "the tail passes all segments of a drain at once");
                 let log = &mut self.wal.instances[instance];
                 log.flushed_through = through;
                 if log.is_quiet() && !self.failures.read_only {
-                    // The next write may be far away, and the segments are wanted before.
+                    // Persist the tail now: the next write may be far off, and the segments are needed sooner.
                     log.append_empty(self.now_us);
                 }
                 Some(CompactionStep::default())
@@ -170,7 +170,7 @@ impl<D: Disk> Engine<D> {
                     let first = set.runs().last().expect("it was just written").trailer.replaces_below;
                     assert!(first > 0, "the newest run of a set replaces all others");
                     step.removes.extend(set.remove_below(first).into_iter().map(|file| file.path));
-                    // Every record that counts was read: the damage goes with the old files.
+                    // Every live record was read, so the damage disappears with the old files.
                     let had_bad_bytes = set.has_bad_bytes();
                     (set.damaged, set.is_repaired, set.needs_rewrite) = (false, false, false);
                     if had_bad_bytes {
@@ -187,7 +187,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether every entry of a partition points into a file that is there. Looks at all of them.
+    /// Whether every entry of a partition points into an existing file. Scans all entries.
     fn finds_all_files(&self, partition: u16) -> bool {
         let mut all = true;
         self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
@@ -196,7 +196,7 @@ impl<D: Disk> Engine<D> {
         all
     }
 
-    /// A record that counts could not be read: the log keeps all segments of the drain until it is repaired.
+    /// Keeps all segments of a log flush until an unreadable live record is repaired.
     fn keep_flushed_segments(&mut self, segments: &[u16]) -> CompactionStep<D::File> {
         self.counts.compactions_failed += 1;
         self.pacing.stopped = true;
@@ -212,7 +212,7 @@ impl<D: Disk> Engine<D> {
         CompactionStep::default()
     }
 
-    /// Removes the tombstones that were left out from the index.
+    /// Removes the dropped tombstones from the index.
     fn drop_tombstones(&mut self, job: &mut Compaction<D::File>) {
         for (partition, hash, clock) in std::mem::take(&mut job.dropped) {
             let entry = self.keydir.index.get(partition, hash);
@@ -226,8 +226,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether no FLUSHALL mark keeps the segments: it goes with them when it hides nothing any more, and otherwise is written
-    /// anew at the log's end first.
+    /// Returns true unless a FLUSHALL marker pins the segments. A marker that shadows no record is dropped with them;
+    /// any other is first appended to the log again.
     fn release_flush_marker(&mut self, job: &mut Compaction<D::File>, segments: &[u16]) -> bool {
         let Some((clock, file)) = self.flush_all.marker.filter(|(_, file)| segments.contains(file)) else {
             return true;
@@ -243,7 +243,7 @@ impl<D: Disk> Engine<D> {
         false
     }
 
-    /// Writes the mark anew at the log's end; whether there was room.
+    /// Appends the FLUSHALL marker to the log again. Returns whether there was room.
     pub(crate) fn append_flush_marker(&mut self, clock: Clock) -> bool {
         let fields = RecordFields {
             dot: Dot::new(clock, self.dots.actor),
@@ -269,7 +269,7 @@ impl<D: Disk> Engine<D> {
         true
     }
 
-    /// Removes everything that an abandoned compaction has written.
+    /// Removes the output of an aborted compaction.
     pub(super) fn clean_up(&mut self, job: Compaction<D::File>) {
         let mut step = CompactionStep { names_in: self.partition_directories(), ..CompactionStep::default() };
         for ((partition, _), writer) in job.writers {

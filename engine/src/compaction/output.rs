@@ -1,6 +1,6 @@
 //! The run that a compaction writes for one partition.
 //!
-//! Invariant: bytes leave in whole blocks and in order; `written` is where the buffer's first byte goes.
+//! Invariant: bytes are written in whole blocks and in order; `written` is the file offset of the buffer's first byte.
 
 use crate::compaction::step::WriteOp;
 use crate::disk::buffer::AlignedBuffer;
@@ -19,7 +19,7 @@ pub(crate) type RunId = (u16, u16);
 /// A run that is being written.
 pub(crate) struct RunWriter<F> {
     pub(crate) header: PartitionFileHeader,
-    /// `None` until it is made.
+    /// `None` until the file is created.
     pub(crate) file: Option<F>,
     pub(crate) path: String,
     /// The file number of its places; `None` for a file that is not in the set yet.
@@ -32,10 +32,10 @@ pub(crate) struct RunWriter<F> {
     /// Size classes of its records, in bytes.
     pub(crate) classes: u64,
     pub(crate) trailer: Option<Trailer>,
-    /// With its trailer, while that is kept back.
+    /// The last block including the trailer, while the trailer is deferred.
     last_block: AlignedBuffer,
     pub(crate) is_sealed: bool,
-    /// The trailer is on its way too.
+    /// The trailer has been handed out for writing.
     pub(crate) has_trailer: bool,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Sealed {
     pub(crate) partition: u16,
     pub(crate) place_file: u16,
     pub(crate) footer: FooterBuilder,
-    /// The index has moved over to so many of its entries.
+    /// The number of its entries that the index has processed.
     pub(crate) moved: usize,
 }
 
@@ -93,7 +93,7 @@ impl<F: Clone> RunWriter<F> {
         self.written + self.buffer.len() as u64
     }
 
-    /// True when a record of so many bytes can be named by a place.
+    /// Whether a record of this size still fits the range that a `Place` can address.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         self.end() + (bytes as u64) < Place::FILE_BYTES_MAX
     }
@@ -123,11 +123,11 @@ impl<F: Clone> RunWriter<F> {
         Some(WriteOp { part, file: self.file.clone(), path: self.path.clone(), offset, buffer })
     }
 
-    /// Ends the run: the footer, and a drained run's trailer, are behind the records. Any other trailer is kept back until all
-    /// before it is durable, as there may be nothing else left to recover from once it is read.
+    /// Appends the footer and, for a log flush, the trailer. Any other trailer is deferred until the rest of the run is
+    /// durable: once recovery accepts it, no other source of the records may remain.
     pub(crate) fn seal(&mut self, sequence: u64, replaces_below: u64, drained: Option<Replayed>) {
         assert!(!self.is_sealed, "a run ends once");
-        // A drain knows only a part of the partition's records.
+        // A log flush sees only some of the partition's records.
         assert!(drained.is_none() || replaces_below == 0, "a drained run replaces no other");
         let records_bytes = self.end() - self.run_start;
         let (file, run_start) = (self.header, self.run_start);
@@ -145,7 +145,7 @@ impl<F: Clone> RunWriter<F> {
         self.is_sealed = true;
     }
 
-    /// The run's last block once more, now with its trailer.
+    /// Returns a rewrite of the run's last block, now with its trailer.
     pub(crate) fn take_trailer(&mut self, part: RunId) -> WriteOp<F> {
         assert!(self.buffer.is_empty(), "everything else was written");
         assert!(self.is_sealed && !self.has_trailer, "a trailer is written once");

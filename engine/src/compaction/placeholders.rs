@@ -1,10 +1,10 @@
-//! Drains the damaged records of purged keys, which no replica can repair.
+//! Flushes the damaged log records of purged keys, which no replica can repair.
 //!
-//! Such a record may hide older records of its key. If it just left the log, a start would take an older one for the
-//! key's value and report nothing. So the drain writes a *placeholder*: a tombstone with the versions that the index
-//! has. The footer of its run tells a start of it, as of any damaged record in a partition's files.
+//! Such a record may shadow older records of its key. If it were just dropped, recovery would silently take an older
+//! one for the key's value. So the log flush writes a *placeholder*: a tombstone with the versions from the index.
+//! Recovery learns of it from its run's footer, as with any damaged record in a partition file.
 //!
-//! Invariant: a placeholder lacks its key, so its checksum is wrong and no read gives it out.
+//! Invariant: a placeholder lacks its key, so its checksum is made wrong and no read returns it.
 
 use annulus_object::Dot;
 
@@ -15,7 +15,7 @@ use crate::format::record::{self, Kind, RecordFields, RecordRef};
 use crate::index::{Entry, Place};
 
 impl<D: Disk> Engine<D> {
-    /// Drains the listed records of purged keys in a segment without reading them. Returns their places, ascending.
+    /// Flushes a segment's damaged records of purged keys without reading them. Returns their places, ascending.
     pub(super) fn flush_purged(&mut self, job: &mut Compaction<D::File>, segment: u16) -> Vec<Place> {
         let hidden_from = self.hidden_from(job);
         let purged: Vec<(u16, Entry)> = self.damaged_in_segment(segment).filter(|(_, entry)| entry.is_gone()).collect();
@@ -24,7 +24,7 @@ impl<D: Disk> Engine<D> {
             if entry.clock < hidden_from && !hides_run {
                 job.dropped.push((*partition, entry.hash, entry.clock));
             } else if self.copy(job, &RecordRef::checked_before(&self.placeholder(*partition, entry))).is_err() {
-                // The drain keeps the segment, and is tried again.
+                // The log flush keeps the segment, and is retried.
                 self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
             }
         }
@@ -35,7 +35,8 @@ impl<D: Disk> Engine<D> {
 
     fn placeholder(&self, partition: u16, entry: &Entry) -> Vec<u8> {
         let (actor, floor) = self.keydir.version_of(partition, entry);
-        // A version above the GC horizon has ended by itself. After a start it must end again: no replica has it.
+        // A version above the GC horizon was purged by its purge time. After a restart it must be purged again: no
+        // replica has it.
         let ends_at_ms = if entry.clock > self.floor(partition) { self.gc.passed_ms } else { 0 };
         let fields = RecordFields {
             dot: Dot::new(entry.clock, actor),

@@ -1,25 +1,26 @@
-//! What to compact next, how fast, and how much writers are held up while it is behind: decisions over numbers, nothing else.
+//! Compaction policy: pure functions that choose the next input, the rate limit, and the back-pressure on writers.
 //!
-//! A drain bounds the log. Partitions are compacted once the files take more than a limit of what is live, the one with the
-//! greatest share of garbage first. Chosen so, a uniform load finds about half of what it reads to be garbage, and the files
-//! stay below 1.55 of the live bytes.
+//! Log flushes bound the log. Partitions are compacted once space amplification exceeds a limit, greedily by share of
+//! garbage. Under a uniform load about half of the bytes read are then garbage, and the files stay below 1.55 times the
+//! live bytes.
 //!
-//! Invariant: nothing here stops a writer for good; delays grow with the cube of the debt and are bounded.
+//! Invariant: no writer is blocked for good; delays are bounded and grow with the cube of the log's excess over its
+//! budget.
 
-/// How much of the live bytes the log counts for at most: per thousand.
+/// The log counts for at most this many thousandths of the live bytes.
 const LOG_PER_MILLE: u64 = 220;
-/// From here on compaction goes as fast as it can.
+/// Above this space amplification the compaction rate doubles.
 const SPACE_PER_MILLE_MAX: u64 = 1_550;
-/// A drain begins when so much of the log's budget is sealed, and takes so much of it.
+/// A log flush begins when this share of the log's budget is sealed. The next constant is the share that it takes.
 const FLUSH_BEGINS_PER_CENT: u64 = 70;
 const FLUSH_TAKES_PER_CENT: u64 = 50;
-/// Bytes of partitions that are compacted for each byte that was drained, while both are due.
+/// Bytes of partition files compacted per flushed byte, while both kinds of work are due.
 pub(crate) const COMPACTED_PER_FLUSHED: u64 = 3;
-/// Log writes are never put off longer than this.
+/// The maximum delay of a log write.
 const WRITE_DELAY_US_MAX: u64 = 100_000;
-/// Bytes a second into the log from which on background work is gentle: some fifty commits.
+/// The log write rate, in bytes a second, from which background work is gentle: some fifty commits.
 const GENTLE_WRITE_RATE_MIN: u64 = 200_000;
-/// It hurries when the log has room for fewer seconds.
+/// Background work is not gentle if the log has room for fewer seconds of writes.
 const GENTLE_ROOM_S: u64 = 1;
 
 /// One instance of the log.
@@ -29,14 +30,14 @@ pub(crate) struct LogState {
     pub(crate) sealed_bytes: u64,
     /// Bytes of one segment.
     pub(crate) segment_bytes: u64,
-    /// What the log may take.
+    /// The log's size budget.
     pub(crate) budget_bytes: u64,
-    /// Space is short: what can be set free is wanted now.
+    /// Flush now: space is short, or other work waits for the flush.
     pub(crate) hurry: bool,
 }
 
-/// How many of the oldest segments to drain now at most, if any. Where space is short, all of them: each partition costs some
-/// blocks however little goes there, and a drain of few segments might set nothing free.
+/// The maximum number of oldest segments to flush now, if a flush is due. With `hurry` it is all of them: each
+/// partition costs some blocks however little it gets, so a small flush might free no space.
 pub(crate) fn segments_to_flush(log: LogState) -> Option<usize> {
     let begins = (log.budget_bytes * FLUSH_BEGINS_PER_CENT / 100).max(log.segment_bytes);
     let is_due = log.sealed_bytes >= begins || (log.hurry && log.sealed_bytes > 0);
@@ -51,28 +52,28 @@ pub(crate) struct SpaceUsage {
     /// Bytes of the partitions' files and of the log, but of the log not more than [`LOG_PER_MILLE`] of what is live: where
     /// there is little data, compacting partitions does not make the log shorter.
     pub(crate) file_bytes: u64,
-    /// Bytes of the records that count.
+    /// Bytes of the live records.
     pub(crate) live_bytes: u64,
-    /// The disk's water mark asks for more.
+    /// A disk watermark is exceeded.
     pub(crate) hurry: bool,
 }
 
 impl SpaceUsage {
-    /// A core's files and what is live in them.
+    /// Computes a core's usage from its file sizes and live bytes.
     pub(crate) fn new((partition_bytes, log_bytes): (u64, u64), live_bytes: u64, hurry: bool) -> Self {
         let log_bytes = log_bytes.min(live_bytes / 1000 * LOG_PER_MILLE);
         Self { file_bytes: partition_bytes + log_bytes, live_bytes, hurry }
     }
 }
 
-/// True when garbage should go.
+/// Whether space amplification calls for a partition compaction.
 pub(crate) fn is_wasteful(space: SpaceUsage, space_per_mille: u64) -> bool {
     let limit = if space.hurry { space_per_mille.min(1_200) } else { space_per_mille };
     per_mille(space.file_bytes, space.live_bytes) > limit
 }
 
-/// Whether background work goes in small steps with pauses: clients would feel it, and it has time. The log takes `write_rate` bytes a
-/// second, and `room` bytes before writers wait.
+/// Whether background work should take small steps with pauses: clients would notice it, and it is not urgent. The log
+/// grows by `write_rate` bytes a second, and has `room` bytes before writers wait.
 pub(crate) fn is_gentle(write_rate: u64, room: u64, space: SpaceUsage) -> bool {
     (GENTLE_WRITE_RATE_MIN..room / GENTLE_ROOM_S).contains(&write_rate) && !space.hurry
 }
@@ -83,16 +84,17 @@ pub(crate) struct FileSetState {
     pub(crate) partition: u16,
     /// Bytes of its files.
     pub(crate) file_bytes: u64,
-    /// What of them a compaction would set free: records that do not count, and what several runs take more than one.
+    /// Bytes that a compaction would free: dead records, and the overhead of several runs over one.
     pub(crate) garbage_bytes: u64,
-    /// Everything in it, or much, was deleted by a FLUSHALL whose mark waits for it to go.
+    /// A FLUSHALL deleted all or many of its records, and the marker must stay until they are removed.
     pub(crate) is_hidden_by_flush_all: bool,
-    /// Of many of its keys nothing is left, and their entries go with the next compaction.
+    /// Many of its keys are purged, and the next compaction removes their entries.
     pub(crate) has_many_purged: bool,
 }
 
-/// The partitions to compact together: those that a mark waits for, those of which much is gone, and those with the greatest share of garbage, until their
-/// files are `most` bytes; of the latter none without a least share.
+/// Chooses partitions to compact together, up to `most` bytes of files: those that pin a FLUSHALL marker, those with
+/// many purged keys, and those with the greatest share of garbage (only if `garbage_per_mille_min` is given and
+/// reached).
 pub(crate) fn choose_partitions(
     sets: impl Iterator<Item = FileSetState>,
     garbage_per_mille_min: Option<u64>,
@@ -112,7 +114,7 @@ pub(crate) fn choose_partitions(
     sets.iter().take_while(fits).map(|set| set.partition).collect()
 }
 
-/// What a core's compaction has to keep up with.
+/// The inputs of a core's compaction rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Load {
     /// Bytes a second that go into the log.
@@ -121,11 +123,11 @@ pub(crate) struct Load {
     pub(crate) is_log_full: bool,
     pub(crate) space: SpaceUsage,
     pub(crate) rate_min: u64,
-    /// Writers wait much longer for the disk than while nothing is compacted, or there is no hurry.
+    /// Compaction slows log writes markedly, or background work is gentle.
     pub(crate) disturbs: bool,
 }
 
-/// How long the slowest of a hundred log writes take, learned write by write: while nothing is compacted, and while something is.
+/// Streaming estimates of the 99th percentile of log write latency, with and without a running compaction.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct CommitLatency {
     quiet_us: f64,
@@ -133,23 +135,24 @@ pub(crate) struct CommitLatency {
 }
 
 impl CommitLatency {
-    /// A log write took so long.
+    /// Records the latency of a log write.
     pub(crate) fn note(&mut self, took_us: u64, compacting: bool) {
         let estimate = if compacting { &mut self.compacting_us } else { &mut self.quiet_us };
         let took_us = took_us as f64;
-        // Rises by 99 parts where a write was slower, falls by one where it was faster: so it rests where one of a hundred is.
+        // Rises by 99 parts after a slower write and falls by one after a faster one, so it converges on the 99th
+        // percentile.
         let part = (*estimate).max(50.0) / 2_000.0;
         *estimate += if took_us > *estimate { 99.0 * part } else { -part };
     }
 
-    /// True when compaction makes the slowest writes more than twice as slow, and not by a trifle.
+    /// Whether compaction more than doubles the 99th percentile, by a significant margin.
     pub(crate) fn is_disturbed(&self) -> bool {
         self.quiet_us > 0.0 && self.compacting_us > 2.0 * self.quiet_us + 500.0
     }
 }
 
-/// Bytes a second that compaction may read. What is written is read about once by a drain and twice by compactions of
-/// partitions; four times the ingest keeps up, and leaves the device alone when little is written.
+/// Bytes a second that compaction may read. Written data is read about once by a log flush and twice by partition
+/// compactions, so four times the write rate keeps up, and spares the device when little is written.
 pub(crate) fn rate(load: Load) -> u64 {
     let waste = per_mille(load.space.file_bytes, load.space.live_bytes);
     if load.is_log_full || load.space.hurry {
@@ -163,7 +166,7 @@ pub(crate) fn rate(load: Load) -> u64 {
     }
 }
 
-/// How far apart log writes are kept: nothing while the log is within its budget, the longest delay at one and a half.
+/// The minimum interval between log writes: zero within the log's budget, and the maximum at 1.5 times the budget.
 pub(crate) fn write_delay_us(log_bytes: u64, budget_bytes: u64) -> u64 {
     let most = budget_bytes / 2;
     let over = log_bytes.saturating_sub(budget_bytes).min(most);

@@ -1,11 +1,11 @@
-//! Beginning a compaction when it is time, its pace, and what can be compacted while space is short.
+//! Schedules and paces compactions, including when disk space is short.
 //!
-//! A compaction frees nothing before all that it writes is on the disk. A drain of segments whose records all count writes
-//! partition files of the same length and frees no space, so it would only use up what later compactions need. Where deletes
-//! have made garbage, the input that fits is compacted first and makes room for the next.
+//! A compaction frees no space until all its output is on disk. Flushing fully live segments writes partition files of
+//! the same size, and would only use up space that later compactions need. Where deletes have left garbage, the input
+//! that fits is compacted first and makes room for the next.
 //!
-//! Invariants: the next compaction begins only when what the last one let go of is durably behind the log's tail; and none is
-//! begun that, by what is known before, needs more space than there is.
+//! Invariants: a compaction begins only when the segments released by the last one are durably behind the log's tail,
+//! and only if its estimated output fits the free space.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,17 +23,17 @@ use crate::format::sealed_run::RUN_BLOCK_BYTES;
 use crate::log::instance::{LARGE, SMALL};
 use crate::partition_files::FileSet;
 
-/// The log's budget grows by one byte for so many that are live.
+/// The log's budget grows by one byte per this many live bytes.
 const LIVE_BYTES_PER_LOG_BYTE: u64 = 20;
 
-/// One of so many keys of a partition's files is gone, or tells more than it needs: then these are compacted.
+/// A partition is compacted when one in this many of the keys in its files is purged or has a prunable context.
 const PURGED_PARTS: u64 = 4;
 
-/// A drain of the whole log takes so many seconds at most while another node waits for its end.
+/// The maximum duration of a flush of the whole log, in seconds, while a transfer waits for it.
 const AWAITED_S_MAX: u64 = 4;
 
 impl<D: Disk> Engine<D> {
-    /// Sets how many bytes compaction may read until the next tick, and begins a compaction or continues the one under way.
+    /// Sets how many bytes compaction may read until the next tick, and begins or continues a compaction.
     pub(crate) fn pace_compaction(&mut self) {
         self.transfers.throttle.refill(self.now_us);
         let elapsed = self.now_us.saturating_sub(self.pacing.refilled_us);
@@ -47,7 +47,7 @@ impl<D: Disk> Engine<D> {
             let written = self.counts.bytes_written - self.pacing.log_bytes;
             let rate_now = u128::from(written) * 1_000_000 / u128::from(elapsed);
             let rate_now = u64::try_from(rate_now).unwrap_or(u64::MAX);
-            // About the last second.
+            // A moving average over about the last second.
             self.pacing.write_rate = self.pacing.write_rate - self.pacing.write_rate / 32 + rate_now / 32;
             self.pacing.log_bytes = self.counts.bytes_written;
             self.pacing.refilled_us = self.now_us;
@@ -61,8 +61,8 @@ impl<D: Disk> Engine<D> {
                 rate_min,
                 disturbs,
             });
-            // Partitions that move wait for the end of what is under way: it goes as fast as they may, and without clients does not take long.
-            // Batches that are held back for the clients' sake wait for nothing else.
+            // A compaction that transfers wait for runs at least at their rate, and finishes quickly if no client
+            // writes. Batches that the throttle holds back are not waiting for it.
             let is_awaited = self.may_take_received() || !self.transfers.waiting.is_empty();
             let soon = debts.iter().map(|(bytes, _)| bytes / AWAITED_S_MAX).sum();
             let soon = if self.pacing.is_gentle { 0 } else { soon };
@@ -96,12 +96,12 @@ impl<D: Disk> Engine<D> {
         hot_log_bytes.max(follows).max(4 * self.config.segment_bytes(instance))
     }
 
-    /// Lets drains and compactions go on, or holds them back where they are. While they are held back the log grows.
+    /// Resumes (`true`) or pauses (`false`) log flushes and compactions. The log grows while they are paused.
     pub fn let_compaction_run(&mut self, goes_on: bool) {
         self.pacing.paused = !goes_on;
     }
 
-    /// Whether all segments of an instance, spare ones too, take hardly more than it may.
+    /// Whether an instance's segments, spares included, exceed its budget by little or nothing.
     pub(crate) fn is_log_within_budget(&self, instance: usize) -> bool {
         self.log_takes_at_most(instance, self.config.limits.log_kept_per_mille) && !self.disk_state.is_space_short()
     }
@@ -129,7 +129,7 @@ impl<D: Disk> Engine<D> {
         if waits || !settled || self.failures.read_only || self.closing {
             return;
         }
-        // Received records and everything else take turns, so that neither waits for the other for ever.
+        // Ingest alternates with other compactions, so that neither starves.
         let may_take = self.may_take_received();
         if may_take && !self.pacing.took_received {
             return self.begin(CompactionInput::Received, VecDeque::new());
@@ -140,12 +140,12 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether batches of other nodes wait that may be written now.
+    /// Whether received batches are queued and the throttle allows writing them now.
     fn may_take_received(&self) -> bool {
         self.received.waits() && self.transfers.throttle.allows()
     }
 
-    /// Begins to write the batches that wait, unless something else is under way or is due first.
+    /// Begins to ingest the queued batches, unless another compaction is running or is due first.
     pub(super) fn begin_received(&mut self) {
         if self.received.waits() && self.compaction.is_none() {
             self.maybe_begin_compaction(self.space());
@@ -154,11 +154,11 @@ impl<D: Disk> Engine<D> {
     }
 
     fn begin_due(&mut self, space: SpaceUsage) {
-        // A drain needs space before it frees any. So where the space is used up, garbage in partition files goes first.
+        // A log flush needs space before it frees any. So on a full disk, partition files are compacted first.
         let is_out = self.disk_state.is_space_out();
         let is_wasteful = is_out || policy::is_wasteful(space, self.config.limits.space_per_mille);
         let due = [SMALL, LARGE].into_iter().find_map(|instance| self.log_flush_due(instance));
-        // A drain makes garbage of older records in partition files. Where both are due, they take turns by bytes.
+        // A log flush turns older records in partition files into garbage. If both are due, they alternate by bytes.
         let is_its_turn = !is_wasteful || (self.pacing.owed_bytes == 0 && !is_out);
         if let Some((instance, count)) = due.filter(|_| is_its_turn) {
             return self.begin_log_flush(instance, count);
@@ -181,7 +181,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// A drain that is due, and that could let go of what it drains.
+    /// The instance and segment count of a log flush that is due and could release its segments.
     fn log_flush_due(&mut self, instance: u8) -> Option<(u8, usize)> {
         let log = self.log_state(instance);
         let most = policy::segments_to_flush(log)?;
@@ -190,7 +190,7 @@ impl<D: Disk> Engine<D> {
         self.segments_that_fit(instance, most).map(|count| (instance, count))
     }
 
-    /// Writes frames without records where one that would have moved the tail was lost, and no other one follows.
+    /// Writes an empty frame if the frame that would have persisted the log tail was lost and no other follows.
     fn carry_tails(&mut self) {
         if self.failures.read_only || self.failures.awaits_incarnation || self.closing {
             return;
@@ -203,7 +203,7 @@ impl<D: Disk> Engine<D> {
             if log.room(&self.wal.segments) >= BLOCK_BYTES as u64 {
                 log.append_empty(self.now_us);
             } else {
-                // It takes one segment for those that go then, also beyond the water marks.
+                // Allocate one segment, even beyond the disk watermarks, in exchange for those that this frees.
                 self.want_tail_segment(instance);
             }
         }
@@ -227,7 +227,8 @@ impl<D: Disk> Engine<D> {
                 && (set.must_compact
                     || set.needs_rewrite
                     || has_enough_purged(partition, set) && !set.is_held(replayed_from)),
-            // A record of siblings stays for those that came later, with the older ones in it: once is enough.
+            // A record with siblings newer than the marker survives with its older siblings, so compact only once per
+            // marker.
             is_hidden_by_flush_all: marker
                 .is_some_and(|marker| set.flush_all_clock < marker && set.min_clock().is_some_and(|min| min <= marker)),
         })
@@ -244,31 +245,32 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether a drain or a compaction is under way. Its counters stand still while it waits for the disk.
+    /// Whether a log flush or compaction is running. Its counters do not advance while it waits for the disk.
     pub fn is_compacting(&self) -> bool {
         self.compaction.is_some()
     }
 
-    /// Whether small records are being drained.
+    /// Whether the small-record instance is being flushed.
     pub(crate) fn is_flushing_log(&self) -> bool {
         self.compaction
             .as_ref()
             .is_some_and(|job| matches!(job.input, CompactionInput::LogFlush { instance: SMALL, .. }))
     }
 
-    /// Whether a drain that somebody waits for would be worth what it costs each partition: small records fill a good part of
-    /// the log's budget.
+    /// Whether a log flush for a waiting transfer is worth its cost per partition: small records fill a quarter of the
+    /// log's budget.
     pub(crate) fn is_log_flush_worthwhile(&self) -> bool {
         let LogState { sealed_bytes, budget_bytes, .. } = self.log_state(SMALL);
         self.may_flush_log() && sealed_bytes >= budget_bytes / 4
     }
 
-    /// Whether drains go on, sooner or later.
+    /// Whether log flushes can make progress.
     pub(crate) fn may_flush_log(&self) -> bool {
         !self.pacing.stopped && !self.pacing.paused && !self.failures.read_only && !self.closing
     }
 
-    /// The oldest segments of an instance, up to the first one with a record that waits for its repair: a drain could not let go of it.
+    /// An instance's oldest segments, up to the first with a record that awaits repair, which a flush could not
+    /// release.
     pub(crate) fn flushable_segments(&self, instance: u8) -> impl Iterator<Item = u16> {
         let sealed = self.wal.instances[usize::from(instance)].sealed.iter().copied();
         sealed.take_while(|file| {
@@ -277,7 +279,7 @@ impl<D: Disk> Engine<D> {
         })
     }
 
-    /// Begins to drain the oldest segments of an instance: at most `count`.
+    /// Begins to flush at most `count` of an instance's oldest segments.
     pub(crate) fn begin_log_flush(&mut self, instance: u8, count: usize) {
         let segments: Vec<u16> = self.flushable_segments(instance).take(count).collect();
         segments.iter().for_each(|file| self.wal.segments.get_mut(*file).held = true);
@@ -288,7 +290,7 @@ impl<D: Disk> Engine<D> {
         self.begin(CompactionInput::LogFlush { instance, segments, through }, VecDeque::new());
     }
 
-    /// Begins to compact all files of each of some partitions.
+    /// Begins to compact all files of the given partitions.
     pub(crate) fn begin_partition_compaction(&mut self, partitions: Vec<u16>) {
         let mut readers = VecDeque::new();
         for partition in &partitions {
@@ -297,9 +299,9 @@ impl<D: Disk> Engine<D> {
             let set = self.partition_files.set_mut(*partition);
             set.had_to_compact = std::mem::take(&mut set.must_compact);
             let set = self.partition_files.set(*partition);
-            // Where nothing counts any more nothing is read.
+            // A partition without live records is not read.
             let mut files: Vec<_> = set.files().filter(|_| set.live() > 0).collect();
-            // The records keep their order, so that whoever reads them can go on in the new file.
+            // The records keep their order, so that a transfer can continue in the new file.
             files.sort_unstable_by_key(|(_, file)| file.number);
             for (place_file, file) in files {
                 let runs = set.runs().iter().filter(|run| run.file == place_file && run.trailer.entries > 0);
@@ -318,8 +320,8 @@ impl<D: Disk> Engine<D> {
         self.begin(CompactionInput::Partitions { partitions }, readers);
     }
 
-    /// Goes on with a drain that has kept its segments, once none of their records waits for its repair. The drain reads
-    /// the records that are left, and lists again those that it cannot read.
+    /// Resumes a suspended log flush once none of its records awaits repair. The flush reads the remaining records, and
+    /// again lists those that are unreadable.
     pub(crate) fn resume_suspended_flush(&mut self) {
         let Some(CompactionInput::LogFlush { segments, .. }) = &self.pacing.suspended_flush else { return };
         let left: Vec<u16> = segments.iter().copied().filter(|file| self.wal.segments.get(*file).live > 0).collect();
@@ -380,7 +382,7 @@ impl<D: Disk> Engine<D> {
         }));
     }
 
-    /// Tells how a compaction went.
+    /// Updates the pacing after a compaction, and logs its result.
     pub(super) fn finish_compaction(&mut self, job: &Compaction<D::File>) {
         assert!(job.readers.is_empty() && job.writers.is_empty(), "all input was read and all runs were adopted");
         assert!(job.sealed.is_empty() && job.dropped.is_empty(), "the index has moved over to all that was written");
@@ -399,7 +401,7 @@ impl<D: Disk> Engine<D> {
             && job.written_bytes > (read + job.spared_bytes) / 8 * 7
             && job.input != CompactionInput::Received
         {
-            // It was hardly worth it, and the next one will not be.
+            // This compaction freed almost no space, and the next would not either.
             self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
         }
         tracing::debug!(core = self.config.core, input = %job.input, read_bytes = job.read_bytes,
@@ -413,8 +415,8 @@ const RUN_OVERHEAD_BYTES: u64 = 3 * RUN_BLOCK_BYTES as u64;
 const SEGMENTS_LEFT_TO_LOG: u64 = 4;
 
 impl<D: Disk> Engine<D> {
-    /// What has to stay free for compaction: for each core as much as counts in the files of its largest partition, and what
-    /// each partition takes beside records when a drain ends.
+    /// The space reserved for compaction: per core, the live bytes in its largest partition's files plus one run's
+    /// overhead for each partition.
     pub(crate) fn compaction_reserve(&self) -> u64 {
         let largest = self.partition_files.iter().map(|(_, set)| set.live_bytes()).max();
         estimate(largest.unwrap_or(0), self.partitions.len() as u64) * u64::from(self.config.cores)
@@ -429,12 +431,12 @@ impl<D: Disk> Engine<D> {
         available - (SEGMENTS_LEFT_TO_LOG * self.config.segment_bytes(SMALL)).min(available / 4)
     }
 
-    /// How many of the oldest segments, at most `most`, can be drained and let go.
+    /// How many of the oldest segments, at most `most`, can be flushed and released.
     pub(super) fn segments_that_fit(&mut self, instance: u8, most: usize) -> Option<usize> {
         let number = usize::from(instance);
         if self.wal.instances[number].room(&self.wal.segments) < BLOCK_BYTES as u64 {
-            // The frame that moves the tail has nowhere to go. Where the disk is full compactions may change that; but not for
-            // small records, of which there are deletes, whatever else there is.
+            // There is no room for the frame that advances the tail. On a full disk, wait for compactions to free
+            // space, except for the small-record instance, which must always accept deletes.
             match (instance, self.disk_state.is_full) {
                 (SMALL, true) => self.want_tail_segment(number),
                 (_, true) => {}
@@ -446,7 +448,7 @@ impl<D: Disk> Engine<D> {
             return Some(most);
         }
         let log = &self.wal.instances[number];
-        // Deletes need a place, even if nothing is gained.
+        // Deletes need log space, even if the flush frees none overall.
         let has_reserve = log.room(&self.wal.segments) > self.config.segment_bytes(instance) / 4;
         let is_wanted = instance == SMALL && !has_reserve;
         let space = self.space_at_hand();

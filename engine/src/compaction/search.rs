@@ -1,9 +1,10 @@
-//! Finds in the index the few records that still count in segments of a drain, so that only those are read.
+//! Scans the index for the few live records in the segments of a log flush, so that only those are read.
 //!
-//! Where the same keys are written again and again, the oldest segments are nearly all garbage. Reading them whole would cost a checksum
-//! and a look into the index for every dead record. One pass through the index, in its order, costs far less.
+//! When the same keys are overwritten repeatedly, the oldest segments are nearly all garbage. Reading them whole would
+//! cost a checksum and an index lookup per dead record. One sequential scan of the index costs far less.
 //!
-//! Invariant: no entry of the index comes to point into a sealed segment, so one pass finds all that point there when it ends.
+//! Invariant: no index entry starts pointing into a sealed segment, so one scan finds all that point there when it
+//! ends.
 
 use std::collections::VecDeque;
 
@@ -16,22 +17,23 @@ use crate::format::segment::SEGMENT_HEADER_BYTES;
 use crate::index::{IndexHash, Place, class_bytes};
 use crate::log::segments::Segment;
 
-/// A segment has stopped losing records when it has no more than so many times those of the oldest, or no more than so many.
+/// A segment is settled (no longer losing records) if its live count is at most this multiple of the oldest segment's,
+/// or at most `SETTLED_LIVE`.
 const SETTLED_TIMES: u32 = 2;
 const SETTLED_LIVE: u32 = 16;
-/// An entry of the index is looked at in the time that so many bytes of a segment take.
+/// Scanning one index entry takes as long as reading this many bytes of a segment.
 const BYTES_PER_ENTRY: u64 = 8;
-/// Entries that are looked at in the time of one [`super::weight`].
+/// Entries that can be scanned in one [`super::weight`].
 const SEARCHED_PER_WEIGHT: usize = 64;
-/// Going to a partition's table takes as long as looking at so many entries.
+/// Switching to another partition's table takes as long as scanning this many entries.
 const ENTRIES_PER_TABLE: usize = 32;
 
-/// A pass through the index.
+/// The state of an index scan.
 #[derive(Debug, Default)]
 pub(super) struct IndexSearch {
     /// The segments whose records are looked for.
     segments: Vec<u16>,
-    /// Those that are left, and where the pass goes on in the first.
+    /// The partitions left to scan, and the cursor in the first.
     partitions: VecDeque<u16>,
     from: u64,
     /// Where each record lies, its size class, and its key.
@@ -39,8 +41,8 @@ pub(super) struct IndexSearch {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Of the `most` oldest segments of an instance, how many a drain takes that is in no hurry. Where little counts in the oldest, those
-    /// with much more are still losing their records: left for later, they cost fewer reads, runs and syncs.
+    /// How many of an instance's `most` oldest segments a non-urgent log flush takes. If the oldest has few live
+    /// records, segments with many more are still losing theirs: flushed later, they cost fewer reads, runs and syncs.
     pub(super) fn segments_settled(&self, instance: u8, most: usize) -> usize {
         let live = |file: &u16| self.wal.segments.get(*file).live;
         let oldest: Vec<u16> = self.flushable_segments(instance).take(most).collect();
@@ -49,10 +51,10 @@ impl<D: Disk> Engine<D> {
         if self.worth_searching(settled).is_empty() { most } else { settled.len() }
     }
 
-    /// Those of some segments whose records are cheaper to find in the index.
+    /// The segments among `files` whose live records are cheaper to find through the index.
     fn worth_searching(&self, files: &[u16]) -> Vec<u16> {
         let is_sparse = |segment: &Segment<D::File>| {
-            // Its records take no more reads, one by one, than all of it would.
+            // Reading its live records one by one takes no more reads than reading it whole.
             let reads = segment.written / self.read_portion() as u64;
             (1..=reads).contains(&u64::from(segment.live)) && segment.live_bytes() < segment.written / 2
         };
@@ -61,7 +63,8 @@ impl<D: Disk> Engine<D> {
         if spared_bytes > self.keydir.index.len() as u64 * BYTES_PER_ENTRY { sparse } else { Vec::new() }
     }
 
-    /// The search for a drain of these segments. It is over at once where reading all of them is cheaper, and none is damaged.
+    /// Prepares the scan for a flush of these segments. It is empty if reading them whole is cheaper and none is
+    /// damaged.
     pub(super) fn begin_search(&self, drained: &[u16]) -> IndexSearch {
         let mut segments = self.worth_searching(drained);
         segments.extend(drained.iter().filter(|file| self.wal.segments.get(**file).damaged));
@@ -69,7 +72,7 @@ impl<D: Disk> Engine<D> {
         IndexSearch { segments, partitions, ..IndexSearch::default() }
     }
 
-    /// Looks at some entries.
+    /// Scans a bounded number of entries.
     pub(super) fn search_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
         let IndexSearch { segments, partitions, from, found } = &mut job.search;
         let mut left = SEARCHED_PER_WEIGHT * self.step_weight();
@@ -92,7 +95,7 @@ impl<D: Disk> Engine<D> {
         CompactionStep::default()
     }
 
-    /// Gives a drain its readers, in the order of the log, if the search is over; whether it is.
+    /// If the scan is complete, creates the log flush's readers in log order and returns true.
     pub(super) fn maybe_end_search(&mut self, job: &mut Compaction<D::File>) -> bool {
         let CompactionInput::LogFlush { segments: drained, .. } = &job.input else {
             unreachable!("only a drain searches")

@@ -1,8 +1,9 @@
 //! One step of a compaction in the background: reads, writes, syncs, removals.
 //!
-//! It decides nothing and knows no records.
+//! A step only performs I/O: it makes no decisions and parses no records.
 //!
-//! Invariant: what a step was asked to sync is durable when it has ended well, the names of new and removed files included.
+//! Invariant: after a successful step, everything it was asked to sync is durable, including the names of new and
+//! removed files.
 
 use super::output::RunId;
 use crate::base::join::{self, both};
@@ -14,7 +15,7 @@ use crate::scrub::Fetch;
 /// A write to a partition's file.
 pub(crate) struct WriteOp<F> {
     pub(crate) part: RunId,
-    /// `None`: it is made, at `path`.
+    /// `None`: the file is created at `path`.
     pub(crate) file: Option<F>,
     pub(crate) path: String,
     pub(crate) offset: u64,
@@ -30,7 +31,7 @@ pub(crate) struct CompactionStep<F> {
     pub(crate) truncates: Vec<(F, u64)>,
     pub(crate) syncs: Vec<F>,
     pub(crate) removes: Vec<String>,
-    /// Where names were made or removed.
+    /// Directories to sync, because files in them were created or removed.
     pub(crate) names_in: Vec<String>,
 }
 
@@ -67,7 +68,7 @@ impl<F> Default for CompactionStep<F> {
 }
 
 impl<F: File> CompactionStep<F> {
-    /// Does it.
+    /// Performs the operations.
     pub(crate) async fn run<D: Disk<File = F>>(mut self, disk: &D) -> CompactionStepDone<F> {
         let mut opened = Vec::new();
         let probe = self.probe.take();
@@ -107,7 +108,7 @@ async fn write<D: Disk>(
     writes: Vec<WriteOp<D::File>>,
     opened: &mut Vec<(RunId, D::File)>,
 ) -> Result<(), DiskError> {
-    // Side by side: to make a file takes longer than to write a small one.
+    // Create the files concurrently: creating a file takes longer than writing a small one.
     let new = writes.iter().filter(|write| write.file.is_none());
     let made = new.map(|write| async move { (write.part, disk.open(&write.path, OpenMode::Prepare).await) });
     let mut result = Ok(());
@@ -129,7 +130,7 @@ async fn write<D: Disk>(
     if ready.is_empty() { Ok(()) } else { disk.write_many(ready).await }
 }
 
-/// Carries out the operations behind the writes.
+/// Performs the operations that follow the writes.
 async fn finish<D: Disk>(disk: &D, step: CompactionStep<D::File>) -> Result<(), CompactionStepError> {
     let CompactionStep { truncates, syncs, removes, names_in, .. } = step;
     for (file, bytes) in truncates {

@@ -1,19 +1,19 @@
-//! Contexts that become short again: what a key's version had replaced is forgotten once all owners have.
+//! Prunes the causal contexts of dotted version vectors (Preguiça et al. 2010) below the GC horizon.
 //!
-//! Each version says what its writer had seen, an entry for every node that ever stamped the key. That keeps replaced versions from coming
-//! back. When the floor of a partition (`gc::horizon`) has passed a key's newest version, all owners have that and none has any other. So nobody
-//! has to be told of the replaced ones again. Where the newest version is above the floor, another owner may still have what it has
-//! replaced, however old that is. On this disk the entries may hide older records of the key. So a record keeps them until it is copied and
-//! no older one is left, as a tombstone stays until then.
+//! A version's context has an entry for every node that ever assigned a dot to the key, which keeps superseded versions
+//! from reappearing. Once a partition's GC horizon (`gc::horizon`) has passed a key's newest version, all replicas have
+//! that version and no other, so the entries need not be sent again. While the newest version is above the horizon,
+//! another replica may still hold a superseded one, however old. On this disk the entries may shadow older records of
+//! the key. So, like a tombstone, they stay until the record is copied and no older one is left.
 //!
 //! ```text
-//! version ──▶ at or below the floor: what it has replaced is told to nobody ──▶ compaction finds nothing older: that leaves record and memory
+//! version ──▶ at or below the GC horizon: sent pruned ──▶ compaction finds nothing older: pruned in record and memory
 //! ```
 //!
-//! Compaction comes by as garbage gathers. Where nothing is written any more, keys that tell more than they need are counted, and the log
-//! and partition files are tidied for them as they are for deleted keys.
+//! Compaction normally runs as garbage accumulates. For the case that writes stop, keys with prunable contexts are
+//! counted, and trigger log flushes and compactions as deleted keys do.
 //!
-//! Invariant: what memory says that a version has seen includes what its record needs to hide.
+//! Invariant: a version's context in memory covers everything that its record must shadow.
 
 use annulus_object::Clock;
 
@@ -25,41 +25,43 @@ use crate::index::Entry;
 use crate::index::versions::Versions;
 use crate::partitions::Partitions;
 
-/// Keys of a partition that tell more than they need, by where their records are.
+/// A partition's keys with prunable contexts, counted by the location of their records.
 #[derive(Debug, Clone, Copy, Default)]
 struct PrunableCounts {
     in_log: u64,
     in_files: u64,
 }
 
-/// How many such keys each of a core's own partitions had when its floor was raised last, as far as nothing was done for them since.
+/// For each of a core's own partitions, the prunable contexts counted when its GC horizon last rose, less those pruned
+/// since.
 #[derive(Debug)]
 pub(crate) struct PrunableContexts(Vec<PrunableCounts>);
 
 impl PrunableContexts {
-    /// None yet.
+    /// Starts with all counts at zero.
     pub(crate) fn new(partitions: &Partitions) -> Self {
         Self(vec![PrunableCounts::default(); partitions.owned().len()])
     }
 
-    /// Whether there are any.
+    /// Whether any context is prunable.
     pub(crate) fn has_any(&self) -> bool {
         self.0.iter().any(|long| long.in_log + long.in_files > 0)
     }
 
-    /// Those whose records are in the log.
+    /// The number of prunable contexts whose records are in the log.
     pub(crate) fn count_in_log(&self) -> u64 {
         self.0.iter().map(|long| long.in_log).sum()
     }
 
-    /// The log is emptied into partition files.
+    /// Moves the log's counts to the partition files.
     pub(crate) fn on_forced_flush(&mut self) {
         self.0.iter_mut().for_each(|long| *long = PrunableCounts { in_log: 0, in_files: long.in_files + long.in_log });
     }
 }
 
 impl<D: Disk> Engine<D> {
-    /// Takes out of a key's versions what all owners have forgotten: nobody is told of that.
+    /// Prunes the context of a key whose newest version is at or below the GC horizon, so that other nodes do not see
+    /// the entries.
     pub(crate) fn prune_context(&self, partition: u16, versions: &mut Versions) {
         // Nearly all keys have one version, and its writer had seen no other.
         if versions.context.entries().len() <= 1 || self.partitions.is_hints(partition) {
@@ -70,13 +72,13 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether a floor would make a key forget what it has replaced, and the present one does not.
+    /// Whether `horizon` would prune a context that the current GC horizon does not.
     pub(crate) fn has_prunable_contexts(&self, partition: u16, horizon: Clock) -> bool {
         let own_horizon = self.floor(partition);
         self.keydir.prunable_contexts(partition, horizon).any(|entry| entry.clock > own_horizon)
     }
 
-    /// The floor of a partition was raised.
+    /// Prunes or counts a partition's prunable contexts after its GC horizon has risen.
     pub(crate) fn prune_contexts(&mut self, partition: u16) {
         // Siblings are few, and one of them replaces the others soon.
         let long =
@@ -88,7 +90,8 @@ impl<D: Disk> Engine<D> {
         self.gc.contexts.0[slot] = PrunableCounts { in_log: in_log as u64, in_files: (long.len() - in_log) as u64 };
     }
 
-    /// Keys in a partition's files of which compaction would make the contexts short; the log has no record older than `replayed_from`.
+    /// The number of contexts that compacting a partition's files would prune. The log has no record older than
+    /// `replayed_from`.
     pub(crate) fn prunable_in_files(&self, partition: u16, replayed_from: Clock) -> u64 {
         match self.partitions.is_hints(partition) || self.floor(partition) >= replayed_from {
             true => 0,
@@ -96,15 +99,15 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// A partition's files were compacted.
+    /// Resets the count after a partition's files were compacted.
     pub(crate) fn on_contexts_pruned(&mut self, partition: u16) {
         if !self.partitions.is_hints(partition) {
             self.gc.contexts.0[self.partitions.slot(partition)].in_files = 0;
         }
     }
 
-    /// Up to which clock the record of a version that is copied need not say what that has replaced. `older`: the smallest clocks of the
-    /// records that stay beside it.
+    /// The clock up to which context entries may be dropped when a version's record is copied. `older` holds the
+    /// smallest clocks of the records that remain on disk.
     pub(crate) fn prunable_up_to(
         &self,
         partition: u16,
@@ -120,7 +123,7 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// The record of one value without what that has replaced up to a clock; `None` where that is nothing.
+/// Re-encodes a single-value record without its context entries up to `to`. `None` if it has no such entry.
 pub(crate) fn with_pruned_context(record: &RecordRef<'_>, to: Clock) -> Option<Vec<u8>> {
     if record.is_plain() || record.kind() != Kind::Value {
         return None;

@@ -1,14 +1,15 @@
-//! What this core says of its hints: that it has none up to a clock, its *low*, and will take none.
+//! The hint watermark (`low` in the API): this core holds no hint at or below this clock, and will accept none.
 //!
-//! Others raise the floors of partitions by that. So a hint up to the low must never come back. But forgetting a hint is not written, and
-//! a start finds its record again. Therefore a low is on the disk before anybody is told of it, and a start passes over hints up to it.
+//! Other nodes raise GC horizons on that basis, so a hint at or below the watermark must never reappear. But dropping a
+//! hint is not logged, and recovery finds its record again. So a watermark is made durable before it is published, and
+//! recovery skips the hints up to it.
 //!
 //! ```text
 //! file: two blocks of 4,096 bytes, written in turns; the one with the larger number counts
 //! magic 8 │ number u64 │ clock u64 │ CRC-32 of these u32 │ zeros
 //! ```
 //!
-//! Invariant: every hint that is here, or on its way to the disk, is above the low. An owner still takes older writes: see
+//! Invariant: every stored or pending hint is above the watermark. A replica still accepts older writes: see
 //! [`Engine::has_unwritten`].
 
 use annulus_object::{Clock, Dot};
@@ -25,29 +26,30 @@ pub(crate) const WATERMARK_FILE: &str = "hints.low";
 const MAGIC: [u8; 8] = *b"ANNLOW01";
 /// Bytes before the checksum.
 const FIELDS_BYTES: usize = 24;
-/// For so long after somebody has asked it is kept up to date, and so often.
+/// The watermark is kept up to date for this long after it was last requested.
 const WANTED_MS: u64 = 180_000;
-/// Hints of a node are looked through while they are no more than this. Of more it counts how old the oldest was since there were none.
+/// Up to this many hints per node are scanned for the oldest. With more, the oldest clock since the node last had none
+/// is used.
 const SCANNED_HINTS_MAX: usize = 4096;
 
-/// A core's low.
+/// A core's hint watermark.
 #[derive(Debug, Default)]
 pub(crate) struct HintWatermark {
-    /// Durable: others may be told.
+    /// Durable, so it may be reported to other nodes.
     published: Clock,
-    /// On its way to the disk.
+    /// The watermark whose write is in flight.
     writing: Option<Clock>,
-    /// The highest that a write was begun for: it may be on the disk though that failed.
+    /// The highest watermark whose write was begun. It may be on disk even if the write failed.
     tried: Clock,
-    /// Of the last write.
+    /// The sequence number of the last write.
     number: u64,
     asked_ms: Option<u64>,
     written_ms: u64,
-    /// While a store opens: hints up to here were forgotten.
+    /// During recovery: hints up to this clock were dropped.
     pub(crate) passed: Clock,
 }
 
-/// What a file of lows says.
+/// One block of the watermark file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StoredWatermark {
     number: u64,
@@ -79,7 +81,7 @@ impl StoredWatermark {
         Some(Self { number: number(8), clock })
     }
 
-    /// Makes it durable in the place of the one before the last.
+    /// Durably overwrites the older of the two blocks.
     pub(crate) async fn write<D: Disk>(self, disk: &D, directory: &str) -> Result<(), DiskError> {
         let file = disk.open(&format!("{directory}/{WATERMARK_FILE}"), OpenMode::Prepare).await?;
         let is_new = file.size().await? == 0;
@@ -91,7 +93,7 @@ impl StoredWatermark {
         Ok(())
     }
 
-    /// The last one that a directory has; nothing where it has none.
+    /// Reads a directory's newest watermark, or the default if it has none.
     pub(crate) async fn read<D: Disk>(disk: &D, directory: &str) -> Result<Self, DiskError> {
         let file = match disk.open(&format!("{directory}/{WATERMARK_FILE}"), OpenMode::Read).await {
             Err(DiskError::NotFound) => return Ok(Self::default()),
@@ -103,19 +105,19 @@ impl StoredWatermark {
 }
 
 impl<D: Disk> Engine<D> {
-    /// No hint that this core keeps is at or below this clock, nor will it take one, over restarts too. Zero while records of a
-    /// partition that was given up are on the disk.
+    /// The hint watermark: this core holds no hint at or below this clock and will accept none, even after a restart.
+    /// Zero while records of a dropped partition are on disk.
     pub fn low(&mut self) -> Clock {
         self.gc.hint_watermark.asked_ms = Some(self.now_ms);
         if self.pacing.dropped_partitions.is_some() { Clock::ZERO } else { self.gc.hint_watermark.published }
     }
 
-    /// Whether a hint may be taken whose newest version is this.
+    /// Whether a hint whose newest version is `newest` is above the hint watermark, and so may be accepted.
     pub fn takes_hint(&self, newest: Dot) -> bool {
         newest.clock > self.gc.hint_watermark.published.max(self.gc.hint_watermark.tried)
     }
 
-    /// Whether [`Engine::note_low`] has something to do.
+    /// Whether a call of [`Engine::note_low`] is due.
     pub fn wants_low(&self) -> bool {
         let watermark = &self.gc.hint_watermark;
         let is_asked = watermark.asked_ms.is_some_and(|asked_ms| self.now_ms.abs_diff(asked_ms) < WANTED_MS);
@@ -125,10 +127,11 @@ impl<D: Disk> Engine<D> {
             && self.now_ms.abs_diff(watermark.written_ms) >= self.config.limits.low_every_ms
     }
 
-    /// Finds out a new low and stores it. `waiting`: the oldest write that waits outside this store for room in it.
+    /// Computes and stores a new hint watermark. `waiting` is the oldest write that waits outside this store for room
+    /// in it.
     pub fn note_low(&mut self, waiting: Option<Clock>) {
         self.gc.hint_watermark.written_ms = self.now_ms;
-        // Later stamps are above it.
+        // Later dots are then above the watermark.
         self.dots.clock.observe(Clock::from_unix_ms(self.now_ms, 0));
         // A clock that was ahead for a while must not make this core refuse hints for as long.
         let come_ms =
@@ -154,12 +157,12 @@ impl<D: Disk> Engine<D> {
         self.work.push_back(Work::store_hint_watermark(self.disk.clone(), self.config.directory(), stored));
     }
 
-    /// The low is on the disk, or not.
+    /// Handles the completion of a watermark write.
     pub(crate) fn on_hint_watermark_stored(&mut self, result: Result<(), DiskError>) {
         let watermark = self.gc.hint_watermark.writing.take().expect("one low is written at a time");
         match result {
             Ok(()) => self.gc.hint_watermark.published = watermark,
-            // It may be there nevertheless: no hint up to it is taken, and a start passes over none that is here now.
+            // It may be on disk anyway: no hint up to it is accepted, so recovery skips no hint that is here now.
             Err(error) => {
                 tracing::warn!(core = self.config.core, %error, "the age of the oldest hint cannot be stored")
             }
@@ -192,13 +195,13 @@ impl<D: Disk> Engine<D> {
         oldest
     }
 
-    /// A store that opens takes up what it had told.
+    /// Restores the published watermark during recovery.
     pub(crate) fn restore_hint_watermark(&mut self, stored: StoredWatermark) {
         (self.gc.hint_watermark.published, self.gc.hint_watermark.number) = (stored.clock, stored.number);
         self.dots.clock.observe(stored.clock);
     }
 
-    /// Passes over hints that were forgotten: their targets have them, and may have deleted them since.
+    /// Drops recovered hints that were dropped before: their targets have them, and may have deleted them since.
     pub(crate) fn drop_hints_below_watermark(&mut self) {
         let watermark = self.gc.hint_watermark.published;
         for partition in self.partitions.hints() {

@@ -1,18 +1,18 @@
-//! Deletes that all owners have seen, and what is left of them here.
+//! Tombstone garbage collection by GC horizon (`floor` in the API).
 //!
-//! The *floor* of a partition is a clock. It is raised by whoever compares the owners, once every version up to it that still counts is on
-//! all of them. From then on a tombstone up to the floor protects from nothing outside. It leaves the partition's tree, and no other node
-//! hears of it. On this disk it may still hide older records of its key. So its entry stays, as one of which nothing is left
-//! ([`Flags::GONE`]), until compaction finds no older record.
+//! A partition's GC horizon is a clock. The node that compares the replicas raises it once all of them have every live
+//! version up to it. A tombstone at or below it then protects against no other node: it leaves the partition's Merkle
+//! tree and is never sent again. On this disk it may still shadow older records of its key, so its entry stays, flagged
+//! as purged ([`Flags::GONE`]), until compaction finds no older record.
 //!
 //! ```text
-//! tombstone ──▶ at or below the floor: in no tree, told to nobody ──▶ compaction finds nothing older: entry and record go
+//! tombstone ──▶ at or below the GC horizon: in no tree, not sent ──▶ compaction finds nothing older: removed
 //! ```
 //!
-//! Floors are in memory only. A store that opens has none, and hears of them from the other owners. So whatever it has lost while it was
-//! closed, it never takes that for deleted.
+//! GC horizons are kept in memory only. A restarted store has none and learns them from the other replicas, so it never
+//! mistakes data lost while it was down for deleted data.
 //!
-//! Invariant: a floor only rises while the partition is here, and every stamp is above it.
+//! Invariant: a GC horizon only rises while the partition is here, and every new dot is above it.
 
 use annulus_object::{Clock, Dot, Version};
 
@@ -23,25 +23,26 @@ use crate::index::versions::{SiblingDots, Versions};
 use crate::index::{Entry, Flags, IndexHash};
 use crate::partitions::Partitions;
 
-/// The floors of a core's own partitions, by slot.
+/// The GC horizons of a core's own partitions, by slot.
 #[derive(Debug)]
 pub(crate) struct GcHorizons(Vec<Clock>);
 
 impl GcHorizons {
-    /// None yet.
+    /// Starts with all horizons at zero.
     pub(crate) fn new(partitions: &Partitions) -> Self {
         Self(vec![Clock::ZERO; partitions.owned().len()])
     }
 }
 
 impl<D: Disk> Engine<D> {
-    /// The floor of one of this core's own partitions: what was stamped up to it and is not here was replaced or deleted.
+    /// The GC horizon of one of this core's own partitions: a version at or below it that is not here was superseded or
+    /// deleted.
     #[inline]
     pub fn floor(&self, partition: u16) -> Clock {
         self.gc.horizons.0[self.partitions.slot(partition)]
     }
 
-    /// Raises the floor of a partition, and leaves out what it was raised for. A lower one changes nothing.
+    /// Raises a partition's GC horizon (it never falls) and purges the tombstones up to `horizon`.
     pub fn raise_floor(&mut self, partition: u16, horizon: Clock) {
         let slot = self.partitions.slot(partition);
         self.gc.horizons.0[slot] = self.gc.horizons.0[slot].max(horizon);
@@ -49,15 +50,16 @@ impl<D: Disk> Engine<D> {
         self.prune_contexts(partition);
     }
 
-    /// The partition is not here any more.
+    /// Resets the GC horizon of a dropped partition.
     pub(crate) fn reset_gc_horizon(&mut self, partition: u16) {
         self.gc.horizons.0[self.partitions.slot(partition)] = Clock::ZERO;
     }
 
-    /// Takes tombstones up to a clock out of a partition's tree: others have done so. Returns whether there were any.
+    /// Purges a partition's tombstones up to `horizon` from its Merkle tree, as other replicas have. Returns whether
+    /// there were any.
     pub fn leave_out(&mut self, partition: u16, horizon: Clock) -> bool {
         assert!(self.partitions.owned().contains(&partition), "hints are forgotten one by one");
-        // A later stamp at or below the floor would be taken for one that was deleted.
+        // A later dot at or below the horizon would be mistaken for a deleted version.
         self.dots.clock.observe(horizon);
         let mut settled = Vec::new();
         self.visit_purgeable_tombstones(partition, horizon, |entry| settled.push(entry));
@@ -73,14 +75,14 @@ impl<D: Disk> Engine<D> {
         !settled.is_empty()
     }
 
-    /// Whether others are told of something in a partition that such a floor would make this store forget: of tombstones, or of what
-    /// versions have replaced.
+    /// Whether raising a partition's GC horizon to `horizon` would purge a tombstone or prune a context that other
+    /// nodes still see.
     pub fn has_forgettable(&self, partition: u16, horizon: Clock) -> bool {
         self.has_purgeable_tombstones(partition, horizon) || self.has_prunable_contexts(partition, horizon)
     }
 
     fn has_purgeable_tombstones(&self, partition: u16, horizon: Clock) -> bool {
-        // Most partitions of most stores: nothing to look through.
+        // The common case: no tombstones or siblings, so no scan.
         if self.keydir.index.live_in(partition) == self.keydir.index.len_in(partition)
             && self.keydir.side.len_in(partition) == 0
         {
@@ -104,16 +106,17 @@ impl<D: Disk> Engine<D> {
         });
     }
 
-    /// Another owner has told what is left of a key of which this one has more, known by the index's part of its hash. What is at or
-    /// below that one's floor and not there goes: it was replaced or deleted while this node did not notice, or has expired.
+    /// Purges versions that another replica no longer has. `left` is its state of the key, which is identified by the
+    /// index's part of `hash`. A version at or below its `horizon` and absent from `left` has expired, or was
+    /// superseded or deleted without this node noticing.
     pub fn bury(&mut self, partition: u16, hash: u128, horizon: Clock, left: &Versions) {
         let hash = IndexHash::of(hash);
         let Some(entry) = self.keydir.index.get(partition, hash).filter(|entry| !entry.is_gone()) else { return };
-        // Of what was replaced there, the successor comes and takes its place here as well: until then it stays.
+        // A version that was superseded there stays until its successor arrives and supersedes it here too.
         let is_left_out = |version: &Version| {
             version.dot.clock <= horizon && !left.has(version.dot) && !left.context.covers(version.dot)
         };
-        // All owners had it when this one's floor was raised, and nothing has replaced it here.
+        // All replicas had this version when the local horizon was raised, and no version has superseded it here.
         let (own_horizon, now_ms) = (self.floor(partition), self.now_ms);
         let is_held = |version: &Version| version.dot.clock <= own_horizon && !version.is_over(now_ms);
         let versions = self.keydir.versions_of_entry(partition, &entry).siblings;
@@ -124,7 +127,8 @@ impl<D: Disk> Engine<D> {
                 partition,
                 "another replica has lost a value below the GC horizon: this replica keeps it"
             );
-            // Or it has expired, and its run does not tell that of siblings. A compaction reads the record, and learns it.
+            // Or it has expired, and its run's footer lacks the siblings' expiry times. A compaction reads them from
+            // the record.
             if entry.has_siblings() && entry.place.is_cold() {
                 self.partition_files.set_mut(partition).must_compact = true;
                 self.pacing.compacts_purged = true;
@@ -133,7 +137,7 @@ impl<D: Disk> Engine<D> {
         self.purge_versions(partition, &entry, |version| is_left_out(version) && !is_held(version));
     }
 
-    /// Takes the versions of a key that are over out of its entry and its tree.
+    /// Removes the versions that match `is_over` from a key's entry and from the Merkle tree.
     fn purge_versions(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
         if entry.has_siblings() {
             self.purge_siblings(partition, entry, is_over);
@@ -143,7 +147,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Each sibling leaves by itself, whatever is beside it.
+    /// Purges each sibling that matches `is_over`, independently of the others.
     pub(crate) fn purge_siblings(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
         let extra = self.keydir.side.get(partition, entry.hash).expect("siblings are in the side table");
         let (purged, left): (SiblingDots, SiblingDots) = extra.siblings.iter().copied().partition(is_over);
@@ -157,10 +161,10 @@ impl<D: Disk> Engine<D> {
         self.keydir.tree_remove_at(partition, entry.hash, purged);
     }
 
-    /// Nothing is left of a key, and no tree has it any more. Its entry only hides older records.
+    /// Marks a key as purged once it has left the Merkle tree. Its entry only shadows older records.
     pub(crate) fn mark_purged(&mut self, partition: u16, entry: &Entry) {
         if !self.keeps_purged_entries(partition) {
-            // An empty hint could never be handed over, and would keep every floor down.
+            // An empty hint could never be handed off, and would hold back every GC horizon.
             assert!(self.keydir.index.remove(partition, entry.hash).is_some(), "the key is indexed");
             self.keydir.side.remove(partition, entry.hash);
             return self.release_record(partition, entry);
@@ -177,8 +181,8 @@ impl<D: Disk> Engine<D> {
         self.gained(partition, &updated.expect("the key is indexed"));
     }
 
-    /// Another node still has versions of a key of which nothing is left here, and this store knows that they were replaced. It becomes a
-    /// tombstone once more, which all owners forget together. Only where the floor is not known here can that happen.
+    /// Turns a purged entry back into a tombstone, because another node still has versions that this store knows to be
+    /// superseded. All replicas later purge it together. This happens only while the GC horizon is unknown here.
     pub(crate) fn restore_tombstone(&mut self, key: &Key<'_>) {
         let hash = IndexHash::of(key.hash);
         let Some(entry) = self.keydir.index.get(key.partition, hash).filter(Entry::is_gone) else { return };
@@ -194,8 +198,9 @@ impl<D: Disk> Engine<D> {
         self.keydir.tree_insert(key.partition, hash, Dot::new(updated.clock, actor), None);
     }
 
-    /// This store and another one have each let go of all that the other still has of a key. Their trees would differ for ever, so no
-    /// floor would take the rest. It goes now, if it shows nothing and does not end by itself.
+    /// Handles a key for which this store and another have each purged all that the other still has. Their Merkle trees
+    /// would differ for ever, so no GC horizon would cover the rest. Purges the remaining versions that are deleted or
+    /// expired and have no purge time.
     pub(crate) fn purge_expired_remainder(&mut self, key: &Key<'_>) {
         let is_own = !self.partitions.is_hints(key.partition) && self.pending.get(key.hash).is_none();
         let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
@@ -205,9 +210,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Older records of a key may be on the disk that do not end with its newest one.
+    /// Flags a key that may have older records on disk which outlast its newest version's purge time.
     pub(crate) fn note_shadowed_records(&mut self, partition: u16, hash: IndexHash) {
-        // Of a hint everything goes when it has ended.
+        // A hint is removed entirely at its purge time.
         if self.keeps_purged_entries(partition) {
             let updated =
                 self.keydir.index.update(partition, hash, |entry| entry.flags = entry.flags.with(Flags::HIDES));
@@ -216,7 +221,7 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// Whether nobody needs a version any more that has this floor.
+/// Whether a version is deleted or expired, and at or below the GC horizon.
 fn is_purgeable(version: &Version, horizon: Clock, passed_ms: u64) -> bool {
     version.dot.clock <= horizon && version.is_over(passed_ms)
 }

@@ -1,18 +1,19 @@
-//! What ends by itself: a value that has expired loses its bytes, and a version that hides nothing any more leaves.
+//! Purging by time: an expired value loses its bytes, and a version is removed at its purge time.
 //!
 //! ```text
-//! expiry ──▶ noted: not shown, not counted ──▶ passed everywhere: its bytes are garbage ──▶ its end has passed everywhere: it leaves
+//! expiry ──▶ hidden and uncounted ──▶ passed on all nodes: bytes are garbage ──▶ purge time passed on all: removed
 //! ```
 //!
-//! A version *ends* when it has expired, and so has everything that it ever replaced ([`annulus_object::Sibling::ends_at_ms`]). Then it
-//! protects from nothing, and each store lets go of it alone. Nothing is written for that: a start finds the record again, and lets go
-//! of it once more. Older records of the key have ended as well, so none of them comes back. There is one exception: a key was deleted for
-//! good, all owners have forgotten that (`gc::horizon`), and then it was written again. Of such a key the entry stays until older records have
-//! gone ([`Flags::HIDES`]).
+//! A version's *purge time* is when it and everything it ever superseded have expired
+//! ([`annulus_object::Sibling::ends_at_ms`]). It then shadows no live data, and each store purges it independently.
+//! Purging writes nothing: recovery finds the record again and purges it again. The key's older records are past their
+//! purge times too, so none reappears. The exception is a key that was deleted, purged on all replicas (`gc::horizon`)
+//! and then written again: its entry stays until the older records are gone ([`Flags::HIDES`]).
 //!
-//! An instant has passed everywhere when the store is told so ([`Engine::settle`]): this node's own clock may be wrong.
+//! The caller reports which time has passed on all nodes ([`Engine::settle`]), because this node's own clock may be
+//! wrong.
 //!
-//! Invariant: all stores leave a version out of their trees from the same cut on, whenever they let go of it.
+//! Invariant: all stores omit a version from their Merkle trees from the same cutoff epoch on, whenever each purges it.
 
 use annulus_object::{Actor, Clock, Version};
 use smallvec::SmallVec;
@@ -24,17 +25,18 @@ use crate::index::side_table::Extra;
 use crate::index::{Entry, Flags, IndexHash};
 
 impl<D: Disk> Engine<D> {
-    /// The clocks of most members have come to this instant, in Unix milliseconds; 0 while that is not known. It may go back, when
-    /// clocks are set right.
+    /// Reports the time, in Unix milliseconds, that the clocks of a majority of members have reached; 0 while unknown.
+    /// It may go back when clocks are corrected.
     pub fn settle(&mut self, come_ms: u64) {
         let limits = &self.config.limits;
         self.gc.passed_ms = come_ms.saturating_sub(limits.passed_after_ms);
-        // No partition's floor is higher, so no stamp of this node is below one, however slow its clock is.
+        // No GC horizon is higher, so this node assigns no dot below one, however slow its clock is.
         let horizon_ms = (come_ms + limits.clock_adopt_ms).saturating_sub(limits.hint_age_ms);
         self.dots.clock.observe(Clock::from_unix_ms(horizon_ms, 0));
     }
 
-    /// Lets go of what has ended, and of the bytes of values that have expired; whether there was anything.
+    /// Purges versions whose purge time has passed, and drops the bytes of expired values. Returns whether any were
+    /// due.
     pub(crate) fn purge_due(&mut self, most: usize) -> bool {
         let mut due = Vec::new();
         self.keydir.side.passed(self.gc.passed_ms, most, &mut due);
@@ -53,7 +55,7 @@ impl<D: Disk> Engine<D> {
         !due.is_empty()
     }
 
-    /// Each sibling leaves by itself, whatever is beside it.
+    /// Purges each sibling whose purge time has passed, independently of the others.
     fn purge_due_siblings(&mut self, partition: u16, entry: &Entry) {
         let extra = self.keydir.side.get(partition, entry.hash).expect("siblings are in the side table");
         let has_ended = |version: &&Version| version.has_ended(self.gc.passed_ms);
@@ -67,7 +69,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// A key's last versions have ended: nothing of it is left.
+    /// Purges a key whose last versions have passed their purge time.
     fn purge_key(&mut self, partition: u16, entry: &Entry, versions: &[Version]) {
         assert!(versions.iter().all(|version| version.has_ended(self.gc.passed_ms)), "what has not ended stays");
         self.counts.ended += 1;
@@ -81,7 +83,7 @@ impl<D: Disk> Engine<D> {
         self.tree_remove_purged(partition, entry.hash, versions);
     }
 
-    /// A value has expired everywhere: it goes on as a version that deletes.
+    /// Replaces a value that has expired on all nodes by a tombstone.
     fn drop_value(&mut self, partition: u16, entry: &Entry) {
         assert!(entry.flags.contains(Flags::EXPIRED), "a value is dropped when its expiry was noted");
         if !self.rewrite_now(partition, entry, |record| Some(as_tombstone(record))) {
@@ -89,7 +91,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Only a tombstone is needed of a value that has expired: its bytes are garbage, and go when their file is compacted.
+    /// Turns an expired value's entry into a tombstone. The value's bytes are garbage until their file is compacted.
     pub(crate) fn convert_to_tombstone(&mut self, partition: u16, entry: &Entry) {
         let extra = self.keydir.side.get(partition, entry.hash).expect("what expires is in the side table");
         let (actor, ends_at_ms, context) = (extra.actor, extra.ends_at_ms, extra.context.to_vec());
@@ -106,7 +108,8 @@ impl<D: Disk> Engine<D> {
         self.gained(partition, &updated.expect("the key is indexed"));
     }
 
-    /// Versions have left by themselves. Every store leaves them out from the cut on at which they may go, whenever it comes to that.
+    /// Removes purged versions from the Merkle tree as of the cutoff epoch at which they became purgeable, so that all
+    /// stores agree.
     fn tree_remove_purged(&mut self, partition: u16, hash: IndexHash, versions: &[Version]) {
         let after_ms = self.config.limits.passed_after_ms;
         let gone_from = |version: &Version| Clock::from_unix_ms(version.ends_at_ms.saturating_add(after_ms), 0);
@@ -114,7 +117,7 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// The record of a value that is over, without the value.
+/// Re-encodes an expired value's record as a tombstone.
 pub(crate) fn as_tombstone(record: &RecordRef<'_>) -> Vec<u8> {
     let context: Vec<_> = record.context_entries().collect();
     let fields = fields_of_single(record, &context);
@@ -124,7 +127,7 @@ pub(crate) fn as_tombstone(record: &RecordRef<'_>) -> Vec<u8> {
     bytes
 }
 
-/// The fields of a record of one value, whose writer had seen what `context` says.
+/// The fields of a single-value record, with `context` as its causal context.
 pub(crate) fn fields_of_single<'a>(record: &RecordRef<'a>, context: &'a [(Actor, Clock)]) -> RecordFields<'a> {
     assert!(record.kind() == Kind::Value, "of siblings the object says what was seen");
     let only = record.siblings().next().expect("there is one version");
