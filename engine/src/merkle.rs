@@ -1,4 +1,5 @@
-//! One partition's hash tree, kept up to date key by key.
+//! One partition's Merkle tree for anti-entropy (Dynamo, DeCandia et al. 2007, section 4.7). Unlike a classic Merkle
+//! tree, its nodes are sums of item hashes, not hashes of their children, so it is updated key by key.
 //!
 //! ```text
 //! item   of a sibling of a key: leaf sum 64, root sums 2 × 64, mixed from hash 72, clock 56 and actor 64
@@ -7,14 +8,13 @@
 //! root   wrapping sums of all root sums, 128 bits
 //! ```
 //!
-//! Sums forget an item as easily as they take one in and do not care about order, so that no write ever walks the keys. They
-//! also add up: a tree with more leaves folds into one with fewer, and the root is the same with any number of them.
+//! Sums are invertible and independent of order, so no write has to rescan keys. They are also associative: a tree with
+//! more leaves folds into one with fewer, and the root is the same for any number of leaves.
 //!
-//! What it is not: it keeps no keys, so it neither knows how many there are nor whether what is removed was ever added; and
-//! only who cannot choose hashes is kept from making two different sets look alike. The hash of a key is keyed, so the
-//! constants of the mixes may be public.
+//! The tree stores no keys, so it cannot count them or check that a removed item was ever added. It resists collisions
+//! only if an attacker cannot choose key hashes. Those hashes are keyed, so the mixing constants may be public.
 //!
-//! Invariant: leaves and root are the sums of the items that were added and not removed, whatever the order.
+//! Invariant: leaves and root are the sums of the items that were added and not removed, in any order.
 
 pub(crate) mod anti_entropy;
 pub(crate) mod epochs;
@@ -32,24 +32,24 @@ pub const LEAVES_MAX: usize = 65_536;
 
 /// Leaves grow and shrink by this factor.
 const STEP: usize = 4;
-/// Fewer keys a leaf than this, and there are too many leaves: half a byte a key.
+/// With fewer keys per leaf than this, the tree shrinks. This bounds it to half a byte per key.
 const KEYS_PER_LEAF_MIN: usize = 16;
-/// More keys a leaf than this, and there are too few. A step later 24 are left, so that a third of the keys must go before
-/// the tree shrinks again; when it shrinks, it is to 64, and half as many must come before it grows.
+/// With more keys per leaf than this, the tree grows. Hysteresis: growing leaves 24 per leaf, so a third of the keys
+/// must go before it shrinks again; shrinking leaves 64, so it grows again only after 50 % more.
 const KEYS_PER_LEAF_MAX: usize = 96;
 
-/// What an empty tree shows, without owning it.
+/// The leaves of an empty tree, which allocates none.
 static NO_LEAVES: [u64; LEAVES_MIN] = [0; LEAVES_MIN];
 
 const _: () = assert!(LEAVES_MAX == LEAVES_MIN * STEP.pow(5));
 const _: () = assert!(KEYS_PER_LEAF_MAX > KEYS_PER_LEAF_MIN * STEP);
 
-/// What one version of a key adds to the sums.
+/// The contribution of one version of a key to the sums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// For its leaf.
+    /// Added to the key's leaf.
     pub leaf: u64,
-    /// For the root.
+    /// Added to the root.
     pub root: [u64; 2],
 }
 
@@ -59,8 +59,8 @@ pub struct Item {
 pub fn item_of(hash: IndexHash, dot: Dot) -> Item {
     let stamp = dot.clock.raw() << 8 | u64::from(hash.low);
     let actor = dot.actor.raw();
-    // Two walks over all 192 bits, with different mixes in a different order: each of them is a permutation of any one word
-    // while the others stay, and what collides in one does not in the other. The constants are digits of π.
+    // Two passes over all 192 bits, with different mixers in a different order. Each is a permutation of any one word
+    // while the others are fixed, and inputs that collide in one do not in the other. The constants are digits of π.
     let first = murmur(hash.high ^ 0x243f_6a88_85a3_08d3);
     let first = murmur(first ^ stamp ^ 0x1319_8a2e_0370_7344);
     let first = murmur(first ^ actor ^ 0xa409_3822_299f_31d0);
@@ -89,13 +89,13 @@ const fn stafford(mut word: u64) -> u64 {
 /// The tree of one partition. Equal trees have equal sums in as many leaves.
 #[derive(Clone, Default)]
 pub struct MerkleTree {
-    /// None until the first item.
+    /// Empty until the first item is added.
     leaves: Box<[u64]>,
     root: [u64; 2],
 }
 
 impl MerkleTree {
-    /// An empty one; it owns no memory.
+    /// An empty tree, which allocates no memory.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -105,14 +105,14 @@ impl MerkleTree {
     #[must_use]
     pub fn build(leaf_count: usize, items: impl IntoIterator<Item = (IndexHash, Dot)>) -> Self {
         assert!(is_leaf_count(leaf_count), "leaves are a power of four");
-        // The fewest leaves come with the first item.
+        // A tree of the minimum size is allocated with its first item.
         let leaves = if leaf_count == LEAVES_MIN { Box::default() } else { vec![0; leaf_count].into() };
         let mut tree = Self { leaves, root: [0; 2] };
         items.into_iter().for_each(|(hash, dot)| tree.add(hash, dot));
         tree
     }
 
-    /// Asks for the memory of a key's leaf.
+    /// Prefetches a key's leaf.
     #[inline]
     pub(crate) fn prefetch(&self, hash: IndexHash) {
         if !self.leaves.is_empty() {
@@ -120,13 +120,13 @@ impl MerkleTree {
         }
     }
 
-    /// Takes in a key's version.
+    /// Adds a version of a key.
     #[inline]
     pub fn add(&mut self, hash: IndexHash, dot: Dot) {
         self.change(hash, item_of(hash, dot), u64::wrapping_add);
     }
 
-    /// Forgets a key's version that was added before.
+    /// Removes a version that was added before.
     #[inline]
     pub fn remove(&mut self, hash: IndexHash, dot: Dot) {
         self.change(hash, item_of(hash, dot), u64::wrapping_sub);
@@ -144,7 +144,7 @@ impl MerkleTree {
         }
     }
 
-    /// Tells one set of versions from another, whatever the number of leaves; 0 for none.
+    /// A fingerprint of the set of versions, independent of the number of leaves; 0 for the empty set.
     #[must_use]
     pub fn root(&self) -> u128 {
         u128::from(self.root[0]) << 64 | u128::from(self.root[1])
@@ -192,8 +192,8 @@ impl MerkleTree {
         size_of_val(&*self.leaves)
     }
 
-    /// How many leaves would fit `keys` keys better, when there are far too few or too many: fewer are had from
-    /// [`MerkleTree::coarsen`], more only from [`MerkleTree::build`].
+    /// A better leaf count for `keys` keys, if the current one is far off. [`MerkleTree::coarsen`] reduces the count;
+    /// only [`MerkleTree::build`] can increase it.
     #[must_use]
     pub fn wants_leaves(&self, keys: usize) -> Option<usize> {
         let leaves = self.leaf_count();
@@ -217,7 +217,7 @@ impl std::fmt::Debug for MerkleTree {
     }
 }
 
-/// How many leaves a new tree of so many keys has: 16 to 64 keys each, within the limits.
+/// The leaf count for a new tree of `keys` keys: 16 to 64 keys per leaf, within the limits.
 #[must_use]
 pub fn leaves_for(keys: usize) -> usize {
     let mut leaves = LEAVES_MIN;

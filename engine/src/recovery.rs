@@ -1,13 +1,13 @@
-//! Opening a store: everything the log holds is merged, in whatever order it lies there.
+//! Crash recovery: opens a store by merging all records of the write-ahead log and the partition files, in any order.
 //!
-//! A segment is read whole, frame by frame. Where a frame is bad the next good one of the same use is looked for: if there
-//! is one, acknowledged data was damaged and is reported; if not, it is the torn end of the last write. A segment whose end
-//! the next one does not chain to is either cut where the chain says that the log went on (the frames behind were never
-//! acknowledged), or has lost frames, which is reported.
+//! A segment is read whole, frame by frame. After a bad frame, recovery looks for a good one with the same segment
+//! sequence. If there is one, acknowledged data was damaged, and that is reported; if not, the bad frame is a torn last
+//! write. If the next segment does not chain to a segment's last frame, then either the segment is cut where the chain
+//! continues (the later frames were never acknowledged), or frames were lost, which is reported.
 //!
-//! Accepted frames are synced before they are served, and the log continues in a new segment. When the number of cores has
-//! changed, each core reads the old logs of all cores and writes the records of its own partitions anew. Where the state of a
-//! key is spread over several records, these are joined into one (`unmerged`).
+//! Accepted frames are synced before they are served, and the log continues in a new segment. If the number of cores
+//! has changed, each core reads the old logs of all cores and rewrites the records of its own partitions. If a key's
+//! state is spread over several records, they are joined into one (`unmerged`).
 //!
 //! Invariant: afterwards the index is the merge of all valid records, and every place in it can be read.
 
@@ -40,7 +40,7 @@ pub(crate) use migrate::MovedHint;
 pub use progress::Progress;
 use unmerged::UnmergedKeys;
 
-/// Every incarnation of the node has sequences of its own.
+/// Each incarnation of the node has its own range of segment sequences.
 const INCARNATION_SHIFT: u32 = 32;
 
 /// The report of a recovery.
@@ -52,9 +52,9 @@ pub struct RecoveryReport {
     pub frames: u64,
     /// Records in them.
     pub records: u64,
-    /// Sealed runs of partition files that count.
+    /// Valid sealed runs in partition files.
     pub runs: u64,
-    /// Records that they tell of.
+    /// Records in those runs.
     pub run_records: u64,
     /// Runs that were rebuilt from their records, because footer or trailer were damaged.
     pub rebuilt_runs: u64,
@@ -62,9 +62,9 @@ pub struct RecoveryReport {
     pub interrupted_runs: u64,
     /// Keys that were found to have siblings.
     pub siblings: u64,
-    /// Keys whose state several records said, none of which included the others: it was written anew as one.
+    /// Keys with several concurrent records, which were rewritten as one.
     pub joined: u64,
-    /// Records of this core that were written anew because the number of cores has changed.
+    /// Records that this core rewrote because the number of cores has changed.
     pub moved: u64,
     /// Segments that end in a torn write.
     pub torn_tails: u64,
@@ -78,9 +78,9 @@ pub struct RecoveryReport {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {what} at byte {offset}")]
 pub struct Corruption {
-    /// Which file.
+    /// The damaged file.
     pub path: String,
-    /// Where.
+    /// The byte offset of the damage.
     pub offset: u64,
     /// The kind of damage.
     pub what: &'static str,
@@ -90,9 +90,9 @@ pub struct Corruption {
 #[derive(Default)]
 pub(crate) struct Recovery {
     pub(crate) report: RecoveryReport,
-    /// While a store opens: keys whose state is the merge of several records, and where these lie.
+    /// Keys whose state is the merge of several records, and the places of those records.
     unmerged: UnmergedKeys,
-    /// Buffers of segments that are read while the store opens.
+    /// Reusable buffers for reading segments.
     scan_buffers: Vec<AlignedBuffer>,
 }
 
@@ -130,7 +130,7 @@ impl<D: Disk> Engine<D> {
         engine.merge_unmerged(false).await?;
         engine.compact_before_start(below_marker).await?;
         engine.prepare_first().await?;
-        // Only damage that appears between two reads of a start could make it otherwise.
+        // Only damage that appears between two reads of one recovery could violate this.
         debug_assert_eq!(
             engine.counted_entries(),
             engine.keydir.index.len() as u64,
@@ -169,14 +169,14 @@ impl<D: Disk> Engine<D> {
             self.log_scanner().reuse(instance, spares).await?;
         }
         let newest = found.iter().map(|(_, header)| header.sequence).max().unwrap_or(0);
-        // If the first write of a segment was torn, the disk may hold its frame without the header, and the sequence is not
-        // known. The node takes another incarnation after every such end, so that this sequence is not used again either.
+        // If a segment's first write was torn, the disk may hold its frame without the header, and its sequence is
+        // unknown. The node takes a new incarnation after every such crash, so that sequence is not reused either.
         let first = u64::from(self.config.actor.incarnation()) << INCARNATION_SHIFT;
         self.wal.sequence = self.wal.sequence.max(newest).max(first);
         Ok(())
     }
 
-    /// The first segment of small records, so that the first write waits for nothing.
+    /// Allocates the first small-record segment, so that the first write does not wait.
     async fn prepare_first(&mut self) -> Result<(), Error> {
         if !self.wal.instances[usize::from(SMALL)].spares.is_empty() {
             return Ok(());

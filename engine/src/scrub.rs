@@ -1,16 +1,16 @@
-//! The scrub: reads everything that the core has on disk in time, so that rot is known before a client meets it.
+//! Background scrub: periodically verifies all of a core's data on disk, to find bit rot before a client reads it.
 //!
 //! ```text
-//! cycle: a partition, the next, …, the log → its files → walk (parts of a file) → bad bytes → judge (whose are they?) → place
+//! cycle: a partition, the next, …, the log → its files → Walk → BadRange → Assessment (which keys?) → DamagedPlace
 //! ```
 //!
-//! One read is under way at a time, in the background; what it brings is checked in a turn. Where a cycle begins follows from
-//! the time of the start, so that a node that restarts often does not read the same part again and again.
+//! One background read is in flight at a time, and the event loop checks its result. The first slot of a cycle is
+//! derived from the start time, so that a node that restarts often does not always read the same part.
 //!
-//! It lists damaged records for their repair and has damaged files replaced (`scrub::repair`), and keeps nothing over a restart. A file that is
-//! compacted is left to the compaction, which checks every record itself.
+//! The scrub lists damaged records for repair and has damaged files replaced (`scrub::repair`). Its state is not
+//! persisted. It skips a file that is being compacted, because the compaction checks every record itself.
 //!
-//! Invariant: nothing is called damaged that was replaced, or written again, while it was read.
+//! Invariant: data that was replaced or overwritten during the read is never reported as damaged.
 
 mod assessment;
 pub(crate) mod repair;
@@ -30,24 +30,24 @@ use crate::work::Work;
 pub use self::assessment::DamagedPlace;
 pub(crate) use self::walk::{Fetch, Fetched};
 
-/// A read that fails as a whole is tried so many times before its bytes count as lost, and for as long as the disk
-/// refuses another file too.
+/// A read that fails entirely is tried this many times before its bytes count as lost, and indefinitely while reads of
+/// another file fail too.
 const TRIES: u32 = 3;
-/// Partitions without files that are passed over in one turn.
+/// Partitions without files that may be skipped in one event-loop iteration.
 const SLOTS_PER_ITERATION: usize = 256;
 
 /// The scrub of a core.
 pub(crate) struct Scrub<F> {
     /// Chooses where cycles begin.
     seed: u64,
-    /// How many of the partitions, and the log, this cycle has come to.
+    /// The number of slots (the partitions and the log) that this cycle has reached.
     slots: usize,
     queue: VecDeque<ScrubTarget>,
     walk: Option<Walk<F>>,
     assessment: Option<Assessment>,
     busy: bool,
     pace: ScrubThrottle,
-    /// A cycle at full speed is wanted, or under way.
+    /// A cycle at full speed is requested; and is running.
     is_wanted: bool,
     is_hurried: bool,
     tries: u32,
@@ -59,34 +59,34 @@ pub(crate) struct Scrub<F> {
     findings: Findings,
 }
 
-/// How the scrub of a core stands.
+/// The status of a core's scrub.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ScrubStatus {
-    /// Bytes looked at since the start.
+    /// Bytes checked since the store opened.
     pub bytes: u64,
-    /// Cycles ended since the start.
+    /// Cycles completed since the store opened.
     pub cycles: u64,
-    /// When the present one began, Unix milliseconds; 0 while there is nothing to read.
+    /// When the current cycle began, in Unix milliseconds; 0 while there is nothing to read.
     pub cycle_began_unix_ms: u64,
-    /// Bytes that it has looked at.
+    /// Bytes checked in the current cycle.
     pub cycle_bytes: u64,
-    /// Bytes that the one before it looked at.
+    /// Bytes checked in the previous cycle.
     pub last_cycle_bytes: u64,
-    /// Bytes that are there: partitions' files and sealed segments of the log.
+    /// Total bytes to check: partition files and sealed log segments.
     pub bytes_there: u64,
-    /// It was told to hurry.
+    /// A cycle at full speed is requested or running.
     pub is_hurried: bool,
-    /// Damaged places found since the start.
+    /// Damaged places found since the store opened.
     pub damage: u64,
-    /// The newest of them.
+    /// The most recently found damaged places.
     pub places: Vec<DamagedPlace>,
 }
 
 impl<F: Clone> Scrub<F> {
-    /// One that has done nothing.
+    /// A scrub that has not begun a cycle.
     pub(crate) fn new(now_unix_ms: u64) -> Self {
         Self {
-            // Multiplied, so that starts soon after each other lie far apart.
+            // Multiplicative hashing, so that close start times give distant positions.
             seed: now_unix_ms.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32,
             slots: 0,
             queue: VecDeque::new(),
@@ -121,12 +121,12 @@ impl<F: Clone> Scrub<F> {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Begins to read everything at once and as fast as the disk gives it, whatever was under way.
+    /// Abandons the current cycle and begins a new one at the disk's full speed.
     pub fn scrub_now(&mut self) {
         self.scrub.is_wanted = true;
     }
 
-    /// How the scrub stands, and what it has found.
+    /// The scrub's progress and findings.
     pub fn scrub_status(&self) -> ScrubStatus {
         let scrub = &self.scrub;
         ScrubStatus {
@@ -147,7 +147,7 @@ impl<D: Disk> Engine<D> {
         self.partition_files.bytes() + sealed.map(|file| self.wal.segments.get(*file).written).sum::<u64>()
     }
 
-    /// Refills what may be read, and goes on.
+    /// Refills the read budget and continues the scrub.
     pub(crate) fn pace_scrub(&mut self, now_unix_ms: u64) {
         self.scrub.now_unix_ms = now_unix_ms;
         let there = self.scrub_bytes_there();
@@ -161,7 +161,7 @@ impl<D: Disk> Engine<D> {
         self.continue_scrub();
     }
 
-    /// Does what may be done now: looks through the index for what damage concerns, or begins a read.
+    /// Takes the next step if allowed: scans the index for keys that damage affects, or begins a read.
     pub(crate) fn continue_scrub(&mut self) {
         if self.scrub.busy || self.scrub.began_unix_ms.is_none() || !self.may_scrub() {
             return;
@@ -196,7 +196,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether a read may begin. One that was ordered, or that judges damage, waits only for a step of a compaction.
+    /// Whether a read may begin. A full-speed cycle or a damage assessment waits only for a compaction step.
     fn may_scrub(&self) -> bool {
         let compacts = self.compaction.as_ref().is_some_and(|job| job.is_busy());
         if self.is_memory() || self.closing || compacts || self.now_us < self.scrub.not_before_us {
@@ -208,13 +208,13 @@ impl<D: Disk> Engine<D> {
         self.scrub.is_hurried || judges || (self.scrub.pace.allows() && !is_short && !self.pacing.paused)
     }
 
-    /// Whether a file still is what it was, and is not being compacted.
+    /// Whether a file still has the same contents and is not being compacted.
     fn is_scrubbed(&self, target: &ScrubTarget) -> bool {
         let is_compacted = self.compaction.as_ref().is_some_and(|job| job.reads(target.partition, target.file));
         !is_compacted && self.file_use(target.partition, target.file) == Some(target.file_use)
     }
 
-    /// Goes to the next file, or to the next partition; false at the end of a cycle.
+    /// Advances to the next file or partition. Returns false at the end of a cycle.
     fn next_target(&mut self) -> bool {
         if let Some(target) = self.scrub.queue.pop_front() {
             if !self.is_scrubbed(&target) {
@@ -255,7 +255,7 @@ impl<D: Disk> Engine<D> {
     fn end_cycle(&mut self) {
         let scrub = &mut self.scrub;
         tracing::debug!(core = self.config.core, bytes = scrub.cycle_bytes, "the scrub has read all files");
-        // One in which everything was being compacted says nothing.
+        // A cycle that skipped every file, because all were being compacted, is not counted.
         self.counts.scrub_cycles += u64::from(scrub.cycle_bytes > 0 || scrub.is_hurried);
         scrub.last_cycle_bytes = scrub.cycle_bytes;
         (scrub.is_hurried, scrub.began_unix_ms) = (false, None);
@@ -269,7 +269,7 @@ impl<D: Disk> Engine<D> {
         self.work.push_back(Work::scrub(self.disk.clone(), fetch, probe));
     }
 
-    /// A read has ended.
+    /// Handles the completion of a read.
     pub(crate) fn on_scrubbed(&mut self, fetched: Fetched) {
         let Fetched { bytes, error, probe_failed } = fetched;
         let scrub = &mut self.scrub;
@@ -309,7 +309,7 @@ impl<D: Disk> Engine<D> {
     fn continue_assessment(&mut self) {
         let (Some(mut assessment), Some(walk)) = (self.scrub.assessment.take(), &self.scrub.walk) else { return };
         if !self.is_scrubbed(&walk.target) {
-            // What was bad is there no more.
+            // The damaged file was replaced or is being compacted.
             self.scrub.walk = None;
             return;
         }
@@ -325,7 +325,7 @@ impl<D: Disk> Engine<D> {
         self.report(assessment);
     }
 
-    /// Tells of damage, once a place.
+    /// Reports damage, once per place, and schedules its repair.
     fn report(&mut self, assessment: Assessment) {
         let Some(walk) = &self.scrub.walk else { return };
         let (target, bad) = (walk.target, assessment.bad);

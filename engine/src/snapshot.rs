@@ -1,23 +1,23 @@
-//! Snapshots: the state of a core's store at one moment, kept in a directory of its own while writes go on.
+//! Snapshots: a point-in-time copy of a core's store in a separate directory, taken while writes continue.
 //!
 //! ```text
-//! Preparing → Waiting → (the cut) → Linking → Copying → Ending → Event::Snapshot
-//! looks, mkdir  commits              partition  the log   names, manifest
+//! Preparing  → WaitingFrame → (the cut) → Linking   → Copying → Ending → Event::Snapshot
+//! check, mkdir commits                    partitions  the log   names, manifest
 //! ```
 //!
-//! Partition files are only ever appended to, so a second name for each (a hard link) and the length that counts are enough.
-//! Segments of the log are written again when they are reused, so what they hold is copied. Where the file system makes no
-//! link (the directory is on another one) the partition files are copied as well.
+//! Partition files are append-only, so a hard link and the valid length suffice. Log segments are overwritten when they
+//! are reused, so they are copied. If hard links are impossible (the directory is on another file system), the
+//! partition files are copied too.
 //!
-//! The *cut* is what a crash at that moment would leave at the worst: the segments from the durable tail on, up to their last
-//! durable frames, and of every partition file the runs that recovery would then let count. A run that the log of the cut still
-//! replays is left out: after a real crash the file may go on with another run in its place.
+//! The *cut* is the least that a crash at that moment would leave: the segments from the durable tail on, up to their
+//! last durable frames, and the runs that recovery would then accept. A run whose source segments are still in the
+//! cut's log is left out: after a real crash the file may continue with another run in its place.
 //!
-//! What it is not: it is no backup of a node. Every core makes its part at a moment of its own, and whoever runs the cores
-//! says when all parts are there. A snapshot is not opened where it lies, either: its files are the store's own.
+//! This is not yet a backup of a node: each core takes its cut at its own moment, and the caller decides when all parts
+//! are complete. A snapshot must not be opened in place, because it shares files with the running store.
 //!
-//! Invariants: while links are missing no compaction takes files away; a segment of the cut is pinned until it has been copied;
-//! whatever way a snapshot ends, it leaves no pin behind.
+//! Invariants: no compaction removes files while links are missing; a segment of the cut is pinned until it has been
+//! copied; a snapshot leaves no pin behind, however it ends.
 
 mod manifest;
 mod step;
@@ -39,7 +39,7 @@ use self::step::Piece;
 pub use self::manifest::{MANIFEST_FORMAT, Manifest, ManifestError, ManifestFile, ManifestSegment, manifest_name};
 pub(crate) use self::step::{SnapshotStep, SnapshotStepDone, SnapshotStepOutcome};
 
-/// Links that one step makes.
+/// Hard links created per step.
 const LINKS_PER_STEP: usize = 64;
 
 /// The size of a core's part of a snapshot.
@@ -49,31 +49,31 @@ pub struct SnapshotReport {
     pub files: u64,
     /// Segments of the log.
     pub segments: u64,
-    /// Bytes that count of the partition files that got a second name.
+    /// Valid bytes of the hard-linked partition files.
     pub linked_bytes: u64,
     /// Bytes that were copied.
     pub copied_bytes: u64,
 }
 
-/// Why there is no snapshot.
+/// Why a snapshot failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// One at a time.
+    /// Another snapshot is in progress.
     #[error("a snapshot is in progress")]
     Busy,
     /// With memory durability nothing is on disk.
     #[error("with memory durability nothing is on disk that could be kept")]
     Memory,
-    /// The core's part is there already.
+    /// The directory already holds this core's part.
     #[error("{0} is not empty: a snapshot needs a directory of its own")]
     NotEmpty(String),
-    /// It was given up.
+    /// The snapshot was aborted, or the store is closing.
     #[error("the node stops")]
     Stopped,
     /// The disk failed.
     #[error("{path}: {error}")]
     Disk {
-        /// Which file or directory.
+        /// The file or directory.
         path: String,
         /// The error.
         error: DiskError,
@@ -82,11 +82,11 @@ pub enum SnapshotError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SnapshotStage {
-    /// Directories are made.
+    /// Directories are created.
     Preparing,
-    /// Writes that were acknowledged before become durable.
+    /// Waits until all previously acknowledged writes are durable.
     WaitingFrame,
-    /// Partition files get their second names.
+    /// Partition files are hard-linked.
     Linking,
     /// The log is copied, and files that could not be linked.
     Copying,
@@ -103,7 +103,7 @@ struct CopyJob<F> {
     /// Bytes that are copied.
     bytes: u64,
     length: u64,
-    /// The segment to let go of at its end.
+    /// The segment to unpin when the copy ends.
     pinned: Option<u16>,
 }
 
@@ -112,7 +112,7 @@ pub(crate) struct Snapshot<F> {
     id: u64,
     directory: String,
     stage: SnapshotStage,
-    /// For each instance of the log, the first commit that need not be in it.
+    /// For each log instance, the first commit that the snapshot need not contain.
     first_after: [u64; 2],
     /// Files that are not linked yet, and those whose links are being made.
     files: VecDeque<CapturedFile<F>>,
@@ -120,13 +120,13 @@ pub(crate) struct Snapshot<F> {
     copies: VecDeque<CopyJob<F>>,
     manifest: Manifest,
     report: SnapshotReport,
-    /// A step is under way.
+    /// A step is in flight.
     busy: bool,
 }
 
 /// The snapshots of a core. One runs at a time.
 pub(crate) struct Snapshots<F> {
-    /// The snapshot under way.
+    /// The snapshot in progress.
     current: Option<Box<Snapshot<F>>>,
     begun: u64,
 }
@@ -136,15 +136,15 @@ impl<F> Snapshots<F> {
         Self { current: None, begun: 0 }
     }
 
-    /// Whether files of partitions are about to get their second names, and must keep the first until then.
+    /// Whether partition files are being hard-linked, and so must not be removed yet.
     pub(crate) fn needs_files(&self) -> bool {
         self.current.as_ref().is_some_and(|job| job.stage == SnapshotStage::Linking)
     }
 }
 
 impl<D: Disk> Engine<D> {
-    /// Begins a snapshot in a directory, which is below the data directory or, with a path from the root on,
-    /// anywhere. [`Event::Snapshot`] tells how it ended. What was acknowledged before this call is in it.
+    /// Begins a snapshot in `directory`, which is absolute or relative to the data directory. [`Event::Snapshot`]
+    /// reports the result. The snapshot contains every write acknowledged before this call.
     pub fn begin_snapshot(&mut self, directory: &str) -> Result<(), SnapshotError> {
         if self.is_memory() {
             return Err(SnapshotError::Memory);
@@ -184,14 +184,14 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Gives a snapshot that is being made up.
+    /// Aborts the snapshot in progress, if any.
     pub fn abandon_snapshot(&mut self) {
         if let Some(job) = self.snapshots.current.take() {
             self.end_snapshot(*job, Err(SnapshotError::Stopped));
         }
     }
 
-    /// Starts the next step of the snapshot under way.
+    /// Starts the next step of the snapshot in progress.
     pub(crate) fn continue_snapshot(&mut self) {
         let Some(mut job) = self.snapshots.current.take() else { return };
         let logs = &self.wal.instances;
@@ -210,7 +210,7 @@ impl<D: Disk> Engine<D> {
         self.snapshots.current = Some(job);
     }
 
-    /// Decides what is in the snapshot.
+    /// Takes the cut: fixes the snapshot's files and pins its segments.
     fn capture_contents(&mut self, job: &mut Snapshot<D::File>) {
         assert!(job.files.is_empty() && job.copies.is_empty(), "a snapshot has one cut");
         let SnapshotContents { files, segments } = self.current_contents();
@@ -266,7 +266,7 @@ impl<D: Disk> Engine<D> {
             copy.next += bytes;
             return SnapshotStep::Copy(piece);
         }
-        // The manifest makes the snapshot whole.
+        // The manifest commits the snapshot.
         assert!(job.files.is_empty() && job.linking.is_empty(), "all files are there before the manifest is written");
         assert!(
             job.copies.is_empty() && job.stage != SnapshotStage::Preparing,
@@ -287,7 +287,7 @@ impl<D: Disk> Engine<D> {
         SnapshotStep::End { directories, files: paths.map(|path| below(path)).collect(), manifest, text }
     }
 
-    /// A step has ended.
+    /// Handles the completion of a step.
     pub(crate) fn on_snapshot_step(&mut self, done: SnapshotStepDone<D::File>) {
         // A step of an abandoned snapshot may end later. Its result is not needed.
         let Some(mut job) = self.snapshots.current.take_if(|job| job.id == done.id) else { return };
@@ -313,7 +313,7 @@ impl<D: Disk> Engine<D> {
                 job.report.linked_bytes += file.bytes;
                 continue;
             }
-            // The open file stays readable when its name goes.
+            // The open file stays readable after it is unlinked.
             let CapturedFile { file, path, bytes, .. } = file;
             let path = format!("{}/{path}", job.directory);
             let copy = CopyJob { from: file, to: None, path, next: 0, bytes, length: bytes, pinned: None };
@@ -361,9 +361,9 @@ impl<D: Disk> Engine<D> {
 pub(crate) struct CapturedFile<F> {
     pub(crate) file: F,
     pub(crate) path: String,
-    /// Where the newest run that counts ends.
+    /// The end of the newest valid run.
     pub(crate) bytes: u64,
-    /// Its sequence.
+    /// That run's sequence.
     pub(crate) sequence: u64,
 }
 
@@ -378,7 +378,7 @@ pub(crate) struct CapturedSegment<F> {
     pub(crate) sequence: u64,
 }
 
-/// All of them.
+/// The files and segments of a cut.
 pub(crate) struct SnapshotContents<F> {
     pub(crate) files: Vec<CapturedFile<F>>,
     pub(crate) segments: Vec<CapturedSegment<F>>,
@@ -391,7 +391,7 @@ impl<D: Disk> Engine<D> {
         for instance in [SMALL, LARGE] {
             for number in self.wal.instances[usize::from(instance)].replayed(&self.wal.segments) {
                 let segment = self.wal.segments.get(number);
-                // Without a durable frame there is nothing in it.
+                // A segment without a durable frame holds no data.
                 if segment.written <= SEGMENT_HEADER_BYTES as u64 {
                     continue;
                 }
@@ -422,7 +422,7 @@ impl<D: Disk> Engine<D> {
         SnapshotContents { files, segments }
     }
 
-    /// Whether the log of the cut has the segments that a run was drained from. Recovery uses the same rule.
+    /// Whether the cut's log has the segments that a run was flushed from. Recovery uses the same rule.
     fn is_replayed(&self, drained: Option<Replayed>, segments: &[CapturedSegment<D::File>]) -> bool {
         drained.is_some_and(|drained| {
             let is_ours = (drained.layout, drained.core) == (self.config.layout, self.config.core);

@@ -1,19 +1,20 @@
-//! Reads a partition for another node: its records verbatim, as many at a time as are asked for.
+//! The sending side of bootstrap and rebalance: streams a partition's records, verbatim, in batches of a requested
+//! size.
 //!
 //! ```text
-//! from 0 ─▶ the index by hash: what lies in the log, or in memory ─▶ the files, oldest first, each from its beginning to its end
+//! from 0 ─▶ records in the log or in memory, in hash order ─▶ the files, oldest first, each from beginning to end
 //! ```
 //!
-//! The log comes first because drains move its records to the end of the files: what the first part misses, the second one meets.
-//! A partition's records are far apart in the log, and each costs a read of its own. So where there are many a drain begins at
-//! once, and the transfer waits for it, but not for long.
-//! A position names a place in the data itself, so the engine keeps nothing between two requests, and a request may be
-//! repeated. When a compaction has replaced a file, the position is where its records went.
+//! The log comes first because log flushes move its records to the end of the files, so the second phase finds any that
+//! the first missed. A partition's records are scattered in the log, and each costs a read. So if there are many, a log
+//! flush begins at once, and the transfer waits for it, with a timeout. The cursor names a position in the data itself,
+//! so the engine keeps no state between requests, and a request may be repeated. If a compaction has replaced a file,
+//! the cursor is mapped to its records' new position.
 //!
-//! What it is not: exact. What is written meanwhile may be missing, or may come twice. Whoever takes the records compares the
-//! partitions afterwards.
+//! The stream is not a snapshot: concurrent writes may be missing or sent twice. The receiver runs anti-entropy
+//! afterwards.
 //!
-//! Invariant: only whole records with a good checksum are given, and only such as say the present state of their key.
+//! Invariant: only intact records with a valid checksum that hold their key's current state are returned.
 
 pub(crate) mod throttle;
 
@@ -31,31 +32,31 @@ use crate::transfer::throttle::TransferThrottle;
 use crate::work::Work;
 use crate::write::flush_all::FlushAllState;
 
-/// Entries of the index that are looked at in one turn.
+/// Index entries scanned per event-loop iteration.
 const ENTRIES_PER_ITERATION: usize = 4096;
-/// Records that are read from the log side by side.
+/// The maximum number of concurrent reads from the log.
 const READS_MAX: usize = 64;
-/// The same beside clients.
+/// The same limit while clients write.
 const GENTLE_READS: usize = 8;
-/// A drain may take so long, in microseconds, before a transfer goes on without its end.
+/// How long a transfer waits for a log flush, in microseconds.
 const LOG_FLUSH_US_MAX: u64 = 10_000_000;
 /// The most bytes that are read at a time.
 const BYTES_MAX: usize = 32 << 20;
 
-/// Set in positions in files.
+/// Set in an encoded `Position::Files`.
 const IN_FILES: u64 = 1 << 63;
 const OFFSET_BITS: u32 = 24;
 
 /// Records of a partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Records {
-    /// They lie back to back, each as on disk.
+    /// The records, back to back, in their disk format.
     pub bytes: Vec<u8>,
-    /// Where to go on; `None` at the end.
+    /// The cursor for the next request; `None` at the end.
     pub next: Option<u64>,
 }
 
-/// How far a transfer has come.
+/// A transfer's cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Position {
     /// The upper 63 bits of the next key's hash.
@@ -83,7 +84,7 @@ impl Position {
     }
 }
 
-/// A request that is being answered.
+/// A `read_records` request in flight.
 pub(crate) struct Transfer<F> {
     token: u64,
     partition: u16,
@@ -94,15 +95,15 @@ pub(crate) struct Transfer<F> {
     reader: Option<(u64, InputReader<F>)>,
     /// The entries whose records are being read from the log.
     fetched: Vec<Entry>,
-    /// It waits for a drain until then, or has done so.
+    /// The deadline of its wait for a log flush. It stays set afterwards, so that a request waits only once.
     waits_until_us: Option<u64>,
 }
 
 /// The outgoing transfers that wait, and the throttle that they share with incoming ones.
 pub(crate) struct Transfers<F> {
-    /// Transfers to other nodes that wait for a drain.
+    /// Outgoing transfers that wait for a log flush.
     pub(crate) waiting: Vec<Box<Transfer<F>>>,
-    /// Those that wait because clients would wait for them, oldest first.
+    /// Transfers that the throttle holds back, oldest first.
     held: VecDeque<Box<Transfer<F>>>,
     pub(crate) throttle: TransferThrottle,
 }
@@ -114,8 +115,8 @@ impl<F> Transfers<F> {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Reads records of a partition, about `bytes_max` bytes of them: `from` is 0 at first, and then what [`Records::next`] says.
-    /// Ends as [`Event::Records`].
+    /// Reads about `bytes_max` bytes of a partition's records. `from` is 0 at first, and then the last
+    /// [`Records::next`]. The result arrives as [`Event::Records`].
     pub fn read_records(&mut self, token: u64, partition: u16, from: u64, bytes_max: usize) {
         if !self.partitions.owned().contains(&partition) {
             return self.events.push_back(Event::Records { token, result: Err(ReadError::Gone) });
@@ -135,7 +136,8 @@ impl<D: Disk> Engine<D> {
         self.release_transfers();
     }
 
-    /// Begins as many transfers as the pace allows. Each pays beforehand, or all that wait would begin at once.
+    /// Begins as many transfers as the throttle allows. Each is charged in advance, or all waiting ones would begin at
+    /// once.
     fn release_transfers(&mut self) {
         while self.transfers.throttle.allows()
             && let Some(transfer) = self.transfers.held.pop_front()
@@ -145,7 +147,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Goes on with the transfers that wait for a drain: all of them when it has ended, or those that have waited for long.
+    /// Resumes the transfers that wait for a log flush: all if it has ended, otherwise those that have timed out.
     pub(crate) fn resume_transfers(&mut self, has_ended: bool) {
         let now_us = self.now_us;
         let is_due = |transfer: &mut Box<Transfer<D::File>>| {
@@ -188,7 +190,7 @@ impl<D: Disk> Engine<D> {
         self.events.push_back(Event::Records { token, result: Ok(Records { bytes, next }) });
     }
 
-    /// The reads of a request have ended.
+    /// Handles the completion of a request's reads.
     pub(crate) fn on_transfer_read(&mut self, mut transfer: Box<Transfer<D::File>>, fetched: Vec<Fetched>) {
         if transfer.reader.is_some() {
             let Some(Fetched { bytes, error, .. }) = fetched.into_iter().next() else {
@@ -219,8 +221,8 @@ impl<D: Disk> Engine<D> {
         self.release_transfers();
     }
 
-    /// Whether so many of these records have to be read one by one that the end of a drain comes first. Only the beginning of a
-    /// transfer may make one begin.
+    /// Whether so many of these records need individual reads that waiting for a log flush is faster. Only the first
+    /// request of a transfer may trigger a flush.
     fn wants_log_flush(&self, found: &[Entry], may_begin: bool) -> bool {
         found.iter().filter(|entry| self.record_memory(entry).is_none()).count() >= READS_MAX
             && (self.is_flushing_log() || (may_begin && self.is_log_flush_worthwhile()))
@@ -238,7 +240,7 @@ impl<D: Disk> Engine<D> {
         found
     }
 
-    /// Takes the records that are in memory, and tells which ones have to be read from the log.
+    /// Copies the records that are in memory, and returns the log reads needed for the others.
     fn gather(&mut self, transfer: &mut Transfer<D::File>, found: Vec<Entry>) -> Vec<Fetch<D::File>> {
         let (mut reads, mut read_bytes, mut last) = (Vec::new(), 0, None);
         for entry in found {
@@ -256,7 +258,7 @@ impl<D: Disk> Engine<D> {
                 continue;
             }
             let (segment, offset) = (self.wal.segments.get_mut(entry.place.file), entry.place.offset());
-            // The segment is not used anew until the read has ended.
+            // Pin the segment, so that it is not reused before the read ends.
             segment.pins += 1;
             let start = offset & !(BLOCK_BYTES as u64 - 1);
             let end = (offset + class_bytes(entry.size_class) as u64).next_multiple_of(BLOCK_BYTES as u64);
@@ -264,7 +266,7 @@ impl<D: Disk> Engine<D> {
             reads.push(Fetch { file: segment.file.clone(), offset: start, bytes });
             read_bytes += class_bytes(entry.size_class);
             transfer.fetched.push(entry);
-            // A read of its own costs the device more than its record's bytes.
+            // A separate read costs the device more than the record's bytes.
             self.transfers.throttle.spend(self.now_us, BLOCK_BYTES);
         }
         reads
@@ -280,7 +282,7 @@ impl<D: Disk> Engine<D> {
         Some(Fetch { file: reader.file.clone(), offset, bytes })
     }
 
-    /// A reader of the first file of a partition that has records behind a position, and the number of that file.
+    /// A reader of the partition's first file with records after `position`, and that file's number.
     fn reader_behind(&self, partition: u16, position: (u64, u64)) -> Option<(u64, InputReader<D::File>)> {
         let set = self.partition_files.set(partition);
         let (position, mut behind) = set.runs_from(position);
@@ -294,7 +296,7 @@ impl<D: Disk> Engine<D> {
         Some((file.number, InputReader::new(file.file.clone(), (first.file, partition), layout, (start, end))))
     }
 
-    /// Takes the records out of a piece of a file that count.
+    /// Copies the live records out of a piece of a file.
     fn take_piece(&mut self, transfer: &mut Transfer<D::File>, bytes: &crate::AlignedBuffer) {
         let (number, mut reader) = transfer.reader.take().expect("a piece is of a file");
         reader.push(bytes);
@@ -325,7 +327,7 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// Gives a record, unless a FLUSHALL hides a part of it.
+/// Appends a record to `bytes`, unless a FLUSHALL has deleted any of its versions.
 fn give(flush_all: &FlushAllState, record: &RecordRef<'_>, bytes: &mut Vec<u8>) {
     if !flush_all.hides(record.oldest_clock()) {
         bytes.extend_from_slice(record.bytes());

@@ -1,9 +1,9 @@
-//! What an exchange with another owner looks up: a partition's tree at a cut, the versions of its keys in the order of their
-//! hashes, and objects by what the index knows of their hash.
+//! The lookups of an anti-entropy exchange with another replica: a partition's Merkle tree at a cutoff epoch, its keys'
+//! versions in hash order, and objects by index hash.
 //!
-//! All of it is of what is durable: what is still under way is compared when it has become so.
+//! They see only durable data. A write in flight is compared once it is durable.
 //!
-//! Invariant: versions are told of exactly the keys that the tree is the sum of.
+//! Invariant: versions are reported for exactly the keys that the tree sums.
 
 use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
@@ -25,13 +25,13 @@ use crate::write::PendingWrite;
 const UNKNOWN_BITS: u32 = 56;
 
 impl<D: Disk> Engine<D> {
-    /// The clock has come to an epoch of 2^`bits` milliseconds (Unix time): from now on trees are kept for cuts of the last two
-    /// epochs, this one and the next. Costs nothing while the epoch is the same; never called, no changes are kept.
+    /// Sets the current epoch, of 2^`bits` milliseconds (Unix time). Trees are then available at cutoffs in the last
+    /// two epochs, this one and the next. Repeating an epoch costs nothing. Until the first call, no deltas are kept.
     pub fn open_epoch(&mut self, epoch: u64, bits: u32) {
         self.keydir.trees.open(Epochs::new(epoch, bits));
     }
 
-    /// The partitions that this core has, hints aside.
+    /// This core's partitions, excluding those of hints.
     pub fn partitions(&self) -> Range<u16> {
         self.partitions.owned()
     }
@@ -40,7 +40,7 @@ impl<D: Disk> Engine<D> {
         TreeAtCutoff { tree: self.keydir.trees.tree(partition), deltas: self.keydir.trees.deltas(partition), cutoff }
     }
 
-    /// The root of a partition's tree at a cut: the last epoch that counts.
+    /// The root of a partition's tree at `cutoff`, the last epoch that is included.
     pub fn root_at(&self, partition: u16, cutoff: u64) -> u128 {
         self.tree_at(partition, cutoff).root()
     }
@@ -59,7 +59,7 @@ impl<D: Disk> Engine<D> {
         matches!(self.config.durability, Durability::Interval { .. }) && self.pending.iter().any(is_unwritten)
     }
 
-    /// The tree at a cut has 2^this leaves: 6 to 16.
+    /// The base-2 logarithm of the tree's leaf count at a cutoff epoch: 6 to 16.
     pub fn leaf_bits_at(&self, partition: u16, cutoff: u64) -> u32 {
         self.tree_at(partition, cutoff).leaf_bits()
     }
@@ -70,9 +70,9 @@ impl<D: Disk> Engine<D> {
         out.extend(nodes.map(|node| tree.node(bits, node)));
     }
 
-    /// Shows `visit` the keys of a partition, the upper 64 bits of whose hashes are in a range, in the order of their hashes:
-    /// at most `max`, but never only some of those that share these bits. Of the hash the upper 72 bits are told, zeros follow.
-    /// Returns the upper bits to go on at, `None` at the end.
+    /// Calls `visit`, in hash order, for a partition's keys whose upper 64 hash bits are in `hashes`: at most `max`
+    /// keys, except that keys which share these bits are never split. `visit` gets the upper 72 bits of each hash,
+    /// followed by zeros. Returns the upper bits at which to continue, or `None` at the end.
     pub fn visit_versions(
         &self,
         partition: u16,
@@ -94,8 +94,8 @@ impl<D: Disk> Engine<D> {
         next.filter(|next| next <= hashes.end())
     }
 
-    /// Appends the bytes and the encoded object of a key of which the index's part of the hash is known, the upper 72 bits;
-    /// `fetched` as for [`Engine::object_with`]. Gives what is durable.
+    /// Looks up a key by the upper 72 bits of its hash, and appends the key and its durable, encoded object to the
+    /// outputs. `fetched` is as for [`Engine::object_with`].
     pub fn object_in_index(
         &mut self,
         partition: u16,
@@ -118,7 +118,7 @@ impl<D: Disk> Engine<D> {
         self.keydir.trees.tree(partition)
     }
 
-    /// What [`Engine::merkle_tree`] must be equal to: built from the index.
+    /// Rebuilds a partition's tree from the index. The result must equal [`Engine::merkle_tree`].
     pub fn recount_merkle_tree(&self, partition: u16) -> MerkleTree {
         self.keydir.tree_from_index(partition)
     }

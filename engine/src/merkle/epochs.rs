@@ -1,20 +1,21 @@
-//! What recent epochs have changed in a partition's tree, so that two owners can compare at a cut that both have reached.
+//! Per-epoch deltas of a partition's Merkle tree, so that two replicas can compare at a cutoff epoch that both have
+//! reached.
 //!
-//! An *epoch* is a stretch of 2^bits milliseconds of the stamps' clocks; a *cut* is the last epoch that counts. Two owners under
-//! load never have the same tree at the same moment; but at a cut that lags the clock by an epoch or two both have everything
-//! that was stamped before it, and what was stamped since is taken off again:
+//! An *epoch* is a span of 2^bits milliseconds of the dots' clocks; the *cutoff* is the last epoch included. Two
+//! replicas under load never have the same tree at the same moment. But at a cutoff that lags the clock by an epoch or
+//! two, both have every earlier write, and later writes are subtracted:
 //!
 //! ```text
-//! tree at cut c = tree − changes of open epochs above c
-//! open epochs   = two before that of now │ now's │ the next one, for whoever's clock is a little ahead
+//! tree at cutoff c = tree − deltas of open epochs above c
+//! open epochs      = the previous two │ the current one │ the next one, for clocks that are slightly ahead
 //! ```
 //!
-//! A change belongs to the epoch of the newest version that it adds, whenever it arrives. One of an epoch that is not open
-//! counts at every cut: what comes late must be seen, and so must what an impossible clock has stamped.
+//! A change belongs to the epoch of the newest version that it adds, whenever it arrives. A change in an epoch that is
+//! not open is included at every cutoff: late writes must be seen, and so must writes with an implausible clock.
 //!
-//! What it is not: exact. Where one owner took two writes of a key one after the other, and another only the second, they
-//! differ at the cuts between the two; and after a start nothing is known of what was open. Both look like differences for a
-//! few epochs, and cost a comparison of some keys.
+//! The result is approximate. If one replica applied two writes of a key in turn and another only the second, they
+//! differ at the cutoffs between the two. And a restart loses the deltas. Both cases look like differences for a few
+//! epochs, and cost a comparison of some keys.
 //!
 //! Invariant: a delta has as many leaves as its partition's tree, or fewer.
 
@@ -22,12 +23,12 @@ use annulus_object::Clock;
 
 use crate::merkle::MerkleTree;
 
-/// Epochs before that of now whose changes are kept.
+/// Past epochs whose deltas are kept.
 const EPOCHS_BEHIND: u64 = 2;
-/// Epochs ahead of now whose changes are kept.
+/// Future epochs whose deltas are kept.
 const EPOCHS_AHEAD: u64 = 1;
 
-/// The epoch that the clock has come to.
+/// The current epoch and the epoch length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Epochs {
     now: u64,
@@ -41,7 +42,7 @@ impl Epochs {
         Self { now, bits }
     }
 
-    /// The epoch of a stamp.
+    /// The epoch of a dot's clock.
     #[inline]
     pub(crate) fn of(self, clock: Clock) -> u64 {
         clock.unix_ms() >> self.bits
@@ -53,20 +54,20 @@ impl Epochs {
         epoch + EPOCHS_BEHIND >= self.now && epoch <= self.now + EPOCHS_AHEAD
     }
 
-    /// Whether numbers mean the same in both.
+    /// Whether both have the same epoch length, so that their epoch numbers are comparable.
     pub(crate) fn are_as_long_as(self, other: Epochs) -> bool {
         self.bits == other.bits
     }
 }
 
-/// What open epochs have changed in one tree: sums, as the tree's own.
+/// The changes that open epochs made to one tree, each summed as a tree of its own.
 #[derive(Debug, Default)]
 pub(crate) struct Deltas {
     open: Vec<(u64, MerkleTree)>,
 }
 
 impl Deltas {
-    /// The changes of an epoch; none at first, in as many leaves as the tree has.
+    /// An epoch's delta, created empty with `leaf_count` leaves if it is missing.
     #[inline]
     pub(crate) fn of(&mut self, epoch: u64, leaf_count: usize) -> &mut MerkleTree {
         let index = self.open.iter().position(|(open, _)| *open == epoch);
@@ -77,13 +78,13 @@ impl Deltas {
         &mut self.open[index].1
     }
 
-    /// The changes of the epoch that was begun last.
+    /// The most recently created delta.
     #[inline]
     pub(crate) fn latest(&self) -> Option<&MerkleTree> {
         self.open.last().map(|(_, delta)| delta)
     }
 
-    /// Forgets the changes of epochs that `keep` refuses.
+    /// Drops the deltas of epochs that `keep` rejects.
     pub(crate) fn retain(&mut self, keep: impl Fn(u64) -> bool) {
         self.open.retain(|(epoch, _)| keep(*epoch));
         if self.open.is_empty() {
@@ -91,7 +92,7 @@ impl Deltas {
         }
     }
 
-    /// Folds those that have more leaves than `leaf_count`.
+    /// Folds the deltas that have more leaves than `leaf_count`.
     pub(crate) fn coarsen(&mut self, leaf_count: usize) {
         let finer = self.open.iter_mut().filter(|(_, delta)| delta.leaf_count() > leaf_count);
         finer.for_each(|(_, delta)| delta.coarsen(leaf_count));
@@ -104,13 +105,13 @@ impl Deltas {
         deltas + self.open.capacity() * size_of::<(u64, MerkleTree)>()
     }
 
-    /// What does not count at a cut.
+    /// The deltas that a cutoff excludes.
     fn above(&self, cutoff: u64) -> impl Iterator<Item = &MerkleTree> {
         self.open.iter().filter(move |(epoch, _)| *epoch > cutoff).map(|(_, delta)| delta)
     }
 }
 
-/// A tree as it is at a cut.
+/// A view of a tree at a cutoff epoch.
 pub(crate) struct TreeAtCutoff<'a> {
     pub(crate) tree: &'a MerkleTree,
     pub(crate) deltas: &'a Deltas,
@@ -118,9 +119,9 @@ pub(crate) struct TreeAtCutoff<'a> {
 }
 
 impl TreeAtCutoff<'_> {
-    /// See [`MerkleTree::root`].
+    /// The [`MerkleTree::root`] without the deltas above the cutoff.
     pub(crate) fn root(&self) -> u128 {
-        // Either half is a sum by itself.
+        // Each half is a separate sum.
         let halves = |root: u128| [(root >> 64) as u64, root as u64];
         let mut sums = halves(self.tree.root());
         for delta in self.deltas.above(self.cutoff) {
@@ -131,13 +132,13 @@ impl TreeAtCutoff<'_> {
         u128::from(sums[0]) << 64 | u128::from(sums[1])
     }
 
-    /// Of the finest level that all of it has.
+    /// The bits of the finest level that the tree and all subtracted deltas have.
     pub(crate) fn leaf_bits(&self) -> u32 {
         let trees = self.deltas.above(self.cutoff).chain(std::iter::once(self.tree));
         trees.map(|tree| tree.leaf_count().ilog2()).min().expect("there is a tree")
     }
 
-    /// See [`MerkleTree::node`].
+    /// The [`MerkleTree::node`] without the deltas above the cutoff.
     pub(crate) fn node(&self, bits: u32, node: usize) -> u64 {
         let less = self.deltas.above(self.cutoff).map(|delta| delta.node(bits, node));
         less.fold(self.tree.node(bits, node), u64::wrapping_sub)

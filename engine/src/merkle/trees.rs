@@ -1,9 +1,9 @@
-//! The Merkle trees of a core's partitions, kept in step with the index, and what recent epochs have changed in them.
+//! The Merkle trees of a core's partitions, kept in step with the index, and their deltas for recent epochs.
 //!
-//! A tree at a *cut* is the tree without what epochs behind the cut have changed: see [`crate::merkle::epochs`].
+//! A tree at a *cutoff epoch* is the tree minus the deltas of later epochs: see [`crate::merkle::epochs`].
 //!
-//! Invariant: once a store is open, a partition's tree is the sum over the siblings of its index entries, tombstones included;
-//! built anew from the index it is the same.
+//! Invariant: once a store is open, a partition's tree is the sum over the siblings of its index entries, tombstones
+//! included, and equals a tree rebuilt from the index.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +18,11 @@ use crate::merkle::epochs::{Deltas, Epochs};
 use crate::merkle::{MerkleTree, leaves_for};
 use crate::partitions::Partitions;
 
-/// So many entries go into a finer tree with each new key of its partition.
+/// Entries added to a growing tree for each new key in its partition.
 const FINER_ENTRIES: usize = 64;
 
-/// A tree with more leaves, which takes the place of a partition's when it is whole. No request waits for all of it.
+/// A tree with more leaves, built incrementally so that no request waits for it. It replaces the partition's tree when
+/// complete.
 struct GrowingTree {
     /// The sum over the entries whose hashes begin below `until`.
     tree: MerkleTree,
@@ -33,17 +34,17 @@ pub(crate) struct Trees {
     partitions: Partitions,
     trees: Vec<MerkleTree>,
     finer: BTreeMap<u16, GrowingTree>,
-    /// Of the core's own partitions.
+    /// Only for the core's own partitions, not for hints.
     deltas: Vec<Deltas>,
-    /// None while nobody compares anything.
+    /// `None` until anti-entropy opens an epoch.
     epochs: Option<Epochs>,
-    /// False while a store opens: the trees are built when all is merged.
+    /// False during recovery: the trees are built after all records are merged.
     follows: bool,
     bytes: usize,
 }
 
 impl Trees {
-    /// Empty ones, which follow nothing yet.
+    /// Empty trees, which do not yet follow the index.
     pub(crate) fn new(partitions: &Partitions) -> Self {
         let trees = partitions.all().map(|_| MerkleTree::new()).collect();
         let deltas = partitions.owned().map(|_| Deltas::default()).collect();
@@ -58,7 +59,7 @@ impl Trees {
         }
     }
 
-    /// One more, of hints.
+    /// Adds the tree of a new hint partition.
     pub(crate) fn add_hints(&mut self) {
         self.partitions.add_hints().expect("whoever adds a partition has a number for it");
         self.trees.push(MerkleTree::new());
@@ -73,7 +74,7 @@ impl Trees {
         &self.trees[self.partitions.slot(partition)]
     }
 
-    /// Asks for the memory that a write of a key changes: first for the trees, then (`is_near`) for their leaves.
+    /// Prefetches the memory that a write of a key changes: first the trees, then (`is_near`) their leaves.
     #[inline]
     pub(crate) fn prefetch(&self, partition: u16, hash: IndexHash, is_near: bool) {
         let slot = self.partitions.slot(partition);
@@ -82,12 +83,12 @@ impl Trees {
         }
     }
 
-    /// What recent epochs have changed; of the core's own partitions (asserted).
+    /// The deltas of recent epochs. The partition must be one of the core's own (asserted).
     pub(crate) fn deltas(&self, partition: u16) -> &Deltas {
         &self.deltas[self.partitions.slot(partition)]
     }
 
-    /// The time has come to these epochs: changes of open ones are kept, those of others forgotten.
+    /// Sets the current epoch, and drops the deltas of epochs that are no longer open.
     pub(crate) fn open(&mut self, epochs: Epochs) {
         if self.epochs == Some(epochs) {
             return;
@@ -101,7 +102,7 @@ impl Trees {
         }
     }
 
-    /// Changes a partition's tree by what a key's version with this clock has brought.
+    /// Applies `change` to a partition's tree, and to the delta of `clock`'s epoch if that is open.
     #[inline]
     fn change(&mut self, partition: u16, hash: IndexHash, clock: Clock, change: impl Fn(&mut MerkleTree)) {
         if let Some(finer) = self.finer.get_mut(&partition).filter(|finer| hash.high < finer.until) {
@@ -121,9 +122,9 @@ impl Trees {
         }
     }
 
-    /// Replaces siblings of a key. What is added belongs to its own epoch, so that who has several at once and who had one after the other
-    /// have the same at each cut. What goes belongs to the newest that is added, or else to the newest that goes: then a version that came
-    /// and went leaves nothing at any cut.
+    /// Replaces siblings of a key. An added sibling belongs to its own epoch, so that replicas agree at each cutoff
+    /// whether they received the siblings together or one by one. Removals belong to the epoch of the newest added
+    /// sibling, or else of the newest removed one, so that a version that came and went leaves no trace at any cutoff.
     fn replace(&mut self, partition: u16, hash: IndexHash, new: &[Dot], old: &[Dot]) {
         let added = || new.iter().filter(|dot| !old.contains(dot));
         let removed = || old.iter().filter(|dot| !new.contains(dot));
@@ -134,8 +135,8 @@ impl Trees {
         }
     }
 
-    /// Another tree of the same items, with another number of leaves. Changes of open epochs stay as they are; where they have
-    /// fewer leaves than the tree, the tree at their cuts has as many as they.
+    /// Installs a tree of the same items with another leaf count. The deltas are kept; where they have fewer leaves
+    /// than the tree, they limit its resolution at their cutoffs.
     fn refit(&mut self, partition: u16, tree: MerkleTree) {
         self.take_finer(partition);
         let slot = self.partitions.slot(partition);
@@ -153,7 +154,7 @@ impl Trees {
         self.finer.remove(&partition).inspect(|finer| self.bytes -= finer.tree.bytes())
     }
 
-    /// What recent epochs have changed is not known any more.
+    /// Drops a partition's deltas.
     fn drop_deltas(&mut self, partition: u16) {
         if let Some(deltas) = self.deltas.get_mut(self.partitions.slot(partition)) {
             self.bytes -= deltas.bytes();
@@ -183,7 +184,7 @@ impl KeyDirectory {
         tree
     }
 
-    /// Adds entries to a tree as [`crate::index::Index::scan`] finds them; where to go on.
+    /// Adds the entries that [`crate::index::Index::scan`] finds to a tree. Returns the cursor to continue at.
     fn add_entries(&self, tree: &mut MerkleTree, partition: u16, from: u64, most: usize) -> Option<u64> {
         self.index.scan(partition, from, most, |entry| {
             self.dots_of(partition, &entry).into_iter().for_each(|dot| tree.add(entry.hash, dot));
@@ -196,7 +197,7 @@ impl KeyDirectory {
         self.trees.partitions.all().for_each(|partition| self.rebuild_tree(partition));
     }
 
-    /// Builds a partition's tree anew, after many of its entries have gone.
+    /// Rebuilds a partition's tree after many of its entries were removed.
     pub(crate) fn rebuild_tree(&mut self, partition: u16) {
         if !self.trees.follows {
             return;
@@ -205,7 +206,7 @@ impl KeyDirectory {
         self.trees.refit(partition, self.tree_from_index(partition));
     }
 
-    /// The index has a version of a key, in place of another if there is an `old` one.
+    /// Adds a newly indexed version of a key to the tree, replacing `old` if given.
     #[inline]
     pub(crate) fn tree_insert(&mut self, partition: u16, hash: IndexHash, new: Dot, old: Option<Dot>) {
         if !self.trees.follows || old == Some(new) {
@@ -219,8 +220,8 @@ impl KeyDirectory {
         });
     }
 
-    /// As [`KeyDirectory::tree_insert`], where one of the two may have any number of siblings. To be told while the side table still
-    /// has what belongs to the old entry.
+    /// Like [`KeyDirectory::tree_insert`], where either state may have any number of siblings. Call it while the side
+    /// table still has the old entry's row.
     pub(crate) fn tree_insert_siblings(&mut self, partition: u16, new: &FieldsView<'_>, old: Option<Entry>) {
         if !self.trees.follows {
             return;
@@ -231,7 +232,7 @@ impl KeyDirectory {
         self.trees.replace(partition, hash, &new_dots, &old_dots);
     }
 
-    /// The index has an entry no more. To be told while the side table still has what belongs to it.
+    /// Removes an entry's versions from the tree. Call it while the side table still has the entry's row.
     pub(crate) fn tree_remove(&mut self, partition: u16, entry: &Entry) {
         if !self.trees.follows {
             return;
@@ -241,7 +242,7 @@ impl KeyDirectory {
         self.shrink_tree(partition);
     }
 
-    /// A key's versions are gone, each from a moment on.
+    /// Removes versions of a key from the tree, each in the epoch of the clock paired with it.
     pub(crate) fn tree_remove_at(
         &mut self,
         partition: u16,
@@ -266,7 +267,8 @@ impl KeyDirectory {
         }
     }
 
-    /// A partition has one more key, in the side table as well. Where its tree has too few leaves, work on a finer one goes on.
+    /// Continues building a finer tree if the partition's has too few leaves. Call it once a new key is in the index
+    /// and the side table.
     pub(crate) fn grow_tree(&mut self, partition: u16) {
         let tree = self.trees.tree(partition);
         let wanted = tree.wants_leaves(self.index.len_in(partition));

@@ -1,6 +1,6 @@
 //! Finds the frames of one instance, segment after segment, by the chain of their checksums, and reports missing ones.
 //!
-//! Invariant: a frame that is merged is whole and of its segment's present use; damage to acknowledged data is in the report.
+//! Invariant: a merged frame is intact and has its segment's current sequence; damage to acknowledged data is reported.
 
 use super::{Corruption, LogScanner};
 use crate::Error;
@@ -18,7 +18,7 @@ pub(super) struct Scanned {
     pub(super) frames: Vec<(usize, u32)>,
     /// Where the good frames before the first bad one end.
     pub(super) end: usize,
-    /// The checksum of the frame before the first one, as the first one says.
+    /// The checksum of the preceding frame, as recorded in this segment's first frame.
     pub(super) previous_crc: Option<u32>,
 }
 
@@ -31,10 +31,10 @@ pub(super) struct Tip {
 }
 
 impl<D: Disk> LogScanner<'_, D> {
-    /// Where an instance of the log begins, as its newest frame says; `files` are its segments by sequence.
+    /// Returns an instance's log tail, as recorded in its newest frame. `files` are its segments, ordered by sequence.
     pub(super) async fn find_log_tail(&mut self, files: &[(u16, SegmentHeader)]) -> Result<u64, Error> {
         for (file, header) in files.iter().rev() {
-            // It is scanned again in its turn.
+            // The segment is scanned again when it is merged.
             self.config.progress.expect(self.wal.segments.get(*file).bytes);
             let scanned = self.scan_segment(*file, *header).await?;
             if let Some((offset, _)) = scanned.frames.last() {
@@ -48,7 +48,7 @@ impl<D: Disk> LogScanner<'_, D> {
         Ok(0)
     }
 
-    /// Reports files of the log that are missing, cut, or have a damaged header.
+    /// Reports log files that are missing, truncated, or have a damaged header.
     pub(super) fn report_damaged_files(&mut self, files: &[(u16, SegmentHeader)], log_tail: u64) {
         for (file, header) in files.iter().filter(|(_, header)| header.sequence >= log_tail) {
             let segment = self.wal.segments.get(*file);
@@ -57,7 +57,7 @@ impl<D: Disk> LogScanner<'_, D> {
                 let what = "the segment's header is damaged; its frames were read";
                 self.recovery.report.corruption.push(Corruption { path: path.clone(), offset: 0, what });
             }
-            // It had its length before it was first written.
+            // A segment is allocated at full length before its first write.
             if bytes < header.segment_bytes {
                 let what = "the file is shorter than it was made";
                 self.recovery.report.corruption.push(Corruption { path, offset: bytes, what });
@@ -80,7 +80,7 @@ impl<D: Disk> LogScanner<'_, D> {
         let segment = self.wal.segments.get(file);
         let (path, handle, length) = (segment.path.clone(), segment.file.clone(), segment.bytes);
         let step = self.config.limits.recovery_read_bytes;
-        // Memory that is written for the first time costs as much as reading it: segments take turns with the same.
+        // Touching fresh memory costs as much as the read, so the buffers are reused.
         let whole = usize::try_from(length).expect("segments fit memory");
         let mut bytes = self.recovery.scan_buffers.pop().unwrap_or_else(|| AlignedBuffer::with_capacity(whole));
         bytes.clear();
@@ -141,7 +141,7 @@ impl<D: Disk> LogScanner<'_, D> {
         }
     }
 
-    /// True when bytes of this use lie behind the last good frame.
+    /// Whether a frame header with this segment's sequence follows the last good frame.
     pub(super) fn is_torn(&self, scanned: &Scanned) -> bool {
         let behind = &scanned.bytes.as_slice()[scanned.end.min(scanned.bytes.len())..];
         let Some(block) = behind.get(..FRAME_HEADER_BYTES) else {
@@ -150,7 +150,8 @@ impl<D: Disk> LogScanner<'_, D> {
         FrameHeader::peek(block).is_ok_and(|header| header.sequence == scanned.header.sequence)
     }
 
-    /// Cuts a segment where the next one that holds frames says that the log went on; `empty` lies between them.
+    /// Cuts `before` at the frame to which `next`, the next segment with frames, chains. `empty` is a segment without
+    /// frames between them.
     pub(super) fn close_chain(&mut self, before: &mut Scanned, next: &Scanned, empty: Option<(u16, u64)>) {
         let previous_crc = next.previous_crc.expect("the next segment holds a frame");
         assert_eq!(before.header.instance, next.header.instance, "every instance has a chain of its own");
@@ -171,18 +172,18 @@ impl<D: Disk> LogScanner<'_, D> {
     }
 }
 
-/// The number of the frame that comes behind `last`.
+/// The number of the frame that follows `last`.
 fn number_after(last: Option<FrameHeader>) -> u32 {
     last.map_or(0, |last| last.number + 1)
 }
 
-/// True for the frame that was written next.
+/// Whether this frame directly follows `last`.
 fn is_next(header: &FrameHeader, last: Option<FrameHeader>) -> bool {
     header.number == number_after(last) && last.is_none_or(|last| header.previous_crc == last.crc)
 }
 
-/// Whether a frame may have been written after `last` and a frame that is lost. Ordinal, ceiling and tail of a core's frames only
-/// grow. A copy of an older log that was stored as a value has smaller ones.
+/// Whether a frame may have been written after `last`, with a lost frame between them. The ordinal, clock ceiling and
+/// log tail of a core's frames only grow; a copy of an older log that was stored as a value has smaller ones.
 fn is_behind(header: &FrameHeader, last: Option<FrameHeader>) -> bool {
     header.number > number_after(last)
         && last.is_none_or(|last| {

@@ -1,4 +1,4 @@
-//! The segments that a directory holds: opened, and told whose they are.
+//! Opens and identifies the segment files in a log directory.
 //!
 //! Invariant: every file that may hold an acknowledged frame is among the segments afterwards, or opening has failed.
 
@@ -16,7 +16,7 @@ use crate::log::segments::{Segment, SegmentState};
 use crate::partition_files::{parse_hints_name, parse_partition_name};
 
 impl<D: Disk> LogScanner<'_, D> {
-    /// Opens every segment of a directory; those that hold nothing become spare later.
+    /// Opens every segment in a directory. Those without live frames become spares later.
     pub(super) async fn list_segments(
         &mut self,
         directory: &str,
@@ -35,10 +35,10 @@ impl<D: Disk> LogScanner<'_, D> {
             if state == SegmentState::Sealed {
                 self.wal.next_segment_number = self.wal.next_segment_number.max(number);
             }
-            // A segment of this log is written again when it is reused: it must be open for that from the start.
+            // A segment of this log is written again when it is reused, so it is opened for writing now.
             let mode = if state == SegmentState::Sealed { OpenMode::Log } else { OpenMode::Read };
             let file = disk.open(&path, mode).await.map_err(at(&path))?;
-            // Direct I/O cannot read a part of a block, and no whole frame ends in one.
+            // Direct I/O cannot read a partial block, and no intact frame ends in one.
             let bytes = file.size().await.map_err(at(&path))? & !(BLOCK_BYTES as u64 - 1);
             let Some((header, header_damaged)) = self.identify(&file, (&name, &path), bytes, owner).await? else {
                 // The segment was never activated, or it is unreadable and was reported. An unreadable file stays for inspection.
@@ -79,7 +79,8 @@ impl<D: Disk> LogScanner<'_, D> {
         }
     }
 
-    /// Which use of which log a file is in, and whether only its frames tell; `None` when it holds no frame.
+    /// Returns a segment's header, and whether it had to be reconstructed from the frames. `None` if the file holds no
+    /// frame.
     async fn identify(
         &mut self,
         file: &D::File,
@@ -95,13 +96,13 @@ impl<D: Disk> LogScanner<'_, D> {
             Err(error) => error,
         };
         let instance = if name.starts_with("small") { SMALL } else { LARGE };
-        // Zeros before a single frame are the torn first write of a use. It was never acknowledged.
+        // A zero header before a single frame is a torn first write, which was never acknowledged.
         let found = self.sequence_of_frames(file, bytes).await.map_err(at)?;
         let found = found.filter(|(_, is_followed)| *is_followed || error != SegmentError::Empty);
         if let Some((sequence, _)) = found {
             return Ok(Some((self.header_from_frames(owner, instance, sequence, bytes), true)));
         }
-        // A preparation that was cut off leaves zeros, or nothing.
+        // An interrupted allocation leaves zeros or a truncated file.
         if !matches!(error, SegmentError::Empty | SegmentError::Truncated { .. }) {
             let what = "neither the segment's header nor its first frame can be read";
             self.recovery.report.corruption.push(Corruption { path: path.to_owned(), offset: 0, what });
@@ -109,8 +110,9 @@ impl<D: Disk> LogScanner<'_, D> {
         Ok(None)
     }
 
-    /// The use of a segment that its frames tell of: the sequence of the first whole one, reached from frame to frame, and
-    /// whether it is not the only one. A whole frame anywhere else proves nothing, for a value may be a copy of a log.
+    /// Derives a segment's sequence from the first intact frame that is reached from frame to frame, and returns
+    /// whether there are other frames. An intact frame elsewhere proves nothing, because a value may be a copy of a
+    /// log.
     async fn sequence_of_frames(&self, file: &D::File, bytes: u64) -> Result<Option<(u64, bool)>, DiskError> {
         let mut all = AlignedBuffer::with_capacity(usize::try_from(bytes).expect("segments fit memory"));
         while (all.len() as u64) < bytes {
@@ -165,7 +167,7 @@ impl<D: Disk> LogScanner<'_, D> {
     }
 }
 
-/// Whether a file is named as an engine names its own.
+/// Whether `name` has the form of one of the engine's file names.
 pub fn is_file_name(name: &str) -> bool {
     let is_of_partition = parse_partition_name(name).is_some() || parse_hints_name(name).is_some();
     is_of_partition || segment_number(name).is_some() || name == WATERMARK_FILE

@@ -1,5 +1,5 @@
-//! Records become index entries. Of two states of a key, the one that includes the other stays. Where neither does, the entry
-//! is the merge of both.
+//! Merges recovered records into the index. If one state of a key includes the other, it wins. If they are concurrent,
+//! the entry is the merge of both.
 //!
 //! Invariant: the order in which records are merged makes no difference.
 
@@ -18,7 +18,7 @@ use crate::index::versions::Relation;
 use crate::index::{Entry, Flags, IndexHash, Place, size_class};
 use crate::storage::gained;
 
-/// When all of a record has ended, if it ever has.
+/// The latest purge time of a record's versions; `u64::MAX` if any has none.
 fn last_purge_time(view: &FieldsView<'_>) -> u64 {
     last_of(view.siblings, view.ends_at_ms)
 }
@@ -113,13 +113,14 @@ impl<D: Disk> Engine<D> {
                     if found.was_purgeable_before(&known, now_ms) {
                         return;
                     }
-                    // Else it is such as the new session under the name of one that had gone by itself.
+                    // Otherwise the known state was purged before this write, as when a new session reuses an expired
+                    // session's key.
                     if !known.was_purgeable_before(&found, now_ms) {
                         return self.note_unmerged(partition, &old, view, (place, bytes));
                     }
                 }
-                // The same, copied. A value that has expired may have gone on as a tombstone; and one record that says it all
-                // counts for more than several.
+                // A copy of the same state. Prefer the tombstone that an expired value became, and one complete record
+                // to several partial ones.
                 Relation::Same if view.is_tombstone && !old.is_tombstone() => {}
                 Relation::Same if self.recovery.unmerged.has(partition, hash) => {}
                 // The later record may be the repair of a damaged one.
@@ -135,7 +136,7 @@ impl<D: Disk> Engine<D> {
         debug_assert!(self.has_merged(partition, view), "the index has the state of the newest record");
     }
 
-    /// When all of a key has ended, if it ever has: what is older and ends later would be left then.
+    /// The latest purge time of a key's versions. An older record with a later purge time would outlast them.
     fn last_purge_time_of(&self, partition: u16, entry: &Entry) -> u64 {
         let extra = self.keydir.extra_of(partition, entry).unwrap_or_default();
         last_of(entry.has_siblings().then_some(extra.siblings), extra.ends_at_ms)
@@ -147,7 +148,8 @@ impl<D: Disk> Engine<D> {
         entry.is_some_and(|entry| self.keydir.versions_of_entry(partition, &entry).includes(&view.versions()))
     }
 
-    /// Takes note of a dot: later stamps are above it. Clocks far ahead are adopted of this node only.
+    /// Advances the hybrid logical clock past a dot. A clock far in the future is adopted only from this node's own
+    /// dots.
     pub(super) fn observe_dot(&mut self, dot: Dot) {
         self.dots.highest = self.dots.highest.max(dot.clock);
         let is_own = self.config.is_alone || dot.actor.node() == self.config.actor.node();
@@ -184,7 +186,7 @@ impl<D: Disk> Engine<D> {
             self.apply_flush_marker_at_start(clock, self.partitions.all());
             assert!(clock <= self.dots.clock.last(), "stamps are above a FLUSHALL");
         }
-        // Records that migration wrote anew were counted when they became durable.
+        // Records that a migration rewrote were counted when they became durable.
         let counts_log = self.config.migrate_from.is_none();
         if let Some((_, file)) = self.flush_all.marker.filter(|_| counts_log) {
             self.wal.segments.add_flush_marker(file);
@@ -224,7 +226,7 @@ impl<D: Disk> Engine<D> {
         self.log_scanner().report_damaged_files(&files, log_tail);
         let mut tip = Tip { log_tail, ..Tip::default() };
         let mut before: Option<Scanned> = None;
-        // The first segment without good frames behind `before`.
+        // The first segment after `before` that has no good frame.
         let mut empty: Option<(u16, u64)> = None;
         let mut is_torn = false;
         for (file, header) in files {
@@ -249,7 +251,7 @@ impl<D: Disk> Engine<D> {
                     self.merge_segment(&earlier, &mut tip).await?;
                     self.recovery.scan_buffers.push(earlier.bytes);
                 }
-                // A segment that the log begins with has held a frame.
+                // The segment at the log tail must once have held a frame.
                 _ => {
                     if let Some((file, _)) = empty.take().filter(|(_, sequence)| *sequence == log_tail) {
                         self.log_scanner().report_missing(file, SEGMENT_HEADER_BYTES);

@@ -1,10 +1,10 @@
-//! Another number of cores: this core's part of the logs of all old cores is written anew, byte for byte.
+//! Migration to another number of cores: copies this core's records, verbatim, from the logs of all old cores.
 //!
-//! Hints go to the core that has their key's partition now. An old core's hints for one node are of many partitions, so every
-//! record of them is read, whether it still counts or not, and merged in memory. A hint that was forgotten but is still on the
-//! disk comes back by that, as it does at any other start, unless its core had told others that it is gone (`gc::hint_watermark`).
+//! Hints go to the core that now has their key's partition. An old core's hints for one node span many partitions, so
+//! every hint record is read, live or not, and merged in memory. A dropped hint that is still on disk thus reappears,
+//! as in any recovery, unless it is at or below its core's hint watermark (`gc::hint_watermark`).
 //!
-//! Invariant: the old logs stay as they are; all that was moved is durable in the new log when this ends.
+//! Invariant: the old logs are not modified; all copied records are durable in the new log when the migration ends.
 
 use std::ops::Range;
 
@@ -49,7 +49,7 @@ impl<D: Disk> Engine<D> {
         let mut below_marker = Vec::new();
         for (core, found) in (0..cores).zip(logs) {
             self.gc.hint_watermark.passed = self.hint_watermark_of(layout, core).await?;
-            // A mark deletes records of its own core only.
+            // A FLUSHALL marker deletes only its own core's records.
             let marker = self.flush_all.marker.take();
             for instance in [SMALL, LARGE] {
                 let files = found.iter().filter(|(_, header)| header.instance == instance).copied().collect();
@@ -57,7 +57,7 @@ impl<D: Disk> Engine<D> {
             }
             if let Some((clock, _)) = self.flush_all.marker.take() {
                 let partitions = &owned[usize::from(core)];
-                // Records of an old core are of its partitions, in its log or in their files.
+                // An old core's records belong to its partitions, and are in its log or in their files.
                 let own = self.partitions.owned();
                 self.apply_flush_marker_at_start(clock, partitions.clone().filter(|partition| own.contains(partition)));
                 below_marker.extend(self.partitions_below_marker(clock, partitions));
@@ -76,7 +76,7 @@ impl<D: Disk> Engine<D> {
         Ok(below_marker)
     }
 
-    /// Whether no index entry points into these segments. Looks at all entries.
+    /// Whether no index entry points into these segments. Scans all entries.
     fn names_nothing_in(&self, segments: &[(u16, SegmentHeader)]) -> bool {
         let mut none = true;
         for partition in self.partitions.all() {
@@ -87,7 +87,8 @@ impl<D: Disk> Engine<D> {
         none
     }
 
-    /// Partitions whose files hold records that a mark of the old log hides. The mark is removed with that log.
+    /// Partitions whose files hold records that a FLUSHALL marker in the old log shadows. The marker is removed with
+    /// that log.
     fn partitions_below_marker(&self, clock: Clock, partitions: &Range<u16>) -> Vec<u16> {
         let sets = self.partition_files.iter().filter(|(partition, _)| partitions.contains(partition));
         let below_marker = sets.filter(|(_, set)| set.min_clock().is_some_and(|min| min <= clock));
@@ -148,7 +149,7 @@ impl<D: Disk> Engine<D> {
         if !self.wal.instances[usize::from(instance)].has_room(bytes, &self.config.limits) {
             self.write_waiting_frames(instance).await?;
         }
-        // The copy takes the place of the record in the index, which must not look like a newer version.
+        // Remove the entry, so that the copy replaces it although it is not a newer version.
         self.keydir.index.remove(record.partition(), IndexHash::of(record.hash()));
         let (_, place) =
             self.wal.instances[usize::from(instance)].append(bytes, record.oldest_clock(), 0, &self.config.limits);
@@ -157,7 +158,7 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Writes all waiting frames of an instance, before the first turn.
+    /// Writes all waiting frames of an instance, before the event loop starts.
     pub(super) async fn write_waiting_frames(&mut self, instance: u8) -> Result<(), Error> {
         let number = usize::from(instance);
         while !self.wal.instances[number].is_quiet() {
@@ -176,7 +177,7 @@ impl<D: Disk> Engine<D> {
             self.wal.instances[number].recycle_buffer(buffer, &self.config.limits);
         }
         assert!(self.pending.is_empty(), "nobody writes while a store opens");
-        // Nobody waits for these events.
+        // No client waits for these events.
         self.work.clear();
         self.wal.preparing = [false; 2];
         self.pending.added_keys = 0;
@@ -185,7 +186,7 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// A key of a hint, and all that is kept of it.
+/// A hint's key and merged object during a migration.
 #[derive(Debug, Default)]
 pub(crate) struct MovedHint {
     key: Vec<u8>,
@@ -193,7 +194,7 @@ pub(crate) struct MovedHint {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Takes a hint of an old core, if its key is this core's now.
+    /// Adopts an old core's hint if its key now belongs to this core.
     pub(super) fn take_hint(&mut self, record: &RecordRef<'_>) -> Result<(), Error> {
         record.siblings().for_each(|sibling| self.observe_dot(sibling.dot));
         let is_dropped = record.dot().clock <= self.gc.hint_watermark.passed;
@@ -210,18 +211,18 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Up to which clock an old core had told that it has no hints.
+    /// Reads an old core's hint watermark.
     async fn hint_watermark_of(&mut self, layout: u32, core: u16) -> Result<Clock, Error> {
         let directory = log_directory(layout, core);
         let watermark = StoredWatermark::read(&self.disk, &directory).await;
         let watermark =
             watermark.map(StoredWatermark::clock).map_err(|error| Error::Disk { path: directory, error })?;
-        // A floor may be as high, and stamps are above it.
+        // A GC horizon may be this high, and new dots must be above it.
         self.dots.clock.observe(watermark);
         Ok(watermark)
     }
 
-    /// Takes hints from the old cores' files of hints, too, and writes all to this core's log.
+    /// Also adopts the hints in the old cores' hint files, then writes all adopted hints to this core's log.
     pub(super) async fn move_hints(&mut self, layout: u32, cores: u16) -> Result<(), Error> {
         for core in 0..cores {
             let directory = log_directory(layout, core);
@@ -247,7 +248,7 @@ impl<D: Disk> Engine<D> {
         self.write_waiting_frames(LARGE).await
     }
 
-    /// Takes the records of a file of hints, whichever of its runs count.
+    /// Adopts the records of a hint file from all its runs, valid or not.
     async fn take_hints_of(&mut self, path: String, partition: u16, number: u64) -> Result<(), Error> {
         let owner = Owner { cluster_id: self.config.cluster_id, node: self.config.actor.node(), partition };
         let step = self.config.limits.recovery_read_bytes;

@@ -1,8 +1,8 @@
-//! Reads the partition files of a core, decides which of their runs count, and merges those into the index.
+//! Reads a core's partition files, decides which runs are valid, and merges those into the index.
 //!
-//! A run counts if no later run replaces it. The last runs do not count if the log still has the segments that they were drained
-//! from: the drain had not ended, so the runs may not be whole, and the log has all their records. Runs that do not count are cut
-//! off or removed before the store is used.
+//! A run is valid unless a later run replaces it. The last runs are also invalid if the log still has the segments that
+//! they were flushed from: the log flush was interrupted, so the runs may be incomplete, and the log has all their
+//! records. Invalid runs are truncated or removed before the store is used.
 //!
 //! Invariant: afterwards a partition's chain is exactly what is on disk.
 
@@ -19,12 +19,12 @@ use crate::index::{Place, class_bytes};
 use crate::log::instance::{LARGE, SMALL};
 use crate::partition_files::{DIRECTORY, Run, parse_hints_name, parse_partition_name, partition_path};
 
-/// Partitions whose files are read side by side.
+/// Partitions whose files are read concurrently.
 const SIDE_BY_SIDE: usize = 16;
 /// The share of a file in the progress that is shown. The length of its footers is not known before it is read.
 const FILE_PROGRESS_BYTES: u64 = 256 << 10;
 
-/// Where an instance of a core's log begins, and which segments are there.
+/// The tail of one instance of a core's log, and the sequences of its existing segments.
 pub(super) struct Tail {
     layout: u32,
     core: u16,
@@ -39,7 +39,7 @@ pub(super) fn tail_of(tails: &[Tail], core: u16, instance: u8) -> u64 {
     tail.expect("every instance has a tail").log_tail
 }
 
-/// Whether the log still has the segments that a run was drained from.
+/// Whether the log still has the segments that a run was flushed from.
 fn is_replayed(tails: &[Tail], drained: Option<Replayed>) -> bool {
     drained.is_some_and(|drained| {
         let of = (drained.layout, drained.core, drained.instance);
@@ -65,7 +65,7 @@ impl<D: Disk> Engine<D> {
         Ok(tails)
     }
 
-    /// Reads the files of this core's partitions and merges the runs that count.
+    /// Reads the files of this core's partitions and merges the valid runs.
     pub(super) async fn recover_partitions(&mut self, tails: &[Tail]) -> Result<(), Error> {
         let disk = self.disk.clone();
         let files = self.list_partition_files().await?;
@@ -103,7 +103,7 @@ impl<D: Disk> Engine<D> {
             merged?;
             found = next;
         }
-        // Accepted files are synced before they are served. One after the other that would take a second for each thousand.
+        // Accepted files are synced before they are served. Sequential syncs would take a second per thousand files.
         self.disk.sync_many(kept).await.map_err(|error| Error::Disk { path: DIRECTORY.to_owned(), error })
     }
 
@@ -180,7 +180,7 @@ impl<D: Disk> Engine<D> {
         assert!(replaced == 0 || !runs.is_empty(), "the run that replaces others counts itself");
         report_gaps(&mut self.recovery.report, &files, &runs, replaced);
         let places = self.keep_files(partition, files, &runs, kept).await?;
-        // Room for all at once: a table that grows run by run is laid out anew again and again, and searched while it is full.
+        // Reserve once: a table that grows run by run is rehashed repeatedly, and probed while it is crowded.
         self.keydir.index.reserve(partition, runs.iter().map(|(_, run)| run.footer().len()).sum());
         for (file, run) in runs {
             let place_file = places[file].expect("a file with a run is kept");
@@ -192,7 +192,7 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Cuts off or removes runs that do not count. Returns the kept files' numbers in places, and adds the files to `kept`.
+    /// Truncates or removes invalid runs. Returns the kept files' `Place` file numbers, and adds the files to `kept`.
     async fn keep_files(
         &mut self,
         partition: u16,
@@ -230,7 +230,7 @@ impl<D: Disk> Engine<D> {
         Ok(places)
     }
 
-    /// Merges the records of a run into the index, as its footer tells of them.
+    /// Merges a run's records into the index, using only its footer.
     fn merge_run(&mut self, partition: u16, place_file: u16, run: &FoundRun) {
         let footer = run.footer();
         assert_eq!(footer.len(), run.trailer.entries as usize, "the footer tells of every record of the run");
@@ -248,7 +248,7 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// Gives the runs whose sequence is unknown those behind the newest one that is known.
+/// Gives runs with an unknown sequence the sequences after the newest known one.
 fn name_unknown(runs: &mut [(usize, FoundRun)]) {
     let mut newest = 0;
     for (_, run) in runs {
@@ -259,7 +259,7 @@ fn name_unknown(runs: &mut [(usize, FoundRun)]) {
     }
 }
 
-/// Reports runs that should be there and are not.
+/// Reports missing and duplicate runs.
 fn report_gaps<F>(report: &mut RecoveryReport, files: &[FoundFile<F>], runs: &[(usize, FoundRun)], replaced: u64) {
     let mut expected = replaced.max(1);
     for (file, run) in runs {

@@ -1,13 +1,13 @@
-//! How far opening the stores of a node has come, in bytes of files: for whoever waits for it on another thread.
+//! The progress of a node's recovery, in bytes of files, readable from another thread.
 //!
-//! What it is not: exact. Both numbers only grow, but they are read one after the other, and the total is what has been found
-//! so far, so the share may step back when more is found.
+//! It is approximate. Both counters only grow, but they are read separately, and the total covers only the files found
+//! so far, so the share may go back.
 //!
-//! Invariant: what is opened without an error was counted once in each number, so in the end they are equal.
+//! Invariant: a store that opens without error adds the same amount to both counters, so they end up equal.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Bytes to read and bytes read; one for all stores that open at the same time.
+/// Bytes to read and bytes read, shared by all stores that open at the same time.
 #[derive(Debug, Default)]
 pub struct Progress {
     bytes_total: AtomicU64,
@@ -15,12 +15,12 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// So many bytes more have to be read.
+    /// Adds to the bytes that have to be read.
     pub fn expect(&self, bytes: u64) {
         self.bytes_total.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// So many bytes of those are read, or turned out to hold nothing that is needed.
+    /// Adds to the bytes that were read, or skipped as unneeded.
     pub fn advance(&self, bytes: u64) {
         self.bytes_done.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -30,7 +30,7 @@ impl Progress {
         self.bytes_total.load(Ordering::Relaxed)
     }
 
-    /// Bytes of those that are read. Another core's may be seen before they are in the total.
+    /// Bytes read so far. Another core's may be visible here before they are in the total.
     pub fn bytes_done(&self) -> u64 {
         self.bytes_done.load(Ordering::Relaxed)
     }

@@ -1,10 +1,9 @@
 //! The runs of one partition file, found from its end backwards.
 //!
-//! Bytes behind the last trailer are what an interrupted append left, and are passed over. A damaged footer, or a damaged
-//! trailer before the last one, is made good from the records, which carry their own checksums.
+//! Bytes after the last trailer come from an interrupted append, and are ignored. A damaged footer, or a damaged
+//! trailer before the last one, is rebuilt from the records, which carry their own checksums.
 //!
-//! Invariant: nothing is changed here; a run that is given out has a footer that was checked, or was rebuilt from records that
-//! were.
+//! Invariant: this module only reads; every returned run has a verified footer, or one rebuilt from verified records.
 
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
@@ -15,14 +14,14 @@ use crate::format::sealed_run::{
 };
 use crate::{Corruption, Error};
 
-/// Bytes that are read with a trailer: the footers of most drained runs are within.
+/// Bytes read together with a trailer: enough for the footers of most flushed runs.
 const WINDOW_BYTES: u64 = 32 << 10;
-/// Bytes that are looked at together where a trailer is missing.
+/// Bytes read at a time when searching for a trailer.
 const SEARCH_BYTES: u64 = 256 << 10;
 const BLOCK: u64 = RUN_BLOCK_BYTES as u64;
 const FIRST_RUN: u64 = BLOCK;
 
-/// A trailer, and a part of the file that it is in, from an offset on.
+/// A trailer, and the offset and bytes of the window that contains it.
 type TrailerWindow = (Trailer, u64, AlignedBuffer);
 
 /// The sequence of a run whose trailer is damaged and that no other run follows. It gets a number when all files of the
@@ -71,7 +70,7 @@ impl FoundRun {
     }
 }
 
-/// Whose file it must be.
+/// The identity that a file must have.
 #[derive(Clone, Copy)]
 pub(super) struct Owner {
     pub(super) cluster_id: [u8; 16],
@@ -79,8 +78,8 @@ pub(super) struct Owner {
     pub(super) partition: u16,
 }
 
-/// Reads the runs of a file; `records_step` bytes at a time where records have to be looked at. Of what `is_interrupted`
-/// nothing is expected.
+/// Reads the runs of a file, `records_step` bytes at a time where records must be read. Trailing runs that match
+/// `is_interrupted` are skipped unchecked.
 pub(super) async fn read_runs<D: Disk>(
     disk: D,
     path: String,
@@ -133,18 +132,18 @@ impl<F: File> RunSearch<F> {
                 Ok(())
             }
             Err(error @ RunError::Newer { .. }) => Err(Error::PartitionFile { path: self.found.path.clone(), error }),
-            // Whether that is damage, or a file that was just being made, its runs will tell.
+            // The runs will show whether this is damage or an interrupted file creation.
             Err(_) => Ok(()),
         }
     }
 
-    /// From the end to the first run.
+    /// Walks from the end of the file to the first run.
     async fn walk(&mut self, is_interrupted: impl Fn(&Trailer) -> bool) -> Result<(), Error> {
         let mut end = self.found.bytes & !(BLOCK - 1);
         let mut next_sequence = None;
         while end > FIRST_RUN {
             let (trailer, damaged_end) = self.last_trailer(end).await?;
-            // A trailer lies in one sector: an interrupted append leaves the whole of it, or nothing.
+            // A trailer lies within one sector, so an interrupted append leaves all of it or none.
             if let (Some(damaged_end), None) = (damaged_end, next_sequence) {
                 let start = trailer.as_ref().map_or(FIRST_RUN, |(trailer, ..)| trailer.end());
                 self.rebuild_gap((start, damaged_end), SEQUENCE_UNKNOWN).await?;
@@ -178,8 +177,8 @@ impl<F: File> RunSearch<F> {
         Ok(())
     }
 
-    /// The last trailer that ends at or before `end`, with the bytes around it; and where the last one that is damaged ends,
-    /// if that is behind it.
+    /// Returns the last valid trailer that ends at or before `end`, with its window, and the end of the last damaged
+    /// trailer after it, if any.
     async fn last_trailer(&self, end: u64) -> Result<(Option<TrailerWindow>, Option<u64>), Error> {
         let (mut window_end, mut damaged_end) = (end, None);
         while window_end > FIRST_RUN {
@@ -238,7 +237,7 @@ impl<F: File> RunSearch<F> {
         Ok(())
     }
 
-    /// A run whose trailer is damaged: its records are still there.
+    /// Rebuilds a run whose trailer is damaged from its records.
     async fn rebuild_gap(&mut self, (start, end): (u64, u64), sequence: u64) -> Result<(), Error> {
         let trailer = Trailer {
             file: self.header,
@@ -265,7 +264,8 @@ impl<F: File> RunSearch<F> {
         Ok(())
     }
 
-    /// Makes a footer from the records between two offsets. With `what`, a record that cannot be read is damage.
+    /// Builds a footer from the records between two offsets. Unless `what` is empty, an unreadable record is reported
+    /// as damage.
     async fn rebuild(
         &mut self,
         mut trailer: Trailer,
@@ -295,7 +295,7 @@ impl<F: File> RunSearch<F> {
             let step = (self.records_step as u64).min(end.next_multiple_of(BLOCK) - read_to);
             let more = self.read(read_to, step).await?;
             let mut kept = AlignedBuffer::default();
-            // Records that were looked at go, in whole blocks.
+            // Discard parsed records, in whole blocks.
             let done = from & !(BLOCK_BYTES - 1);
             kept.extend_from_slice(&held.as_slice()[done.min(held.len())..]);
             kept.extend_from_slice(more.as_slice());

@@ -1,12 +1,11 @@
-//! Keys whose state is the merge of several records: none of them includes the others.
+//! Keys whose state is the merge of several concurrent records.
 //!
-//! While it runs, a store writes records that include what was written of their key before. But a write whose failure was
-//! reported may lie on the disk all the same, as may a hint that was forgotten, or a record that was restored beside others.
-//! Such records are *joined* before the store is used: their values are read, and the whole state is written anew, as one
-//! record at the log's end, which is durable when the store opens. Until then the records stay where they are and the next
-//! start finds them again, so a crash on the way changes nothing; and as nothing else runs meanwhile, no drain or compaction
-//! has to know that a key may have several records. The price is that a store with such keys does not open while the disk
-//! takes no write at all; on a full disk the segment that is kept for deletes takes them.
+//! A running store writes records that include the key's earlier state. But a write that was reported as failed may
+//! still be on disk, as may a dropped hint, or a record that was restored beside others. Recovery *joins* such records:
+//! it reads their values and appends the whole state to the log as one record, which is durable before the store opens.
+//! Until then the old records stay in place, so a crash meanwhile changes nothing. No other work runs at that time, so
+//! log flushes and compactions can assume one record per key. The cost is that a store with such keys cannot open while
+//! the disk accepts no writes at all; on a full disk, the segment reserved for deletes takes the records.
 //!
 //! Invariant: once a store is open, every key's state is in the one record that the index names.
 
@@ -27,27 +26,26 @@ use crate::log::instance::{LARGE, SMALL};
 use crate::write::merge::{fields_of, highest_dot, without_idle_expiry};
 use crate::write::oldest_clock;
 
-/// Where a record is, and how long at most.
+/// A record's place and maximum length.
 type RecordLocation = (Place, usize);
 
-/// The keys, and where the records are that say a part of their state.
+/// The unmerged keys, and the locations of the records that hold parts of their state.
 #[derive(Debug, Default)]
 pub(crate) struct UnmergedKeys {
     keys: BTreeMap<(u16, IndexHash), Vec<RecordLocation>>,
 }
 
 impl UnmergedKeys {
-    /// Whether a key is one of them.
+    /// Whether a key is unmerged.
     pub(super) fn has(&self, partition: u16, hash: IndexHash) -> bool {
         self.keys.contains_key(&(partition, hash))
     }
 
-    /// Whether there are none.
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// One record includes all others of a key.
+    /// Removes a key once one of its records includes all the others.
     pub(super) fn remove(&mut self, partition: u16, hash: IndexHash) {
         self.keys.remove(&(partition, hash));
     }
@@ -58,13 +56,13 @@ impl UnmergedKeys {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Merges a record into an entry where neither includes the other.
+    /// Merges a record into an entry that is concurrent with it.
     pub(super) fn note_unmerged(&mut self, partition: u16, old: &Entry, view: &FieldsView<'_>, found: RecordLocation) {
         let old_place = (old.place, class_bytes(old.size_class));
         let mut merged = self.keydir.versions_of_entry(partition, old);
         merged.merge(&view.versions());
         self.recovery.unmerged.note(partition, old.hash, old_place, Some(found));
-        // A tombstone does not say which database its key is of.
+        // A tombstone does not record its key's database.
         let database = view.database.max(self.keydir.database_of(partition, old));
         self.enter_versions(partition, (view.hash, database), &merged, found);
         debug_assert!(self.has_merged(partition, view), "the index has the state that all records say together");
@@ -105,7 +103,8 @@ impl<D: Disk> Engine<D> {
         self.enter(partition, &view, place, bytes);
     }
 
-    /// Joins the records of every such key. With `moves`, the index lets go of the key first: its records are in logs that go.
+    /// Joins the records of every unmerged key. With `moves` (a migration), the key is first removed from the index,
+    /// because its records are in logs that will be deleted.
     pub(super) async fn merge_unmerged(&mut self, moves: bool) -> Result<(), Error> {
         let keys = std::mem::take(&mut self.recovery.unmerged.keys);
         if keys.is_empty() {
@@ -172,7 +171,7 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// A record that recovery has met; `None` if it cannot be read any more.
+    /// Reads a record again that recovery has seen; `None` if it is no longer readable.
     async fn read_record(
         &self,
         (partition, hash): (u16, IndexHash),
@@ -206,7 +205,7 @@ impl<D: Disk> Engine<D> {
         (segment.file.clone(), segment.path.clone(), segment.bytes)
     }
 
-    /// A key's state cannot be put together. Reading the key is an error from now on, and its records stay where they are.
+    /// Reports a key whose state cannot be reassembled. Reads of it fail from now on, and its records stay in place.
     fn note_lost(
         &mut self,
         (partition, entry): (u16, &Entry),
@@ -217,7 +216,7 @@ impl<D: Disk> Engine<D> {
         self.recovery.report.corruption.push(Corruption { path, offset: place.offset(), what });
         self.partition_files.set_mut(partition).damaged = true;
         if moves {
-            // What goes is copied from where the entry says; what stays is not counted yet.
+            // A record in an old log is copied from the entry's place; one in a partition file is not counted yet.
             let update = |entry: &mut Entry| entry.place = place;
             self.keydir.index.update(partition, entry.hash, |entry| {
                 if place.is_cold() {

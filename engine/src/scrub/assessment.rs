@@ -1,10 +1,10 @@
-//! Which keys damage concerns, and the places that were found.
+//! Determines which keys a damaged range affects, and keeps the findings.
 //!
-//! The records that the index names in bad bytes are read once more, each by itself: a bad range may be longer than the damage,
-//! where a wrong length hides what follows.
+//! Each indexed record in a bad range is read again individually: the range may be longer than the damage, because a
+//! corrupt length hides the records after it.
 //!
-//! Invariants: an entry is called lost only if its own record could not be read. A place is new once, and again only if it has
-//! come to concern more keys.
+//! Invariants: an entry counts as lost only if its own record could not be read. A place is reported once, and again
+//! only if it affects more keys.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,10 +14,10 @@ use super::walk::{BadRange, ScrubTarget};
 use crate::format::record::RecordRef;
 use crate::index::{Entry, Index, IndexHash, Place, class_bytes};
 
-/// One judgement.
+/// The assessment of one bad range.
 pub(super) struct Assessment {
     pub(super) bad: BadRange,
-    /// Partitions whose entries are still to be looked through, and where in the first of them to go on.
+    /// The partitions left to scan, and the cursor in the first.
     partitions: VecDeque<u16>,
     from: u64,
     suspects: Vec<Suspect>,
@@ -37,13 +37,13 @@ pub(super) struct Suspect {
 }
 
 impl Assessment {
-    /// Of bytes that any of these partitions' entries may point into.
+    /// Begins to assess a range into which entries of `partitions` may point.
     pub(super) fn new(bad: BadRange, partitions: VecDeque<u16>) -> Self {
         let partitions = if bad.has_records { partitions } else { VecDeque::new() };
         Self { bad, partitions, from: 0, suspects: Vec::new(), next: 0, lost: Vec::new() }
     }
 
-    /// Looks through about so many entries more; whether that was all.
+    /// Scans about `most` more entries. Returns whether the scan is complete.
     pub(super) fn search(&mut self, index: &Index, target: &ScrubTarget, most: usize) -> bool {
         let mut left = most;
         while let Some(&partition) = self.partitions.front().filter(|_| left > 0) {
@@ -66,7 +66,7 @@ impl Assessment {
         self.partitions.is_empty()
     }
 
-    /// Where the next suspect lies: whole blocks of a file of so many bytes.
+    /// The offset and length, in whole blocks, to read for the next suspect. `end` is the file's length.
     pub(super) fn wanted(&self, end: u64) -> Option<(u64, usize)> {
         let suspect = self.suspects.get(self.next)?;
         let from = suspect.place.offset() & !4095;
@@ -74,7 +74,7 @@ impl Assessment {
         Some((from, usize::try_from(to - from).expect("a record fits memory")))
     }
 
-    /// Judges the suspect whose bytes came.
+    /// Checks the next suspect against the bytes that were read for it.
     pub(super) fn assess(&mut self, bytes: &[u8]) {
         let Some(suspect) = self.suspects.get(self.next) else { return };
         let start = usize::try_from(suspect.place.offset() % 4096).expect("below 4096");
@@ -85,7 +85,7 @@ impl Assessment {
         self.next += 1;
     }
 
-    /// What is lost, of what the index still names there.
+    /// The unreadable suspects whose index entries still point at the same place.
     pub(super) fn lost(self, index: &Index) -> Vec<Suspect> {
         let Self { mut lost, .. } = self;
         lost.retain(|suspect| {
@@ -100,25 +100,25 @@ impl Assessment {
     }
 }
 
-/// Places that are kept.
+/// The number of damaged places that are kept.
 const KEPT: usize = 100;
-/// Places that are recognised when they are met again; with more, some are counted twice.
+/// The number of places remembered for deduplication. Beyond it, some are counted twice.
 const KNOWN: usize = 4096;
 
-/// Bytes on disk that are not what was written.
+/// A corrupt range of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DamagedPlace {
     /// The file.
     pub path: String,
     /// Where the damage begins, to the record, frame or block.
     pub offset: u64,
-    /// How many bytes cannot be trusted for it, at most.
+    /// An upper bound on the length of the damage.
     pub bytes: u64,
-    /// What is damaged.
+    /// The damaged structure, in words.
     pub what: &'static str,
-    /// Keys whose newest record cannot be read; none when nothing in the bytes counts.
+    /// Keys whose newest record is unreadable; 0 if the range has no live record.
     pub keys: u64,
-    /// Partitions of those keys, first and last; of a partition's file, always its own.
+    /// The first and last partition of those keys. For a partition file, always its own partition.
     pub partitions: Option<(u16, u16)>,
     /// The upper 64 bits of those keys' hashes, smallest and largest.
     pub hashes: Option<(u64, u64)>,
@@ -126,7 +126,7 @@ pub struct DamagedPlace {
     pub found_unix_ms: u64,
 }
 
-/// All of a core.
+/// The damaged places that a core's scrub has found.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     newest: VecDeque<DamagedPlace>,
@@ -134,7 +134,7 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// Keeps a place; whether it is new.
+    /// Records a place. Returns whether it is new or affects more keys than before.
     pub(super) fn note(&mut self, target: ScrubTarget, place: &DamagedPlace) -> bool {
         let of_target = (target, place.offset);
         if self.known.get(&of_target).is_some_and(|keys| *keys >= place.keys) {
@@ -151,7 +151,7 @@ impl Findings {
         true
     }
 
-    /// The newest places, oldest of them first.
+    /// The most recent places, oldest first.
     pub(super) fn newest(&self) -> impl Iterator<Item = &DamagedPlace> {
         self.newest.iter()
     }

@@ -1,7 +1,8 @@
 //! Records that cannot be read, and their repair from other replicas.
 //!
-//! A damaged record has lost its bytes, not its versions: index and Merkle tree keep its dots. So the replica stays complete, and the GC
-//! horizon never takes the key for deleted. The repair writes the same versions again, with the values of another replica.
+//! A damaged record has lost its bytes, not its versions: the index and the Merkle tree keep its dots. So the replica
+//! stays complete, and the GC horizon never makes the key look deleted. The repair writes the same versions again, with
+//! another replica's values.
 //!
 //! ```text
 //! a read, the scrub or a compaction finds it ──▶ listed ──▶ a merge brings all its values ──▶ written anew ──▶ the bad bytes go
@@ -20,7 +21,7 @@ use crate::format::frame::BLOCK_BYTES;
 use crate::index::{Entry, Flags, IndexHash, Place};
 use crate::log::instance::{LARGE, SMALL};
 
-/// Damaged records that a core lists at a time.
+/// The maximum number of damaged records that a core lists.
 const RECORDS_MAX: usize = 16_384;
 /// The time between two reviews of the list.
 const REVIEW_US: u64 = 100_000;
@@ -38,7 +39,7 @@ impl Damage {
         self.records.len() < RECORDS_MAX
     }
 
-    /// Whether a listed record is of a partition.
+    /// Whether a partition has a listed record.
     pub(crate) fn is_in_partition(&self, partition: u16) -> bool {
         self.first_partition_from(partition) == Some(partition)
     }
@@ -59,7 +60,7 @@ impl<D: Disk> Engine<D> {
         self.damaged_entry(key.partition, IndexHash::of(key.hash)).is_some()
     }
 
-    /// The first of the core's own partitions, at or behind `from`, with damaged records or files.
+    /// The first of the core's own partitions, at or after `from`, with damaged records or files.
     pub fn damaged_partition_from(&self, from: u16) -> Option<u16> {
         let owned = self.partitions.owned();
         let listed = self.damage.first_partition_from(from).filter(|partition| owned.contains(partition));
@@ -70,14 +71,14 @@ impl<D: Disk> Engine<D> {
         before.find(|partition| self.partition_files.set(*partition).damaged).or(listed)
     }
 
-    /// The keys of a partition whose records are damaged, ascending, from a hash on. The upper 72 bits of each hash are told.
+    /// The hashes (upper 72 bits) of a partition's keys with damaged records, ascending from `from`.
     pub fn damaged_keys(&self, partition: u16, from: u128) -> impl Iterator<Item = u128> {
         let range = (partition, IndexHash::of(from))..=(partition, IndexHash::of(u128::MAX));
         self.damage.records.range(range).map(|((_, hash), _)| u128::from(hash.high) << 64 | u128::from(hash.low) << 56)
     }
 
-    /// Lets a compaction replace the damaged files of a partition: the caller knows that no operator needs their bytes. Nothing happens
-    /// while a record of the partition waits for its repair.
+    /// Allows a compaction to replace a partition's damaged files: the caller knows that no operator needs them. Does
+    /// nothing while a record of the partition awaits repair.
     pub fn discard_damaged_files(&mut self, partition: u16) {
         let waits = self.damage.is_in_partition(partition) || !self.damage.has_room();
         if self.partition_files.set(partition).damaged && !waits {
@@ -118,8 +119,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Has a file with bad bytes replaced as soon as none of its records waits for a repair. The index still knows where
-    /// every record lies; a start would have to find them through the damaged headers, footers and lengths.
+    /// Schedules a damaged file to be replaced once none of its records awaits repair. The index still knows every
+    /// record's place; recovery would have to find them through the damaged headers, footers and lengths.
     pub(crate) fn schedule_rewrite(&mut self, partition: u16, file: u16) {
         if file < Place::LOG_FILES {
             self.mark_segment_damaged(file);
@@ -129,7 +130,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// A start takes a damaged last frame for a torn write, and reports nothing. So another frame has to follow.
+    /// Appends an empty frame, because recovery would take a damaged last frame for a torn write and not report it.
     fn append_behind_damage(&mut self, segment: u16) {
         let may_write = !self.failures.read_only && !self.failures.awaits_incarnation && !self.closing;
         let log =
@@ -171,14 +172,14 @@ impl<D: Disk> Engine<D> {
         self.keydir.index.get(partition, hash).filter(is_listed)
     }
 
-    /// Takes the records off the list that were written anew, and lets go on what has waited for them.
+    /// Takes rewritten records off the list, and resumes the work that waited for them.
     pub(crate) fn review_damage(&mut self) {
         if self.now_us < self.damage.next_review_us {
             return;
         }
         self.damage.next_review_us = self.now_us + REVIEW_US;
         let listed: Vec<(u16, IndexHash)> = self.damage.records.keys().copied().collect();
-        // Damage that waits for its repair may hold the drains back.
+        // Damage that awaits repair may block log flushes.
         let can_flush_all_segments = |instance| {
             self.flushable_segments(instance).count() == self.wal.instances[usize::from(instance)].sealed.len()
         };
@@ -188,7 +189,7 @@ impl<D: Disk> Engine<D> {
             && can_flush_all_segments(LARGE);
         for &(partition, hash) in &listed {
             match self.damaged_entry(partition, hash) {
-                // The log is emptied of the record, or of older ones that it hides: see `compaction::placeholders`.
+                // Flush the record, or the older ones that it shadows, out of the log: see `compaction::placeholders`.
                 Some(entry)
                     if entry.is_gone() && (!entry.place.is_cold() || entry.clock >= self.wal.replayed_from(&[])) =>
                 {
@@ -212,8 +213,8 @@ impl<D: Disk> Engine<D> {
         self.resume_suspended_flush();
     }
 
-    /// No replica has a key any more that was purged, so its record cannot be repaired. It hides only older records in
-    /// its partition's files, and their footers tell a start of it until a compaction replaces all of them at once.
+    /// Drops the damaged record of a purged key, which no replica can repair. It shadows only older records in its
+    /// partition's files, and recovery learns of it from their footers until a compaction replaces all of them at once.
     fn drop_damaged_purged(&mut self, partition: u16, entry: &Entry) {
         assert!(entry.place.is_cold(), "a start would not know of a damaged record in the log");
         self.pacing.compacts_purged = true;

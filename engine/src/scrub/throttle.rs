@@ -1,24 +1,25 @@
-//! How fast the scrub goes: everything once in a cycle's time.
+//! The scrub's rate limit: a token bucket sized to read all data once per cycle time.
 //!
-//! Invariant: what is read in a long time is what the rate allows, but for the last step.
+//! Invariant: over a long time, reads exceed the rate by at most the last step.
 
 use crate::limits::Limits;
 
-/// What may be read.
+/// The scrub's read budget.
 #[derive(Debug, Default)]
 pub(super) struct ScrubThrottle {
-    /// In bytes times a cycle's microseconds, so that a small store's bytes an hour are counted exactly. A step is a debt.
+    /// In bytes times a cycle's microseconds, so that a small store's few bytes an hour are counted exactly. A step may
+    /// overdraw it.
     credit: i128,
     refilled_us: u64,
 }
 
 impl ScrubThrottle {
-    /// Time has gone on; so many bytes are there in all.
+    /// Adds credit for the elapsed time. `bytes` is the total size of the data.
     pub(super) fn refill(&mut self, now_us: u64, bytes: u64, limits: &Limits) {
         let elapsed = now_us.saturating_sub(self.refilled_us);
         self.refilled_us = now_us;
         let rate = i128::from(bytes).min(i128::from(limits.scrub_rate_max) * i128::from(limits.scrub_cycle_s));
-        // What could not be used, because something else went first, is not made up for at once.
+        // Cap the credit, so that a delay by other work causes no burst.
         let most = limits.compaction_read_bytes as i128 * cycle_us(limits);
         self.credit = (self.credit + rate * i128::from(elapsed)).min(most);
     }
@@ -28,7 +29,7 @@ impl ScrubThrottle {
         self.credit >= 0
     }
 
-    /// So many bytes were read.
+    /// Charges for bytes that were read.
     pub(super) fn spend(&mut self, bytes: u64, limits: &Limits) {
         self.credit -= i128::from(bytes) * cycle_us(limits);
     }

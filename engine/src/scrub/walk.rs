@@ -1,11 +1,11 @@
-//! A walk through one file, and the reads that it asks for: header, records, footers and trailers of a partition's file;
-//! header and frames of a segment.
+//! Verifies one file piece by piece: the header, records, footers and trailers of a partition file, or the header and
+//! frames of a segment.
 //!
-//! The walk does not know what bad bytes mean. A read runs in the background and judges nothing: what the disk cannot give
-//! comes as zeros, which no checksum accepts where something was written.
+//! The walk only finds bad ranges; it does not interpret them. Reads run in the background and return unreadable blocks
+//! as zeros, which fail the checksum of any written data.
 //!
-//! Invariants: every byte that a checksum covers is compared with it once, and where it does not match is in `bad`; a read
-//! gives as many bytes as were asked for.
+//! Invariants: every byte that a checksum covers is verified once, and every mismatch is in `bad`; a read returns as
+//! many bytes as were requested.
 
 use std::collections::VecDeque;
 
@@ -18,28 +18,28 @@ use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::log::segments::Segment;
 use crate::partition_files::{FileSet, PartitionFile};
 
-/// A file, as it was when the scrub came to its partition or to the log.
+/// Identifies a file as of the time the scrub reached its partition or the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ScrubTarget {
-    /// Of a segment, any of the core.
+    /// For a segment, any partition of the core.
     pub(super) partition: u16,
-    /// As in a place.
+    /// The file number, as in a `Place`.
     pub(super) file: u16,
-    /// Another one means other contents.
+    /// Changes when the file is reused or replaced.
     pub(super) file_use: u64,
 }
 
-/// Bytes that are not what was written.
+/// A range that failed verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BadRange {
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) what: &'static str,
-    /// Records may be in it, so the index may name some.
+    /// The range may contain records, so index entries may point into it.
     pub(super) has_records: bool,
 }
 
-/// A walk.
+/// The state of the verification of one file.
 pub(super) struct Walk<F> {
     pub(super) target: ScrubTarget,
     pub(super) path: String,
@@ -47,7 +47,7 @@ pub(super) struct Walk<F> {
     /// Where the file ends for the scrub.
     pub(super) end: u64,
     parts: VecDeque<FileRegion<F>>,
-    /// Up to here its bytes were counted; some blocks are read twice.
+    /// Bytes up to this offset were counted; some blocks are read twice.
     covered: u64,
     pub(super) bad: VecDeque<BadRange>,
 }
@@ -60,7 +60,7 @@ enum FileRegion<F> {
 }
 
 impl<F: Clone> Walk<F> {
-    /// Through a segment that is written no more.
+    /// A walk through a sealed segment.
     pub(super) fn of_segment(target: ScrubTarget, segment: &Segment<F>) -> Self {
         let (from, end) = (SEGMENT_HEADER_BYTES as u64, segment.written.max(SEGMENT_HEADER_BYTES as u64));
         let layout = Layout::Frames { sequence: segment.sequence };
@@ -70,7 +70,7 @@ impl<F: Clone> Walk<F> {
         Self::new(target, (segment.path.clone(), segment.file.clone()), end, parts)
     }
 
-    /// Through a partition's file, as far as its runs of now reach.
+    /// A walk through a partition file, up to the end of its current runs.
     pub(super) fn of_file(
         target: ScrubTarget,
         set: &FileSet<F>,
@@ -101,7 +101,7 @@ impl<F: Clone> Walk<F> {
         Self { target, path, file, end, parts, covered: 0, bad: VecDeque::new() }
     }
 
-    /// What to read next; `None` at the end.
+    /// The next read; `None` at the end.
     pub(super) fn wanted(&self, most: usize) -> Option<Fetch<F>> {
         let (offset, bytes) = match self.parts.front()? {
             FileRegion::SegmentHeader { .. } | FileRegion::FileHeader(_) => (0, BLOCK_BYTES),
@@ -115,7 +115,7 @@ impl<F: Clone> Walk<F> {
         Some(Fetch { file: self.file.clone(), offset, bytes })
     }
 
-    /// Takes what was wanted; how many bytes of the file are new in it.
+    /// Checks the bytes that `wanted` asked for. Returns how many of them were not read before.
     pub(super) fn push(&mut self, bytes: &AlignedBuffer) -> u64 {
         let Some(fetch) = self.wanted(bytes.len()) else { return 0 };
         let end = (fetch.offset + bytes.len() as u64).min(self.end);
@@ -128,7 +128,7 @@ impl<F: Clone> Walk<F> {
         new
     }
 
-    /// Whether the part is through.
+    /// Checks the next bytes of a region. Returns whether the region is finished.
     fn check(&mut self, part: &mut FileRegion<F>, bytes: &AlignedBuffer) -> bool {
         let mut bad = |from, to, what| self.bad.push_back(BadRange { from, to, what, has_records: false });
         match part {
@@ -196,19 +196,19 @@ fn ending_start(trailer: &Trailer) -> u64 {
     (trailer.footer_start() & !(RUN_BLOCK_BYTES as u64 - 1)).min(trailer.offset)
 }
 
-/// Whether a run's footer is the one that its trailer tells of, and whether the trailer on disk is that one.
+/// Checks that a run's footer matches `trailer`, and that the trailer on disk equals it.
 fn check_ending(trailer: &Trailer, held: &[u8]) -> (Result<(), RunError>, bool) {
     let start = ending_start(trailer);
     let from = |offset: u64| usize::try_from(offset - start).ok().and_then(|at| held.get(at..)).unwrap_or_default();
     let footer = match FooterRef::check(from(trailer.footer_start().max(start)), trailer) {
-        // It is what was written.
+        // A footer in an older format is intact too.
         Ok(_) | Err(RunError::SiblingsUnknown) => Ok(()),
         Err(error) => Err(error),
     };
     (footer, Trailer::decode(from(trailer.offset), trailer.offset).as_ref() == Ok(trailer))
 }
 
-/// Lets all records go by that are there; whether there will be no more.
+/// Parses all buffered records. Returns whether the input is exhausted.
 fn pass_over<F>(reader: &mut InputReader<F>) -> bool {
     loop {
         match reader.next() {
@@ -219,24 +219,24 @@ fn pass_over<F>(reader: &mut InputReader<F>) -> bool {
     }
 }
 
-/// What to read: whole blocks.
+/// A read request, in whole blocks.
 pub(crate) struct Fetch<F> {
     pub(crate) file: F,
     pub(crate) offset: u64,
     pub(crate) bytes: usize,
 }
 
-/// What came.
+/// The result of a read.
 pub(crate) struct Fetched {
     pub(crate) bytes: AlignedBuffer,
-    /// Nothing at all could be read: that says more of the disk than of the bytes.
+    /// Set if no block could be read, which suggests a failing disk rather than bad data.
     pub(crate) error: Option<DiskError>,
-    /// The disk refused another file, so nothing was read: it fails as a whole, perhaps for a short time.
+    /// The read was skipped because another file is unreadable too: the whole disk is failing, perhaps briefly.
     pub(crate) probe_failed: bool,
 }
 
 impl<F: File> Fetch<F> {
-    /// Reads only if the disk gives the first block of `probe`.
+    /// Reads only if the first block of `probe` is readable.
     pub(crate) async fn run_after_probe(self, probe: Option<F>) -> Fetched {
         if let Some(probe) = probe
             && let Err(error) = probe.read_at(0, BLOCK_BYTES).await
@@ -246,7 +246,7 @@ impl<F: File> Fetch<F> {
         self.run().await
     }
 
-    /// Reads; where that fails, block by block, because a disk that has lost a sector refuses all that was asked for with it.
+    /// Reads the range. If that fails, reads block by block, because one bad sector fails the whole request.
     pub(crate) async fn run(self) -> Fetched {
         let Self { file, offset, bytes } = self;
         let mut error = None;
@@ -265,7 +265,7 @@ impl<F: File> Fetch<F> {
                 out
             }
         };
-        // A file may have been cut.
+        // The file may have been truncated.
         out.resize_zeroed(bytes);
         Fetched { bytes: out, error, probe_failed: false }
     }

@@ -1,4 +1,4 @@
-//! The manifest of one core's part of a snapshot: which files belong to it, how long they are at least, and of which use.
+//! The manifest of one core's part of a snapshot: its files, with their minimum lengths and sequences.
 //!
 //! ```text
 //! annulus snapshot 1
@@ -8,12 +8,12 @@
 //! crc 89abcdef
 //! ```
 //!
-//! The last line is the CRC-32 of everything before it, so a manifest that was cut off, or of which a part was never written,
-//! is told from a whole one. Paths are relative to the snapshot's directory.
+//! The last line is the CRC-32 of everything before it, which detects a truncated or partly written manifest. Paths are
+//! relative to the snapshot's directory.
 //!
-//! It opens no file and does not check that the named files are there.
+//! This module opens no file and does not check that the named files exist.
 //!
-//! Invariant: a manifest that was accepted says what was written, and names files below its directory only.
+//! Invariant: an accepted manifest equals the one written, and names only files inside its directory.
 
 use std::fmt::Write;
 use std::ops::Range;
@@ -25,9 +25,9 @@ pub const MANIFEST_FORMAT: u32 = 1;
 /// A partition file of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestFile {
-    /// Below the snapshot's directory, and below the data directory.
+    /// The same path relative to the snapshot's directory and to the data directory.
     pub path: String,
-    /// Where its newest run that counts ends. Bytes behind it are not part of the snapshot.
+    /// The end of its newest valid run. Later bytes are not part of the snapshot.
     pub bytes: u64,
     /// The sequence of that run.
     pub sequence: u64,
@@ -36,13 +36,13 @@ pub struct ManifestFile {
 /// A segment of the log in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestSegment {
-    /// Below the snapshot's directory, and below the data directory.
+    /// The same path relative to the snapshot's directory and to the data directory.
     pub path: String,
     /// Its length.
     pub bytes: u64,
     /// Where its last durable frame ends; zeros follow.
     pub written: u64,
-    /// Which use of the file it is.
+    /// The segment's sequence, which identifies this use of the file.
     pub sequence: u64,
 }
 
@@ -67,22 +67,22 @@ pub struct Manifest {
     pub segments: Vec<ManifestSegment>,
 }
 
-/// Why a text is no manifest.
+/// Why a manifest could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// It does not begin as one does.
+    /// The text does not begin with a manifest's first line.
     #[error("this is not a manifest of an Annulus snapshot")]
     Foreign,
-    /// The last line is missing, or its checksum is of something else.
+    /// The last line is missing, or the checksum does not match.
     #[error("the manifest is damaged or was cut off: its checksum does not match")]
     Damaged,
     /// Written by a newer version.
     #[error("the manifest has format {found}; this version reads up to {MANIFEST_FORMAT}")]
     Newer {
-        /// As written.
+        /// The manifest's format number.
         found: u32,
     },
-    /// A line that no writer writes.
+    /// The line with this number is malformed.
     #[error("line {0} of the manifest makes no sense")]
     Line(usize),
 }
@@ -94,7 +94,7 @@ pub fn manifest_name(core: u16) -> String {
 }
 
 impl Manifest {
-    /// As it is written.
+    /// The manifest's text, including the checksum line.
     #[must_use]
     pub fn encode(&self) -> String {
         let Self { core, cores, layout, partitions, node, cluster_id, files, segments } = self;
@@ -115,7 +115,7 @@ impl Manifest {
         text
     }
 
-    /// Reads and checks one.
+    /// Parses and verifies a manifest.
     pub fn parse(bytes: &[u8]) -> Result<Self, ManifestError> {
         let text = std::str::from_utf8(bytes).map_err(|_| ManifestError::Damaged)?;
         let format = text.strip_prefix(FIRST_LINE).ok_or(ManifestError::Foreign)?;
@@ -190,7 +190,7 @@ fn parse_identity(line: &str) -> Option<Manifest> {
     })
 }
 
-/// A path that leads nowhere else.
+/// Accepts only a relative path that stays inside its directory.
 fn below(path: &str) -> Option<String> {
     let is_plain = |part: &str| !matches!(part, "" | "." | "..");
     path.split('/').all(is_plain).then(|| path.to_owned())

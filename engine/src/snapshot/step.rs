@@ -1,8 +1,8 @@
 //! One step of a snapshot in the background: directories, links, a piece of a copy, the manifest.
 //!
-//! It decides nothing but whether a link is possible at all.
+//! A step only performs I/O. Its one decision is whether a hard link is possible.
 //!
-//! Invariant: a step that has ended well leaves only durable bytes behind a name that a later step makes durable.
+//! Invariant: after a successful step, a name that a later step makes durable refers only to durable bytes.
 
 use std::collections::BTreeSet;
 
@@ -13,20 +13,20 @@ use crate::format::frame::BLOCK_BYTES;
 
 /// The work of a step.
 pub(crate) enum SnapshotStep<F> {
-    /// Looks whether the core's part is not there yet, and makes its directories.
+    /// Checks that the core's part does not exist yet, and creates its directories.
     Begin { directory: String, log_directory: String, manifest: String },
-    /// Gives files a second name. Each pair is the old path and the new one.
+    /// Creates hard links. Each pair is the existing path and the new one.
     Link(Vec<(String, String)>),
     /// Copies a piece of a file.
     Copy(Piece<F>),
-    /// Makes the names durable, looks whether all `files` are still there, and then writes the manifest.
+    /// Syncs the directories, checks that all `files` still exist, and then writes the manifest.
     End { directories: Vec<String>, files: Vec<String>, manifest: String, text: String },
 }
 
 /// A piece of a file that is copied.
 pub(crate) struct Piece<F> {
     pub(crate) from: F,
-    /// `None`: it is made, at `path`.
+    /// `None`: the file is created at `path`.
     pub(crate) to: Option<F>,
     pub(crate) path: String,
     pub(crate) offset: u64,
@@ -38,20 +38,20 @@ pub(crate) struct Piece<F> {
 /// The result of a step.
 pub(crate) enum SnapshotStepOutcome<F> {
     Begun,
-    /// Those of the links, by their number, that the file system does not make.
+    /// The indices of the links that the file system could not create.
     Linked(Vec<usize>),
     Copied(F),
     Ended,
 }
 
-/// How a step ended, and of which snapshot it was.
+/// A step's result, with the id of its snapshot.
 pub(crate) struct SnapshotStepDone<F> {
     pub(crate) id: u64,
     pub(crate) result: Result<SnapshotStepOutcome<F>, SnapshotError>,
 }
 
 impl<F: File> SnapshotStep<F> {
-    /// Does it.
+    /// Performs the step.
     pub(crate) async fn run<D: Disk<File = F>>(self, disk: &D) -> Result<SnapshotStepOutcome<F>, SnapshotError> {
         match self {
             SnapshotStep::Begin { directory, log_directory, manifest } => {
@@ -136,7 +136,7 @@ async fn copy<D: Disk>(disk: &D, piece: Piece<D::File>) -> Result<D::File, DiskE
     Ok(to)
 }
 
-/// Writes a whole file and makes it durable, its name included. A part of it is told from the whole by its last line.
+/// Writes a file and makes it and its name durable. A partial write is detected by the manifest's last line.
 async fn write<D: Disk>(disk: &D, path: &str, bytes: &[u8]) -> Result<(), DiskError> {
     let file = disk.open(path, OpenMode::Prepare).await?;
     let mut buffer = AlignedBuffer::with_capacity(bytes.len().next_multiple_of(BLOCK_BYTES));

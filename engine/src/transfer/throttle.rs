@@ -1,39 +1,41 @@
-//! How fast partitions move: as fast as the disks can, unless clients wait much longer for theirs than they do otherwise.
+//! The adaptive rate limit of partition transfers: as fast as the disks allow, unless client latency rises markedly.
 //!
-//! Each side keeps to what its own clients feel: who reads records for another node, and who takes them. Log writes tell, because
-//! every client's write waits for one. Beside clients that write, a move begins at the least rate and speeds up while they fare well.
+//! Sender and receiver each protect their own clients. The signal is log write latency, because every client write
+//! waits for a log write. While clients write, a transfer starts at the minimum rate and speeds up as long as latency
+//! stays low.
 //!
-//! Invariant: there is a least rate, so that whatever moves arrives.
+//! Invariant: the rate has a minimum, so every transfer completes.
 
-/// Between two looks at how clients fare.
+/// The interval between rate adjustments.
 const LOOK_EVERY_US: u64 = 100_000;
-/// Whoever has not moved anything for so long does not disturb anybody.
+/// After this long without transferred bytes, transfers count as inactive.
 const MOVING_US: u64 = 200_000;
-/// Looks without a log write, after which nobody is taken to wait for one.
+/// After this many intervals without a log write, clients count as idle.
 const IDLE_LOOKS: u32 = 10;
-/// Log writes may take one and a half times as long as otherwise, and this more.
+/// Log writes may take 1.5 times their baseline latency, plus this margin.
 const SLOWER_US: f64 = 200.0;
-/// From here on the rate is no limit.
+/// This rate means no limit.
 const RATE_MAX: u64 = 8 << 30;
 
-/// See the module.
+/// A token bucket whose rate follows log write latency.
 #[derive(Debug)]
 pub(crate) struct TransferThrottle {
-    /// How long log writes take: while nothing moves, learned from the last few hundred; while something does, from the last few.
+    /// Moving averages of log write latency: over the last few hundred writes without transfers, and the last few with.
     quiet_us: f64,
     moving_us: f64,
-    /// The longest log write since the last look, and the usual one of a look while nothing moves. A mean would hide what makes p99.9.
+    /// The longest log write in this interval, and its usual value without transfers. A mean would hide the p99.9
+    /// latency.
     longest_us: u64,
     quiet_longest_us: f64,
-    /// Log writes since the last look, and how many looks found none.
+    /// Log writes in this interval, and the number of consecutive intervals without any.
     writes: u32,
     idle_looks: u32,
     /// Bytes a second.
     rate: u64,
     rate_min: u64,
-    /// Bytes that may be moved now. What is moved is counted when it is known: this may fall below zero.
+    /// Bytes that may be transferred now. Bytes are charged once they are known, so this may be negative.
     credit: i64,
-    /// Bytes since the last look.
+    /// Bytes transferred in this interval.
     moved: u64,
     refilled_us: u64,
     looked_us: u64,
@@ -41,7 +43,7 @@ pub(crate) struct TransferThrottle {
 }
 
 impl TransferThrottle {
-    /// Nothing has moved yet; never slower than `rate_min` bytes a second.
+    /// A throttle that never goes below `rate_min` bytes a second.
     pub(crate) fn new(rate_min: u64) -> Self {
         assert!(rate_min > 0, "what moves arrives");
         Self {
@@ -65,7 +67,7 @@ impl TransferThrottle {
         self.moved_us.is_some_and(|moved_us| now_us.saturating_sub(moved_us) < MOVING_US)
     }
 
-    /// A log write took so long.
+    /// Records the latency of a log write.
     pub(crate) fn note(&mut self, now_us: u64, took_us: u64) {
         let is_moving = self.is_moving(now_us);
         let (estimate, share) = if is_moving { (&mut self.moving_us, 0.1) } else { (&mut self.quiet_us, 0.005) };
@@ -74,14 +76,14 @@ impl TransferThrottle {
         self.writes += 1;
     }
 
-    /// Time has gone on.
+    /// Adds credit for the elapsed time, and adjusts the rate once per interval.
     pub(crate) fn refill(&mut self, now_us: u64) {
         let elapsed_us = now_us.saturating_sub(self.looked_us);
         if elapsed_us >= LOOK_EVERY_US {
             self.look(now_us, elapsed_us);
             self.looked_us = now_us;
         }
-        // What could not be used is not made up for.
+        // Unused credit does not accumulate.
         let elapsed_us = now_us.saturating_sub(std::mem::replace(&mut self.refilled_us, now_us)).min(LOOK_EVERY_US);
         let refill = u128::from(self.rate) * u128::from(elapsed_us) / 1_000_000;
         let refill = i64::try_from(refill).expect("the rate has a limit");
@@ -109,12 +111,12 @@ impl TransferThrottle {
         }
     }
 
-    /// About so many bytes may be moved in one go.
+    /// The approximate number of bytes to transfer at once.
     pub(crate) fn portion(&self) -> usize {
         usize::try_from(self.rate / (1_000_000 / LOOK_EVERY_US)).unwrap_or(usize::MAX)
     }
 
-    /// Whether more may be moved now.
+    /// Whether more bytes may be transferred now.
     pub(crate) fn allows(&self) -> bool {
         self.rate == RATE_MAX || self.credit >= 0
     }
@@ -124,27 +126,27 @@ impl TransferThrottle {
         self.rate
     }
 
-    /// So many bytes are moved.
+    /// Charges for transferred bytes.
     pub(crate) fn spend(&mut self, now_us: u64, bytes: usize) {
         self.moved += bytes as u64;
         self.credit = self.credit.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
         self.note_moving(now_us);
     }
 
-    /// Of the bytes that were spent beforehand so many have been moved.
+    /// Replaces an advance charge of `spent` bytes by the `moved` bytes actually transferred.
     pub(crate) fn settle(&mut self, now_us: u64, spent: usize, moved: usize) {
         self.moved = self.moved.saturating_sub(spent as u64);
         self.credit = self.credit.saturating_add_unsigned(spent as u64);
         self.spend(now_us, moved);
     }
 
-    /// What was moved still keeps the disk busy: log writes of now tell how clients fare beside it.
+    /// Marks transfers as active: they still load the disk, so current log writes measure their effect.
     pub(crate) fn note_moving(&mut self, now_us: u64) {
         self.moved_us = Some(now_us);
     }
 }
 
-/// Moves an estimate towards what was measured, by a share of the way.
+/// Updates an exponential moving average, giving the new sample the weight `share`.
 fn learn(estimate: &mut f64, took_us: u64, share: f64) {
     let took_us = took_us as f64;
     *estimate = if *estimate == 0.0 { took_us } else { *estimate + (took_us - *estimate) * share };
