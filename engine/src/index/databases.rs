@@ -1,7 +1,7 @@
-//! What a store knows of databases: how many keys each has, and which keys are whose.
+//! Redis' numbered databases: key counts per database, and the database of each key.
 //!
-//! A key's stored name says its database ([`Database::split`]), but names are not in memory. So the side table has a row for every key
-//! of another database than 0: what SELECT 1 to 15 costs is paid by those who use it.
+//! A key's stored name encodes its database ([`Database::split`]), but names are not in memory. So the side table has a
+//! row for every key outside database 0, and only users of SELECT 1 to 15 pay for the feature.
 
 use annulus_object::Database;
 
@@ -11,13 +11,13 @@ use crate::index::side_table::DatabaseKeys;
 use crate::{ReadPlan, ScanEntry};
 
 impl<D: Disk> Engine<D> {
-    /// Whether anything may be here of another database than 0, for other nodes included.
+    /// Whether the store may hold a key or hint of a database other than 0.
     pub fn has_databases(&self) -> bool {
         self.keydir.side.has_databases() || self.pending.writes_databases
     }
 
-    /// Number of keys of a database in those of this core's partitions that `is_wanted` names, with writes that are not durable yet.
-    /// Costs a look at each of these partitions, and at each such write.
+    /// Number of keys of a database in the partitions that `is_wanted` selects, including pending writes. Linear in the
+    /// number of partitions and of pending writes.
     pub fn keys_of(&self, database: Database, is_wanted: impl Fn(u16) -> bool) -> u64 {
         let owned = self.partitions.owned();
         let is_own = |partition: u16| owned.contains(&partition) && is_wanted(partition);
@@ -27,7 +27,7 @@ impl<D: Disk> Engine<D> {
         self.with_pending(durable, |write| is_own(write.partition) && write.is_of(database))
     }
 
-    /// Keys of each database, by its number; those of all but 0 as far as they are durable.
+    /// Key counts by database number. For databases other than 0, only durable keys are counted.
     pub fn databases(&self) -> [DatabaseKeys; Database::COUNT] {
         let mut databases = [DatabaseKeys::default(); Database::COUNT];
         let (mut keys, mut expiring) = (self.keys(), self.expiring_keys());
@@ -44,7 +44,8 @@ impl<D: Disk> Engine<D> {
         databases
     }
 
-    /// Whether a key of a scan is of a database, as far as is known before its record is read: then its name says it.
+    /// Whether a scanned key may belong to `database`, judged without a disk read. The key's name in the record is
+    /// definitive.
     pub fn may_be_of(&self, entry: &ScanEntry, database: Database) -> bool {
         match entry {
             ScanEntry::InMemory(record) => Database::split(record.key()).0 == database,

@@ -16,11 +16,11 @@ use crate::merkle::trees::Trees;
 use crate::partitions::Partitions;
 use crate::write::is_expired;
 
-/// Records whose place in the index is asked for together.
+/// Prefetch distance, in records.
 pub(crate) const PREFETCH_RECORDS: u32 = 16;
 
-/// The records for which memory has yet to be asked: that which says where a key's slots are (`far`), and the slots (`near`). Both stay
-/// some records ahead of the one that is entered, so that its memory has come.
+/// The records not yet prefetched: for chunk pointers (`far`) and for slots (`near`). Both run ahead of the record
+/// being indexed, so that its memory is cached in time.
 pub(crate) struct PrefetchCursor<'a> {
     far: &'a [u8],
     near: &'a [u8],
@@ -44,7 +44,7 @@ impl KeyDirectory {
         }
     }
 
-    /// Adds one partition for hints.
+    /// Adds a hint partition.
     pub(crate) fn add_hints(&mut self) {
         self.index.add_hints();
         self.side.add_hints();
@@ -71,21 +71,21 @@ impl KeyDirectory {
             return None;
         }
         let extra = self.side.get(partition, entry.hash);
-        // Without it the version would count as one that has seen nothing, or that never expires.
+        // Without its row the version would appear to have no context and no expiry.
         assert!(extra.is_some(), "an entry with the flag has a row");
         extra
     }
 
-    /// Whether an entry is of one version, whose dot and floor say all that it has seen.
+    /// Whether an entry is a single version whose dot and context floor are its whole context.
     #[inline]
     pub(crate) fn is_plain(&self, partition: u16, entry: &Entry) -> bool {
-        // Most rows are there for an expiry, and need not be looked for.
+        // Most rows exist only for an expiry time, and need no lookup here.
         let may_have_context = entry.flags.contains(Flags::EXTRA) && self.side.has_contexts(partition);
         let has_context = || self.extra_of(partition, entry).is_some_and(|extra| !extra.context.is_empty());
         !(entry.has_siblings() || may_have_context && has_context())
     }
 
-    /// The versions of an entry. Of one of which nothing is left, what it hides.
+    /// The versions of an entry. For a purged key, only the context that it hides.
     pub(crate) fn versions_of_entry(&self, partition: u16, entry: &Entry) -> Versions {
         let extra = self.extra_of(partition, entry).unwrap_or_default();
         let (actor, floor) = self.version_of(partition, entry);
@@ -117,7 +117,8 @@ impl KeyDirectory {
     #[inline]
     pub(crate) fn has_expired(&self, partition: u16, entry: &Entry, now_ms: u64) -> bool {
         let has_expired = || self.expires_at(partition, entry).is_some_and(|at| is_expired(at, now_ms));
-        // A session is used far more often than one of its partition expires: then its row need not be looked for.
+        // Sessions are read far more often than one in their partition expires, so the row lookup can usually be
+        // skipped.
         if entry.flags == Flags::EXTRA && !self.side.may_be_due(partition, now_ms) {
             debug_assert!(!has_expired(), "nothing is due before the least instant");
             return false;
@@ -131,18 +132,18 @@ impl KeyDirectory {
         self.extra_of(partition, entry).map(|extra| extra.expires_at_ms).filter(|at| *at > 0)
     }
 
-    /// Whether it has siblings, and one of them is no tombstone. Which of them have expired only their record tells.
+    /// Whether an entry has siblings of which one is not a tombstone. Only the record shows which of them have expired.
     pub(crate) fn has_sibling_with_value(&self, partition: u16, entry: &Entry) -> bool {
         let has_value = |extra: Extra<'_>| extra.siblings.iter().any(|version| !version.deletes);
         entry.has_siblings() && self.extra_of(partition, entry).is_some_and(has_value)
     }
 
-    /// Durable keys that a partition has of a database.
+    /// Number of durable keys of a database in a partition.
     pub(crate) fn durable_keys_of(&self, partition: u16, database: Database) -> usize {
         let keys = |count: &DatabaseKeys| usize::try_from(count.keys).expect("keys fit memory");
         let counts = self.side.databases_in(partition);
         match database {
-            // It has the rest.
+            // Database 0 has all other keys.
             Database::ZERO => self.index.live_in(partition) - counts.into_iter().flatten().map(keys).sum::<usize>(),
             other => counts.map_or(0, |counts| keys(&counts[usize::from(other.number())])),
         }
@@ -153,8 +154,8 @@ impl KeyDirectory {
         self.extra_of(partition, entry).unwrap_or_default().database
     }
 
-    /// Whether a record says what the index has of its key. While a compaction moves the index over, or when it has replaced the
-    /// file that is being read, the index points at a copy.
+    /// Whether a record holds the state that the index has for its key. The places may differ: during or after a
+    /// compaction the index may point to a copy.
     pub(crate) fn is_current(&self, record: &RecordRef<'_>, place: Place) -> bool {
         let partition = record.partition();
         let entry = self.index.get(partition, IndexHash::of(record.hash()));
@@ -166,7 +167,7 @@ impl KeyDirectory {
         }
     }
 
-    /// Offsets and keys of the records that the index names in a file of a partition, ascending.
+    /// Offsets and key hashes of the records that the index points to in a partition's file, ascending.
     pub(crate) fn records_in(&self, partition: u16, file: u16) -> VecDeque<(u64, IndexHash)> {
         let mut records = Vec::new();
         self.index.scan(partition, 0, usize::MAX, |entry| {
@@ -178,14 +179,14 @@ impl KeyDirectory {
         records.into()
     }
 
-    /// The keys that tell more than they need with such a floor.
+    /// The entries whose context can be pruned at this GC horizon.
     pub(crate) fn prunable_contexts(&self, partition: u16, horizon: Clock) -> impl Iterator<Item = Entry> {
         let entry_of = move |hash| self.index.get(partition, hash).expect("what has a row is indexed");
         let entries = self.side.with_replaced(partition).map(entry_of);
         entries.filter(move |entry| entry.clock <= horizon && !entry.is_only_tombstone() && !entry.is_gone())
     }
 
-    /// Asks for the index' memory of the first of some records; [`KeyDirectory::prefetch_next`] is to be called before each is entered.
+    /// Starts prefetching index memory for `records`. Call [`KeyDirectory::prefetch_next`] before indexing each one.
     pub(crate) fn begin_prefetch<'a>(&self, records: &'a [u8]) -> PrefetchCursor<'a> {
         let mut cursor = PrefetchCursor { far: records, near: records };
         (0..PREFETCH_RECORDS).for_each(|_| self.prefetch_first(&mut cursor.far, false));
@@ -193,7 +194,7 @@ impl KeyDirectory {
         cursor
     }
 
-    /// Goes on by one record.
+    /// Advances the prefetch by one record.
     #[inline]
     pub(crate) fn prefetch_next(&self, cursor: &mut PrefetchCursor<'_>) {
         self.prefetch_first(&mut cursor.far, false);

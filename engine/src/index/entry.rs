@@ -1,4 +1,4 @@
-//! What the index knows of one key, and how it is packed into 24 bytes.
+//! The index entry of one key, and its packing into 24 bytes.
 //!
 //! ```text
 //! w0  hash high 64
@@ -6,8 +6,8 @@
 //! w2  place 38 (file 14 │ offset/16 24) │ size class 8 │ actor slot 12 │ flags 6
 //! ```
 //!
-//! What it is not: it neither resolves actor slots nor says what a place means; a place is a file
-//! and an offset for a durable engine and a number of the memory store for one without files.
+//! This module neither resolves actor slots nor interprets places. A place is a file and an offset, or with memory
+//! durability a record number in the memory store.
 //!
 //! Invariant: packing is exact for every entry whose fields are in range, and no packed entry looks
 //! like an empty slot, because no dot carries [`Clock::ZERO`].
@@ -54,7 +54,7 @@ impl IndexHash {
     }
 }
 
-/// Where a record lies: 38 bits.
+/// The location of a record: 38 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
     /// Number of the file: 14 bits.
@@ -70,7 +70,7 @@ impl Place {
     pub const RAW_END: u64 = 1 << PLACE_BITS;
     /// Files are below this.
     pub const FILES_MAX: u16 = 1 << FILE_BITS;
-    /// Bytes of a file that places can name.
+    /// Bytes of a file that a place can address.
     pub const FILE_BYTES_MAX: u64 = (1 << BLOCK_BITS) * 16;
 
     /// The place at `offset` bytes into `file`. Asserts the alignment of 16 and both ranges.
@@ -81,7 +81,7 @@ impl Place {
         Place { file, block: (offset / 16) as u32 }
     }
 
-    /// Whether it is in a file of the partition, and not in the log.
+    /// Whether the place is in a partition file rather than in the log.
     #[must_use]
     #[inline]
     pub const fn is_cold(self) -> bool {
@@ -112,28 +112,29 @@ impl Place {
     }
 }
 
-/// Six bits that say what kind of version an entry stands for.
+/// Six bits that classify an entry's version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(u8);
 
 impl Flags {
     /// A live version without anything special.
     pub const NONE: Flags = Flags(0);
-    /// It is not counted as a key: it is deleted or has expired, or its latest sibling is or has. Of one version it also says
-    /// that nothing is to be shown; another sibling may be.
+    /// The entry is not counted as a key: its version, or its latest sibling, is deleted or expired. A single version
+    /// is then invisible; another sibling may still be visible.
     pub const TOMBSTONE: Flags = Flags(1);
-    /// The side table has more: an expiry instant, a context, siblings, or an actor beyond the actor table.
+    /// The entry has a side table row: an expiry time, a context, siblings, or an actor that did not fit the actor
+    /// table.
     pub const EXTRA: Flags = Flags(1 << 1);
-    /// The record holds siblings, or none at all; the side table has their dots.
+    /// The record holds several siblings, or none; the side table has their dots.
     pub const SIBLINGS: Flags = Flags(1 << 2);
-    /// Beside [`Flags::TOMBSTONE`]: the record holds a value, whose instant has come.
+    /// With [`Flags::TOMBSTONE`]: the record holds an expired value.
     pub const EXPIRED: Flags = Flags(1 << 3);
-    /// Beside [`Flags::TOMBSTONE`]: the record holds a value of which nobody needs more than a tombstone any more.
+    /// With [`Flags::TOMBSTONE`]: the record holds a value that is no longer needed, and acts only as a tombstone.
     pub const SPENT: Flags = Flags(1 << 4);
-    /// Older records of the key may be on the disk that do not end with this one: see [`Flags::GONE`].
+    /// The disk may have older records of the key that are not purged together with this one: see [`Flags::GONE`].
     pub const HIDES: Flags = Flags(1 << 5);
-    /// Nothing is left of the key. The entry only hides older records of it on this disk, until compaction finds none. No version has
-    /// all of these flags: what is spent was taken note of before.
+    /// The key is purged. The entry only hides older records of it on this disk, until compaction finds none. No real
+    /// version has all three flags: a value's expiry is processed before it becomes spent.
     pub const GONE: Flags = Flags(Flags::TOMBSTONE.0 | Flags::EXPIRED.0 | Flags::SPENT.0);
 
     /// Whether every flag of `other` is set.
@@ -173,20 +174,20 @@ impl Flags {
     }
 }
 
-/// What the index knows of one key.
+/// The index entry of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The key's identity in its partition.
     pub hash: IndexHash,
-    /// Clock of the version's dot, of siblings the latest one's; never [`Clock::ZERO`].
+    /// Clock of the version's dot, or of the latest sibling's; never [`Clock::ZERO`].
     pub clock: Clock,
     /// The actor of the dot and the context's floor, as interned by the core: 12 bits.
     pub actor_slot: u16,
     /// Where the record is.
     pub place: Place,
-    /// How many bytes to read for it: see [`class_bytes`].
+    /// Upper bound of the record's length: see [`class_bytes`].
     pub size_class: u8,
-    /// What kind of version it is.
+    /// The kind of version.
     pub flags: Flags,
 }
 
@@ -198,21 +199,21 @@ impl Entry {
         self.flags.contains(Flags::TOMBSTONE)
     }
 
-    /// Whether it is one version that deletes, and nothing else.
+    /// Whether the entry is a single tombstone version.
     #[must_use]
     #[inline]
     pub const fn is_only_tombstone(&self) -> bool {
         self.is_tombstone() && self.flags.0 & (Flags::SIBLINGS.0 | Flags::EXPIRED.0) == 0
     }
 
-    /// Whether nothing is left of the key: see [`Flags::GONE`].
+    /// Whether the key is purged: see [`Flags::GONE`].
     #[must_use]
     #[inline]
     pub const fn is_gone(&self) -> bool {
         self.flags.contains(Flags::GONE)
     }
 
-    /// The size class of what counts as live of its record.
+    /// The size class at which its record counts as live.
     #[must_use]
     #[inline]
     pub const fn live_class(&self) -> u8 {
@@ -223,7 +224,7 @@ impl Entry {
         }
     }
 
-    /// Whether it stands for any other number of versions than one.
+    /// Whether the entry has several versions, or none.
     #[must_use]
     #[inline]
     pub const fn has_siblings(&self) -> bool {
@@ -254,12 +255,12 @@ impl PackedEntry {
         self.0[2] & u64::from(Flags::TOMBSTONE.bits()) != 0
     }
 
-    /// What orders entries by hash.
+    /// The key for sorting entries by hash.
     pub(crate) fn sort_key(&self) -> IndexHash {
         self.hash()
     }
 
-    /// As it lies in a footer.
+    /// The encoding used in run footers.
     pub(crate) fn to_bytes(self) -> [u8; SLOT_BYTES] {
         bytemuck::cast(self.0.map(u64::to_le))
     }
@@ -305,9 +306,9 @@ impl Slot for PackedEntry {
     }
 }
 
-/// The smallest class whose [`class_bytes`] are at least `bytes`: 4 bits of exponent and 4 of
-/// mantissa over 256 B units, so that reading a whole class is at most a sixteenth too much beyond
-/// rounding up to a unit. Asserts that `bytes` does not exceed the largest class.
+/// The smallest class whose [`class_bytes`] are at least `bytes`. A class has 4 bits of exponent and 4 of mantissa over
+/// 256 B units, so reading a whole class wastes at most a sixteenth, after rounding up to a unit. Asserts that `bytes`
+/// does not exceed the largest class.
 #[must_use]
 #[inline]
 pub const fn size_class(bytes: usize) -> u8 {
@@ -322,9 +323,9 @@ pub const fn size_class(bytes: usize) -> u8 {
     ((shift as usize) << 4).wrapping_add(mantissa) as u8
 }
 
-/// What counts of the record of a key of which nothing is left. No record is of this class.
+/// The live size class of a purged key's record. No real record has this class.
 pub const GONE_CLASS: u8 = 0;
-/// What counts of a record of which only the tombstone does: it is about as short as a record can be.
+/// The live size class of a record that acts only as a tombstone: about the shortest possible record.
 pub const TOMBSTONE_CLASS: u8 = 1;
 
 /// How many bytes a record of this class has at most: a multiple of 256.

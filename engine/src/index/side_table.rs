@@ -1,8 +1,8 @@
-//! The fields that do not fit into an index entry: instants of expiry and of ends, contexts with entries, siblings, actors beyond
-//! the actor table, and the database of a key that is not in database 0.
+//! The side table holds the fields that do not fit into an index entry: expiry and purge times, context entries,
+//! siblings, actors that did not fit the actor table, and a database other than 0.
 //!
-//! What it is: for each partition a hash-ordered table of 24-byte slots, as the index is, and what tells in which stretches of it
-//! something is due ([`earliest`]).
+//! Like the index, it has a hash-ordered table of 24-byte slots per partition. [`earliest`] tracks the hash ranges in
+//! which a row is due.
 //!
 //! ```text
 //! w0  hash high 64
@@ -10,16 +10,15 @@
 //! w2  number of the details in the slab, plus one (0 = none)
 //! ```
 //!
-//! The instant is that of the expiry; with `purge_time` the version ends then, too. With `bare` there is no expiry, only the end. Any
-//! other end is in the details.
+//! `instant` is the expiry time. With `ends` it is also the purge time; with `bare` it is only the purge time, and
+//! there is no expiry. Any other purge time is in the details.
 //!
-//! A row waits for one instant at a time. First it waits for its expiry, by this node's clock. When that was noted, it waits until
-//! the same instant has surely passed everywhere; then for its end.
+//! A row waits for one deadline at a time: first its expiry, by this node's clock; then, once marked expired, for that
+//! time to have passed on all nodes; then its purge time.
 //!
-//! It neither reads a clock nor removes rows that are due, and it does not check that the index has an
-//! entry for every row.
+//! The table neither reads a clock nor removes due rows, and does not check that the index has an entry for every row.
 //!
-//! Invariant: what any row waits for is found when its time has come.
+//! Invariant: every row is found once its deadline is reached.
 
 mod databases;
 mod earliest;
@@ -36,10 +35,10 @@ use crate::partitions::Partitions;
 #[cfg(test)]
 mod tests;
 
-/// The last instant the table can hold, in the year 10889; later ones are taken for it.
+/// The latest time that the table can hold, in the year 10889; later times are clamped to it.
 pub const EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
 
-/// So many rows are looked at in one go for each that is wanted.
+/// Rows examined in one call per due row requested.
 const LOOKS_PER_DUE: usize = 16;
 const FILLED: u64 = 1 << 8;
 const EXPIRED: u64 = 1 << 9;
@@ -54,17 +53,18 @@ const _: () = assert!(Database::COUNT <= 1 << (16 - DATABASE_SHIFT), "a row has 
 pub struct Extra<'a> {
     /// When the value expires, in Unix milliseconds; 0 is never.
     pub expires_at_ms: u64,
-    /// It was noted that it has.
+    /// The value has been marked as expired.
     pub has_expired: bool,
-    /// When a single version ends, see [`annulus_object::Sibling::ends_at_ms`]; 0 is never. Siblings have their own.
+    /// The purge time of a single version, see [`annulus_object::Sibling::ends_at_ms`]; 0 is never. Siblings have their
+    /// own.
     pub ends_at_ms: u64,
     /// Actor and context floor, where the actor table had no slot for them.
     pub actor: Option<(Actor, Clock)>,
     /// Entries of the version's context.
     pub context: &'a [(Actor, Clock)],
-    /// Where there is not one version: all siblings, ascending by dot.
+    /// All siblings, ascending by dot, unless there is exactly one version.
     pub siblings: &'a [Version],
-    /// The database of the key; [`Database::ZERO`] also where there is only a tombstone, which counts nowhere.
+    /// The database of the key. [`Database::ZERO`] also for a sole tombstone, which counts in no database.
     pub database: Database,
 }
 
@@ -77,7 +77,7 @@ impl Extra<'_> {
 }
 
 struct Details {
-    /// Of a single version that ends later than it expires.
+    /// The purge time of a single version, if later than its expiry.
     ends_at_ms: u64,
     actor: Option<(Actor, Clock)>,
     context: Box<[(Actor, Clock)]>,
@@ -90,12 +90,12 @@ impl Details {
     }
 }
 
-/// What a row waits for.
+/// The deadline that a row waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Awaited {
     /// Its expiry, by this node's clock.
     Expiry(u64),
-    /// An instant that has to have passed everywhere: of its expiry, which was noted, or of an end.
+    /// A time that must have passed on all nodes: a processed expiry, or a purge time.
     Passed(u64),
 }
 
@@ -105,13 +105,13 @@ impl Awaited {
         instant
     }
 
-    /// Its place in [`SideTable::earliest`].
+    /// The index into [`SideTable::earliest`].
     fn place(self) -> usize {
         usize::from(matches!(self, Self::Passed(_)))
     }
 }
 
-/// What a row waits for.
+/// A row's next deadline.
 fn awaited(details: &Slab<Details>, row: Packed) -> Option<Awaited> {
     let details = row.details().map(|number| details.get(number).expect("details live as long as their slot"));
     let siblings = details.map_or(&[][..], |details| &details.siblings);
@@ -124,13 +124,13 @@ fn awaited(details: &Slab<Details>, row: Packed) -> Option<Awaited> {
         Some(expires) if !row.has(EXPIRED) && first_purge_time.is_none_or(|end| expires <= end) => {
             Some(Awaited::Expiry(expires))
         }
-        // Then its bytes are needed no more.
+        // After that the value's bytes are no longer needed.
         Some(expires) if row.has(EXPIRED) && siblings.is_empty() => Some(Awaited::Passed(expires)),
         _ => first_purge_time.map(Awaited::Passed),
     }
 }
 
-/// A key's hash, an instant and number of its details.
+/// A packed row: the key's hash, a time, and the number of its details.
 #[derive(Clone, Copy)]
 struct Packed([u64; 3]);
 
@@ -160,7 +160,7 @@ impl Packed {
         if self.has(BARE) { 0 } else { self.instant() }
     }
 
-    /// Whether its expiry is still to be noted.
+    /// Whether the row has an expiry time and is not yet marked expired.
     fn is_expiring(self) -> bool {
         self.expires_at_ms() > 0 && !self.has(EXPIRED)
     }
@@ -199,18 +199,18 @@ pub struct SideTable {
     partitions: Partitions,
     tables: Vec<Table<Packed>>,
     details: Slab<Details>,
-    /// When something of each partition is due: for rows that wait for [`Awaited::Expiry`], then for those of [`Awaited::Passed`].
+    /// Earliest deadlines per partition: first for [`Awaited::Expiry`], then for [`Awaited::Passed`].
     earliest: [Vec<Earliest>; 2],
-    /// The least of each: most ticks find nothing due, and look at no partition.
+    /// The minimum of each kind, so that a tick with nothing due examines no partition.
     least: [u64; 2],
     earliest_bytes: usize,
-    /// Rows of each partition with entries of a context.
+    /// Per partition: rows with context entries.
     with_context: Vec<u32>,
     len: usize,
     expiring: usize,
     /// Keys by database.
     databases: Databases,
-    /// Rows that name a database, hints included, and those whose value has expired.
+    /// Rows with a database other than 0, including hints and expired values.
     in_databases: usize,
     slot_bytes: usize,
     heap_bytes: usize,
@@ -237,7 +237,7 @@ impl SideTable {
         }
     }
 
-    /// Covers one more partition, for hints.
+    /// Adds a hint partition.
     pub(crate) fn add_hints(&mut self) {
         let partition = self.partitions.add_hints().expect("whoever adds a partition has a number for it");
         self.tables.push(Table::new(partition));
@@ -252,13 +252,13 @@ impl SideTable {
         self.table(partition).len()
     }
 
-    /// Whether any row of a partition has entries of a context.
+    /// Whether any row of a partition has context entries.
     #[inline]
     pub(crate) fn has_contexts(&self, partition: u16) -> bool {
         self.with_context[self.partitions.slot(partition)] > 0
     }
 
-    /// Whether a value of a partition may have expired of which that was not noted yet.
+    /// Whether a partition may have an expired value that is not yet marked as such.
     #[inline]
     pub(crate) fn may_be_due(&self, partition: u16, now_ms: u64) -> bool {
         self.earliest[Awaited::Expiry(now_ms).place()][self.partitions.slot(partition)].least() <= now_ms
@@ -285,8 +285,8 @@ impl SideTable {
         Some(extra)
     }
 
-    /// Moves the expiry of a key whose row says nothing else, as a session that is written again does. False, and nothing is changed,
-    /// if either row says more or the instant is earlier.
+    /// Fast path that extends the expiry in a row with no other data, as for a refreshed session. Returns false and
+    /// changes nothing if either row has other data or the new time is earlier.
     #[inline]
     fn prolong(&mut self, partition: u16, hash: IndexHash, extra: &Extra<'_>) -> bool {
         let Extra { expires_at_ms, ends_at_ms, .. } = *extra;
@@ -296,7 +296,7 @@ impl SideTable {
             return false;
         }
         let Some(row) = self.tables[self.partitions.slot(partition)].get_mut(hash) else { return false };
-        // What was noted for the instant before is early enough for a later one, and no count changes.
+        // The deadline recorded for the old time is still a lower bound, and no count changes.
         let may = row.details().is_none()
             && row.is_expiring()
             && row.database() == extra.database
@@ -309,13 +309,13 @@ impl SideTable {
         may
     }
 
-    /// Whether the key's row, which is there, says nothing but when its value expires, and ends with that.
+    /// Whether the key's row (which must exist) holds only a future expiry time, and at most an equal purge time.
     pub(crate) fn has_instant_only(&self, partition: u16, hash: IndexHash) -> bool {
         let row = self.table(partition).get(hash).expect("an entry with the flag has a row");
         row.details().is_none() && row.is_expiring()
     }
 
-    /// Asks for the memory where the key's row is looked for: first what says where that is, then the row.
+    /// Prefetches for a lookup of the key's row: first the chunk pointer, then (`is_near`) the slots.
     #[inline]
     pub(crate) fn prefetch(&self, partition: u16, hash: IndexHash, is_near: bool) {
         // Most stores have no rows, and every request comes here.
@@ -334,8 +334,7 @@ impl SideTable {
         slot.details().map(|number| self.details.get(number).expect("details live as long as their slot"))
     }
 
-    /// Stores `extra` for the key in place of whatever was there; an empty one just removes that.
-    /// Instants beyond [`EXPIRY_MS_MAX`] are taken for it.
+    /// Replaces the key's row by `extra`; an empty one removes the row. Times are clamped to [`EXPIRY_MS_MAX`].
     pub fn set(&mut self, partition: u16, hash: IndexHash, extra: Extra<'_>) {
         if self.prolong(partition, hash, &extra) {
             return;
@@ -367,7 +366,7 @@ impl SideTable {
         self.assert_counts();
     }
 
-    /// Notes that the expiry of a key has come, which was to (asserted).
+    /// Marks a key as expired. It must have an unprocessed expiry time (asserted).
     pub fn note_expired(&mut self, partition: u16, hash: IndexHash) {
         let before = *self.table(partition).get(hash).expect("what expires has a row");
         assert!(before.is_expiring(), "a value expires once");
@@ -393,7 +392,7 @@ impl SideTable {
         true
     }
 
-    /// One row takes another's place; the details of both are there.
+    /// Updates the database counts when a row is replaced. The details of both rows must still exist.
     #[inline]
     fn recount(&mut self, partition: u16, before: Option<Packed>, now: Option<Packed>) {
         let names_any = |row: Option<Packed>| row.is_some_and(|row| row.database() != Database::ZERO);
@@ -410,19 +409,19 @@ impl SideTable {
         }
     }
 
-    /// Whether the key of a row counts for the database that the row names: as the index counts it, by the latest of siblings.
+    /// Whether a row's key counts for its database. Like the index, this judges by the latest sibling.
     fn is_counted(&self, row: Packed) -> bool {
         let latest = self.details_of(row).and_then(|details| details.siblings.last());
         row.database() != Database::ZERO && !row.has(EXPIRED) && !latest.is_some_and(|latest| latest.deletes)
     }
 
-    /// Whether any key is, or was until it expired, in another database than 0, hints included.
+    /// Whether any key, even an expired one or a hint, is in a database other than 0.
     #[inline]
     pub(crate) fn has_databases(&self) -> bool {
         self.in_databases > 0
     }
 
-    /// Keys that a partition has of each database but 0, by its number; `None` where there never were any.
+    /// A partition's key counts for databases other than 0, by number; `None` if it never had such keys.
     #[inline]
     pub(crate) fn databases_in(&self, partition: u16) -> Option<&[DatabaseKeys; Database::COUNT]> {
         self.databases.of(self.partitions.slot(partition))
@@ -432,14 +431,14 @@ impl SideTable {
         assert!(self.expiring <= self.len && self.details.len() <= self.len, "what is kept beside the rows is theirs");
     }
 
-    /// Appends to `due` the keys whose expiry is at or before `now_ms` and was not noted: about `max` at most. What the caller leaves as
-    /// it is, is found again.
+    /// Appends to `due` up to about `max` keys whose expiry is at or before `now_ms` and not yet marked. A key that the
+    /// caller leaves unchanged is found again.
     pub fn due(&mut self, now_ms: u64, max: usize, due: &mut Vec<(u16, IndexHash)>) {
         self.find_due(Awaited::Expiry(now_ms), max, due);
     }
 
-    /// The same of keys that wait for an instant to pass everywhere, which all up to `passed_ms` have: of an expiry that was noted,
-    /// or of an end.
+    /// Likewise for keys whose processed expiry or purge time is at or before `passed_ms`, a time that has passed on
+    /// all nodes.
     pub fn passed(&mut self, passed_ms: u64, max: usize, due: &mut Vec<(u16, IndexHash)>) {
         self.find_due(Awaited::Passed(passed_ms), max, due);
     }
@@ -456,7 +455,7 @@ impl SideTable {
         if self.least[until.place()] > until_ms {
             return;
         }
-        // Where stretches were split much is looked through once, and little found.
+        // After ranges were split, one pass examines many rows and finds few, so bound the work.
         let mut looks = max.saturating_mul(LOOKS_PER_DUE);
         let Self { partitions, tables, details, earliest, .. } = self;
         for ((partition, table), earliest) in partitions.all().zip(tables).zip(&mut earliest[until.place()]) {
@@ -497,9 +496,10 @@ impl SideTable {
         (self.len, self.expiring, self.in_databases, self.slot_bytes, self.heap_bytes) = (0, 0, 0, 0, 0);
     }
 
-    /// The keys of a partition that tell of actors none of whose versions is left. Of a single version's actor nothing is said here.
+    /// The keys of a partition whose context has an actor without a sibling in the row. A single version's own actor is
+    /// not considered.
     pub(crate) fn with_replaced(&self, partition: u16) -> impl Iterator<Item = IndexHash> {
-        // Most partitions of most stores: nothing to look through.
+        // Skip the scan if no row has a context, which is the common case.
         let has_any = self.with_context[self.partitions.slot(partition)] > 0;
         let rows = has_any.then(|| self.table(partition).iter_from(0)).into_iter().flatten();
         let is_long = |details: &Details| {
@@ -509,7 +509,7 @@ impl SideTable {
         rows.filter(move |row| self.details_of(**row).is_some_and(is_long)).map(|row| row.hash())
     }
 
-    /// Rows with entries of a context.
+    /// Rows with context entries.
     #[must_use]
     pub fn with_context(&self) -> u64 {
         self.with_context.iter().map(|rows| u64::from(*rows)).sum()
@@ -528,7 +528,7 @@ impl SideTable {
         tables + self.slot_bytes + self.details.bytes() + self.heap_bytes + self.earliest_bytes + self.databases.bytes()
     }
 
-    /// A row is found when what it waits for has come.
+    /// Registers a row's next deadline, so that the row is found when due.
     #[inline]
     fn note_awaited(&mut self, partition: u16, row: Packed) {
         let Some(awaited) = awaited(&self.details, row) else { return };

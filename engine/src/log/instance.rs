@@ -1,13 +1,15 @@
-//! One instance of a core's hot log: frames gather, are written one at a time, and fill segment after segment.
+//! One instance of a core's write-ahead log, with group commit: records collect in frames, which are written one at a
+//! time to successive segments.
 //!
 //! ```text
 //! put → the last waiting frame → (no write in flight) sealed and written → durable → index
 //! ```
 //!
-//! Not here: the meaning of records, and which segments are still needed (`log::segments`, `housekeeping`).
+//! This module neither interprets records nor decides which segments are still needed (`log::segments`,
+//! `housekeeping`).
 //!
-//! Invariants: at most one write is in flight; frames are written in the order of their ordinals; every frame chains to the
-//! last one that became durable. A segment counts as replayed until a durable frame says that the log begins behind it.
+//! Invariants: at most one write is in flight; frames are written in ordinal order; every frame chains to the last
+//! durable one. Recovery would replay a segment until a durable frame has moved the log tail past it.
 
 use std::collections::VecDeque;
 
@@ -41,13 +43,13 @@ pub(crate) struct LogInstance {
     waiting: VecDeque<WaitingFrame>,
     waiting_bytes: usize,
     pub(crate) in_flight: Option<InFlightFrame>,
-    /// The newest durable frame and its bytes, while its records are still pending. It lies in the active segment.
+    /// The newest durable frame and its bytes, until its records are indexed. It is in the active segment.
     pub(crate) unentered: Option<(InFlightFrame, AlignedBuffer)>,
-    /// Prepared segments.
+    /// Preallocated segments.
     pub(crate) spares: VecDeque<u16>,
-    /// Full ones that are still needed, oldest first.
+    /// Full segments that are still needed, oldest first.
     pub(crate) sealed: VecDeque<u16>,
-    /// Segments that nothing needs any more. They are reused after a durable frame has said that the log begins behind them.
+    /// Segments that are no longer needed. They are reused once a durable frame has moved the log tail past them.
     pub(crate) passed: VecDeque<u16>,
     free_buffers: Vec<AlignedBuffer>,
     next_ordinal: u64,
@@ -58,7 +60,7 @@ pub(crate) struct LogInstance {
     durable_tail: u64,
     /// The ordinal of the newest durable frame.
     durable_ordinal: u64,
-    /// The newest sequence that was drained.
+    /// The highest segment sequence that was flushed to partition files.
     pub(crate) flushed_through: u64,
 }
 
@@ -94,7 +96,7 @@ impl LogInstance {
         }
     }
 
-    /// Continues the log behind the frames that recovery has accepted.
+    /// Continues the log after the frames that recovery has accepted.
     pub(crate) fn continue_after(&mut self, sealed: VecDeque<u16>, previous_crc: u32, ordinal: u64, log_tail: u64) {
         assert!(self.active.is_none() && self.is_quiet(), "recovery ends before the first write begins");
         assert!(sealed.is_empty() || log_tail > 0, "a log that holds something begins with a segment");
@@ -128,11 +130,11 @@ impl LogInstance {
         self.next_ordinal += 1;
     }
 
-    /// Room for a record of `bytes` bytes and of `clock`, to be filled by the caller, and the commit that it is part of.
+    /// Reserves space for a record of `bytes` whose oldest clock is `clock`. Returns its commit and the space to fill.
     pub(crate) fn append(&mut self, bytes: usize, clock: Clock, now_us: u64, limits: &Limits) -> (Commit, &mut [u8]) {
         assert!(self.has_room(bytes, limits), "the caller asked for room");
         assert!(bytes > 0 && bytes.is_multiple_of(RECORD_ALIGNMENT), "records are aligned");
-        // The smallest clock of the log decides which tombstones may go.
+        // The log's smallest clock determines which tombstones may be purged.
         assert!(clock > Clock::ZERO, "no version is at clock zero");
         if !self.fits_last(bytes, limits) {
             self.begin_frame(now_us);
@@ -143,13 +145,14 @@ impl LogInstance {
         last.min_clock = last.min_clock.min(clock);
         let start = last.buffer.len();
         last.buffer.resize(start + bytes);
-        // The device has read this memory last. A record's checksum would wait until all of it is back in the cache.
+        // The device was the last to read this memory. Without a prefetch, a record's checksum would stall on cache
+        // misses.
         last.buffer.prefetch_behind(PREFETCH_BYTES);
         let commit = Commit { instance: self.instance, ordinal: last.ordinal };
         (commit, &mut last.buffer.as_mut_slice()[start..])
     }
 
-    /// Writes a frame without records, unless one is on its way: for what its header says.
+    /// Queues an empty frame to persist its header fields, unless a frame is already queued or in flight.
     pub(crate) fn append_nothing(&mut self, now_us: u64) {
         if self.waiting.is_empty() && self.in_flight.is_none() {
             self.begin_frame(now_us);
@@ -258,7 +261,7 @@ impl LogInstance {
     pub(crate) fn seal<F>(&mut self, segments: &mut Segments<F>) {
         let Some(active) = self.active.take() else { return };
         assert!(self.in_flight.is_none(), "a segment is not sealed while it is written");
-        // The tail would pass a segment whose records the index does not name yet.
+        // Otherwise the tail could pass a segment whose records are not indexed yet.
         assert!(self.unentered.is_none(), "all records of a sealed segment have entered the index");
         let newest = self.sealed.back().map(|file| segments.get(*file).sequence);
         let segment = segments.get_mut(active.file);
@@ -268,12 +271,12 @@ impl LogInstance {
         self.sealed.push_back(active.file);
     }
 
-    /// The write in flight has ended well.
+    /// Handles the success of the write in flight.
     pub(crate) fn on_written<F>(&mut self, segments: &mut Segments<F>) -> InFlightFrame {
         let written = self.in_flight.take().expect("a write that ended was in flight");
         let active = self.active.as_mut().expect("a segment stays active while it is written");
         assert_eq!((active.file, active.offset), (written.file, written.frame_offset), "frames lie back to back");
-        // A reply waits for one ordinal and takes all smaller ones for durable.
+        // A reply waits for one ordinal and assumes that all smaller ones are durable.
         assert!(written.ordinal > self.durable_ordinal, "frames become durable in their order");
         assert!(written.log_tail >= self.durable_tail, "the durable tail only moves forward");
         self.durable_ordinal = written.ordinal;
@@ -287,7 +290,7 @@ impl LogInstance {
         written
     }
 
-    /// The write in flight has failed: its segment takes no more.
+    /// Handles the failure of the write in flight: its segment is retired.
     pub(crate) fn on_failed<F>(&mut self, segments: &mut Segments<F>) -> InFlightFrame {
         let failed = self.in_flight.take().expect("a write that ended was in flight");
         let active = self.active.expect("a segment stays active while it is written");
@@ -308,7 +311,7 @@ impl LogInstance {
         failed
     }
 
-    /// Takes the first waiting frame out. The caller fails it.
+    /// Removes the first queued frame, which the caller then fails.
     pub(crate) fn pop_waiting(&mut self) -> Option<WaitingFrame> {
         let waiting = self.waiting.pop_front()?;
         self.waiting_bytes -= waiting.payload_bytes();
@@ -326,12 +329,12 @@ impl LogInstance {
         }
     }
 
-    /// Whether the segment that is written to has records.
+    /// Whether the active segment has records.
     pub(crate) fn has_active_records<F>(&self, segments: &Segments<F>) -> bool {
         self.active.is_some_and(|active| segments.get(active.file).min_clock < Clock::MAX)
     }
 
-    /// True when no record is pending: none waits, is in flight, or has yet to enter the index.
+    /// True when no record is pending: none is queued, in flight, or waiting to be indexed.
     pub(crate) fn is_quiet(&self) -> bool {
         self.depth() == 0
     }
@@ -365,7 +368,7 @@ fn segment_header(sequence: u64, segment_bytes: u64, instance: u8, identity: &Se
 /// frame's write.
 const HEADROOM: usize = SEGMENT_HEADER_BYTES;
 
-/// Bytes behind a record that are asked for: room for the next one or two of the usual size.
+/// Bytes to prefetch after a record: room for the next one or two of typical size.
 const PREFETCH_BYTES: usize = 384;
 
 /// Where the records begin in a frame's buffer.
@@ -402,7 +405,7 @@ impl WaitingFrame {
     }
 }
 
-/// A frame on its way to the disk.
+/// A frame whose write is in flight.
 #[derive(Debug)]
 pub(crate) struct InFlightFrame {
     pub(crate) ordinal: u64,
@@ -416,12 +419,12 @@ pub(crate) struct InFlightFrame {
     crc: u32,
     /// The smallest clock of its records.
     pub(crate) min_clock: Clock,
-    /// After a start the clock is at or above this.
+    /// After a restart the clock is at or above this.
     pub(crate) clock_ceiling: Clock,
 }
 
 impl InFlightFrame {
-    /// The records in the buffer that came back.
+    /// The records in the buffer that the completion returned.
     pub(crate) fn payload<'a>(&self, buffer: &'a AlignedBuffer) -> &'a [u8] {
         assert_eq!(buffer.len(), HEADROOM + frame::frame_bytes(self.payload_bytes), "the buffer is this frame's");
         &buffer.as_slice()[PAYLOAD_START..PAYLOAD_START + self.payload_bytes]
@@ -445,16 +448,15 @@ pub(crate) struct Write {
 /// Why nothing can be written now.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum NoWrite {
-    /// A write is in flight, or nothing waits.
+    /// A write is in flight, or no frame is queued.
     Nothing,
     /// A segment is needed first.
     NoSegment,
 }
 
 impl LogInstance {
-    /// True when a segment should be prepared: the next one when the active one is half full or there is none, and for small
-    /// records one more, which stays in reserve when the disk is full: a start on a full disk then still has where to write
-    /// deletes.
+    /// True when a segment should be preallocated: the active one is half full, or there is none. The instance for
+    /// small records keeps one more in reserve, so that deletes can be logged after a restart on a full disk.
     pub(crate) fn wants_segment<F>(&self, segments: &Segments<F>) -> bool {
         match (self.spares.len(), self.active) {
             (0, Some(active)) => active.offset > segments.get(active.file).bytes / 2,
@@ -469,8 +471,8 @@ impl LogInstance {
         self.spares.iter().map(|file| segments.get(*file).bytes - HEADROOM as u64).sum()
     }
 
-    /// The smallest clock among records that are on their way to the disk and those that a start after a crash would replay; the
-    /// segments in `but` are left out. Segments that memory has let go of count as long as no durable frame says so.
+    /// The smallest clock among records that are queued, in flight, or would be replayed after a crash, ignoring the
+    /// segments in `but`. Segments behind the in-memory tail count until the durable tail has passed them too.
     pub(crate) fn min_clock<F>(&self, segments: &Segments<F>, but: &[u16]) -> Clock {
         let on_its_way =
             self.in_flight.iter().map(|frame| frame.min_clock).chain(self.waiting.iter().map(|frame| frame.min_clock));
@@ -480,17 +482,18 @@ impl LogInstance {
         on_its_way.chain(replayed.map(|segment| segment.min_clock)).min().unwrap_or(Clock::MAX)
     }
 
-    /// The segment that is written to.
+    /// The active segment.
     pub(crate) fn active_file(&self) -> Option<u16> {
         self.active.map(|active| active.file)
     }
 
-    /// Whether a start after a crash would leave out every segment that was drained.
+    /// Whether crash recovery would skip every flushed segment.
     pub(crate) fn flushes_are_durable(&self) -> bool {
         self.flushed_through == 0 || self.durable_tail > self.flushed_through
     }
 
-    /// The segments that a crash would replay, oldest first: those that only memory has let go of are among them.
+    /// The segments that crash recovery would replay, oldest first, including those that only the in-memory tail has
+    /// passed.
     pub(crate) fn replayed<F>(&self, segments: &Segments<F>) -> Vec<u16> {
         let active = self.active.map(|active| active.file);
         let used = self.passed.iter().chain(&self.sealed).copied().chain(active);
@@ -508,30 +511,30 @@ impl LogInstance {
         written.chain(self.waiting.front().map(|frame| frame.ordinal)).all(|other| other >= ordinal)
     }
 
-    /// Whether a start after a crash would leave out every segment that memory has let go of.
+    /// Whether crash recovery would skip every segment that the in-memory tail has passed.
     pub(crate) fn tail_is_durable(&self) -> bool {
         self.durable_tail == self.log_tail || self.passed.is_empty()
     }
 
-    /// Length of the segments that hold something, or are being written.
+    /// Bytes of the sealed and active segments.
     pub(crate) fn bytes_in_use<F>(&self, segments: &Segments<F>) -> u64 {
         let active = self.active.map(|active| active.file);
         self.sealed.iter().copied().chain(active).map(|file| segments.get(file).bytes).sum()
     }
 
-    /// Length of the segments that wait to be used again, or will.
+    /// Bytes of the spare and passed segments.
     pub(crate) fn idle_bytes<F>(&self, segments: &Segments<F>) -> u64 {
         self.spares.iter().chain(&self.passed).map(|file| segments.get(*file).bytes).sum()
     }
 
-    /// A frame without records, to make the tail durable.
+    /// Queues an empty frame, to make the log tail durable.
     pub(crate) fn append_empty(&mut self, now_us: u64) {
         assert!(self.is_quiet(), "other frames carry the tail just as well");
         assert!(self.log_tail > 0, "a log without segments has no tail to make durable");
         self.begin_frame(now_us);
     }
 
-    /// True before the first segment: nothing was written, and nothing is prepared.
+    /// True before the first segment: none was written or preallocated.
     pub(crate) fn is_fresh(&self) -> bool {
         self.active.is_none() && self.sealed.is_empty() && self.spares.is_empty()
     }
@@ -559,7 +562,7 @@ impl LogInstance {
         (active + spares).saturating_sub((waiting + in_flight) as u64)
     }
 
-    /// Sequence of the segment behind the oldest sealed one, or of the next that will be activated.
+    /// Sequence of the segment after the oldest sealed one, or of the next that will be activated.
     pub(crate) fn sequence_after_oldest<F>(&self, segments: &Segments<F>, newest: u64) -> u64 {
         let active = self.active.map(|active| active.file);
         self.sealed.get(1).copied().or(active).map_or(newest + 1, |file| segments.get(file).sequence)

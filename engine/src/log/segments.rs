@@ -1,7 +1,7 @@
-//! The segments of a core by file number, and how many records of each are still needed.
+//! The log segments of a core by file number, with counts of their live records.
 //!
-//! Invariant: `live` is the number of index entries whose place is in the segment (a FLUSHALL mark counts as one); a segment
-//! is given to another use only when that and its pins are zero and the log's durable tail has passed it.
+//! Invariant: `live` is the number of index entries that point into the segment (a flush marker counts as one). A
+//! segment is reused only when `live` and `pins` are zero and the log's durable tail has passed it.
 
 use annulus_object::Clock;
 
@@ -15,11 +15,11 @@ pub enum SegmentState {
     Spare,
     /// Being written.
     Active,
-    /// Full, or retired after a failed write; its good frames are read.
+    /// Full, or retired after a failed write; its intact frames are still read.
     Sealed,
-    /// Nothing in it is needed; reused when a durable frame says that the log begins behind it.
+    /// No longer needed; reused once a durable frame has moved the log tail past it.
     Passed,
-    /// Of another layout: read while its records move into this one.
+    /// Belongs to another log layout: read while its records migrate into this one.
     Foreign,
 }
 
@@ -32,19 +32,19 @@ pub(crate) struct Segment<F> {
     pub path: String,
     /// Length.
     pub bytes: u64,
-    /// Number of this use; 0 before the first.
+    /// Sequence number of the current use; 0 before the first.
     pub sequence: u64,
     /// Bytes written in this use, the header included.
     pub written: u64,
-    /// Index entries that point here, and a mark.
+    /// Index entries that point here, plus one for a flush marker.
     pub live: u32,
-    /// Those of them of whose keys nothing is left.
+    /// Index entries among these whose keys are purged.
     pub purged: u32,
     /// Reads in flight.
     pub pins: u32,
     /// Its state.
     pub state: SegmentState,
-    /// Size classes of the records that were written in this use, and of those that the index still names, in bytes.
+    /// Sum of size classes, in bytes: of the records written in this use, and of those that the index points to.
     pub class_bytes: (u64, u64),
     /// Bytes of the records that were written in this use.
     pub record_bytes: u64,
@@ -52,14 +52,14 @@ pub(crate) struct Segment<F> {
     pub min_clock: Clock,
     /// It holds the newest FLUSHALL mark.
     pub has_flush_marker: bool,
-    /// It is being drained: the log's tail passes all segments of a drain at once, or none. A run that was drained from several
-    /// does not count while the log still has one of them, and then it must have all.
+    /// A log flush is reading the segment. The log tail passes all segments of a flush at once, or none: recovery
+    /// ignores a flushed run while the log still has one of its source segments, and then needs all of them.
     pub held: bool,
-    /// Which of its blocks are in memory.
+    /// The segment's blocks in the log cache.
     pub log_cache: CachedBlocks,
     /// Its header was found damaged. Its sequence was read from its frames.
     pub header_damaged: bool,
-    /// Records that count cannot be read any more: it is not drained.
+    /// Live records are unreadable, so the segment is not flushed.
     pub damaged: bool,
 }
 
@@ -87,19 +87,19 @@ impl<F> Segment<F> {
         }
     }
 
-    /// Resets the counts of the use before.
+    /// Resets the counts of the previous use.
     pub fn begin_use(&mut self) {
         (self.class_bytes, self.record_bytes, self.min_clock) = ((0, 0), 0, Clock::MAX);
         self.damaged = false;
     }
 
-    /// About how many bytes of its records the index still names.
+    /// Approximate bytes of its records that the index points to.
     pub fn live_bytes(&self) -> u64 {
         share(self.record_bytes, self.class_bytes)
     }
 }
 
-/// Of `bytes`, the share that (all, live) says.
+/// Scales `bytes` by `live / all`.
 pub(crate) fn share(bytes: u64, (all, live): (u64, u64)) -> u64 {
     if all == 0 {
         return 0;
@@ -115,7 +115,7 @@ pub(crate) struct Segments<F> {
 }
 
 impl<F> Segments<F> {
-    /// None.
+    /// An empty table.
     pub fn new() -> Self {
         Self { by_file: Vec::new() }
     }
@@ -139,7 +139,7 @@ impl<F> Segments<F> {
         self.by_file[usize::from(file)].as_ref().expect("places name segments that are there")
     }
 
-    /// Which use a segment is in; `None` when there is none of that number.
+    /// A segment's sequence number; `None` if the file number is unused.
     pub fn sequence(&self, file: u16) -> Option<u64> {
         self.by_file.get(usize::from(file))?.as_ref().map(|segment| segment.sequence)
     }
@@ -149,7 +149,7 @@ impl<F> Segments<F> {
         self.by_file[usize::from(file)].as_mut().expect("places name segments that are there")
     }
 
-    /// Takes a segment that nothing needs out.
+    /// Removes a segment that is no longer needed.
     pub fn remove(&mut self, file: u16) -> Segment<F> {
         let segment = self.by_file[usize::from(file)].take().expect("a segment is removed once");
         assert!(segment.live == 0 && segment.pins == 0, "nothing points at a segment that goes");
@@ -164,7 +164,7 @@ impl<F> Segments<F> {
         })
     }
 
-    /// A record of so many bytes was written to `file`.
+    /// Accounts for a record written to `file`.
     pub fn wrote(&mut self, file: u16, record_bytes: usize, class: u8) {
         assert!(record_bytes <= class_bytes(class), "a read of the size class brings the whole record");
         let segment = self.get_mut(file);
@@ -172,7 +172,7 @@ impl<F> Segments<F> {
         segment.class_bytes.0 += class_bytes(class) as u64;
     }
 
-    /// An index entry points into `file` from now on.
+    /// Accounts for an index entry that now points into `file`.
     pub fn gained(&mut self, file: u16, class: u8) {
         let segment = self.get_mut(file);
         assert!(
@@ -184,7 +184,7 @@ impl<F> Segments<F> {
         segment.class_bytes.1 += class_bytes(class) as u64;
     }
 
-    /// An index entry points into `file` no more.
+    /// Accounts for an index entry that no longer points into `file`.
     pub fn lost(&mut self, file: u16, class: u8) {
         let segment = self.get_mut(file);
         assert!(segment.live > 0, "an entry is counted once");
@@ -195,7 +195,7 @@ impl<F> Segments<F> {
         assert!(!is_empty || segment.class_bytes.1 == 0, "entries leave with the size class that they came with");
     }
 
-    /// The newest FLUSHALL mark is in `file` from now on.
+    /// Records that `file` holds the newest flush marker.
     pub fn add_flush_marker(&mut self, file: u16) {
         let segment = self.get_mut(file);
         assert!(!std::mem::replace(&mut segment.has_flush_marker, true), "there is one newest mark");
@@ -206,14 +206,14 @@ impl<F> Segments<F> {
         segment.live += 1;
     }
 
-    /// The newest FLUSHALL mark has left `file`.
+    /// Records that `file` no longer holds the newest flush marker.
     pub fn remove_flush_marker(&mut self, file: u16) {
         let segment = self.get_mut(file);
         assert!(std::mem::replace(&mut segment.has_flush_marker, false), "the mark was counted");
         segment.live -= 1;
     }
 
-    /// About how many bytes of records the index names.
+    /// Approximate bytes of the records that the index points to.
     pub fn live_bytes(&self) -> u64 {
         self.iter().map(|(_, segment)| segment.live_bytes()).sum()
     }
