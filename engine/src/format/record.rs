@@ -1,4 +1,4 @@
-//! One record: the complete state of one key, as it lies in frames and files and in the cache.
+//! The record format: the complete state of one key, as stored in frames, files and the cache.
 //!
 //! ```text
 //!  0 crc u32 │ 4 total_bytes u32 │ 8 clock u64 │ 16 actor u64 │ 24 hash u128 │ 40 partition u16
@@ -7,14 +7,13 @@
 //! 64 optional fields │ key │ value │ zeros up to a multiple of 16
 //! ```
 //!
-//! All numbers are little endian; the CRC-32 covers everything behind it, padding included. The
-//! context of the record's version is its floor, its own dot, and the entries of an optional field.
-//! Several versions are a record whose value is the encoded object; its dot is the largest of theirs.
-//! An optional field is `tag u16, zero u16, length u32, bytes, zeros up to a multiple of 8`, tags
-//! ascending. A reader that does not know a tag passes over it when [`TAG_SKIPPABLE`] is set in it
-//! and refuses the record otherwise.
+//! All numbers are little endian; the CRC-32 covers everything after it, padding included. The context of the record's
+//! version is its floor, its own dot, and the entries of an optional field. A record with several versions has the
+//! encoded object as its value, and their largest dot as its dot. An optional field is `tag u16, zero u16, length u32,
+//! bytes, zeros up to a multiple of 8`, tags ascending. A reader skips an unknown tag if [`TAG_SKIPPABLE`] is set in
+//! it, and otherwise rejects the record.
 //!
-//! What it is not: it knows nothing of where a record lies, of what the index holds, or of time.
+//! This module knows nothing of record locations, the index, or time.
 //!
 //! Invariant: a [`RecordRef`] that came from [`RecordRef::check`] is wholly valid, and a record is
 //! only ever moved verbatim, so its checksum holds end to end.
@@ -42,7 +41,7 @@ pub const VALUE_BYTES_MAX: usize = 32 << 20;
 pub const OPTIONAL_BYTES_MAX: usize = 128 << 10;
 /// The longest record.
 pub const RECORD_BYTES_MAX: usize = align(RECORD_HEADER_BYTES + OPTIONAL_BYTES_MAX + KEY_BYTES_MAX + VALUE_BYTES_MAX);
-/// Set in the tag of an optional field that a reader may pass over without knowing it.
+/// Set in the tag of an optional field that a reader may skip if it does not know it.
 pub const TAG_SKIPPABLE: u16 = 0x8000;
 
 const _: () = assert!(size_of::<RecordHeader>() == RECORD_HEADER_BYTES);
@@ -53,7 +52,7 @@ const _: () = assert!(RECORD_BYTES_MAX < 33 << 20 && RECORD_BYTES_MAX.is_multipl
 #[derive(Clone, Copy, Debug, Pod, Zeroable)]
 #[repr(C)]
 pub struct RecordHeader {
-    /// CRC-32 of everything behind this field.
+    /// CRC-32 of everything after this field.
     pub crc: u32,
     /// Bytes of the whole record.
     pub total_bytes: u32,
@@ -81,7 +80,7 @@ pub struct RecordHeader {
     pub floor: u64,
 }
 
-/// What a record says about its key.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Kind {
@@ -89,10 +88,10 @@ pub enum Kind {
     Value = 1,
     /// One version that deletes.
     Tombstone = 2,
-    /// Any number of versions: the value is an encoded `Object`, the dot its latest sibling's. Without any sibling, which says
-    /// that all of its context is dead, the dot is one that the context covers.
+    /// Any number of versions: the value is an encoded `Object`, and the dot is its latest sibling's. With no sibling,
+    /// all versions in the context are dead, and the dot is one that the context covers.
     Siblings = 3,
-    /// No key: every version with a clock at or below the dot's is dead.
+    /// A flush marker (FLUSHALL), without a key: every version with a clock at or below the dot's is dead.
     Mark = 4,
 }
 
@@ -108,7 +107,7 @@ impl Kind {
     }
 }
 
-/// Why bytes are not a record. Nothing may be returned or replicated from them.
+/// A record decoding error. Nothing may be returned or replicated from such bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// Fewer bytes than the record takes.
@@ -122,12 +121,12 @@ pub enum RecordError {
     /// The lengths in the header contradict each other or the limits.
     #[error("the lengths of the record contradict each other")]
     Lengths,
-    /// The bytes are not those that were written.
+    /// The checksum does not match.
     #[error("the record's checksum is {computed:08x}, not {stored:08x}")]
     Checksum {
-        /// As in the header.
+        /// The checksum in the header.
         stored: u32,
-        /// As the bytes are.
+        /// The checksum of the bytes.
         computed: u32,
     },
     /// A kind that this build does not know: written by a newer one.
@@ -136,24 +135,24 @@ pub enum RecordError {
     /// Flags that this build does not know: written by a newer one.
     #[error("unknown record flags {0:#04x}")]
     Flags(u8),
-    /// An optional field that this build does not know and may not pass over.
+    /// An optional field that this build does not know and may not skip.
     #[error("unknown record field {0}; the record was written by a newer version")]
     UnknownField(u16),
-    /// An optional field with a value that no writer writes.
+    /// An optional field with an invalid value.
     #[error("malformed record field {0}")]
     Field(u16),
-    /// Siblings that are no encoded object.
+    /// The siblings are not a valid encoded object.
     #[error("the siblings of the record cannot be read: {0}")]
     Siblings(DecodeError),
-    /// Contents that no writer writes: a clock out of range, a tombstone with a value, dirty padding.
+    /// Invalid contents: a clock out of range, a tombstone with a value, non-zero padding.
     #[error("the record's contents are impossible")]
     Contents,
 }
 
-/// What a record is made of; see [`RecordHeader`] for the meaning of each.
+/// The input for encoding a record; see [`RecordHeader`] for the meaning of each field.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordFields<'a> {
-    /// The write that made it; its clock is above zero.
+    /// The dot of the write; its clock is above zero.
     pub dot: Dot,
     /// Keyed hash of the key.
     pub hash: u128,
@@ -161,22 +160,24 @@ pub struct RecordFields<'a> {
     pub partition: u16,
     /// Incarnation of the partition on this node.
     pub partition_incarnation: u16,
-    /// What it says.
+    /// The type of the record.
     pub kind: Kind,
     /// Floor of the context.
     pub floor: Clock,
     /// Unix milliseconds, 0 = never; only values expire (siblings carry theirs inside).
     pub expires_at_ms: u64,
-    /// Entries of the context as `annulus_object::Context::entries` gives them: sorted by actor,
-    /// above the floor. One that the dot implies may be in or not: it is not stored.
+    /// Entries of the context as `annulus_object::Context::entries` returns them: sorted by actor, above the floor. An
+    /// entry that the dot implies is allowed, but not stored.
     pub context: &'a [(Actor, Clock)],
-    /// As [`annulus_object::Sibling::value_dot`]; only of one version with a value (siblings carry theirs inside).
+    /// As [`annulus_object::Sibling::value_dot`]; only for a single version with a value (siblings carry theirs
+    /// inside).
     pub value_dot: Option<Dot>,
-    /// As [`annulus_object::Sibling::ends_at_ms`]; only of one version (siblings carry theirs inside).
+    /// The purge time, as [`annulus_object::Sibling::ends_at_ms`]; only for a single version (siblings carry theirs
+    /// inside).
     pub ends_at_ms: u64,
-    /// The key; empty for a mark.
+    /// The key; empty for a flush marker.
     pub key: &'a [u8],
-    /// The value, or the encoded object; empty for tombstones and marks.
+    /// The value, or the encoded object; empty for tombstones and flush markers.
     pub value: &'a [u8],
 }
 
@@ -195,7 +196,7 @@ impl RecordFields<'_> {
         assert!(self.value_dot.is_none_or(|made| self.kind == Kind::Value && self.dot.may_touch(made)));
         assert!(
             match self.kind {
-                // Older writes would be back before the newer one had gone.
+                // Purging a value before its expiry would resurrect older writes.
                 Kind::Value => self.ends_at_ms == 0 || (1..=self.ends_at_ms).contains(&self.expires_at_ms),
                 Kind::Tombstone => true,
                 Kind::Siblings | Kind::Mark => self.ends_at_ms == 0,
@@ -230,7 +231,7 @@ pub fn encode(fields: &RecordFields<'_>, out: &mut [u8]) {
     add_checksum(out);
 }
 
-/// Adds the checksum to a record that was in memory only. Nothing is left as it is.
+/// Adds the checksum to a record that was in memory only. An empty slice is left unchanged.
 pub(crate) fn add_checksum(record: &mut [u8]) {
     if let Some((crc, rest)) = record.split_first_chunk_mut() {
         *crc = crc32fast::hash(rest).to_le_bytes();
@@ -264,7 +265,7 @@ pub(crate) fn encode_in_memory(fields: &RecordFields<'_>, out: &mut [u8]) {
         optional_bytes: optional_bytes as u32,
         floor: fields.floor.raw(),
     };
-    // The padding is within the last 16 bytes; what else is there is written over.
+    // The padding is within the last 16 bytes; the rest of them is overwritten below.
     out[total_bytes - RECORD_ALIGNMENT..].fill(0);
     let (head, rest) = out.split_at_mut(RECORD_HEADER_BYTES);
     head.copy_from_slice(bytemuck::bytes_of(&header));
@@ -290,8 +291,8 @@ pub(crate) fn encode_behind_header(fields: &RecordFields<'_>, optional_bytes: us
     rest[..fields.value.len()].copy_from_slice(fields.value);
 }
 
-/// The length of the record that begins with `prefix`, from its first 64 bytes and before anything
-/// vouches for them: within the limits and consistent with the other lengths, but still a guess.
+/// The length of the record that begins with `prefix`, from its first 64 bytes. It is within the limits and consistent
+/// with the other lengths, but not yet verified by a checksum.
 pub fn peek_total_bytes(prefix: &[u8]) -> Result<usize, RecordError> {
     let Some(header) = prefix.first_chunk::<RECORD_HEADER_BYTES>() else {
         return Err(RecordError::Truncated { needed: RECORD_HEADER_BYTES, available: prefix.len() });

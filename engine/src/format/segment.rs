@@ -1,4 +1,4 @@
-//! The first block of a segment: whose it is, which use of the file, and in which format.
+//! The header block of a log segment: its owner, its sequence number and its format version.
 //!
 //! ```text
 //!  0 magic [8] │ 8 crc u32 │ 12 format u32 │ 16 sequence u64 │ 24 layout u32 │ 28 core u16
@@ -6,14 +6,13 @@
 //! 65 zeros up to 4096
 //! ```
 //!
-//! All numbers are little endian. The CRC-32 covers everything behind it. Magic, checksum and format
-//! keep their places in every format to come, so that an old build can tell a newer file from a
-//! damaged one.
+//! All numbers are little endian. The CRC-32 covers everything after it. Magic, checksum and format keep their offsets
+//! in all future formats, so that an old build can distinguish a newer file from a damaged one.
 //!
-//! What it is not: it opens no file and does not decide whether a segment is free.
+//! This module opens no file and does not decide whether a segment is free.
 //!
-//! Invariant: the sequence is never used twice by a core, so header and frames of an earlier use of
-//! the file are told from the present one's.
+//! Invariant: a core never reuses a sequence, so the header and frames of an earlier use of the file are recognized as
+//! stale.
 
 use crate::format::frame::{BLOCK_BYTES, is_zero};
 use bytemuck::{Pod, Zeroable};
@@ -48,7 +47,7 @@ struct RawHeader {
     zero: [u8; 7],
 }
 
-/// What a segment says about itself.
+/// The decoded header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
     /// Number of this use of the file, above all earlier ones of the core; never zero.
@@ -81,18 +80,18 @@ pub enum SegmentError {
         /// Bytes given.
         available: usize,
     },
-    /// Something else than a segment of this store.
+    /// The block is not a segment header of this store.
     #[error("this is not a segment of an Annulus log")]
     Foreign,
     /// Written by a newer version; this one leaves it alone.
     #[error("the segment has format {found}; this version reads up to {supported}")]
     Newer {
-        /// As in the header.
+        /// The format in the header.
         found: u32,
-        /// The newest that is read.
+        /// The newest supported format.
         supported: u32,
     },
-    /// A segment's header whose bytes are not those that were written.
+    /// The header is corrupt.
     #[error("the segment's header is damaged")]
     Damaged,
 }

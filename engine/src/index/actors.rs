@@ -1,9 +1,9 @@
 //! Interned actors: twelve bits of an index entry stand for an actor and a context floor.
 //!
-//! A node that is alone stamps every dot of an incarnation with the same floor, so a core meets few
-//! distinct pairs: one for each incarnation whose records are still there.
+//! A standalone node uses the same floor for every dot of an incarnation, so a core sees few distinct pairs: one for
+//! each incarnation that still has records.
 //!
-//! What it is not: it never forgets a pair while the core runs; a start begins with an empty table.
+//! Pairs are never removed while the core runs; a restart begins with an empty table.
 //!
 //! Invariant: a slot stands for the same pair for as long as the table lives.
 
@@ -11,7 +11,7 @@ use super::entry::ACTOR_SLOTS;
 use annulus_object::{Actor, Clock};
 use std::collections::HashMap;
 
-/// The actor slot that says: actor and floor are in the side table.
+/// The actor slot that means: actor and floor are in the side table.
 pub const ACTOR_IN_SIDE_TABLE: u16 = ACTOR_SLOTS - 1;
 
 /// The table has no slot left: the caller stores the pair in the side table, under
@@ -42,8 +42,7 @@ impl ActorTable {
         ActorTable::default()
     }
 
-    /// The slot of `actor` with the context floor `floor`, a new one if they were never met.
-    /// Errors when all slots are taken.
+    /// The slot of `actor` with the context floor `floor`, allocated on first use. Fails when all slots are taken.
     pub fn intern(&mut self, actor: Actor, floor: Clock) -> Result<u16, ActorTableFull> {
         let pair = (actor, floor);
         if self.pairs.get(usize::from(self.last)) == Some(&pair) {

@@ -1,4 +1,4 @@
-//! One partition's hash table: linear probing in hash order, without wrapping.
+//! One partition's hash table: ordered linear probing with backward-shift deletion, without wrap-around.
 //!
 //! ```text
 //! slots   home positions ─────────────────────────────────────────┬─ pad ─┐
@@ -7,21 +7,20 @@
 //! home(hash) = high × homes / 2^64, which grows with the hash
 //! ```
 //!
-//! Invariant: filled slots ascend by hash; each is at its home or behind it, with no empty slot
-//! between. So a lookup walks from the home to the first empty or larger slot, and a range of hashes
-//! is a run of slots.
+//! Invariant: filled slots ascend by hash, and each is at or after its home with no empty slot in between. So a lookup
+//! probes from the home to the first empty or larger slot, and a hash range is a contiguous range of slots.
 //!
-//! A table changes its size in place, a stretch of hashes with each key that comes or goes, so that no request waits for all of it.
-//! Meanwhile hashes below a border have their homes in the smaller size, and the others in the larger one. Homes then still grow with
-//! the hash, so the invariant holds throughout. The border moves down in a table that grows, and up in one that shrinks.
+//! Resizing is incremental and in place: each insertion or removal moves one hash range, so no request waits for the
+//! whole table. Meanwhile hashes below a border use the homes of the smaller size, and the others those of the larger.
+//! Homes still grow with the hash, so the invariant holds throughout. The border moves down while a table grows, and up
+//! while it shrinks.
 //!
-//! Memory: tables grow by a quarter at nine tenths full, large ones by an eighth, and shrink by as much when that leaves them
-//! at most 0.85 full; every partition starts at a different point of that step, so that at any count
-//! the tables of a core are spread over it and the memory per key stays near its average. Slots lie
-//! in chunks that are all of one size, so that what one table frees fits every other one: with
-//! allocations as large as tables, the allocator would keep a fifth to a whole of it unused.
+//! Memory: at a load factor of 0.9 a table grows by a quarter, a large one by an eighth. It shrinks by as much when
+//! that leaves a load of at most 0.85. Each partition starts at a different phase of the growth step, so a core's
+//! memory per key stays near its average at any key count. Slots are in equal-sized chunks, so memory freed by one
+//! table fits any other. With one allocation per table, the allocator would hold 20 to 100 % extra.
 //!
-//! What it is not: it knows nothing of what a slot means beyond its hash.
+//! The table knows nothing about a slot except its hash.
 
 use std::collections::VecDeque;
 
@@ -45,8 +44,8 @@ pub(crate) trait Slot: Copy {
     }
 }
 
-/// Slots of a chunk, and of the smallest table: as many of 24 bytes as leave 8 of [`CHUNK_BYTES`],
-/// which allocators take for alignment or a header.
+/// Slots per chunk, and in the smallest table: as many 24-byte slots as leave 8 of [`CHUNK_BYTES`] for the allocator's
+/// alignment or header.
 const CHUNK_SLOTS: usize = 85;
 /// Bytes of memory that a chunk takes.
 const CHUNK_BYTES: usize = 2048;
@@ -54,12 +53,13 @@ const GROWTH: f64 = 1.25;
 /// From this level on, at about 6,000 keys, a table grows by half steps: that saves 1.5 bytes a key, and moves each key twice as often.
 const LARGE_LEVEL: f64 = 20.0;
 const PAD_MAX: usize = 24;
-/// About so many slots find their new places with each key that comes or goes.
+/// Approximate slots moved per insertion or removal during a resize.
 const STRETCH_SLOTS: u64 = 256;
-/// So many slots tell how full the end of a table is. A larger table looks whether it may shrink once for so many keys.
+/// The load at a table's end is sampled over this many slots. Larger tables check for shrinking only once per
+/// `SHRINK_LOOK_KEYS` keys.
 const LAST_SLOTS: usize = 512;
 const SHRINK_LOOK_KEYS: usize = 4;
-/// The border is counted in the upper 32 bits of a hash. This one lies above all hashes.
+/// The border is compared with the upper 32 bits of a hash. This value is above all hashes.
 const BORDER_MAX: u64 = 1 << 32;
 
 type Chunk<S> = [S; CHUNK_SLOTS];
@@ -67,21 +67,20 @@ type Chunk<S> = [S; CHUNK_SLOTS];
 /// A hash table of one partition. Empty tables own no memory.
 pub(crate) struct Table<S> {
     chunks: Vec<Box<Chunk<S>>>,
-    /// Home positions for hashes below the border, and for the others. The two differ only while the table changes its size. The
-    /// slots behind the homes are the pad that the last entries may overflow into.
+    /// Number of home positions for hashes below the border, and for the others. The two differ only during a resize.
+    /// The slots after the homes are the pad, into which the last entries may overflow.
     homes: [u32; 2],
     border: u64,
     len: usize,
-    /// Growth steps taken, and whether the last change added some.
+    /// Growth steps taken; `grows` is whether the last resize was a growth.
     level: u16,
     grows: bool,
-    /// Where in a growth step this table's sizes lie: 0 to 1.
+    /// This table's offset within a growth step: 0 to 1.
     phase: f32,
 }
 
 impl<S: Slot> Table<S> {
-    /// An empty table. `ordinal` chooses the point of the growth step: consecutive ones spread
-    /// evenly, as multiples of the golden ratio do.
+    /// An empty table. `ordinal` selects the phase; multiples of the golden ratio spread consecutive ordinals evenly.
     pub(crate) fn new(ordinal: u16) -> Table<S> {
         const { assert!(size_of::<Chunk<S>>() + 8 <= CHUNK_BYTES) };
         let phase = (f64::from(ordinal) * 0.618_033_988_749_894_9).fract() as f32;
@@ -104,7 +103,7 @@ impl<S: Slot> Table<S> {
         Some(self.slot(index))
     }
 
-    /// Asks for the memory that says where the chunk of `hash` is.
+    /// Prefetches the pointer to the chunk of `hash`.
     #[inline]
     pub(crate) fn prefetch_chunk(&self, hash: IndexHash) {
         if let Some(chunk) = self.chunks.get(self.home(hash.high) / CHUNK_SLOTS) {
@@ -112,12 +111,12 @@ impl<S: Slot> Table<S> {
         }
     }
 
-    /// Asks for the slots where `hash` is looked for.
+    /// Prefetches the slots that a lookup of `hash` probes.
     #[inline]
     pub(crate) fn prefetch_slots(&self, hash: IndexHash) {
         let home = self.home(hash.high);
         if let Some(chunk) = self.chunks.get(home / CHUNK_SLOTS) {
-            // Every line of the first eight slots: a table is up to nine tenths full, and few keys are at home.
+            // Every cache line of the first eight slots: the load factor is up to 0.9, so few keys are at their home.
             for ahead in [0, 2, 4, 6, 8] {
                 prefetch(&chunk[(home % CHUNK_SLOTS + ahead).min(CHUNK_SLOTS - 1)]);
             }
@@ -157,7 +156,7 @@ impl<S: Slot> Table<S> {
         }
     }
 
-    /// Removes the slot of `hash`; those behind it that are not at home move one back.
+    /// Removes the slot of `hash`, and shifts the displaced slots after it back by one.
     pub(crate) fn remove(&mut self, hash: IndexHash) -> Option<S> {
         let index = self.find(hash).ok()?;
         let removed = *self.slot(index);
@@ -186,7 +185,7 @@ impl<S: Slot> Table<S> {
         around.filter(|slot| !slot.is_empty())
     }
 
-    /// Removes every slot that `keep` refuses.
+    /// Removes every slot for which `keep` returns false.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&S) -> bool) {
         let (mut end, mut kept) = (0, 0);
         for index in 0..self.slots() {
@@ -258,7 +257,7 @@ impl<S: Slot> Table<S> {
         Err(start)
     }
 
-    /// The first empty slot at `index` or behind it.
+    /// The first empty slot at or after `index`.
     #[inline]
     fn find_empty(&self, index: usize) -> Option<usize> {
         let mut start = index;
@@ -272,7 +271,7 @@ impl<S: Slot> Table<S> {
     }
 
     fn insert_at(&mut self, index: usize, slot: S) {
-        // A full pad becomes longer.
+        // Extend the pad if it is full.
         let empty = self.find_empty(index).unwrap_or(self.slots());
         self.extend(empty + 1);
         self.open(index, empty, slot);
@@ -297,7 +296,7 @@ impl<S: Slot> Table<S> {
         chunk[at] = slot;
     }
 
-    /// Overwrites the slot at `index` with those behind it up to `last`, which becomes empty.
+    /// Shifts the slots after `index`, up to `last`, back by one. `last` becomes empty.
     fn close(&mut self, mut index: usize, last: usize) {
         while index / CHUNK_SLOTS < last / CHUNK_SLOTS {
             let next = (index / CHUNK_SLOTS + 1) * CHUNK_SLOTS;
@@ -334,21 +333,21 @@ impl<S: Slot> Table<S> {
         }
     }
 
-    /// The level that the table would shrink to with so many keys.
+    /// The level that the table would shrink to with `len` keys.
     fn level_for(&self, len: usize) -> u16 {
         (0..self.level).rev().take_while(|level| len * 100 < self.homes_at(*level) * 85).last().unwrap_or(self.level)
     }
 
-    /// The keys that the table would have if all of it were as full as its end, less a tenth for chance.
+    /// Extrapolates the number of keys from the load at the table's end, minus a tenth for sampling error.
     ///
-    /// Expiry, and a client that deletes what it scans, remove keys in the order of their hashes. A table that shrank by their number
-    /// would press the others into one run, which every lookup and removal then walks.
+    /// Expiry, and a client that deletes the keys it scans, remove keys in hash order. Shrinking by key count alone
+    /// would squeeze the rest into one long cluster, which every lookup and removal would have to probe.
     fn len_by_last_slots(&self) -> usize {
         let parts = (self.slots() / LAST_SLOTS).max(1);
         self.iter_from(u64::MAX - u64::MAX / parts as u64).count() * parts / 10 * 9
     }
 
-    /// Sets the border to where it changes no home yet.
+    /// Starts a resize, with the border at the end where it changes no home yet.
     fn begin_resizing(&mut self, level: u16) {
         self.end_resizing();
         let homes = u32::try_from(self.homes_at(level)).expect("a partition has far fewer keys");
@@ -376,7 +375,7 @@ impl<S: Slot> Table<S> {
         }
     }
 
-    /// Moves the border by a stretch, and with it the slots that it passes.
+    /// Advances the border by one step, and moves the slots that it passes.
     fn move_border(&mut self) {
         let by = BORDER_MAX * STRETCH_SLOTS / u64::from(self.homes[1]);
         let border = if self.grows { self.border.saturating_sub(by) } else { BORDER_MAX.min(self.border + by) };
@@ -391,7 +390,8 @@ impl<S: Slot> Table<S> {
         }
     }
 
-    /// Takes out the slots between two borders, and those that follow them without a gap: these may have been displaced by them.
+    /// Removes the slots between two borders, and those that follow without a gap, which may have been displaced by
+    /// them.
     fn take_out(&mut self, from: u64, to: u64) -> VecDeque<S> {
         let (Ok(first) | Err(first)) = self.find(IndexHash { high: from << 32, low: 0 });
         let last_home = self.home((to - 1) << 32 | u64::from(u32::MAX));
@@ -407,7 +407,8 @@ impl<S: Slot> Table<S> {
         taken
     }
 
-    /// Stores slots that ascend, and between which the table has none. A later slot that is in their way lines up behind them.
+    /// Reinserts ascending slots between which the table has none. A later slot that is in their way is reinserted
+    /// after them.
     fn put_back(&mut self, mut slots: VecDeque<S>) {
         let Some(first) = slots.front() else { return };
         let mut next = self.find(first.hash()).expect_err("the slot was taken out");
@@ -423,7 +424,7 @@ impl<S: Slot> Table<S> {
         }
     }
 
-    /// Appends empty chunks until there are so many slots.
+    /// Appends empty chunks until the table has at least `slots` slots.
     #[inline]
     fn extend(&mut self, slots: usize) {
         if slots > self.slots() {

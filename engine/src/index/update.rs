@@ -1,6 +1,6 @@
 //! Changes to the key directory, and the fields of a record that it needs.
 //!
-//! Not here: which of two versions counts. The caller has decided that.
+//! The caller has already decided which of two versions wins.
 //!
 //! Invariant: an entry has a row in the side table exactly when its `EXTRA` flag says so.
 
@@ -18,18 +18,18 @@ use crate::index::{ACTOR_IN_SIDE_TABLE, Entry, Flags, IndexHash, Place, size_cla
 /// The fields of a record that the index needs. They come from a record, or from the footer of a run.
 pub(crate) struct FieldsView<'a> {
     pub(crate) hash: u128,
-    /// Of siblings, the latest one's.
+    /// With siblings, the latest one's dot.
     pub(crate) dot: Dot,
     pub(crate) floor: Clock,
     pub(crate) expires_at_ms: u64,
-    /// Of a single version; siblings have their own.
+    /// The purge time of a single version; siblings have their own.
     pub(crate) ends_at_ms: u64,
     pub(crate) context: &'a [(Actor, Clock)],
-    /// `None` of a single version.
+    /// `None` for a single version.
     pub(crate) siblings: Option<&'a [Version]>,
-    /// It deletes; of siblings, the latest does.
+    /// Whether the version, or the latest sibling, is a tombstone.
     pub(crate) is_tombstone: bool,
-    /// For which the key counts, see [`RecordRef::database`].
+    /// The database that the key counts for, see [`RecordRef::database`].
     pub(crate) database: Database,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct RecordLists {
 
 impl RecordLists {
     pub(crate) fn of(record: &RecordRef<'_>) -> Self {
-        // Nearly all records.
+        // The common case.
         if record.is_plain() {
             return Self { context: Vec::new(), siblings: None };
         }
@@ -81,7 +81,7 @@ impl<'a> FieldsView<'a> {
         }
     }
 
-    /// Dot and floor, where they say everything that was seen.
+    /// Dot and context floor, if they are the whole context.
     pub(super) fn plain(&self) -> Option<(Dot, Clock)> {
         (self.siblings.is_none() && self.context.is_empty()).then_some((self.dot, self.floor))
     }
@@ -109,7 +109,8 @@ impl<'a> FieldsView<'a> {
 }
 
 impl KeyDirectory {
-    /// Of a key's siblings some have gone, and these are left. False where there are none: then nothing was changed.
+    /// Removes the `purged` siblings of a key and keeps those in `left`. Returns false and changes nothing if `left` is
+    /// empty.
     pub(crate) fn keep_siblings(
         &mut self,
         partition: u16,
@@ -121,7 +122,7 @@ impl KeyDirectory {
         assert!(extra.siblings.len() == purged.len() + left.len(), "each sibling stays or goes");
         let Some(latest) = left.last().copied() else { return false };
         let (actor, context, database) = (extra.actor, extra.context.to_vec(), extra.database);
-        // Where it is not known when the latest of them expires, that is no later than its end.
+        // If the latest sibling's expiry time is unknown, its purge time is an upper bound.
         let is_newest_left = extra.siblings.last().is_some_and(|newest| newest.dot == latest.dot);
         let (expires_at_ms, has_expired) = match is_newest_left {
             true => (extra.expires_at_ms, extra.has_expired),
@@ -141,7 +142,7 @@ impl KeyDirectory {
         true
     }
 
-    /// Notes when siblings expire, as their record tells. Runs do not tell that which older programs have written.
+    /// Fills in the siblings' expiry times from their record. Run footers written by older releases lack them.
     pub(crate) fn learn_expiry(&mut self, partition: u16, hash: IndexHash, expiries: &[(Dot, u64)]) {
         let Some(extra) = self.side.get(partition, hash) else { return };
         let expiry_of = |version: &Version| {
@@ -168,7 +169,7 @@ impl KeyDirectory {
         self.side.set(partition, hash, learnt);
     }
 
-    /// The record of a key's only version was copied: memory says no more than the copy.
+    /// After the record of a key's only version was copied, prunes the in-memory context to that of the copy.
     pub(crate) fn adopt_context(&mut self, partition: u16, entry: &Entry, copied: impl FnOnce() -> FooterEntry) {
         let extra = self.side.get(partition, entry.hash).expect("an entry with the flag has a row");
         let known = extra.context;

@@ -1,9 +1,9 @@
-//! The versions of a key without their values: the dots of its siblings, and its context.
+//! The versions of a key without their values: a dotted version vector (Preguiça et al. 2010), with one dot per sibling
+//! and one causal context.
 //!
-//! It is an object without payloads, and merges as objects do: of every dot the larger of unseen, live and dead counts.
+//! It is an object without payloads, and merges as objects do: each dot takes the maximum of unseen < live < dead.
 //!
-//! It holds neither values nor instants of expiry. A value that has expired counts as a version that does not delete, until its
-//! bytes are dropped.
+//! It has no clock: an expired value counts as a version that does not delete, until its bytes are dropped.
 //!
 //! Invariant: siblings ascend by dot, none twice; each is covered by the context.
 
@@ -18,45 +18,46 @@ mod tests;
 /// Siblings without their values, ascending by dot.
 pub type SiblingDots = SmallVec<[Version; 2]>;
 
-/// The versions of one key: see the module. The default has seen nothing.
+/// The sibling dots and causal context of one key. The default has seen nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Versions {
     /// The siblings, ascending by dot.
     pub siblings: SiblingDots,
-    /// Everything that was seen; covers the siblings.
+    /// The causal context: all dots seen, including the siblings'.
     pub context: Context,
 }
 
-/// How two states of one key relate: the effect of merging the other one into ours.
+/// The causal order of two states of one key: the other state relative to ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relation {
-    /// Nothing: they are the same.
+    /// The states are equal.
     Same,
-    /// The other one's would be left.
+    /// The other state supersedes ours.
     Newer,
-    /// Nothing: ours includes it.
+    /// Our state includes the other.
     Older,
     /// Each has seen something that the other has not.
     Concurrent,
 }
 
 impl Versions {
-    /// Those of an encoded object.
+    /// The versions of an encoded object.
     #[must_use]
     pub fn of_object(object: &ObjectView<'_>) -> Self {
         let siblings = object.siblings().map(|sibling| Version::of(&sibling));
         Self { siblings: siblings.collect(), context: object.context().to_context() }
     }
 
-    /// Whether all of these had ended before anything of `later` was stamped: then that knows nothing of them, and replaces them.
-    /// A clock that was ahead may have stamped it, so what ends after `now_ms` has not ended.
+    /// Whether all of these versions had reached their purge time before any dot of `later` was assigned. Then `later`
+    /// replaces them although its context omits them. Its dots may come from a fast clock, so a purge time after
+    /// `now_ms` does not count.
     pub(crate) fn was_purgeable_before(&self, later: &Self, now_ms: u64) -> bool {
         let assigned_ms = later.siblings.first().map(|oldest| oldest.dot.clock.unix_ms().min(now_ms));
         let have_purged = |by_ms| self.siblings.iter().all(|version| version.has_ended(by_ms));
         !self.siblings.is_empty() && assigned_ms.is_some_and(have_purged)
     }
 
-    /// Those of a record; of a mark, none.
+    /// The versions of a record; none for a flush marker.
     #[must_use]
     pub fn of_record(record: &RecordRef<'_>) -> Self {
         if record.kind() == Kind::Mark {
@@ -66,7 +67,7 @@ impl Versions {
         Self { siblings: siblings.collect(), context: record.context() }
     }
 
-    /// One version, whose writer had seen a floor and some entries.
+    /// A single version, with the context floor and entries that its writer had seen.
     pub(crate) fn single(version: Version, floor: Clock, entries: &[(Actor, Clock)]) -> Self {
         let mut context = Context::from_parts(floor, entries.iter().copied());
         context.insert(version.dot);
@@ -91,8 +92,8 @@ impl Versions {
         position(&self.siblings, dot).is_ok()
     }
 
-    /// Joins what a store takes in. Where each side has let go of all that the other still has, nothing of the key counts any more:
-    /// then what is here stays, until it goes by itself, and the result is false.
+    /// Merges `other` on behalf of a store. If each side has discarded all siblings that the other still has, no
+    /// sibling would be left. Then this state is kept until it is purged, and the result is false.
     pub fn take_in(&mut self, other: &Versions) -> bool {
         let has_any = |(versions, others): (&Versions, &Versions)| {
             let is_left = |version: &Version| others.has(version.dot) || !others.context.covers(version.dot);
@@ -105,7 +106,7 @@ impl Versions {
         is_any_left
     }
 
-    /// Joins the two.
+    /// Merges `other` into this state (the lattice join).
     pub fn merge(&mut self, other: &Versions) {
         let mut merged = SiblingDots::with_capacity(self.siblings.len().max(other.siblings.len()));
         for version in &self.siblings {
@@ -123,14 +124,14 @@ impl Versions {
         self.assert_invariant();
     }
 
-    /// Costs a look at every sibling.
+    /// Linear in the number of siblings.
     fn assert_invariant(&self) {
         debug_assert!(self.siblings.is_sorted_by(|a, b| a.dot < b.dot), "siblings ascend");
         debug_assert!(self.siblings.iter().all(|version| self.context.covers(version.dot)), "what is there was seen");
     }
 
-    /// Whether merging `other` into this would leave its siblings as they are. Then `other` has seen at most what has ended, or what all
-    /// owners have forgotten.
+    /// Whether merging `other` would leave the siblings unchanged. Any extra context of `other` then covers only
+    /// versions that are past their purge time, or that all replicas have purged.
     #[must_use]
     pub fn is_unchanged_by(&self, other: &Self) -> bool {
         let is_known = |dot: Dot| self.has(dot) || self.context.covers(dot);
@@ -156,7 +157,7 @@ impl Versions {
         }
     }
 
-    /// Everything at or below a FLUSHALL is dead.
+    /// Deletes all versions at or below a flush marker's clock.
     pub(crate) fn apply_flush_all(&mut self, marker: Clock) {
         self.siblings.retain(|version| version.dot.clock > marker);
         self.context.raise_floor(marker);

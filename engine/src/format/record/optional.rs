@@ -1,19 +1,19 @@
-//! The optional fields between a record's header and its key: expiry, context entries, the dot of a touched value, and its end.
+//! The optional fields between a record's header and its key: expiry time, context entries, value dot and purge time.
 //!
-//! Each is `tag u16, zero u16, length u32, bytes, zeros up to a multiple of 8`; tags ascend. It is
-//! not the record: lengths against the header are checked there.
+//! Each is `tag u16, zero u16, length u32, bytes, zeros up to a multiple of 8`; tags ascend. The parent module checks
+//! their lengths against the header.
 //!
-//! Invariant: a field is written only when it says something, so equal contents are equal bytes.
+//! Invariant: a field with its default value is omitted, so equal contents encode to equal bytes.
 
 use super::{Kind, OPTIONAL_BYTES_MAX, RecordError, RecordFields, TAG_SKIPPABLE, array};
 use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, Dot};
 
 pub(super) const TAG_EXPIRY: u16 = 1;
 pub(super) const TAG_CONTEXT: u16 = 2;
-/// Clock and actor. Whoever does not know it would show an old value for a newer one, so it may not be passed over.
+/// Clock and actor. Not skippable: a reader that ignored it would return an old value instead of a newer one.
 pub(super) const TAG_VALUE_DOT: u16 = 3;
-/// When the version ends: an instant, or nothing where it is that of the expiry. Whoever does not know it keeps the version for ever,
-/// which costs room and nothing else.
+/// The purge time; empty if equal to the expiry time. Skippable: a reader that ignores it keeps the version forever,
+/// which only costs space.
 pub(super) const TAG_PURGE_TIME: u16 = TAG_SKIPPABLE | 4;
 const FIELD_HEADER_BYTES: usize = 8;
 const EXPIRY_FIELD_BYTES: usize = FIELD_HEADER_BYTES + 8;
@@ -51,7 +51,7 @@ fn context_bytes(fields: &RecordFields<'_>) -> usize {
     }
 }
 
-/// The entries that are stored: what the dot implies is in the header already.
+/// The context entries that are stored. An entry that the dot implies is in the header already.
 fn stored_entries<'a>(fields: &RecordFields<'a>) -> impl Iterator<Item = (Actor, Clock)> + use<'a> {
     let own = (fields.dot.actor, fields.dot.clock);
     let entries = fields.context.iter().copied();
@@ -99,7 +99,7 @@ fn field_header(tag: u16, bytes: usize) -> [u8; 8] {
     (u64::from(tag) | (bytes as u64) << 32).to_le_bytes()
 }
 
-/// Whether the optional fields `bytes` may stand in a record of this kind, floor and dot.
+/// Validates the optional fields `bytes` for a record of this kind, floor and dot.
 pub(super) fn check(bytes: &[u8], kind: Kind, floor: Clock, own: (Actor, Clock)) -> Result<(), RecordError> {
     let (mut last_tag, mut expires_at_ms) = (0, 0);
     for field in (Fields { rest: bytes }) {
@@ -171,7 +171,7 @@ fn check_context(bytes: &[u8], floor: Clock, own: (Actor, Clock)) -> Result<(), 
     Ok(())
 }
 
-/// Whether these are the contents of an end, as it is written.
+/// Whether `bytes` are a valid purge time field.
 fn is_end(bytes: &[u8], kind: Kind, expires_at_ms: u64) -> bool {
     match (kind, bytes.len()) {
         (Kind::Value, 0) => expires_at_ms > 0,
@@ -187,7 +187,7 @@ fn check_value_dot(bytes: &[u8], (actor, clock): (Actor, Clock)) -> Result<(), R
     if is_sound && Dot::new(clock, actor).may_touch(value_dot(bytes)) { Ok(()) } else { Err(error) }
 }
 
-/// What a checked value dot's field says.
+/// Decodes a checked value dot field.
 pub(super) fn value_dot(bytes: &[u8]) -> Dot {
     Dot::new(clock(u64::from_le_bytes(array(bytes, 0))), Actor::from_raw(u64::from_le_bytes(array(bytes, 8))))
 }

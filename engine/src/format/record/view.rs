@@ -1,6 +1,6 @@
-//! A record where it lies: checked once, then read field by field without copying.
+//! A zero-copy view of a record: validated once, then read field by field.
 //!
-//! It is not the encoder, and it holds nothing but the bytes.
+//! The view holds only the bytes; encoding is in the parent module.
 //!
 //! Invariant: a [`RecordRef`] covers exactly one record whose lengths and contents were checked, so
 //! that no accessor can fail; only [`RecordRef::check`] also verifies the checksum.
@@ -18,8 +18,8 @@ pub struct RecordRef<'a> {
 }
 
 impl<'a> RecordRef<'a> {
-    /// The record at the start of `bytes` (more may follow), if lengths, checksum, kind, optional
-    /// fields and padding are right.
+    /// The record at the start of `bytes` (more may follow), if lengths, checksum, kind, optional fields and padding
+    /// are valid.
     pub fn check(bytes: &'a [u8]) -> Result<RecordRef<'a>, RecordError> {
         let record = RecordRef::measure(bytes)?;
         let stored = record.header().crc;
@@ -30,8 +30,8 @@ impl<'a> RecordRef<'a> {
         record.check_contents()
     }
 
-    /// As [`RecordRef::check`] but for the checksum: for records inside a frame whose own checksum
-    /// was just verified.
+    /// As [`RecordRef::check`], but skips the checksum: for records inside a frame whose own checksum was just
+    /// verified.
     pub fn check_in_frame(bytes: &'a [u8]) -> Result<RecordRef<'a>, RecordError> {
         RecordRef::measure(bytes)?.check_contents()
     }
@@ -66,7 +66,7 @@ impl<'a> RecordRef<'a> {
         self.bytes.len()
     }
 
-    /// The write that made it; of siblings, the latest.
+    /// The dot of the write; with siblings, the latest.
     #[must_use]
     #[inline]
     pub fn dot(&self) -> Dot {
@@ -74,7 +74,7 @@ impl<'a> RecordRef<'a> {
         Dot::new(clock(header.clock), Actor::from_raw(header.actor))
     }
 
-    /// The smallest clock of a version in it. A mark is no version of any key.
+    /// The smallest clock of a version in the record. A flush marker is not a version of any key.
     #[must_use]
     #[inline]
     pub fn oldest_clock(&self) -> Clock {
@@ -104,7 +104,7 @@ impl<'a> RecordRef<'a> {
         self.header().partition_incarnation
     }
 
-    /// What it says.
+    /// The type of the record.
     #[must_use]
     #[inline]
     pub fn kind(&self) -> Kind {
@@ -120,7 +120,7 @@ impl<'a> RecordRef<'a> {
         &self.bytes[start..start + usize::from(header.key_bytes)]
     }
 
-    /// What lies behind the key: the value, or the encoded object of siblings.
+    /// The bytes after the key: the value, or the encoded object of siblings.
     #[must_use]
     #[inline]
     pub fn body(&self) -> &'a [u8] {
@@ -130,14 +130,14 @@ impl<'a> RecordRef<'a> {
         &self.bytes[start..start + header.value_bytes as usize]
     }
 
-    /// The value of a single version, expired or not; of siblings that of the one which is shown. Empty where there is none.
+    /// The value of a single version, expired or not; with siblings, that of the visible one. Empty if there is none.
     #[must_use]
     #[inline]
     pub fn value(&self, now_ms: u64) -> &'a [u8] {
         if self.has_siblings() { self.value_among_siblings(now_ms) } else { self.body() }
     }
 
-    /// Whether there is a version to be shown: one with a value that has not expired.
+    /// Whether a version is visible: it has a value that has not expired.
     #[must_use]
     #[inline]
     pub fn is_shown(&self, now_ms: u64) -> bool {
@@ -148,14 +148,14 @@ impl<'a> RecordRef<'a> {
         }
     }
 
-    /// The version that a reader of one value is shown, if any: see [`annulus_object::shown`].
+    /// The version that a single-value read returns, if any: see [`annulus_object::shown`].
     #[must_use]
     pub fn shown(&self, now_ms: u64) -> Option<SiblingRef<'a>> {
         shown(self.siblings(), now_ms)
     }
 
-    /// Whether it deletes; of siblings, whether the latest does, or there is none at all. What is shown is another question:
-    /// [`RecordRef::shown`].
+    /// Whether the record is a delete; with siblings, whether the latest is a tombstone or there is none. For
+    /// visibility use [`RecordRef::shown`].
     #[must_use]
     #[inline]
     pub fn deletes(&self) -> bool {
@@ -166,7 +166,7 @@ impl<'a> RecordRef<'a> {
         }
     }
 
-    /// The database that the key counts for. A tombstone without siblings counts nowhere, and so for 0.
+    /// The database that the key counts for. A sole tombstone counts in none, and reports 0.
     #[inline]
     pub(crate) fn database(&self) -> Database {
         match self.kind() {
@@ -175,7 +175,7 @@ impl<'a> RecordRef<'a> {
         }
     }
 
-    /// Unix milliseconds from which the value counts as deleted; 0 = never. Of siblings, the latest one's.
+    /// Unix milliseconds from which the value counts as deleted; 0 = never. With siblings, the latest one's.
     #[must_use]
     #[inline]
     pub fn expires_at_ms(&self) -> u64 {
@@ -186,13 +186,13 @@ impl<'a> RecordRef<'a> {
         }
     }
 
-    /// Whether a version in it ends, see [`Sibling::ends_at_ms`].
+    /// Whether any version has a purge time, see [`Sibling::ends_at_ms`].
     #[must_use]
     pub fn has_ends(&self) -> bool {
         self.single_ends_at_ms() > 0 || self.encoded_object().is_some_and(ObjectView::has_ends)
     }
 
-    /// Whether a version in it has a value that an earlier write made.
+    /// Whether any version has a value dot: it keeps the value of an earlier write.
     #[must_use]
     pub fn has_value_dots(&self) -> bool {
         self.single_value_dot().is_some() || self.encoded_object().is_some_and(ObjectView::has_value_dots)
@@ -206,7 +206,7 @@ impl<'a> RecordRef<'a> {
         of_siblings.unwrap_or_else(|| clock(self.header().floor))
     }
 
-    /// Entries of the context above the floor, sorted by actor; of a single version without the dot's own.
+    /// Entries of the context above the floor, sorted by actor. For a single version, the dot's own entry is omitted.
     pub fn context_entries(&self) -> impl Iterator<Item = (Actor, Clock)> + use<'a> {
         let field = self.fields().flatten().find(|field| field.0 == TAG_CONTEXT);
         let of_siblings = self.context_of_siblings().map_or_else(Vec::new, |context| context.entries().to_vec());
@@ -224,7 +224,7 @@ impl<'a> RecordRef<'a> {
         context
     }
 
-    /// The live versions in the order of their dots, tombstones included; none of a mark.
+    /// The live versions in dot order, tombstones included; none for a flush marker.
     pub fn siblings(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
         let value = match self.kind() {
             Kind::Value => Some(Some(self.body())),
@@ -237,7 +237,7 @@ impl<'a> RecordRef<'a> {
         single.into_iter().chain(self.encoded_object().into_iter().flat_map(|object| object.siblings()))
     }
 
-    /// The state that the record carries, values copied; `None` for a mark.
+    /// The state that the record carries, values copied; `None` for a flush marker.
     #[must_use]
     pub fn object(&self) -> Option<Object> {
         match self.kind() {
@@ -257,7 +257,7 @@ impl<'a> RecordRef<'a> {
         }
     }
 
-    /// Whether it is one version that never expires and has seen no more than its dot and its floor say.
+    /// Whether the record is a single version without expiry, whose dot and floor are its whole context.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.header().optional_bytes == 0 && !self.has_siblings()
@@ -273,14 +273,14 @@ impl<'a> RecordRef<'a> {
         self.has_siblings().then(|| ObjectView::checked_before(self.body()))
     }
 
-    /// Of siblings, what the encoded object says, and the floor that every record has.
+    /// With siblings: the encoded object's context, raised to the floor in the record's header.
     fn context_of_siblings(&self) -> Option<Context> {
         let mut context = self.encoded_object()?.context().to_context();
         context.raise_floor(clock(self.header().floor));
         Some(context)
     }
 
-    /// Of siblings. Out of the way of reads of single versions, which are nearly all.
+    /// The latest sibling. Kept off the hot path, since nearly all reads are of single versions.
     #[cold]
     #[inline(never)]
     fn latest(&self) -> Option<SiblingRef<'a>> {
@@ -302,7 +302,7 @@ impl<'a> RecordRef<'a> {
         }
     }
 
-    /// When a single version ends, see [`Sibling::ends_at_ms`]; 0 of siblings, which say it themselves.
+    /// The purge time of a single version, see [`Sibling::ends_at_ms`]; 0 for siblings, which carry their own.
     #[must_use]
     #[inline]
     pub fn single_ends_at_ms(&self) -> u64 {

@@ -1,15 +1,16 @@
-//! How many keys each database has but 0, which has the rest: counted by partition, as rows that name a database come and go.
+//! Per-partition key counts for databases other than 0, maintained as side table rows change. Database 0 has the
+//! remaining keys.
 //!
 //! Invariant: the counts equal a recount of the rows at any moment.
 
 use annulus_object::Database;
 
-/// Keys that are there, and how many of them expire.
+/// The key counts of one database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DatabaseKeys {
-    /// All of them.
+    /// Number of keys.
     pub keys: u64,
-    /// Those that expire.
+    /// Number of keys with an expiry time.
     pub expiring: u64,
 }
 
@@ -20,10 +21,10 @@ impl std::ops::AddAssign for DatabaseKeys {
     }
 }
 
-/// Of one partition, by the number of the database.
+/// One partition's counts, by database number.
 pub(super) type DatabaseCounts = [DatabaseKeys; Database::COUNT];
 
-/// See the module. Most stores use one database only, and pay a word for each partition.
+/// Counts by partition, allocated on first use: a store that uses only database 0 pays one word per partition.
 #[derive(Debug, Default)]
 pub(super) struct Databases {
     by_partition: Vec<Option<Box<DatabaseCounts>>>,
@@ -39,7 +40,7 @@ impl Databases {
         self.by_partition.push(None);
     }
 
-    /// A key has come to a database other than 0.
+    /// Counts a key added to a database other than 0.
     pub(super) fn gained(&mut self, partition: usize, database: Database, is_expiring: bool) {
         let counts = &mut self.by_partition[partition];
         self.boxes += usize::from(counts.is_none());
@@ -47,7 +48,7 @@ impl Databases {
         *count += DatabaseKeys { keys: 1, expiring: is_expiring.into() };
     }
 
-    /// A key of a database has gone that had come.
+    /// Uncounts a key that was counted before.
     pub(super) fn lost(&mut self, partition: usize, database: Database, is_expiring: bool) {
         let counts = self.by_partition[partition].as_mut().expect("a key that goes had come");
         let count = &mut counts[usize::from(database.number())];
@@ -55,7 +56,7 @@ impl Databases {
         count.expiring = count.expiring.checked_sub(is_expiring.into()).expect("it expired when it came");
     }
 
-    /// `None` where no key ever came.
+    /// A partition's counts; `None` if it never had a key outside database 0.
     pub(super) fn of(&self, partition: usize) -> Option<&DatabaseCounts> {
         self.by_partition[partition].as_deref()
     }

@@ -1,18 +1,18 @@
-//! When rows of a partition are due, about: for each stretch of hashes an instant before which none of its rows is.
+//! A lower bound on the deadlines of a partition's rows, for each hash range (*stretch*).
 //!
-//! A row that is written again lowers the instant of its stretch, or leaves it as it is. So a write costs one comparison and no memory,
-//! however often a key is written. What has become too early is found when that time comes: then the stretch is looked through, and has
-//! its next instant.
+//! Rewriting a row can only lower its stretch's bound. So a write costs one comparison and no memory, however often a
+//! key is written. A bound that has become too early is corrected when it is reached: the stretch is scanned and gets
+//! its true next deadline.
 //!
-//! Invariant: nothing in a stretch is due before its instant, and nothing in the partition before the least of them.
+//! Invariant: no row of a stretch is due before its bound, and no row of the partition before the smallest bound.
 
-/// About so many rows make a stretch: few are looked through at a time, and each costs half a byte.
+/// Approximate rows per stretch: a scan is short, and each row costs half a byte.
 const ROWS: usize = 16;
 
-/// See the module.
+/// The deadline bounds of one partition.
 #[derive(Debug, Clone)]
 pub(super) struct Earliest {
-    /// There are 2^this stretches, once anything was noted.
+    /// There are 2^`bits` stretches, once a deadline was recorded.
     bits: u32,
     instants: Vec<u64>,
     least: u64,
@@ -25,7 +25,8 @@ impl Default for Earliest {
 }
 
 impl Earliest {
-    /// A row with these upper bits of its hash is due then; its partition has so many rows. Returns by how many bytes the memory has grown.
+    /// Records the deadline of the row with upper hash bits `high`, in a partition of `rows` rows. Returns the growth
+    /// of memory in bytes.
     #[inline]
     pub(super) fn note(&mut self, high: u64, instant: u64, rows: usize) -> usize {
         let bytes = self.bytes();
@@ -38,7 +39,7 @@ impl Earliest {
         self.bytes() - bytes
     }
 
-    /// More stretches: what holds for one holds for its parts.
+    /// Splits the stretches. Each part inherits its parent's bound.
     fn split(&mut self, rows: usize) {
         let bits = (rows / ROWS).max(1).ilog2().max(self.bits);
         let (parts, old) = (1 << (bits - self.bits), std::mem::take(&mut self.instants));
@@ -48,7 +49,7 @@ impl Earliest {
         self.bits = bits;
     }
 
-    /// In which stretch a row is.
+    /// The stretch of a row.
     #[inline]
     pub(super) fn stretch(&self, high: u64) -> usize {
         ((u128::from(high) << self.bits) >> u64::BITS) as usize
@@ -59,7 +60,7 @@ impl Earliest {
         (((stretch as u128) << u64::BITS) >> self.bits) as u64
     }
 
-    /// The next stretch, from this one on, in which something may be due.
+    /// The first stretch at or after `from` in which a row may be due by `until`.
     pub(super) fn find(&self, from: usize, until: u64) -> Option<usize> {
         if self.least > until {
             return None;
@@ -67,13 +68,13 @@ impl Earliest {
         self.instants[from..].iter().position(|instant| *instant <= until).map(|ahead| from + ahead)
     }
 
-    /// A stretch was looked through: that is the earliest instant in it.
+    /// Sets a stretch's exact earliest deadline after a scan.
     pub(super) fn set(&mut self, stretch: usize, instant: u64) {
         assert!(instant >= self.instants[stretch], "nothing was due earlier than it was noted");
         self.instants[stretch] = instant;
     }
 
-    /// All stretches that may have been due were looked through.
+    /// Recomputes the smallest bound after all due stretches were scanned.
     pub(super) fn settle(&mut self) {
         self.least = self.instants.iter().copied().min().unwrap_or(u64::MAX);
     }
