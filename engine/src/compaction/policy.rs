@@ -49,8 +49,8 @@ pub(crate) fn segments_to_flush(log: LogState) -> Option<usize> {
 /// Files and live bytes of a core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SpaceUsage {
-    /// Bytes of the partitions' files and of the log, but of the log not more than [`LOG_PER_MILLE`] of what is live: where
-    /// there is little data, compacting partitions does not make the log shorter.
+    /// Bytes of the partitions' files and of the log, but of the log not more than [`LOG_PER_MILLE`] of what is live:
+    /// where there is little data, compacting partitions does not make the log shorter.
     pub(crate) file_bytes: u64,
     /// Bytes of the live records.
     pub(crate) live_bytes: u64,

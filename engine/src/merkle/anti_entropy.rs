@@ -45,12 +45,13 @@ impl<D: Disk> Engine<D> {
         self.tree_at(partition, cutoff).root()
     }
 
-    /// Whether a partition has an acknowledged version up to a clock that is not on the disk yet, and so in no tree. Only interval
-    /// durability acknowledges such versions.
+    /// Whether a partition has an acknowledged version up to a clock that is not on the disk yet, and so in no tree.
+    /// Only interval durability acknowledges such versions.
     pub fn has_unwritten(&self, partition: u16, up_to: Clock) -> bool {
         let is_unwritten = |(hash, write): (u128, &PendingWrite)| {
             write.partition == partition && write.view().oldest_clock() <= up_to && {
-                // An old sibling that is only written again must not hold back the GC horizon of a busy key's partition.
+                // An old sibling that is only written again must not hold back the GC horizon of a busy key's
+                // partition.
                 let entry = self.keydir.index.get(partition, IndexHash::of(hash));
                 let durable = entry.map(|entry| self.keydir.versions_of_entry(partition, &entry)).unwrap_or_default();
                 write.view().siblings().any(|sibling| sibling.dot.clock <= up_to && !durable.has(sibling.dot))

@@ -192,7 +192,8 @@ fn is_behind(header: &FrameHeader, last: Option<FrameHeader>) -> bool {
         })
 }
 
-/// The length of a bad frame, if a good one follows where its header says that it ends. The bytes inside are not searched.
+/// The length of a bad frame, if a good one follows where its header says that it ends. The bytes inside are not
+/// searched.
 fn step_over(bytes: &[u8], sequence: u64, last: Option<FrameHeader>) -> Option<usize> {
     let bad = FrameHeader::peek(bytes).ok().filter(|bad| bad.sequence == sequence && is_next(bad, last))?;
     let follower = FrameRef::check_any(bytes.get(bad.total_bytes()..)?).ok()?;

@@ -41,7 +41,8 @@ impl<D: Disk> LogScanner<'_, D> {
             // Direct I/O cannot read a partial block, and no intact frame ends in one.
             let bytes = file.size().await.map_err(at(&path))? & !(BLOCK_BYTES as u64 - 1);
             let Some((header, header_damaged)) = self.identify(&file, (&name, &path), bytes, owner).await? else {
-                // The segment was never activated, or it is unreadable and was reported. An unreadable file stays for inspection.
+                // The segment was never activated, or it is unreadable and was reported. An unreadable file stays for
+                // inspection.
                 let is_reported = self.recovery.report.corruption.last().is_some_and(|last| last.path == path);
                 if state == SegmentState::Sealed && !is_reported {
                     self.discard(&path).await;

@@ -28,9 +28,9 @@ use crate::partition_files::parse_hints_name;
 use crate::write::merge::object_record;
 
 impl<D: Disk> Engine<D> {
-    /// Reads every core's log of the old layout, and writes the records of this core's partitions into its new log. Returns the
-    /// partitions whose files hold records that a FLUSHALL of the old log deleted. They are compacted before the old log is
-    /// removed.
+    /// Reads every core's log of the old layout, and writes the records of this core's partitions into its new log.
+    /// Returns the partitions whose files hold records that a FLUSHALL of the old log deleted. They are compacted
+    /// before the old log is removed.
     pub(super) async fn migrate(&mut self, layout: u32, owned: &[Range<u16>]) -> Result<Vec<u16>, Error> {
         assert_ne!(layout, self.config.layout, "the old log is not written over");
         let has_gap = owned.windows(2).any(|cores| cores[0].end != cores[1].start);
@@ -266,7 +266,8 @@ impl<D: Disk> Engine<D> {
                     held.extend_from_slice(part.as_slice());
                     continue;
                 }
-                // An unreadable record was reported where the footer was rebuilt. Otherwise only the hint's target misses it.
+                // An unreadable record was reported where the footer was rebuilt. Otherwise only the hint's target
+                // misses it.
                 let Ok(record) = RecordRef::check(&held) else { break };
                 let bytes = record.total_bytes();
                 self.take_hint(&record)?;

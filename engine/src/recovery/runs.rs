@@ -37,8 +37,8 @@ pub(super) struct FoundRun {
     pub(super) trailer: Trailer,
     /// Its footer; rebuilt if it was damaged.
     footer: AlignedBuffer,
-    /// The trailer by which a rebuilt footer is read, where the one on disk stays valid: a footer of format 1 does not say what
-    /// siblings there are.
+    /// The trailer by which a rebuilt footer is read, where the one on disk stays valid: a footer of format 1 does not
+    /// say what siblings there are.
     read_by: Option<Trailer>,
 }
 

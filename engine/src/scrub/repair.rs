@@ -9,7 +9,8 @@
 //!                                                   └─────▶ or the key is replaced or deleted ─────────────────────┘
 //! ```
 //!
-//! The list is in memory and bounded. Records that are not on it are found again, at the latest by the compaction of their file.
+//! The list is in memory and bounded. Records that are not on it are found again, at the latest by the compaction of
+//! their file.
 //!
 //! Invariant: a file with damage is removed only when the index points at none of its bad bytes.
 

@@ -159,8 +159,8 @@ mod tests {
     const TICK_US: u64 = 20_000;
     const MIB: u64 = 1 << 20;
 
-    /// Clients write every millisecond, which takes 1 ms, and a further 1 ms for every 20 MiB a second that move. Returns the MiB that
-    /// were moved in each second.
+    /// Clients write every millisecond, which takes 1 ms, and a further 1 ms for every 20 MiB a second that move.
+    /// Returns the MiB that were moved in each second.
     fn moved(seconds: u64, clients_from: u64, clients_to: u64) -> Vec<u64> {
         let mut pace = TransferThrottle::new(8 * MIB);
         let (mut moved, mut load) = (vec![0; usize::try_from(seconds).unwrap()], 0);
