@@ -1,11 +1,11 @@
-//! Futures side by side, without an executor's help: whoever polls the whole polls every part.
+//! Future combinators that need no executor support: polling the combined future polls every part.
 //!
-//! Invariant: a part is not polled again after it has ended.
+//! Invariant: a part is not polled again after it has completed.
 
 use std::pin::{Pin, pin};
 use std::task::Poll;
 
-/// Runs two futures side by side until both have ended.
+/// Runs two futures concurrently until both have completed.
 pub(crate) async fn both<A: Future, B: Future>(first: A, second: B) -> (A::Output, B::Output) {
     let (mut first, mut second) = (pin!(first), pin!(second));
     let (mut of_first, mut of_second) = (None, None);
@@ -31,7 +31,7 @@ pub(crate) async fn both<A: Future, B: Future>(first: A, second: B) -> (A::Outpu
     .await
 }
 
-/// Ends when it is polled the second time: others go on in between.
+/// Yields once, so that other tasks can run.
 pub(crate) async fn pause() {
     let mut paused = false;
     std::future::poll_fn(move |context| {
@@ -44,7 +44,7 @@ pub(crate) async fn pause() {
     .await;
 }
 
-/// Runs a few futures side by side until all have ended; gives their outputs in order.
+/// Runs a few futures concurrently until all have completed; returns their outputs in order.
 pub(crate) async fn all<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
     let mut futures: Vec<Pin<Box<F>>> = futures.into_iter().map(Box::pin).collect();
     let mut outputs: Vec<Option<F::Output>> = futures.iter().map(|_| None).collect();

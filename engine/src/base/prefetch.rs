@@ -1,8 +1,8 @@
-//! Asking the processor for memory before it is needed. Never changes what a program computes.
+//! CPU cache prefetching. It never changes what a program computes.
 
 #![allow(unsafe_code)] // SAFETY: one instruction that has no effect but on the cache; its address comes from a reference.
 
-/// Asks for the cache line at the start of `place`.
+/// Prefetches the cache line at the start of `place`.
 #[inline(always)]
 pub(crate) fn prefetch<T>(place: &T) {
     #[cfg(target_arch = "x86_64")]
@@ -15,11 +15,11 @@ pub(crate) fn prefetch<T>(place: &T) {
     let _ = place;
 }
 
-/// Asks for the first `bytes` bytes of `memory`, line by line.
+/// Prefetches the first `bytes` bytes of `memory`, line by line.
 #[inline(always)]
 pub(crate) fn prefetch_bytes(memory: &[u8], bytes: usize) {
     let memory = &memory[..bytes.min(memory.len())];
     memory.chunks(64).for_each(|line| prefetch(&line[0]));
-    // Bytes that begin within a line end in one more.
+    // An unaligned range touches one more cache line.
     memory.last().into_iter().for_each(prefetch);
 }

@@ -1,4 +1,4 @@
-//! Numbered places for values, in pages: grows without ever moving what it holds.
+//! A paged slab: numbered slots that grow without ever moving their values.
 //!
 //! The crate `slab` does not do this job. It keeps all slots in one `Vec`, and here there may be one slot for each key,
 //! so a doubling could copy millions of slots while clients wait. Its order of reuse differs too: it keeps its free
@@ -78,7 +78,7 @@ impl<T> Slab<T> {
         }
     }
 
-    /// Takes the value of `number` out. The last one out takes all pages but the first along.
+    /// Removes the value of `number`. Removing the last value frees all pages but the first.
     pub(crate) fn remove(&mut self, number: u64) -> Option<T> {
         let next = self.free;
         let slot = self.slot_mut(number)?;

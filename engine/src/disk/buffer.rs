@@ -1,4 +1,4 @@
-//! Memory that direct I/O can use: aligned to 4 KiB, in whole blocks, and at the same address wherever the value moves.
+//! Buffers for direct I/O: aligned to 4 KiB, in whole blocks, and at a stable address when the value moves.
 
 use bytemuck::{Pod, Zeroable};
 
@@ -67,7 +67,7 @@ impl AlignedBuffer {
         }
     }
 
-    /// Makes room for `more` bytes, so that they are not copied when it grows.
+    /// Reserves capacity for `more` bytes, so that growing does not reallocate.
     pub fn reserve(&mut self, more: usize) {
         let blocks = (self.len + more).div_ceil(ALIGNMENT);
         self.blocks.reserve(blocks.saturating_sub(self.blocks.len()));
@@ -80,13 +80,13 @@ impl AlignedBuffer {
         self.as_mut_slice()[before..].copy_from_slice(bytes);
     }
 
-    /// Asks for the memory that the next `bytes` bytes will be written to, as far as the buffer has had it in use.
+    /// Prefetches the next `bytes` bytes after the end, as far as the buffer has used that memory before.
     #[inline]
     pub(crate) fn prefetch_behind(&self, bytes: usize) {
         prefetch_bytes(&bytemuck::cast_slice(&self.blocks)[self.len..], bytes);
     }
 
-    /// Forgets the bytes, keeps the memory.
+    /// Empties the buffer and keeps its memory.
     pub fn clear(&mut self) {
         self.len = 0;
     }

@@ -1,16 +1,16 @@
-//! A disk in memory, with the faults that real ones have, for tests: everything is a function of the seed.
+//! An in-memory disk with fault injection, for tests. It is deterministic for a given seed.
 //!
-//! What a crash keeps: log writes that have ended; of the one in flight some first sectors; of other writes and of names
-//! that were not synced, any. What can be injected: the n-th call fails, the disk is full, bits flip, files are cut,
-//! blocks cannot be read.
+//! A crash keeps completed log writes, a prefix of the sectors of a write in flight, and any subset of unsynced writes
+//! and directory entries. Injectable faults: the n-th call fails, the disk is full, bits flip, files are truncated,
+//! blocks are unreadable.
 //!
-//! It can record what is done to it ([`MemoryDisk::record`]); from a recording every image is built that a crash may leave
+//! The disk can record all changes ([`MemoryDisk::record`]), from which the possible crash images are built
 //! ([`Replay`]).
 //!
-//! What it is not: it has no time of its own; operations end when [`MemoryDisk::poll`] is called, in an order of the seed's
-//! choice, or when [`MemoryDisk::end`] says so.
+//! It has no clock: operations complete on [`MemoryDisk::poll`], in an order that the seed determines, or on
+//! [`MemoryDisk::end`].
 //!
-//! Invariant: whatever was reported durable survives every crash unless a test damages it by name.
+//! Invariant: data reported as durable survives every crash unless a test damages it explicitly.
 
 mod completion;
 mod crash_image;
@@ -34,15 +34,15 @@ pub use recording::{Change, FileId, Recording};
 const SECTOR_BYTES: usize = 512;
 const EIO: i32 = 5;
 const EXDEV: i32 = 18;
-/// A future that asks the disk for more than this is taken for one that waits for something else.
+/// A future that needs more polls than this is assumed to wait for something other than the disk.
 const POLLS_MAX: u32 = 1 << 20;
 
-/// How many faults really happened: a test that injected none has shown nothing.
+/// Counts of the faults that really occurred: a test that injected none has shown nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Injected {
-    /// Calls that failed because a test said so.
+    /// Calls that failed by injection.
     pub failed_calls: u64,
-    /// Calls that failed for want of space.
+    /// Calls that failed for lack of space.
     pub full: u64,
     /// Crashes.
     pub crashes: u64,
@@ -50,18 +50,18 @@ pub struct Injected {
     pub torn_writes: u64,
     /// Writes that were not synced and were lost in a crash.
     pub lost_writes: u64,
-    /// Names that were not synced and were lost, or came back, in a crash.
+    /// Unsynced directory entries that were lost, or came back, in a crash.
     pub lost_names: u64,
     /// Bits flipped.
     pub flipped_bits: u64,
-    /// Files cut.
+    /// Files truncated.
     pub cut_files: u64,
 }
 
 struct Content {
     id: FileId,
     bytes: Vec<u8>,
-    /// What unsynced writes replaced, oldest first: where, what was there, and the length before.
+    /// Undo log of unsynced writes, oldest first: offset, old bytes, old file length.
     unsynced: Vec<(usize, Vec<u8>, usize)>,
     /// Offsets of bytes that cannot be read until they are written again.
     unreadable: Vec<usize>,
@@ -74,7 +74,7 @@ struct Operation {
     file: Shared,
     offset: usize,
     buffer: AlignedBuffer,
-    /// From which byte of the buffer on; `None` is a read.
+    /// For a write, its start in the buffer; `None` is a read.
     write_from: Option<usize>,
     core: u16,
     /// Its number among the recorded changes.
@@ -84,7 +84,7 @@ struct Operation {
 struct State {
     random: u64,
     names: BTreeMap<String, Shared>,
-    /// The names as a crash leaves them.
+    /// The directory entries that are durable.
     durable_names: BTreeMap<String, Shared>,
     directories: Vec<String>,
     next_file: FileId,
@@ -99,7 +99,7 @@ struct State {
     injected: Injected,
 }
 
-/// The disk; clones are the same one.
+/// The in-memory disk; clones share its state.
 #[derive(Clone)]
 pub struct MemoryDisk {
     state: Rc<RefCell<State>>,
@@ -140,7 +140,7 @@ impl State {
         DiskError::Io { errno: EIO, what }
     }
 
-    /// Records a change, if changes are recorded; gives its number.
+    /// Records a change, if recording is on; returns its number.
     fn note(&mut self, change: Change) -> Option<usize> {
         self.recording.as_mut().map(|recording| recording.push(change))
     }
@@ -155,7 +155,7 @@ impl State {
         self.names.values().map(|file| file.borrow().bytes.len() as u64).sum()
     }
 
-    /// Writes the first part of an operation whose end is unknown.
+    /// Tears a write: applies a random prefix of its sectors.
     fn tear(&mut self, operation: &Operation) {
         let Some(from) = operation.write_from else { return };
         let bytes = &operation.buffer.as_slice()[from..];
@@ -188,7 +188,7 @@ impl Content {
 }
 
 impl Content {
-    /// Cuts the end off; until a sync a crash may bring it back.
+    /// Truncates the file; until a sync, a crash may undo that.
     fn truncate(&mut self, bytes: usize) {
         assert!(bytes <= self.bytes.len(), "cutting makes no file longer");
         let old = self.bytes.split_off(bytes);
@@ -197,7 +197,7 @@ impl Content {
 }
 
 impl MemoryDisk {
-    /// An empty disk of 1 TiB; `seed` decides what crashes keep and in which order operations end.
+    /// An empty disk of 1 TiB; `seed` determines crash outcomes and the order of completions.
     #[must_use]
     pub fn new(seed: u64) -> MemoryDisk {
         let state = State {
@@ -219,19 +219,19 @@ impl MemoryDisk {
         MemoryDisk { state: Rc::new(RefCell::new(state)), core: 0 }
     }
 
-    /// The same disk for another core: [`MemoryDisk::poll`] ends that core's operations only.
+    /// A handle for another core: [`MemoryDisk::poll`] completes only that core's operations.
     #[must_use]
     pub fn for_core(&self, core: u16) -> MemoryDisk {
         MemoryDisk { state: Rc::clone(&self.state), core }
     }
 
-    /// How many operations of all cores were started and have not ended.
+    /// Number of operations in flight, of all cores.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.state.borrow().operations.len()
     }
 
-    /// The machine stops and starts again: what was not durable may be gone. Open files are no longer of use.
+    /// Simulates a machine crash and restart: data that was not durable may be lost. Open files become invalid.
     pub fn crash(&self) {
         let mut guard = self.state.borrow_mut();
         let state = &mut *guard;
@@ -248,7 +248,7 @@ impl MemoryDisk {
                     continue;
                 }
                 state.injected.lost_writes += 1;
-                // What was cut off comes back.
+                // Undo a truncation too.
                 let end = (offset + old.len()).max(content.bytes.len());
                 content.bytes.resize(end, 0);
                 content.bytes[offset..offset + old.len()].copy_from_slice(&old);
@@ -277,7 +277,7 @@ impl MemoryDisk {
         state.names = names;
     }
 
-    /// Lets call number `call`, counted from the disk's beginning, fail; with `and_later` all that follow as well.
+    /// Makes call number `call`, counted from the disk's creation, fail; with `and_later`, all later calls too.
     pub fn fail_call(&self, call: Option<u64>, and_later: bool) {
         let mut state = self.state.borrow_mut();
         (state.fail_call, state.fails_on) = (call, and_later);
@@ -289,12 +289,12 @@ impl MemoryDisk {
         self.state.borrow().calls
     }
 
-    /// Makes it a disk of so many bytes.
+    /// Sets the disk's capacity.
     pub fn set_total_bytes(&self, bytes: u64) {
         self.state.borrow_mut().total_bytes = bytes;
     }
 
-    /// What was injected so far.
+    /// The faults injected so far.
     #[must_use]
     pub fn injected(&self) -> Injected {
         self.state.borrow().injected
@@ -318,17 +318,17 @@ impl MemoryDisk {
         self.state.borrow_mut().injected.flipped_bits += 1;
     }
 
-    /// Lets every read of the block with this byte fail until the block is written again, as with a bad sector.
+    /// Makes every read of the block with this byte fail until the block is rewritten, like a bad sector.
     pub fn make_unreadable(&self, path: &str, offset: usize) {
         self.file(path).borrow_mut().unreadable.push(offset);
     }
 
-    /// Lets all blocks be read again.
+    /// Makes all blocks readable again.
     pub fn make_readable(&self) {
         self.state.borrow().names.values().for_each(|file| file.borrow_mut().unreadable.clear());
     }
 
-    /// Cuts a file off.
+    /// Truncates a file.
     pub fn cut(&self, path: &str, bytes: usize) {
         self.file(path).borrow_mut().bytes.truncate(bytes);
         self.state.borrow_mut().injected.cut_files += 1;
@@ -340,12 +340,12 @@ impl MemoryDisk {
         self.state.borrow_mut().injected.cut_files += 1;
     }
 
-    /// Lets calls that can wait give way once before they do anything, so that a test can do other things in between.
+    /// Makes async calls yield once before they act, so that a test can interleave other actions.
     pub fn set_pauses(&self, pauses: bool) {
         self.state.borrow_mut().pauses = pauses;
     }
 
-    /// Makes no links any more, as if what is linked were on another file system.
+    /// Makes hard links fail from now on, as across file systems.
     pub fn refuse_links(&self) {
         self.state.borrow_mut().no_links = true;
     }
@@ -371,7 +371,7 @@ fn flip(random: &mut u64) -> bool {
     *random >> 63 == 0
 }
 
-/// Runs a future that waits for nothing but a [`MemoryDisk`], which is ready whenever it is asked again.
+/// Runs a future that waits only for a [`MemoryDisk`], which is always ready at the next poll.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     for _ in 0..POLLS_MAX {

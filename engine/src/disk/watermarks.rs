@@ -1,18 +1,18 @@
-//! Water marks of the disk.
+//! Disk space watermarks.
 //!
-//! Invariant: a level holds everything back that the levels below it hold back.
+//! Invariant: each level includes the restrictions of the levels below it.
 
 const GIB: u64 = 1 << 30;
 
-/// Which water mark the disk has reached; each by share or by free bytes, whichever is laxer.
+/// The watermark that the disk has reached. A level needs both its used share and its free-space threshold.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskLevel {
-    /// None.
+    /// No watermark is reached.
     #[default]
     Ample,
-    /// 75 % used, less than 20 GiB free: garbage should go sooner.
+    /// 75 % used, less than 20 GiB free: garbage is reclaimed sooner.
     Hurry,
-    /// 85 %, 10 GiB: nothing comes from other nodes.
+    /// 85 %, 10 GiB: no transfers from other nodes are accepted.
     NoTransfers,
     /// 92 %, 5 GiB: deletes only.
     NoWrites,

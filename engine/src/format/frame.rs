@@ -1,4 +1,4 @@
-//! One frame: the records of one group commit, taken whole or not at all.
+//! A log frame: the records of one group commit, recovered atomically.
 //!
 //! ```text
 //!  0 magic u32 │ 4 crc u32 │ 8 sequence u64 │ 16 number u32 │ 20 payload_bytes u32
@@ -7,14 +7,13 @@
 //! 64 records, back to back │ padding up to a multiple of 4096
 //! ```
 //!
-//! All numbers are little endian. The CRC-32 covers everything behind it up to the end of the
-//! payload. The padding is written as zeros but says nothing and is never looked at: a frame whose
-//! payload is whole is whole.
+//! All numbers are little endian. The CRC-32 covers everything after it up to the end of the payload. The padding is
+//! written as zeros but never read, so a frame with an intact payload is intact.
 //!
-//! What it is not: it reads and writes no file, and whether a bad frame is a torn tail or corruption
-//! is decided by recovery, which sees what follows ([`classify_block`] helps).
+//! This module does no I/O. Recovery decides from the following blocks whether a bad frame is a torn tail or corruption
+//! (with [`classify_block`]).
 //!
-//! Invariant: a [`FrameRef`] that came from [`FrameRef::check`] is the expected frame, whole.
+//! Invariant: a [`FrameRef`] that came from [`FrameRef::check`] is the expected frame, and intact.
 
 use crate::format::record::{RECORD_ALIGNMENT, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, RecordError, RecordRef};
 use annulus_object::Clock;
@@ -28,7 +27,7 @@ pub const BLOCK_BYTES: usize = 4096;
 pub const FRAME_PAYLOAD_BYTES_MAX: usize = RECORD_BYTES_MAX;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"AnFr");
-/// What the checksum does not cover: magic and the checksum itself.
+/// The checksum starts after the magic and the checksum field itself.
 pub(crate) const CRC_START: usize = 8;
 
 const _: () = assert!(size_of::<FrameHeader>() == FRAME_HEADER_BYTES);
@@ -40,11 +39,11 @@ const _: () = assert!(FRAME_PAYLOAD_BYTES_MAX < u32::MAX as usize);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub struct FrameHeader {
-    /// Says that this is a frame.
+    /// Identifies a frame.
     pub magic: u32,
-    /// CRC-32 of everything behind this field up to the end of the payload.
+    /// CRC-32 of everything after this field up to the end of the payload.
     pub crc: u32,
-    /// Sequence of the segment that the frame is in: what an earlier use left behind has another.
+    /// Sequence of the containing segment. Stale frames from an earlier use of the file have another.
     pub sequence: u64,
     /// Number of the frame in its segment, from 0.
     pub number: u32,
@@ -54,7 +53,7 @@ pub struct FrameHeader {
     pub previous_crc: u32,
     /// How many records.
     pub records: u32,
-    /// No stamp of the core is above it until a later frame says so.
+    /// Upper bound of the clocks that the core assigns, until a later frame raises it.
     pub clock_ceiling: u64,
     /// Segments of this instance with a smaller sequence are not replayed.
     pub log_tail: u64,
@@ -64,7 +63,7 @@ pub struct FrameHeader {
     pub reserved: u64,
 }
 
-/// What the writer of a frame decides; see [`FrameHeader`] for the meaning of each.
+/// The header fields that the writer chooses; see [`FrameHeader`] for the meaning of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameFields {
     /// Sequence of the segment.
@@ -77,7 +76,7 @@ pub struct FrameFields {
     pub previous_crc: u32,
     /// How many records; may be none.
     pub records: u32,
-    /// Upper bound of the core's stamps.
+    /// Upper bound of the clocks that the core assigns.
     pub clock_ceiling: Clock,
     /// First sequence that is replayed.
     pub log_tail: u64,
@@ -85,7 +84,7 @@ pub struct FrameFields {
     pub ordinal: u64,
 }
 
-/// Which frame a reader expects at a place.
+/// The frame that a reader expects at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameExpected {
     /// Sequence of the segment.
@@ -113,15 +112,15 @@ pub enum FrameError {
     /// The header's lengths and counts contradict each other or the limits.
     #[error("the frame's header is impossible")]
     Header,
-    /// The bytes are not those that were written.
+    /// The checksum does not match.
     #[error("the frame's checksum is {computed:08x}, not {stored:08x}")]
     Checksum {
-        /// As in the header.
+        /// The checksum in the header.
         stored: u32,
-        /// As the bytes are.
+        /// The checksum of the bytes.
         computed: u32,
     },
-    /// A whole frame, but of another use of the segment or another place in it.
+    /// An intact frame, but from another use of the segment or another position in it.
     #[error("frame {number} of segment sequence {sequence} is not the one expected here")]
     Other {
         /// Its sequence.
@@ -129,20 +128,20 @@ pub enum FrameError {
         /// Its number.
         number: u32,
     },
-    /// The right number, but it follows another frame than the one before it here.
+    /// The frame has the right number, but does not chain to the preceding frame.
     #[error("the frame follows one with checksum {found:08x}, not {expected:08x}")]
     Chain {
-        /// As the frame says.
+        /// The previous checksum that the frame records.
         found: u32,
-        /// Of the frame before.
+        /// The checksum of the preceding frame.
         expected: u32,
     },
-    /// The frame is whole but a record in it is not: written by a fault or by a newer version.
+    /// The frame is intact but a record in it is invalid: a bug or a newer version wrote it.
     #[error("the record at byte {offset} of the payload: {error}")]
     Record {
         /// Offset in the payload.
         offset: usize,
-        /// What is wrong.
+        /// The cause.
         error: RecordError,
     },
 }
@@ -184,8 +183,7 @@ pub fn seal(buffer: &mut [u8], fields: &FrameFields) -> u32 {
 }
 
 impl FrameHeader {
-    /// The header at the start of `bytes`, if it is one that a writer could have written. Nothing
-    /// vouches for it yet.
+    /// The header at the start of `bytes`, if it is plausible. Its checksum is not verified yet.
     pub fn peek(bytes: &[u8]) -> Result<FrameHeader, FrameError> {
         let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
             return Err(FrameError::Truncated { needed: FRAME_HEADER_BYTES, available: bytes.len() });
@@ -215,32 +213,31 @@ impl FrameHeader {
     }
 }
 
-/// Bytes on disk of the frame whose first 64 bytes (or more) are `prefix`: within the limits, but
-/// still a guess.
+/// Bytes on disk of the frame whose first 64 bytes (or more) are `prefix`: within the limits, but unverified.
 pub fn peek_frame_bytes(prefix: &[u8]) -> Result<usize, FrameError> {
     FrameHeader::peek(prefix).map(|header| header.total_bytes())
 }
 
-/// What the first bytes of a 4 KiB block look like to a reader that lost the thread.
+/// The classification of a 4 KiB block, for a reader that is resynchronizing after a bad frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockClass {
     /// Only zeros: never written in this use of the segment.
     Zero,
-    /// A plausible frame header: whether a frame stands behind it, [`FrameRef::check`] tells.
+    /// A plausible frame header; [`FrameRef::check`] verifies the frame.
     Frame(FrameHeader),
     /// Neither: the inside of a frame, or damage.
     Other,
 }
 
-/// Whether there is nothing but zeros: blocks that were never written are most of what recovery looks at.
+/// Whether all bytes are zero. Recovery mostly examines unwritten blocks, so this is a hot path.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
     bytes.chunks(BLOCK_BYTES).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
 
-/// Classifies a block of a segment. A bad frame is a torn tail when no frame of the same sequence
-/// with a larger number stands anywhere behind it, and corruption of acknowledged data when a whole
-/// one does. A header alone is not proof: values may contain anything.
+/// Classifies a block of a segment. A bad frame is a torn tail if no frame with the same sequence and a larger number
+/// follows it, and corruption of acknowledged data if an intact one does. A header alone is not proof: values may
+/// contain anything.
 #[must_use]
 pub fn classify_block(block: &[u8]) -> BlockClass {
     match FrameHeader::peek(block) {
@@ -250,7 +247,7 @@ pub fn classify_block(block: &[u8]) -> BlockClass {
     }
 }
 
-/// A view of one whole frame.
+/// A view of one intact frame.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameRef<'a> {
     header: FrameHeader,
@@ -258,7 +255,7 @@ pub struct FrameRef<'a> {
 }
 
 impl<'a> FrameRef<'a> {
-    /// The frame at the start of `bytes` (more may follow) if it is whole, whichever it is.
+    /// The frame at the start of `bytes` (more may follow) if it is intact, whatever its sequence and number.
     pub fn check_any(bytes: &'a [u8]) -> Result<FrameRef<'a>, FrameError> {
         let header = FrameHeader::peek(bytes)?;
         let end = FRAME_HEADER_BYTES + header.payload_bytes as usize;
@@ -272,7 +269,7 @@ impl<'a> FrameRef<'a> {
         Ok(FrameRef { header, payload: &bytes[FRAME_HEADER_BYTES..end] })
     }
 
-    /// The frame at the start of `bytes` (more may follow) if it is whole and the expected one.
+    /// The frame at the start of `bytes` (more may follow) if it is intact and the expected one.
     pub fn check(bytes: &'a [u8], expected: &FrameExpected) -> Result<FrameRef<'a>, FrameError> {
         let frame = FrameRef::check_any(bytes)?;
         let header = frame.header;
@@ -293,7 +290,7 @@ impl<'a> FrameRef<'a> {
         &self.header
     }
 
-    /// Upper bound of the stamps of the core that wrote it.
+    /// Upper bound of the clocks that the writing core assigned.
     #[must_use]
     pub fn clock_ceiling(&self) -> Clock {
         Clock::from_raw(self.header.clock_ceiling).expect("the ceiling was checked")
@@ -342,7 +339,7 @@ impl<'a> Iterator for Records<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         let offset = self.offset;
         if self.left == 0 {
-            // The count and the payload end together.
+            // The record count and the payload must run out together.
             self.offset = self.payload.len();
             return (offset < self.payload.len()).then_some(Err(FrameError::Header));
         }

@@ -1,4 +1,5 @@
-//! One sealed run: records of one partition, and behind them a footer that says where each is.
+//! A sealed run: immutable records of one partition, followed by a footer that indexes them in hash order. Like
+//! Bitcask's hint files, the footers let recovery rebuild the index without reading the records.
 //!
 //! ```text
 //! partition file   header 4096 │ run │ run │ … │ (what an interrupted append left)
@@ -13,17 +14,18 @@
 //!                  │ the second byte of has_actor is the key's database
 //! ```
 //!
-//! An entry's place is an offset in the file (its file number is zero); its actor slot counts the footer's actors, or is
-//! [`ACTOR_IN_SIDE_TABLE`], and then the actor is in its extra. An entry of siblings has an extra with their dots, and its run
-//! is of format 2. A run in which some record has a value dot is of format 3, which its footer does not show: versions that
-//! cannot read such records refuse the run by name. A run in which some version ends is of format 4, and one with a key of another
-//! database than 0 of format 5. Any other run is of format 1.
-//! (Entries of siblings in a run of format 1 do not say what their siblings are: its records have to be read.) The trailer is the
-//! end of the last block: whoever has the end of a file finds the last run, whose start is the end of the one before.
+//! An entry's place is an offset in the file (its file number is zero). Its actor slot indexes the footer's actors, or
+//! is [`ACTOR_IN_SIDE_TABLE`] if the actor is in its extra. An entry with siblings has an extra with their dots. The
+//! trailer ends the last block, so a reader finds the last run from the end of the file, and each run starts where the
+//! previous one ends.
 //!
-//! What it is not: it reads and writes no file, and does not know which of several runs counts.
+//! A run has format 2 if it has siblings, 3 with a value dot, 4 with a purge time, 5 with a key outside database 0, and
+//! otherwise 1. The footer does not show value dots: format 3 makes releases that cannot read such records reject the
+//! run explicitly. In a run of format 1, entries with siblings do not list them, so its records must be read.
 //!
-//! Invariant: a footer that was accepted names every record of its run once, in the order of the hashes.
+//! This module does no I/O, and does not know which runs are superseded.
+//!
+//! Invariant: an accepted footer lists every record of its run once, in hash order.
 
 mod builder;
 mod footer;
@@ -40,11 +42,11 @@ pub use crate::index::ACTOR_IN_SIDE_TABLE;
 pub const FORMAT_PLAIN: u32 = 1;
 /// The format of a run with siblings.
 pub const FORMAT_SIBLINGS: u32 = 2;
-/// The format of a run with a value that was touched after it was made.
+/// The format of a run with a value dot: a version that keeps the value of an earlier write.
 pub const FORMAT_VALUE_DOTS: u32 = 3;
-/// The format of a run with a version that ends.
+/// The format of a run with a version that has a purge time.
 pub const FORMAT_ENDS: u32 = 4;
-/// The format of a run with a key of another database than 0.
+/// The format of a run with a key outside database 0.
 pub const FORMAT_DATABASES: u32 = 5;
 /// The newest format that is read.
 pub const FORMAT_NEWEST: u32 = FORMAT_DATABASES;
@@ -53,43 +55,43 @@ pub const RUN_BLOCK_BYTES: usize = crate::format::frame::BLOCK_BYTES;
 /// Bytes of an entry of the footer.
 pub const ENTRY_BYTES: usize = crate::index::SLOT_BYTES;
 
-/// Why bytes are not what they should be.
+/// An error in decoding a partition file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RunError {
-    /// Fewer bytes than it takes.
+    /// The input is too short.
     #[error("{needed} bytes are needed, {available} are there")]
     Truncated {
-        /// Needed.
+        /// Bytes needed.
         needed: u64,
-        /// There.
+        /// Bytes given.
         available: u64,
     },
-    /// Something else.
+    /// The bytes are not part of a partition file.
     #[error("this is not part of an Annulus partition file")]
     Foreign,
     /// Written by a newer version; this one leaves it alone.
     #[error("it has format {found}; this version reads up to {supported}")]
     Newer {
-        /// As written.
+        /// The format in the file.
         found: u32,
-        /// The newest that is read.
+        /// The newest supported format.
         supported: u32,
     },
-    /// The bytes are not those that were written.
+    /// The checksum does not match.
     #[error("the checksum does not match")]
     Damaged,
-    /// A whole trailer, but of another place.
+    /// An intact trailer, but written for another offset.
     #[error("it was written for offset {written_for}, not {found_at}")]
     Misplaced {
-        /// As written.
+        /// The offset that the trailer records.
         written_for: u64,
-        /// Where it is.
+        /// Its actual offset.
         found_at: u64,
     },
-    /// A footer of format 1 that is whole, but does not say what the siblings of some records are: the records do.
+    /// An intact footer of format 1 that does not list the siblings of some records; the records must be read.
     #[error("its list of siblings is missing")]
     SiblingsUnknown,
-    /// Contents that no writer writes.
+    /// Invalid contents.
     #[error("its contents are impossible: {0}")]
     Contents(&'static str),
 }

@@ -1,19 +1,19 @@
-//! Small pieces of memory by number, in pages of pieces of one size.
+//! A size-class allocator: small numbered cells, in pages of one cell size each.
 //!
-//! The number says where a piece lies. So a piece costs no pointer beside its bytes, and finding it waits for memory once.
+//! A cell's number encodes its location, so a cell needs no pointer, and a lookup costs one cache miss.
 //!
-//! Invariant: a page is listed as open exactly when it has a free cell, and it is freed with its last piece.
+//! Invariant: a page is listed as open exactly when it has a free cell, and it is freed with its last used cell.
 
 use std::collections::BTreeSet;
 
 use crate::base::slab::Slab;
 
-/// The longest piece.
+/// The largest cell.
 pub(crate) const CELL_BYTES_MAX: usize = 512;
 /// Cells are multiples of this.
 const UNIT_BYTES: usize = 8;
 const PAGE_BYTES: usize = 32 << 10;
-/// A number is that of the page, and the cell's first unit in it.
+/// A cell's number is its page's number times this, plus the cell's first unit in the page.
 const PAGE_UNITS: u64 = (PAGE_BYTES / UNIT_BYTES) as u64;
 /// Ends a page's list of free cells.
 const NO_CELL: u16 = u16::MAX;
@@ -23,7 +23,7 @@ struct Page {
     bytes: Vec<u8>,
     cell_bytes: u16,
     used: u16,
-    /// Where a freed cell begins. Its first two bytes say the same of the next one.
+    /// Head of the free list: the offset of a freed cell, whose first two bytes link to the next.
     free: u16,
 }
 
@@ -33,7 +33,7 @@ impl Page {
     }
 }
 
-/// See the module.
+/// The pages of all cell sizes.
 pub(crate) struct Cells {
     pages: Slab<Page>,
     /// Pages with room, by the size of their cells. The lowest is filled first, so that others can become empty.
@@ -41,7 +41,7 @@ pub(crate) struct Cells {
     bytes: usize,
 }
 
-/// Bytes of the cell for a piece.
+/// The cell size for `bytes`.
 pub(crate) const fn cell_bytes(bytes: usize) -> usize {
     bytes.next_multiple_of(UNIT_BYTES)
 }
@@ -61,7 +61,7 @@ impl Cells {
         self.bytes
     }
 
-    /// Takes a cell for so many bytes. It may hold anything.
+    /// Allocates a cell for `bytes`. Its contents are unspecified.
     pub(crate) fn take(&mut self, bytes: usize) -> u64 {
         assert!((1..=CELL_BYTES_MAX).contains(&bytes), "a piece fits a cell");
         let cell_bytes = cell_bytes(bytes) as u16;
@@ -96,7 +96,7 @@ impl Cells {
         &page.bytes[start..start + usize::from(page.cell_bytes)]
     }
 
-    /// The same, to be written.
+    /// A cell that is in use, mutably.
     #[inline]
     pub(crate) fn get_mut(&mut self, number: u64) -> &mut [u8] {
         let (page, start) = place_of(number);
@@ -104,7 +104,7 @@ impl Cells {
         &mut page.bytes[start..start + usize::from(page.cell_bytes)]
     }
 
-    /// Gives a cell back. All but its first two bytes stay as they are while its page does.
+    /// Frees a cell. All but its first two bytes stay unchanged while its page exists.
     pub(crate) fn free(&mut self, number: u64) {
         let (number, start) = place_of(number);
         let page = self.pages.get_mut(number).expect("a cell in use has its page");

@@ -1,12 +1,12 @@
-//! How operations of a disk in memory end: one of a core's by chance, or the one that whoever keeps the time names.
+//! Completion of the in-memory disk's operations: a random one of a core, or the one that the caller selects.
 //!
-//! Invariant: an operation that fails has brought at most some first sectors into its file.
+//! Invariant: a failed write leaves at most a prefix of its sectors in the file.
 
 use super::{Change, MemoryDisk, Operation, State};
 use crate::disk::{Completion, DiskError, OperationId};
 
 impl MemoryDisk {
-    /// Ends one of this core's operations; `None` when there is none.
+    /// Completes a random operation of this core; `None` when there is none.
     #[must_use]
     pub fn poll(&self) -> Option<Completion> {
         let mut state = self.state.borrow_mut();
@@ -23,14 +23,14 @@ impl MemoryDisk {
         Some(state.end(operation, result))
     }
 
-    /// Shows `visit` this core's operations that have not ended: what each is called, and whether it writes.
+    /// Visits this core's operations in flight, with each one's id and whether it is a write.
     pub fn visit_operations(&self, mut visit: impl FnMut(OperationId, bool)) {
         let state = self.state.borrow();
         let own = state.operations.iter().filter(|operation| operation.core == self.core);
         own.for_each(|operation| visit(operation.id, operation.write_from.is_some()));
     }
 
-    /// Ends an operation of this core, which must be under way; with an error if it `fails`.
+    /// Completes an operation of this core, which must be in flight; with an error if it `fails`.
     #[must_use]
     pub fn end(&self, id: OperationId, fails: bool) -> Completion {
         let mut state = self.state.borrow_mut();

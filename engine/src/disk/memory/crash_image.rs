@@ -1,12 +1,13 @@
-//! What a crash at any point of a [`Recording`] may leave on the disk.
+//! Crash images: the disk states that a crash at any point of a [`Recording`] may leave.
 //!
-//! A change is *outstanding* from when it was made until something makes it durable. A crash keeps everything durable; of the
-//! outstanding it keeps any, and of a write any sectors. Of all these images those are built that differ from a simple one in
-//! one thing: [`ImageKind`] lists them.
+//! A change is *outstanding* until it is made durable. A crash keeps all durable changes, any subset of the outstanding
+//! ones, and any subset of an outstanding write's sectors. Only the images that differ from a simple one in one respect
+//! are built: [`ImageKind`] lists them.
 //!
-//! What it is not: it does not know which images a store has to survive with what; a test does.
+//! The tests, not this module, decide which data a store must recover from each image.
 //!
-//! Invariant: an image keeps what was durable at its point, in the order in which it was changed, whatever it drops.
+//! Invariant: an image keeps all changes that were durable at its point, applied in their order, whatever else it
+//! drops.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,27 +19,27 @@ use crate::disk::buffer::ALIGNMENT;
 
 const BLOCK_SECTORS: usize = ALIGNMENT / SECTOR_BYTES;
 
-/// In what an image differs from the others of its point.
+/// How an image differs from the others of its crash point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ImageKind {
-    /// All that is outstanding is kept.
+    /// All outstanding changes are kept.
     Everything,
-    /// Nothing of it is.
+    /// All outstanding changes are lost.
     OnlyDurable,
-    /// Of one write the first sectors are kept.
+    /// One write is torn, and its first sectors are kept.
     FirstSectors,
-    /// Of one write the last sectors are kept.
+    /// One write is torn, and its last sectors are kept.
     LastSectors,
     /// One change is lost, the others are kept.
     LostAlone,
     /// One change is kept, the others are lost.
     KeptAlone,
-    /// Any are kept, where the kinds above do not cover all that can be.
+    /// A random subset is kept; used when the kinds above do not cover all combinations.
     Mixed,
 }
 
 impl ImageKind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [ImageKind; 7] = [
         ImageKind::Everything,
         ImageKind::OnlyDurable,
@@ -55,13 +56,14 @@ impl ImageKind {
 pub struct Recipe {
     /// Its kind.
     pub kind: ImageKind,
-    /// The number of the change that is treated apart, if the kind has one.
+    /// The number of the change that is singled out, if the kind has one.
     pub subject: usize,
     /// Sectors that are kept of a torn write.
     pub sectors: usize,
-    /// Whether (not 0) the other outstanding changes are kept beside a torn write; for [`ImageKind::Mixed`] a bit for each.
+    /// Non-zero if the other outstanding changes are kept beside a torn write; for [`ImageKind::Mixed`], one bit per
+    /// change.
     pub others: u64,
-    /// A write that is lost has made its file longer all the same; there are zeros.
+    /// A lost write still extends its file, with zeros.
     pub keeps_length: bool,
 }
 
@@ -82,11 +84,11 @@ impl fmt::Display for Recipe {
     }
 }
 
-/// An image.
+/// A crash image.
 pub struct Image {
-    /// As after the crash, all of it durable.
+    /// The disk after the crash; all its contents are durable.
     pub disk: MemoryDisk,
-    /// Sectors that a torn write did not reach hold what was there before, and that is not all zeros.
+    /// The sectors that a torn write missed still hold old bytes that are not all zeros.
     pub shows_old_bytes: bool,
 }
 
@@ -105,38 +107,38 @@ enum Part {
     Nothing,
 }
 
-/// Goes through a recording, change by change.
+/// Replays a recording, change by change.
 pub struct Replay<'a> {
     recording: &'a Recording,
-    /// How many changes were made.
+    /// Number of changes replayed.
     point: usize,
-    /// With the durable changes that nothing outstanding comes before.
+    /// The disk with all durable changes that no outstanding change precedes.
     durable: Holding,
-    /// The others, in order.
+    /// The remaining changes, in order.
     open: Vec<Open>,
 }
 
 impl<'a> Replay<'a> {
-    /// Before the first change.
+    /// Starts before the first change.
     #[must_use]
     pub fn new(recording: &'a Recording) -> Replay<'a> {
         Replay { recording, point: 0, durable: recording.before.clone(), open: Vec::new() }
     }
 
-    /// How many changes were made.
+    /// Number of changes replayed.
     #[must_use]
     pub fn point(&self) -> usize {
         self.point
     }
 
-    /// Makes all changes.
+    /// Replays all changes.
     #[must_use]
     pub fn to_end(mut self) -> Replay<'a> {
         while self.advance() {}
         self
     }
 
-    /// Makes the next change; false when there is none.
+    /// Replays the next change; false when there is none.
     pub fn advance(&mut self) -> bool {
         let Some(change) = self.recording.changes().get(self.point) else {
             return false;
@@ -163,8 +165,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Takes what is durable out of the list, unless something earlier of the same file or name is still open: a crash that
-    /// keeps that must not put it on top.
+    /// Moves durable changes from `open` to `durable`, unless an earlier change of the same file or name is still open:
+    /// an image that keeps the earlier one must not apply it on top.
     fn fold(&mut self) {
         let mut blocked = BTreeSet::new();
         let Replay { recording, durable, open, .. } = self;
@@ -184,8 +186,8 @@ impl<'a> Replay<'a> {
         self.open.iter().filter(|open| !open.is_durable).map(|open| open.change).collect()
     }
 
-    /// How to build the images of this point: everything and only what is durable, and of the other kinds so many that there
-    /// are no more than `most`, chosen by `below`, which gives a number below its argument.
+    /// Recipes for the images of this point: `Everything`, `OnlyDurable`, and a sample of the other kinds up to a total
+    /// of `most`. `below` returns a random number below its argument.
     pub fn recipes(&self, most: usize, below: &mut dyn FnMut(u64) -> u64) -> Vec<Recipe> {
         let outstanding = self.outstanding();
         let mut recipe = |kind, subject, sectors| {
@@ -222,7 +224,7 @@ impl<'a> Replay<'a> {
         chosen
     }
 
-    /// Builds an image of this point; `seed` is its disk's.
+    /// Builds an image of this point; `seed` seeds its disk.
     #[must_use]
     pub fn build(&self, recipe: &Recipe, seed: u64) -> Image {
         let mut holding = self.durable.clone();
@@ -238,7 +240,7 @@ impl<'a> Replay<'a> {
 }
 
 impl Recipe {
-    /// What is kept of an outstanding change, the `number`-th of them.
+    /// The part that is kept of the `number`-th outstanding change.
     fn part(&self, change: usize, number: u32) -> Part {
         let is_subject = change == self.subject;
         let all_if = |keeps| if keeps { Part::All } else { Part::Nothing };
@@ -256,7 +258,7 @@ impl Recipe {
 }
 
 impl Holding {
-    /// Makes a part of a change; true when a torn write leaves old bytes.
+    /// Applies a part of a change; true when a torn write leaves old bytes.
     fn apply(&mut self, change: &Change, part: Part, keeps_length: bool) -> bool {
         match change {
             Change::Write { file, offset, bytes, .. } => {

@@ -1,4 +1,4 @@
-//! A file of a disk in memory: what is written when, and what of it is durable.
+//! A file of the in-memory disk: its writes and their durability.
 //!
 //! Invariant: only a write to a file that is open for the log, or a sync, makes anything durable.
 
@@ -24,7 +24,7 @@ impl MemoryFile {
         state.operations.push(operation);
     }
 
-    /// Whether the file may become so long.
+    /// Checks that the disk has space for the file to grow to `bytes`.
     fn check_space(&self, bytes: u64) -> Result<(), DiskError> {
         let length = self.content.borrow().bytes.len() as u64;
         let mut state = self.disk.state.borrow_mut();
@@ -35,7 +35,7 @@ impl MemoryFile {
         Ok(())
     }
 
-    /// Records a write, if changes are recorded; gives its number.
+    /// Records a write, if recording is on; returns its number.
     fn note_write(&self, offset: usize, bytes: &[u8], durable_at_end: bool) -> Option<usize> {
         let mut state = self.disk.state.borrow_mut();
         let recording = state.recording.as_mut()?;

@@ -1,6 +1,6 @@
-//! The names of a disk in memory: files come, go, and are durable when their directory was synced.
+//! Directory operations of the in-memory disk. Creations and removals are durable once their directory is synced.
 //!
-//! Invariant: every call here counts, and may be told to fail.
+//! Invariant: every call here is counted, and can be made to fail.
 
 use std::rc::Rc;
 

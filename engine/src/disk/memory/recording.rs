@@ -1,45 +1,45 @@
-//! Every change to a disk in memory, in order: what crash images are made of.
+//! The ordered log of all changes to an in-memory disk, from which crash images are built.
 //!
-//! What it is not: it says nothing of what a crash leaves (`crash_image` does), and it knows of no failures: a write that a
-//! test lets fail stays one whose end nobody saw.
+//! Crash outcomes are computed in `crash_image`. Failures are not recorded: a write that a test makes fail appears as
+//! one that never completed.
 //!
-//! Invariant: the changes, applied in order to what the recording began with, give what the disk shows.
+//! Invariant: applying the changes in order to the initial state yields the disk's current state.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::MemoryDisk;
 
-/// Number of a file, whatever its names are.
+/// Identifies a file independently of its names, like an inode number.
 pub type FileId = u64;
 
 /// One change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Bytes are on their way into a file; those of a write that began and whose end is still open are in flight.
+    /// A write to a file. One that is durable on completion is in flight until it has completed.
     Write {
         /// Which file.
         file: FileId,
-        /// From which byte on.
+        /// The file offset.
         offset: usize,
-        /// What is written.
+        /// The bytes written.
         bytes: Rc<[u8]>,
         /// It is durable when it has [`Change::Ended`]; otherwise with the next [`Change::Synced`] of its file.
         durable_at_end: bool,
     },
-    /// A write that is durable at its end has ended.
+    /// A write that is durable on completion has completed.
     Ended {
         /// The number of the change that began it.
         write: usize,
     },
-    /// A file was cut to this length, or made longer by zeros.
+    /// A file was truncated to this length, or extended with zeros.
     Cut {
         /// Which file.
         file: FileId,
         /// Its length from now on.
         bytes: usize,
     },
-    /// What was written to a file before is durable.
+    /// Earlier writes to a file are durable.
     Synced {
         /// Which file.
         file: FileId,
@@ -51,7 +51,7 @@ pub enum Change {
         /// Which file.
         file: FileId,
     },
-    /// A name is gone.
+    /// A name was unlinked.
     Removed {
         /// The name.
         path: String,
@@ -61,19 +61,19 @@ pub enum Change {
         /// Which one.
         path: String,
     },
-    /// The process ended and the machine went on: writes in flight have reached their files, and are durable with the next
-    /// sync of those.
+    /// The process exited without a machine crash: writes in flight have reached their files, and become durable with
+    /// the next sync of those files.
     Stopped,
 }
 
-/// What a disk holds.
+/// The contents of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Holding {
     pub(super) names: BTreeMap<String, FileId>,
     pub(super) files: BTreeMap<FileId, Vec<u8>>,
 }
 
-/// What a disk held, all of it durable, and every change since.
+/// A disk's initial, durable contents, and every change since.
 #[derive(Clone, Debug, Default)]
 pub struct Recording {
     pub(super) before: Holding,
@@ -96,7 +96,7 @@ impl Recording {
         &self.changes
     }
 
-    /// A change in words.
+    /// A human-readable description of a change.
     #[must_use]
     pub fn describe(&self, number: usize) -> String {
         match &self.changes[number] {
@@ -176,7 +176,7 @@ impl MemoryDisk {
         holding
     }
 
-    /// Records every change from now on. What is there now counts as durable.
+    /// Records every change from now on. The current contents count as durable.
     pub fn record(&self) {
         let before = self.holding();
         let mut state = self.state.borrow_mut();
@@ -190,14 +190,14 @@ impl MemoryDisk {
         self.state.borrow().recording.as_ref().map_or(0, |recording| recording.changes.len())
     }
 
-    /// What was recorded; nothing more is.
+    /// Stops recording and returns the recording.
     #[must_use]
     pub fn take_recording(&self) -> Recording {
         self.state.borrow_mut().recording.take().unwrap_or_default()
     }
 
-    /// The process ends, and the machine goes on: writes in flight reach their files, and nothing is lost. Open files are no
-    /// longer of use.
+    /// Simulates a process exit without a machine crash: writes in flight reach their files, and nothing is lost. Open
+    /// files become invalid.
     pub fn stop(&self) {
         let mut state = self.state.borrow_mut();
         let failed = state.injected.failed_calls > 0 && state.recording.is_some();

@@ -1,9 +1,9 @@
-//! What follows a run's records: the footer, which gathers while the records are copied, and the trailer.
+//! Builds a run's footer, while its records are copied, and its trailer.
 //!
-//! Entries gather in buckets by hash, so that sorting them never takes long at once. Nothing here writes a file: the caller
-//! appends the bytes behind the records.
+//! Entries are bucketed by hash, so that no single sort takes long. This module writes no file: the caller appends the
+//! bytes after the records.
 //!
-//! Invariants: every record that was noted is in the footer once; the trailer's lengths are those of what was encoded.
+//! Invariants: every noted record is in the footer once; the trailer's lengths match the encoded bytes.
 
 use std::collections::BTreeMap;
 
@@ -19,24 +19,24 @@ use crate::index::{
     ACTOR_IN_SIDE_TABLE, ActorTable, Entry, Flags, IndexHash, PackedEntry, Place, fast_range, size_class,
 };
 
-/// Beside the clock of a sibling's dot: it is a tombstone.
+/// Set in the clock of a sibling's dot if the sibling is a tombstone.
 pub(super) const SIBLING_DELETES: u64 = 1 << 63;
-/// Beside the bit that says whether an extra has an actor: ends follow.
+/// Set in an extra's `has_actor` word if purge times follow.
 pub(super) const HAS_PURGE_TIMES: u32 = 2;
-/// Beside the same bit: where the number of the key's database begins.
+/// The position of the key's database number in the `has_actor` word.
 pub(super) const DATABASE_SHIFT: u32 = 8;
-/// Set in a sibling's end: the version never ends, and this is when its value expires.
+/// Set in a sibling's purge time field if the version has no purge time and the field holds its expiry time.
 pub(super) const ONLY_EXPIRES: u64 = 1 << 63;
 
 /// The fields of a record that do not fit into its entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct OwnedExtra {
     expires_at_ms: u64,
-    /// Of a single version.
+    /// The purge time of a single version.
     ends_at_ms: u64,
     actor: Option<(Actor, Clock)>,
     context: Vec<(Actor, Clock)>,
-    /// Of an entry of siblings.
+    /// `None` for a single version.
     siblings: Option<Vec<Version>>,
     database: Database,
 }
@@ -47,7 +47,7 @@ impl OwnedExtra {
     }
 }
 
-/// When a sibling ends; or where it never does, when its value expires.
+/// Encodes a sibling's purge time or, if it has none, its expiry time.
 fn end_of(version: &Version) -> u64 {
     match (version.ends_at_ms, version.expires_at_ms) {
         (0, 0) => 0,
@@ -59,7 +59,7 @@ fn end_of(version: &Version) -> u64 {
 /// The footer of a run that is being written.
 pub struct FooterBuilder {
     buckets: Vec<Vec<PackedEntry>>,
-    /// Entries that all buckets have room for. A compaction asks for it with every record.
+    /// Total capacity of the buckets, cached because a compaction needs it for every record.
     room: usize,
     actors: ActorTable,
     extras: BTreeMap<IndexHash, OwnedExtra>,
@@ -86,7 +86,7 @@ pub(crate) struct Encoded {
 }
 
 impl FooterBuilder {
-    /// An empty one; `expected` entries let it choose its buckets.
+    /// An empty footer, with buckets sized for `expected` entries.
     pub fn new(expected: usize) -> Self {
         const BUCKET_ENTRIES: usize = 2048;
         Self {
@@ -105,12 +105,13 @@ impl FooterBuilder {
         }
     }
 
-    /// It also tells when siblings expire that never end. Programs that do not know of ends refuse such a run.
+    /// Also records the expiry of siblings that have no purge time. Releases that do not know purge times reject such a
+    /// run.
     pub fn tell_expiry(&mut self) {
         self.tells_expiry = true;
     }
 
-    /// Notes a record that lies at `offset` of the file; marks have no place in a run (asserted).
+    /// Adds the record at `offset` of the file. It must not be a flush marker (asserted).
     pub fn note(&mut self, record: &RecordRef<'_>, offset: u64) {
         assert!(record.kind() != Kind::Mark, "a mark is of a log, not of a partition");
         let (dot, floor) = (record.dot(), record.floor());
@@ -172,12 +173,12 @@ impl FooterBuilder {
         }
     }
 
-    /// The entries behind the first `passed`; sorted after [`FooterBuilder::sort`].
+    /// The entries after the first `passed`; sorted after [`FooterBuilder::sort`].
     pub(crate) fn iter_behind(&self, passed: usize) -> impl Iterator<Item = Entry> {
         self.buckets.iter().flatten().skip(passed).map(|entry| entry.unpack())
     }
 
-    /// What the footer tells of one of its entries.
+    /// The full metadata of one of the footer's entries.
     pub(crate) fn describe(&self, entry: &Entry) -> FooterEntry {
         let extra = if entry.flags.contains(Flags::EXTRA) { self.extras.get(&entry.hash) } else { None };
         let extra = extra.cloned().unwrap_or_default();
@@ -257,9 +258,9 @@ fn encode_extra(extra: &OwnedExtra, out: &mut AlignedBuffer) {
 /// The fields of the trailer that the run's writer decides; see [`Trailer`] for their meaning. The rest follows from the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunFields {
-    /// Whose file it is in.
+    /// The identity of the containing file.
     pub file: PartitionFileHeader,
-    /// Which part of a log it was drained from.
+    /// The log range that the run was flushed from.
     pub drained: Option<Replayed>,
     /// Where its records begin.
     pub run_start: u64,
@@ -267,12 +268,12 @@ pub struct RunFields {
     pub records_bytes: u64,
     /// Number of the run in its partition.
     pub sequence: u64,
-    /// Runs with a smaller sequence do not count any more.
+    /// Runs with a smaller sequence are superseded.
     pub replaces_below: u64,
 }
 
-/// Appends footer and trailer to `out`, which ends with the run's records or with some of their last bytes: how far they reach
-/// into their last block tells the padding.
+/// Appends footer and trailer to `out`, which ends with the run's records or with their last bytes. Their offset within
+/// the last block determines the padding.
 pub fn encode_ending(run: &RunFields, footer: &mut FooterBuilder, out: &mut AlignedBuffer) -> Trailer {
     let trailer = encode_footer(run, footer, out);
     let block = out.len() - RUN_BLOCK_BYTES.min(out.len());

@@ -1,4 +1,4 @@
-//! A footer where it lies: checked once, then read entry by entry.
+//! A zero-copy view of a run's footer: validated once, then read entry by entry.
 //!
 //! Invariant: accessors cannot fail, because the checksum, the order of the hashes, every slot, place and extra were checked.
 
@@ -10,27 +10,27 @@ use crate::index::{ACTOR_IN_SIDE_TABLE, Entry, Flags, PackedEntry};
 
 const ACTOR_BYTES: usize = 16;
 const EXTRA_BYTES: usize = 32;
-/// How many siblings there are.
+/// Bytes of the sibling count.
 const COUNT_BYTES: usize = 8;
 const DOT_BYTES: usize = 16;
 const PURGE_TIME_BYTES: usize = 8;
 
-/// One record of a run, as its footer tells.
+/// The footer's metadata for one record of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FooterEntry {
     /// Hash, clock, offset in the file, size class and flags; the actor slot is the footer's own.
     pub entry: Entry,
-    /// Who stamped it.
+    /// The actor of its dot.
     pub actor: Actor,
     /// The floor of its context.
     pub floor: Clock,
     /// When it expires, Unix milliseconds; 0 for never.
     pub expires_at_ms: u64,
-    /// When a single version ends, see [`annulus_object::Sibling::ends_at_ms`]; 0 for never.
+    /// The purge time of a single version, see [`annulus_object::Sibling::ends_at_ms`]; 0 for never.
     pub ends_at_ms: u64,
     /// The entries of its context.
     pub context: Vec<(Actor, Clock)>,
-    /// Of a record of siblings: these, ascending by dot.
+    /// For a record with siblings: their versions, ascending by dot.
     pub siblings: Option<Vec<Version>>,
     /// The database that its key counts for.
     pub database: Database,
@@ -45,7 +45,7 @@ pub struct FooterRef<'a> {
 }
 
 impl<'a> FooterRef<'a> {
-    /// The footer that `trailer` tells of, at the start of `bytes`.
+    /// Validates the footer that `trailer` describes, at the start of `bytes`.
     pub fn check(bytes: &'a [u8], trailer: &Trailer) -> Result<Self, RunError> {
         let length = trailer.footer_bytes();
         let Some(bytes) = usize::try_from(length).ok().and_then(|length| bytes.get(..length)) else {
@@ -161,13 +161,13 @@ impl<'a> FooterRef<'a> {
     }
 }
 
-/// The parts of the first extra, and what follows it.
+/// The parts of the first extra, and the remaining bytes.
 struct Split<'a> {
-    /// With its context.
+    /// The fixed fields and the context.
     extra: &'a [u8],
     /// Dots of siblings.
     siblings: &'a [u8],
-    /// When each version ends, if any does.
+    /// The purge time of each version, if any has one.
     purge_times: &'a [u8],
     rest: &'a [u8],
 }
@@ -205,7 +205,7 @@ fn split_extra(bytes: &[u8], has_siblings: bool) -> Option<Split<'_>> {
     Some(Split { extra, siblings, purge_times, rest })
 }
 
-/// The database that an extra tells; `None` of a number that there is not.
+/// The database in an extra; `None` if its number is invalid.
 fn database_of(extra: &[u8]) -> Option<Database> {
     u8::try_from(u32_at(extra, 24) >> DATABASE_SHIFT).ok().and_then(Database::new)
 }

@@ -1,4 +1,4 @@
-//! The first block of a partition file, and the end of every run.
+//! The header block of a partition file, and the trailer of every run.
 //!
 //! ```text
 //! header    0 magic [8] │ 8 crc u32 │ 12 format u32 │ 16 cluster_id [16] │ 32 node u64 │ 40 number u64 │ 48 partition u16
@@ -8,11 +8,11 @@
 //!         128 entries u32 │ 132 tombstones u32 │ 136 actors u32 │ 140 footer_crc u32 │ 144 extra_bytes u64
 //! ```
 //!
-//! All numbers are little endian, and what is not named is zero. The header is a block, and its CRC-32 covers bytes 12 to 4095.
-//! The trailer is the last 160 bytes of a block, and its CRC-32 covers its own bytes from 12 on. Magic, checksum and format
-//! keep their places in every format to come.
+//! All numbers are little endian, and unnamed bytes are zero. The header is a block, and its CRC-32 covers bytes 12
+//! to 4095. The trailer is the last 160 bytes of a block, and its CRC-32 covers its own bytes from 12 on. Magic,
+//! checksum and format keep their offsets in all future formats.
 //!
-//! Invariant: a trailer that was accepted lies where it says, and its lengths add up.
+//! Invariant: an accepted trailer is at the offset that it records, and its lengths add up.
 
 use annulus_object::Clock;
 use bytemuck::{Pod, Zeroable};
@@ -21,14 +21,14 @@ use super::{ENTRY_BYTES, FORMAT_NEWEST, FORMAT_PLAIN, RUN_BLOCK_BYTES, RunError}
 
 const HEADER_MAGIC: [u8; 8] = *b"AnnPart\x01";
 const TRAILER_MAGIC: [u8; 8] = *b"AnnSeal\x01";
-/// Of a segment of the log, whose header has its checksum at the same place.
+/// The magic of a log segment, whose header has its checksum at the same offset.
 const SEGMENT_MAGIC: [u8; 8] = *b"Annulus\x01";
 const CRC_START: usize = 12;
 const ACTOR_BYTES: u64 = 16;
 const RAW_BYTES: usize = size_of::<RawTrailer>();
 /// Bytes of a trailer.
 pub const TRAILER_BYTES: usize = 160;
-/// Where it begins in its block.
+/// The trailer's offset in its block.
 const TRAILER_AT: usize = RUN_BLOCK_BYTES - TRAILER_BYTES;
 
 const _: () = assert!(RAW_BYTES == 152 && RAW_BYTES <= TRAILER_BYTES && TRAILER_AT.is_multiple_of(16));
@@ -62,7 +62,7 @@ struct RawTrailer {
     extra_bytes: u64,
 }
 
-/// Whose a partition file is.
+/// The identity of a partition file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionFileHeader {
     /// Id of the cluster.
@@ -75,8 +75,8 @@ pub struct PartitionFileHeader {
     pub partition: u16,
 }
 
-/// The part of a log that a run was drained from: while a crash would still replay it, the run says nothing new, and may not
-/// be whole.
+/// The part of a log that a run was flushed from. While crash recovery would still replay that part, the run is
+/// redundant and may be incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replayed {
     /// Layout of the log.
@@ -85,20 +85,20 @@ pub struct Replayed {
     pub core: u16,
     /// Its instance.
     pub instance: u8,
-    /// Sequence of the newest segment that was drained.
+    /// Sequence of the newest flushed segment.
     pub through: u64,
 }
 
-/// The end of a run: where its parts are, and which runs it replaces.
+/// The trailer of a run: the offsets of its parts, and the runs that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trailer {
-    /// Whose file it is in.
+    /// The identity of the containing file.
     pub file: PartitionFileHeader,
-    /// The format of the run: see the module above.
+    /// The format version of the run, one of the `FORMAT_` constants.
     pub format: u32,
-    /// Which part of a log it was drained from; `None` for a run that replaces others, or that another node has sent.
+    /// The log range that the run was flushed from; `None` for a run that replaces others, or that another node sent.
     pub drained: Option<Replayed>,
-    /// Where the trailer's block lies in the file.
+    /// File offset of the trailer's block.
     pub offset: u64,
     /// Where the run's records begin.
     pub run_start: u64,
@@ -106,13 +106,13 @@ pub struct Trailer {
     pub records_bytes: u64,
     /// Number of the run in its partition: one more than the run sealed before it.
     pub sequence: u64,
-    /// Runs with a smaller sequence do not count any more; 0 for none.
+    /// Runs with a smaller sequence are superseded; 0 for none.
     pub replaces_below: u64,
     /// The smallest and the largest clock of its records; both zero without records.
     pub clocks: (Clock, Clock),
-    /// Its records.
+    /// Number of records.
     pub entries: u32,
-    /// Its records that delete.
+    /// Number of records that are deletes.
     pub tombstones: u32,
     /// Actors in the footer.
     pub actors: u32,
@@ -162,7 +162,7 @@ impl Trailer {
         u64::from(self.entries) * ENTRY_BYTES as u64 + u64::from(self.actors) * ACTOR_BYTES + self.extra_bytes
     }
 
-    /// Where the run ends: behind the trailer.
+    /// The end of the run, after the trailer.
     pub fn end(&self) -> u64 {
         self.offset + RUN_BLOCK_BYTES as u64
     }
@@ -264,8 +264,8 @@ fn decode(bytes: &[u8], magic: [u8; 8]) -> Result<RawTrailer, RunError> {
     match (raw.magic == magic, is_complete) {
         (true, true) => {}
         (false, false) => return Err(RunError::Foreign),
-        // Headers of other kinds have a magic of their own. Bytes with a good checksum and no known magic have a flipped bit in
-        // it.
+        // Other header types have their own magic. A good checksum with an unknown magic means a flipped bit in the
+        // magic.
         (false, true) if [HEADER_MAGIC, TRAILER_MAGIC, SEGMENT_MAGIC].contains(&raw.magic) => {
             return Err(RunError::Foreign);
         }
