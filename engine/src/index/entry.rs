@@ -134,7 +134,7 @@ impl Flags {
     /// The disk may have older records of the key that are not purged together with this one: see [`Flags::GONE`].
     pub const HIDES: Flags = Flags(1 << 5);
     /// The key is purged. The entry only hides older records of it on this disk, until compaction finds none. No real
-    /// version has all three flags: a value's expiry is processed before it becomes spent.
+    /// version has all three flags: `EXPIRED` is cleared when `SPENT` is set.
     pub const GONE: Flags = Flags(Flags::TOMBSTONE.0 | Flags::EXPIRED.0 | Flags::SPENT.0);
 
     /// Whether every flag of `other` is set.
