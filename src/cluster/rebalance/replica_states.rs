@@ -27,6 +27,7 @@ mod codec;
 mod row;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;
@@ -43,25 +44,8 @@ use crate::rebalance::handoff::enough;
 
 pub use codec::{BadHoldings, Saying, UncheckedHoldings};
 pub use row::Row;
+pub use versions::*;
 
-/// The first protocol version whose nodes declare replica states.
-pub const SAYS_SINCE_VERSION: u32 = 2;
-/// The first protocol version with purge times and GC horizons.
-pub const ENDS_SINCE_VERSION: u32 = 3;
-/// The first protocol version in which nodes agree on what a FLUSHALL deletes.
-pub const FLUSHES_SINCE_VERSION: u32 = 4;
-/// The first protocol version with CASPaxos rounds for read-modify-write commands.
-pub const CLAIMS_SINCE_VERSION: u32 = 5;
-/// The first protocol version that forwards published messages.
-pub const MESSAGES_SINCE_VERSION: u32 = 5;
-/// The first protocol version that recognises keys of databases other than 0.
-pub const DATABASES_SINCE_VERSION: u32 = 5;
-/// The first protocol version with batched digest reads.
-pub const BUNDLES_SINCE_VERSION: u32 = 6;
-/// The first protocol version in which replicas report the versions that a write does not replace.
-pub const CONFLICTS_SINCE_VERSION: u32 = 7;
-/// The first protocol version with health reports.
-pub const HEALTH_SINCE_VERSION: u32 = 7;
 /// The SipHash key of digests and fingerprints: "annulus: " and "holdings". It is not a secret.
 const MARK_KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x686f_6c64_696e_6773);
 
@@ -457,50 +441,10 @@ impl ReplicaStates {
         self.wanted
     }
 
-    /// Whether some member speaks version 1.
-    #[must_use]
-    pub fn is_mixed(&self) -> bool {
-        self.is_mixed
-    }
-
-    /// Whether every member supports purge times and GC horizons.
-    #[must_use]
-    pub fn knows_ends(&self) -> bool {
-        self.all_speak(ENDS_SINCE_VERSION)
-    }
-
-    /// Whether every member can act as a CASPaxos acceptor.
-    #[must_use]
-    pub fn knows_claims(&self) -> bool {
-        self.all_speak(CLAIMS_SINCE_VERSION)
-    }
-
-    /// Whether every member follows the rules of protocol version 7 about conflicting writes.
-    #[must_use]
-    pub fn knows_conflicts(&self) -> bool {
-        self.all_speak(CONFLICTS_SINCE_VERSION)
-    }
-
-    /// The members that support batched digest reads, ascending, each with its number of cores.
-    pub(crate) fn cores_for_digests(&self) -> impl Iterator<Item = (NodeId, u16)> {
-        let answers = |(_, member): &(&NodeId, &Member)| member.version >= BUNDLES_SINCE_VERSION && member.cores > 0;
-        self.members.iter().filter(answers).map(|(node, member)| (*node, member.cores))
-    }
-
-    fn all_speak(&self, version: u32) -> bool {
-        self.members.values().all(|member| member.version >= version || member.is_removed)
-    }
-
     /// Every node that may hold hints: all members that are not forgotten. Even one that has declared no data may be
     /// cut off by a network partition, accept a client's write, and keep it as a hint.
     pub fn keepers(&self) -> impl Iterator<Item = NodeId> + Clone {
         self.members.keys().copied().filter(|node| *node != self.own).chain([self.own])
-    }
-
-    /// Some member that speaks protocol version 1, if there is one.
-    #[must_use]
-    pub fn old_member(&self) -> Option<NodeId> {
-        self.members.iter().find(|(_, member)| member.is_silent()).map(|(node, _)| *node)
     }
 
     /// All partitions.

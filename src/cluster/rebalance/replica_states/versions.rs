@@ -1,0 +1,65 @@
+//! The protocol version that each feature needs, and whether all members speak it: the gates of a rolling upgrade.
+
+use super::ReplicaStates;
+use crate::base::ids::NodeId;
+
+/// The first protocol version whose nodes declare replica states.
+pub const SAYS_SINCE_VERSION: u32 = 2;
+/// The first protocol version with purge times and GC horizons.
+pub const ENDS_SINCE_VERSION: u32 = 3;
+/// The first protocol version in which nodes agree on what a FLUSHALL deletes.
+pub const FLUSHES_SINCE_VERSION: u32 = 4;
+/// The first protocol version with CASPaxos rounds for read-modify-write commands.
+pub const CLAIMS_SINCE_VERSION: u32 = 5;
+/// The first protocol version that forwards published messages.
+pub const MESSAGES_SINCE_VERSION: u32 = 5;
+/// The first protocol version that recognises keys of databases other than 0.
+pub const DATABASES_SINCE_VERSION: u32 = 5;
+/// The first protocol version with batched digest reads.
+pub const BUNDLES_SINCE_VERSION: u32 = 6;
+/// The first protocol version in which replicas report the versions that a write does not replace.
+pub const CONFLICTS_SINCE_VERSION: u32 = 7;
+/// The first protocol version with health reports.
+pub const HEALTH_SINCE_VERSION: u32 = 7;
+
+impl ReplicaStates {
+    /// Whether some member speaks version 1.
+    #[must_use]
+    pub fn is_mixed(&self) -> bool {
+        self.is_mixed
+    }
+
+    /// Whether every member supports purge times and GC horizons.
+    #[must_use]
+    pub fn knows_ends(&self) -> bool {
+        self.all_speak(ENDS_SINCE_VERSION)
+    }
+
+    /// Whether every member can act as a CASPaxos acceptor.
+    #[must_use]
+    pub fn knows_claims(&self) -> bool {
+        self.all_speak(CLAIMS_SINCE_VERSION)
+    }
+
+    /// Whether every member follows the rules of protocol version 7 about conflicting writes.
+    #[must_use]
+    pub fn knows_conflicts(&self) -> bool {
+        self.all_speak(CONFLICTS_SINCE_VERSION)
+    }
+
+    /// The members that support batched digest reads, ascending, each with its number of cores.
+    pub(crate) fn cores_for_digests(&self) -> impl Iterator<Item = (NodeId, u16)> {
+        let answers = |(_, member): &(&NodeId, &Member)| member.version >= BUNDLES_SINCE_VERSION && member.cores > 0;
+        self.members.iter().filter(answers).map(|(node, member)| (*node, member.cores))
+    }
+
+    fn all_speak(&self, version: u32) -> bool {
+        self.members.values().all(|member| member.version >= version || member.is_removed)
+    }
+
+    /// Some member that speaks protocol version 1, if there is one.
+    #[must_use]
+    pub fn old_member(&self) -> Option<NodeId> {
+        self.members.iter().find(|(_, member)| member.is_silent()).map(|(node, _)| *node)
+    }
+}
