@@ -9,14 +9,16 @@ use annulus::command_line::{self, Invocation};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The commit of this build. A macro in the binary reads it, because a build script would recompile the library at every commit.
+/// The commit of this build. A macro in the binary reads it, because a build script would recompile the library at
+/// every commit.
 const COMMIT: &str = git_version::git_version!(
     args = ["--always", "--abbrev=12", "--exclude=*", "--dirty=-modified"],
     prefix = "commit ",
     fallback = "commit unknown: built without git"
 );
 
-// A release build has no deliberate bugs: `mutated` is a `const fn` only where they are left out, so this fails to compile otherwise.
+// A release build has no deliberate bugs: `mutated` is a `const fn` only where they are left out, so this fails to
+// compile otherwise.
 #[cfg(any(panic = "abort", not(debug_assertions)))]
 const _: () = assert!(!annulus_cluster::mutation::mutated(annulus_cluster::mutation::Mutation::AckBeforeW));
 

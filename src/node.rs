@@ -336,7 +336,8 @@ impl Node {
         self.listen.port().checked_add(1 + core).expect("checked with the configuration")
     }
 
-    /// The 40 hexadecimal digits under which a core of this node is announced: see [`crate::node::view::topology::core_id`].
+    /// The 40 hexadecimal digits under which a core of this node is announced: see
+    /// [`crate::node::view::topology::core_id`].
     pub fn core_id(&self, core: u16) -> String {
         crate::node::view::topology::core_id(&self.cluster_id, self.node_id, core)
     }

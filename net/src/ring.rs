@@ -5,9 +5,10 @@
 //! system call**, and [`Ring::next_event`] returns the completions. The ring never interprets the bytes.
 //!
 //! Invariants:
-//! * A buffer that the kernel may still touch is owned by the ring: sends and file operations move their buffer in and get
-//!   it back with the completion, received bytes lie in the ring's own provided buffers.
-//! * A [`ConnectionId`] is reused only after [`Event::Closed`], which comes when no operation of that socket is in flight.
+//! * A buffer that the kernel may still touch is owned by the ring: sends and file operations move their buffer in and
+//!   get it back with the completion, received bytes lie in the ring's own provided buffers.
+//! * A [`ConnectionId`] is reused only after [`Event::Closed`], which comes when no operation of that socket is in
+//!   flight.
 //! * Dropping the ring closes it first and frees the buffers after that.
 
 #![allow(unsafe_code)] // SAFETY: every unsafe block below carries its own proof; submissions keep their buffers alive in `self`.
@@ -395,7 +396,8 @@ impl<B: StableBytes> Ring<B> {
     fn push(&mut self, entry: squeue::Entry, user_data: u64) {
         let entry = entry.user_data(user_data);
         loop {
-            // SAFETY: every buffer an entry points to is owned by `self` until the entry's completion (see the callers).
+            // SAFETY: every buffer an entry points to is owned by `self` until the entry's completion (see the
+            // callers).
             if unsafe { self.io.submission().push(&entry) }.is_ok() {
                 return;
             }

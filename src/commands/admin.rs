@@ -5,12 +5,12 @@
 //! To add a subcommand to which every core contributes one reply:
 //! 1. a variant in `table/command.rs` and a row in `table/admin.rs`, with [`Route::Session`](super::table::Route);
 //! 2. its name beside the others' in `session::run` and `session::core_part`;
-//! 3. an arm in [`run`], which checks the arguments and says how the replies are put together: [`Gather::Positions`] makes a
-//!    list with one reply a core, [`Gather::Concat`] joins the cores' lists;
+//! 3. an arm in [`run`], which checks the arguments and says how the replies are put together: [`Gather::Positions`]
+//!    makes a list with one reply a core, [`Gather::Concat`] joins the cores' lists;
 //! 4. an arm in [`part`], which writes one core's reply.
 //!
-//! A part that has to wait for its reply (for a disk, say) gives an `Outcome` from `session::core_part` instead, as FLUSHALL
-//! does. The program `annulus admin` passes every subcommand on, and prints what comes.
+//! A part that has to wait for its reply (for a disk, say) gives an `Outcome` from `session::core_part` instead, as
+//! FLUSHALL does. The program `annulus admin` passes every subcommand on, and prints what comes.
 //!
 //! Invariant: replies are maps of plain values, lists of such maps, or maps of both, so that they print as tables.
 

@@ -1,7 +1,7 @@
 //! Commands that need no key: those on the connection, the server and the cluster.
 //!
-//! [`run`] answers on the client's own core. A command that concerns every core gives [`Answer::EveryCore`]: the caller then
-//! runs its [`core_part`] on each core and gathers the parts' replies.
+//! [`run`] answers on the client's own core. A command that concerns every core gives [`Answer::EveryCore`]: the caller
+//! then runs its [`core_part`] on each core and gathers the parts' replies.
 //!
 //! Invariant: `run` validates all arguments before it requests core parts. Commands that the table routes to every
 //! core, or to a slot's core, reach [`core_part`] with only their arity checked.

@@ -1,5 +1,5 @@
-//! Every command of Redis 7.2, one row each: served, or refused with the reason and what to use instead; and our own, whose
-//! names begin with `dyn.`.
+//! Every command of Redis 7.2, one row each: served, or refused with the reason and what to use instead; and our own,
+//! whose names begin with `dyn.`.
 //!
 //! The row of a data command is its only declaration, and stands beside its handler in the file of its family. The code
 //! of other commands matches on [`Command`]. The rows are constants; nothing is built when a node starts.

@@ -1,7 +1,7 @@
 //! Control planes in threads of one process, on sockets of 127.0.0.1, with cores that only carry messages.
 //!
-//! What depends on time is waited for, for as long as a slow machine may take; what must not happen is looked for after something
-//! else has happened.
+//! What depends on time is waited for, for as long as a slow machine may take; what must not happen is looked for after
+//! something else has happened.
 
 mod world;
 
@@ -120,7 +120,8 @@ fn a_node_that_returns_finds_the_others_by_its_stored_map() {
     assert!(after.cluster.generation > before.cluster.generation);
 }
 
-/// A process that is killed refuses connections seconds before the failure detector misses it. Routes change only with the first.
+/// A process that is killed refuses connections seconds before the failure detector misses it. Routes change only with
+/// the first.
 #[test]
 fn a_node_that_was_avoided_before_it_fell_silent_is_no_whole_copy() {
     let mut world = founded();

@@ -1,5 +1,5 @@
-//! The files of a snapshot. Their file system may fail, hang or lose files at any moment, so neither the core's thread nor
-//! its executor or helper touches it. The executor would also panic on a file that is removed while it is opened.
+//! The files of a snapshot. Their file system may fail, hang or lose files at any moment, so neither the core's thread
+//! nor its executor or helper touches it. The executor would also panic on a file that is removed while it is opened.
 //!
 //! Invariant: every system call on a snapshot's path or file, `close` included, runs on a thread of its own.
 

@@ -24,7 +24,8 @@ mod tests {
 
     use super::*;
 
-    /// The steady clock is read inside and outside of the two readings, so a machine that stands still only widens the bounds.
+    /// The steady clock is read inside and outside of the two readings, so a machine that stands still only widens the
+    /// bounds.
     #[test]
     fn it_counts_nanoseconds() {
         stopwatch_ns();

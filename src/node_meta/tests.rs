@@ -157,8 +157,8 @@ fn wrong_files_are_named() {
     assert!(matches!(choose(&senseless), Err(MetaError::Damaged { .. })));
 }
 
-/// Three starts in a row, each of them killed while it mends the file or saves to it: what a returned save wrote is never
-/// lost, and the file never stops being readable.
+/// Three starts in a row, each of them killed while it mends the file or saves to it: what a returned save wrote is
+/// never lost, and the file never stops being readable.
 #[test]
 fn crash_after_crash_is_survived() {
     // Stages of one start: mending, first half, second half; each write may be lost, torn or done in either copy.

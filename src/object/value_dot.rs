@@ -16,7 +16,8 @@ use crate::{Actor, Clock, Context, Dot, SiblingRef};
 const CHANGED_NOW: Actor = Actor::new(0, 0);
 /// Placeholder for the actor of a change outside Paxos, for which a value dot has no room.
 const UNKNOWN: Actor = Actor::new(1, 0);
-/// 47 bits hold 99 days. A change moves an older birth up to this age: no FLUSHALL or concurrent SET is pending for so long.
+/// 47 bits hold 99 days. A change moves an older birth up to this age: no FLUSHALL or concurrent SET is pending for so
+/// long.
 const AGE_MAX_MS: u64 = 90 * 24 * 3600 * 1000;
 
 impl Dot {

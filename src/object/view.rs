@@ -65,8 +65,8 @@ impl<'a> SiblingRef<'a> {
         self.value_dot.unwrap_or(self.dot)
     }
 
-    /// A sort key for siblings, the newest value last: by birth, then by the last change, then by the version's own clock.
-    /// So an expiry that was set without Paxos hides no increment.
+    /// A sort key for siblings, the newest value last: by birth, then by the last change, then by the version's own
+    /// clock. So an expiry that was set without Paxos hides no increment.
     #[must_use]
     pub fn newness(&self) -> (Dot, Dot) {
         let birth = self.made_by();

@@ -112,7 +112,8 @@ impl Peers {
         let peer = &mut self.peers[at];
         peer.needed_us = self.steady_us;
         let slots = &self.slots;
-        // Published messages stay on the oldest connection until it ends: the receiver drops one that was overtaken on another.
+        // Published messages stay on the oldest connection until it ends: the receiver drops one that was overtaken on
+        // another.
         let may_switch = !matches!(way, (Channel::Command, Some(_)));
         let is_doubtful =
             |connection: &ConnectionId| may_switch && link_of(slots, *connection).is_none_or(Link::is_doubtful);

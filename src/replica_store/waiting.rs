@@ -1,7 +1,8 @@
 //! Queues of pending requests: stores wait for a commit, a record or room in the engine; loads wait for a record.
 //!
-//! Invariant: all queues are bounded. [`STALLED_MAX`] and [`STALLED_BYTES_MAX`] bound stalled stores, the engine's limit of reads
-//! bounds waiting merges, [`UNREAD_MAX`] bounds loads, and the engine's frames bound stores that wait for a commit.
+//! Invariant: all queues are bounded. [`STALLED_MAX`] and [`STALLED_BYTES_MAX`] bound stalled stores, the engine's
+//! limit of reads bounds waiting merges, [`UNREAD_MAX`] bounds loads, and the engine's frames bound stores that wait
+//! for a commit.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -208,7 +209,8 @@ impl Waiting {
     }
 }
 
-/// Stores that wait for a commit, in the order of the commits. The log has two instances, whose commits are independent.
+/// Stores that wait for a commit, in the order of the commits. The log has two instances, whose commits are
+/// independent.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
     /// The ordinal of the newest durable commit of each instance.

@@ -104,7 +104,8 @@ impl State {
             return Ok(());
         }
         let function = sandbox::compile(&self.lua, script.code(), self.sandbox.globals())?;
-        // Only clients that generate scripts fill the cache. Compiling the scripts in use again costs little beside that.
+        // Only clients that generate scripts fill the cache. Compiling the scripts in use again costs little beside
+        // that.
         if self.compiled.len() >= CACHED_SCRIPTS_MAX || self.compiled_source_bytes >= CACHED_SOURCE_BYTES_MAX {
             self.compiled.clear();
             self.compiled_source_bytes = 0;

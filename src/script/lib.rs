@@ -34,7 +34,8 @@ pub const STACK_BYTES: usize = 16 << 20;
 
 /// The server, as a running script sees it.
 pub trait Host {
-    /// Runs a command for `redis.call` or `redis.pcall`; `args` is never empty. Appends exactly one RESP reply to `out`.
+    /// Runs a command for `redis.call` or `redis.pcall`; `args` is never empty. Appends exactly one RESP reply to
+    /// `out`.
     fn call(&mut self, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>);
 
     /// Called every few thousand instructions, and at each tick of a [`Watchdog`]. `true` aborts the script.

@@ -49,7 +49,8 @@ impl AlignedBuffer {
         &mut bytemuck::cast_slice_mut(&mut self.blocks)[..self.len]
     }
 
-    /// Makes it `len` bytes long. Bytes that were never in use are zero; bytes of an earlier, longer use are as they were.
+    /// Makes it `len` bytes long. Bytes that were never in use are zero; bytes of an earlier, longer use are as they
+    /// were.
     pub fn resize(&mut self, len: usize) {
         let blocks = len.div_ceil(ALIGNMENT);
         if blocks > self.blocks.len() {

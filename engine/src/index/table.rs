@@ -50,7 +50,8 @@ const CHUNK_SLOTS: usize = 85;
 /// Bytes of memory that a chunk takes.
 const CHUNK_BYTES: usize = 2048;
 const GROWTH: f64 = 1.25;
-/// From this level on, at about 6,000 keys, a table grows by half steps: that saves 1.5 bytes a key, and moves each key twice as often.
+/// From this level on, at about 6,000 keys, a table grows by half steps: that saves 1.5 bytes a key, and moves each key
+/// twice as often.
 const LARGE_LEVEL: f64 = 20.0;
 const PAD_MAX: usize = 24;
 /// Approximate slots moved per insertion or removal during a resize.

@@ -55,8 +55,8 @@ pub(crate) struct LogInstance {
     next_ordinal: u64,
     previous_crc: u32,
     pub(crate) log_tail: u64,
-    /// The tail in the newest durable frame: after a crash, segments with a smaller sequence are not replayed. 0 before the
-    /// first frame.
+    /// The tail in the newest durable frame: after a crash, segments with a smaller sequence are not replayed. 0 before
+    /// the first frame.
     durable_tail: u64,
     /// The ordinal of the newest durable frame.
     durable_ordinal: u64,
@@ -159,7 +159,8 @@ impl LogInstance {
         }
     }
 
-    /// True when the first waiting frame should be written now: always without `eager`, else when it is large or old enough.
+    /// True when the first waiting frame should be written now: always without `eager`, else when it is large or old
+    /// enough.
     pub(crate) fn is_due(&self, now_us: u64, eager: Option<(usize, u64)>) -> bool {
         let (Some(first), None) = (self.waiting.front(), &self.in_flight) else {
             return false;
@@ -174,7 +175,8 @@ impl LogInstance {
         }
     }
 
-    /// Seals the first waiting frame and returns the write to start. Activates a spare segment when the active one is full.
+    /// Seals the first waiting frame and returns the write to start. Activates a spare segment when the active one is
+    /// full.
     pub(crate) fn next_write<F: File>(
         &mut self,
         segments: &mut Segments<F>,

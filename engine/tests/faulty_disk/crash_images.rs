@@ -1,7 +1,7 @@
-//! Every crash of short runs: a run's changes to the disk are recorded, and at each point of the recording the images are
-//! built that a crash there may leave. Each is opened: every acknowledged write is there, or a later one that had begun;
-//! nothing was invented, nothing came back, nothing is reported as damaged. Some images are recorded themselves while they
-//! are opened and written, and the crashes of that are gone through in the same way.
+//! Every crash of short runs: a run's changes to the disk are recorded, and at each point of the recording the images
+//! are built that a crash there may leave. Each is opened: every acknowledged write is there, or a later one that had
+//! begun; nothing was invented, nothing came back, nothing is reported as damaged. Some images are recorded themselves
+//! while they are opened and written, and the crashes of that are gone through in the same way.
 //!
 //! `ANNULUS_SEEDS=200` makes more runs; `ANNULUS_SEED=n ANNULUS_SEEDS=1` replays one.
 
@@ -81,7 +81,8 @@ impl Tally {
         *self.met.entry(name).or_default() += count;
     }
 
-    /// A run without some kind of image has shown nothing. Three changes at once, which it takes to mix, are not in every run.
+    /// A run without some kind of image has shown nothing. Three changes at once, which it takes to mix, are not in
+    /// every run.
     fn gate_kinds(&self, depth: usize) {
         for (kind, count) in ImageKind::ALL.iter().zip(self.images[depth]) {
             assert!(count > 0 || *kind == ImageKind::Mixed, "no image of kind {kind:?}, depth {depth}: {self:?}");

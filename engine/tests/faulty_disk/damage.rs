@@ -1,6 +1,6 @@
-//! Logs that were cut at every byte, with flipped bits, and disks whose n-th call fails, for every n; crashes after every
-//! single completion. What comes back is a clean prefix of what was written, or the damage is named; and whatever was
-//! acknowledged before a crash survives it.
+//! Logs that were cut at every byte, with flipped bits, and disks whose n-th call fails, for every n; crashes after
+//! every single completion. What comes back is a clean prefix of what was written, or the damage is named; and whatever
+//! was acknowledged before a crash survives it.
 
 use std::collections::BTreeMap;
 

@@ -39,7 +39,8 @@ pub fn check_counts(node: &mut Node) {
     }
 }
 
-/// Scans and random keys are those of the model; so are counts, once what has expired is noted, which a write on its way is not.
+/// Scans and random keys are those of the model; so are counts, once what has expired is noted, which a write on its
+/// way is not.
 fn check(node: &mut Node, random: &mut Random, is_settled: bool) {
     node.tick();
     let mut all = 0;

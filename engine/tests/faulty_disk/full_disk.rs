@@ -1,5 +1,5 @@
-//! A disk that is filled until values are refused for good, and emptied by deletes, over many sizes and orders: deletes are
-//! taken, compaction goes on with the little space there is, and in the end values are taken again.
+//! A disk that is filled until values are refused for good, and emptied by deletes, over many sizes and orders: deletes
+//! are taken, compaction goes on with the little space there is, and in the end values are taken again.
 //!
 //! `ANNULUS_SEEDS=600` runs more histories, `ANNULUS_SEED=n ANNULUS_SEEDS=1` replays one.
 //!
@@ -81,8 +81,9 @@ impl History {
         format!("{:#?}\n{partitions:?}\n{:?}", core.statistics(), self.node.disk.injected())
     }
 
-    /// Most of the keys: the older or the newer ones, all but some here and there, all of some partitions, or all. In the
-    /// order of their partitions: there are few here, and what is left of one has to fit into what the water mark keeps free.
+    /// Most of the keys: the older or the newer ones, all but some here and there, all of some partitions, or all. In
+    /// the order of their partitions: there are few here, and what is left of one has to fit into what the water mark
+    /// keeps free.
     fn choose(&mut self) -> Vec<Vec<u8>> {
         let mut keys = self.node.expected_keys();
         let left = keys.len() / 8;

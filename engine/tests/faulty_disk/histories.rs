@@ -1,6 +1,6 @@
-//! Random histories against a model: writes, deletes, FLUSHALL, expiry, reads from memory and disk, crashes, restarts with
-//! other numbers of cores, failing calls. Acknowledged writes survive; of the others each may or may not; nothing is
-//! invented; while the store runs it shows the newest write that has not failed.
+//! Random histories against a model: writes, deletes, FLUSHALL, expiry, reads from memory and disk, crashes, restarts
+//! with other numbers of cores, failing calls. Acknowledged writes survive; of the others each may or may not; nothing
+//! is invented; while the store runs it shows the newest write that has not failed.
 
 use crate::support::{Node, Random, State, Told};
 use annulus_engine::Durability;

@@ -72,8 +72,8 @@ fn a_stamp_covers_nothing_that_it_has_not_seen() {
     assert_eq!(engine.versions(&key).siblings.len(), 1);
 }
 
-/// A node that is alone turns a value that has expired into a tombstone with the same dot. Where the two meet the value counts
-/// for more, so that a clock that is ahead deletes nothing early.
+/// A node that is alone turns a value that has expired into a tombstone with the same dot. Where the two meet the value
+/// counts for more, so that a clock that is ahead deletes nothing early.
 #[test]
 fn a_value_is_not_replaced_by_a_tombstone_of_its_own_dot() {
     let mut node = Node::new(MemoryDisk::new(3), 1, Durability::Sync);

@@ -1,5 +1,5 @@
-//! Values that were just written are read from memory; what is read often stays there when the newest part of the log, which
-//! is kept in memory, has moved on; and nothing old is ever shown.
+//! Values that were just written are read from memory; what is read often stays there when the newest part of the log,
+//! which is kept in memory, has moved on; and nothing old is ever shown.
 
 use crate::support::{Node, Random, partition_of};
 use annulus_engine::disk::memory::MemoryDisk;

@@ -1,5 +1,5 @@
-//! Every crash of short runs of a node among others: at each point of a recorded run the images are built that a crash there
-//! may leave. Of each key the object is what was durable, merged with some of what was on its way; nothing else.
+//! Every crash of short runs of a node among others: at each point of a recorded run the images are built that a crash
+//! there may leave. Of each key the object is what was durable, merged with some of what was on its way; nothing else.
 //!
 //! `ANNULUS_SEEDS=200` makes more runs; `ANNULUS_SEED=n ANNULUS_SEEDS=1` replays one.
 

@@ -1,5 +1,6 @@
-//! Random histories of a node among others against a model: objects of three foreign actors and of its own coordinator, with
-//! siblings, contexts and tombstones, over drains, compactions, restarts, crashes, other numbers of cores and failing calls.
+//! Random histories of a node among others against a model: objects of three foreign actors and of its own coordinator,
+//! with siblings, contexts and tombstones, over drains, compactions, restarts, crashes, other numbers of cores and
+//! failing calls.
 //!
 //! `ANNULUS_SEEDS=600` runs more; `ANNULUS_SEED=n ANNULUS_SEEDS=1` replays one.
 

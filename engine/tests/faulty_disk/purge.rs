@@ -1,4 +1,5 @@
-//! Versions that end leave by themselves, and what has expired loses its bytes: in memory, in the log, in files, and over restarts.
+//! Versions that end leave by themselves, and what has expired loses its bytes: in memory, in the log, in files, and
+//! over restarts.
 
 use crate::support::{AFTER_MS, Node, limits, partition_of, tiny};
 use annulus_engine::{Durability, ObjectFound};

@@ -1,5 +1,5 @@
-//! Golden scripts: stories of one core's store as text, in `src/testscripts/`. A line is a command, the indented lines below
-//! it what the store answered. `ANNULUS_BLESS=1` writes what is answered now into the scripts.
+//! Golden scripts: stories of one core's store as text, in `src/testscripts/`. A line is a command, the indented lines
+//! below it what the store answered. `ANNULUS_BLESS=1` writes what is answered now into the scripts.
 //!
 //! ```text
 //! open                     open [flip FILE OFFSET]: a bit of a file was flipped before

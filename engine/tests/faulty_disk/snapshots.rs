@@ -1,5 +1,6 @@
-//! Snapshots while writes, drains, compactions and failures go on: the copy that is made of one holds every write that was
-//! acknowledged before it was begun, and nothing that was never written; what was interrupted or damaged is told from it.
+//! Snapshots while writes, drains, compactions and failures go on: the copy that is made of one holds every write that
+//! was acknowledged before it was begun, and nothing that was never written; what was interrupted or damaged is told
+//! from it.
 //!
 //! `ANNULUS_SEEDS=600` makes more runs; `ANNULUS_SEED=n ANNULUS_SEEDS=1` replays one.
 

@@ -1,4 +1,5 @@
-//! What all owners have seen deleted leaves the tree, then the disk, and is never back, whatever is written under its name later.
+//! What all owners have seen deleted leaves the tree, then the disk, and is never back, whatever is written under its
+//! name later.
 
 use std::collections::BTreeMap;
 
@@ -126,7 +127,8 @@ fn a_store_at_rest_lets_a_few_deleted_keys_among_many_go() {
     assert_eq!((statistics.tombstones, statistics.index_entries), (0, 598), "{statistics:?}");
 }
 
-/// Too little is garbage for a compaction to be worth it. Some keys of the partition are in the log, and some in its files.
+/// Too little is garbage for a compaction to be worth it. Some keys of the partition are in the log, and some in its
+/// files.
 #[test]
 fn a_partition_that_was_given_up_leaves_the_disk() {
     let mut node = Node::among_others(Durability::Sync, limits());

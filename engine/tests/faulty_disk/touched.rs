@@ -112,7 +112,8 @@ fn a_store_in_memory_keeps_the_dot_of_a_value() {
     assert_eq!(node.read(b"k").unwrap(), Some(b"new".to_vec()));
 }
 
-/// A tombstone, or a value that has expired, hides nothing that its writer had not seen: also of a store that is alone now.
+/// A tombstone, or a value that has expired, hides nothing that its writer had not seen: also of a store that is alone
+/// now.
 #[test]
 fn a_store_alone_shows_the_newest_sibling_that_lives() {
     let mut node = Node::among_others(Durability::Sync, tiny());

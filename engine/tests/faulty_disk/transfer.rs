@@ -1,5 +1,5 @@
-//! Partitions that move to another store: everything goes over, at rest and while both stores live on; what is half done, full
-//! or damaged harms nothing.
+//! Partitions that move to another store: everything goes over, at rest and while both stores live on; what is half
+//! done, full or damaged harms nothing.
 //!
 //! `ANNULUS_SEEDS=200` makes more runs; `ANNULUS_SEED=n ANNULUS_SEEDS=1` replays one.
 

@@ -1,5 +1,5 @@
-//! Partitions that move while disks are damaged, full or failing, and while machines crash: nothing half-taken counts, and nothing
-//! that was taken is lost.
+//! Partitions that move while disks are damaged, full or failing, and while machines crash: nothing half-taken counts,
+//! and nothing that was taken is lost.
 //!
 //! `ANNULUS_SEEDS=200` makes more runs; `ANNULUS_SEED=n ANNULUS_SEEDS=1` replays one.
 

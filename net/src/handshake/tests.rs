@@ -183,7 +183,8 @@ fn a_newcomer_is_told_which_cluster_this_is_and_who_was_there() {
 #[test]
 fn a_secret_is_replaced_while_the_cluster_runs() {
     let (old, new) = ([1; 32], [2; 32]);
-    // Every step that an operator may take, in either order of the file's lines, with nodes at any two neighbouring steps.
+    // Every step that an operator may take, in either order of the file's lines, with nodes at any two neighbouring
+    // steps.
     let steps: [&[[u8; 32]]; 4] = [&[old], &[old, new], &[new, old], &[new]];
     for (at, step) in steps.iter().enumerate() {
         for other in &steps[at..] {

@@ -167,8 +167,8 @@ impl Outbox {
         self.batches + (self.full.len() + usize::from(self.open.messages > 0)) as u64
     }
 
-    /// Appends a short message to the last stream, if that is a short message of the same lane. Without this, a lane that never
-    /// runs empty would take one send for each message after its first long one.
+    /// Appends a short message to the last stream, if that is a short message of the same lane. Without this, a lane
+    /// that never runs empty would take one send for each message after its first long one.
     fn join_last_stream(&mut self, channel: u8, lane: Option<u32>, message: &[u8]) -> bool {
         let (after_batches, limits) = (self.batches_queued(), self.limits);
         let Some(last) = self.streams.back_mut() else { return false };

@@ -84,7 +84,8 @@ fn shown(byte: u8) -> String {
 }
 
 impl ProtocolError {
-    /// Appends the error reply, `-ERR Protocol error: …`; nothing for a client of another protocol, which could not read it.
+    /// Appends the error reply, `-ERR Protocol error: …`; nothing for a client of another protocol, which could not
+    /// read it.
     pub fn reply(&self, out: &mut Vec<u8>) {
         if matches!(self, Self::Foreign(_)) {
             return;

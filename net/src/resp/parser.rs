@@ -89,8 +89,8 @@ impl Parser {
         Arguments::new(if self.inline { &self.scratch } else { input }, &self.spans)
     }
 
-    /// As [`Parser::arguments`], but tied to the input alone, so that the next command can be parsed meanwhile; `None` for an
-    /// inline command, whose arguments lie in the parser.
+    /// As [`Parser::arguments`], but tied to the input alone, so that the next command can be parsed meanwhile; `None`
+    /// for an inline command, whose arguments lie in the parser.
     #[inline]
     pub fn arguments_in<'a>(&self, input: &'a [u8]) -> Option<impl Iterator<Item = &'a [u8]> + use<'a, '_>> {
         debug_assert!(!self.is_midway(), "there is no whole command");

@@ -1,6 +1,7 @@
 //! File operations in flight, with their buffers.
 //!
-//! Invariant: a buffer stays in its slot from submission to completion; slots never move a buffer's bytes (`StableBytes`).
+//! Invariant: a buffer stays in its slot from submission to completion; slots never move a buffer's bytes
+//! (`StableBytes`).
 
 use super::StableBytes;
 

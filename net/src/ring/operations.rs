@@ -46,8 +46,8 @@ impl<B: StableBytes> Ring<B> {
     pub fn send(&mut self, connection: ConnectionId, buffer: Vec<u8>) {
         assert!(!buffer.is_empty(), "nothing to send");
         let (fd, pointer, bytes) = self.sockets.start_send(connection, buffer);
-        // SAFETY (of the operation): the buffer now lives in `sockets`, is not touched there, and is given back only when
-        // this operation has ended; moving a Vec does not move its bytes.
+        // SAFETY (of the operation): the buffer now lives in `sockets`, is not touched there, and is given back only
+        // when this operation has ended; moving a Vec does not move its bytes.
         let entry = opcode::Send::new(types::Fd(fd), pointer, bytes)
             .flags(libc::MSG_WAITALL | libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT)
             .build()
@@ -132,7 +132,8 @@ impl<B: StableBytes> Ring<B> {
     /// Writes a buffer to a file at `offset`; ends with `Event::File`.
     pub fn write_file(&mut self, fd: RawFd, operation: u64, offset: u64, buffer: B) {
         let (slot, pointer, bytes) = self.files.start(operation, buffer);
-        // SAFETY (of the operation): the buffer lives in `files` until its completion, and StableBytes keeps its address.
+        // SAFETY (of the operation): the buffer lives in `files` until its completion, and StableBytes keeps its
+        // address.
         let entry = opcode::Write::new(types::Fd(fd), pointer.cast_const(), bytes).offset(offset).build();
         self.push(entry, user_data(KIND_FILE, slot));
     }

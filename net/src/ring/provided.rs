@@ -5,7 +5,8 @@
 //! small. A connection that sends large values gets large ones, because each buffer costs the kernel a separate
 //! receive.
 //!
-//! Invariant: a buffer is either the kernel's or lent to us by a completion; each is given back exactly once per completion.
+//! Invariant: a buffer is either the kernel's or lent to us by a completion; each is given back exactly once per
+//! completion.
 
 #![allow(unsafe_code)] // SAFETY: proofs at each block; the memory below is registered for as long as this value lives.
 
@@ -92,8 +93,8 @@ impl Buffers {
         let entries = Pages::new(usize::from(count) * size_of::<BufRingEntry>(), rustix::param::page_size());
         let memory = vec![0; usize::from(count) * buffer_bytes];
         let mut provided = Self { first, entries, memory, count, buffer_bytes, tail: 0 };
-        // SAFETY: the entries are page-aligned, large enough for `count`, and outlive the ring: `Ring` drops its IoUring
-        // before this value.
+        // SAFETY: the entries are page-aligned, large enough for `count`, and outlive the ring: `Ring` drops its
+        // IoUring before this value.
         unsafe {
             io.submitter().register_buf_ring_with_flags(
                 provided.entries.as_mut_ptr() as u64,
@@ -119,8 +120,8 @@ impl Buffers {
         let base = self.entries.as_mut_ptr().cast::<BufRingEntry>();
         let index = usize::from(self.tail & (self.count - 1));
         let address = self.memory.as_mut_ptr().wrapping_add(usize::from(buffer) * self.buffer_bytes);
-        // SAFETY: `index` is below `count`, so the entry lies in the registered pages; only this thread writes entries, and
-        // the kernel reads an entry only after the tail below has passed it.
+        // SAFETY: `index` is below `count`, so the entry lies in the registered pages; only this thread writes entries,
+        // and the kernel reads an entry only after the tail below has passed it.
         unsafe {
             let entry = &mut *base.add(index);
             entry.set_addr(address as u64);

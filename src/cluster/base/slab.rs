@@ -3,8 +3,9 @@
 //! A slot keeps its contents when its request ends, and the next request reuses the buffers. So requests allocate
 //! nothing once the slab has reached its peak size.
 //!
-//! The crates `slab` and `slotmap` cannot replace it. Handles go on the wire as request ids, so their slots and generations are
-//! fixed: `slab` has no generations, `slotmap` counts them in steps of two, and both drop a value with its buffers on removal.
+//! The crates `slab` and `slotmap` cannot replace it. Handles go on the wire as request ids, so their slots and
+//! generations are fixed: `slab` has no generations, `slotmap` counts them in steps of two, and both drop a value with
+//! its buffers on removal.
 //!
 //! Invariant: a handle identifies only one request, and nothing after that request has ended.
 

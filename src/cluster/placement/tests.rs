@@ -29,7 +29,8 @@ fn any_members() -> impl Strategy<Value = Vec<Member>> {
     })
 }
 
-/// How many copies of one partition each zone has if they go round the zones while zones have nodes: the least and the most.
+/// How many copies of one partition each zone has if they go round the zones while zones have nodes: the least and the
+/// most.
 fn fair_turns(members: &[Member], copies: usize) -> BTreeMap<Zone, (usize, usize)> {
     let mut nodes: BTreeMap<Zone, usize> = BTreeMap::new();
     members.iter().for_each(|member| *nodes.entry(member.zone).or_default() += 1);

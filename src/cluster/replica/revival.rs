@@ -2,12 +2,12 @@
 //!
 //! EXPIRE writes the value that it has read once more, under a new dot. A delete on the other side of a network
 //! partition does not cover that dot, so the merge of both sides would show the value again. But the rewrite names the
-//! last write that set or changed its value. A replica whose tombstone has replaced that write drops the rewrite too, as if
-//! the delete had come after it, and so does a replica that has the rewrite in memory when the tombstone arrives.
+//! last write that set or changed its value. A replica whose tombstone has replaced that write drops the rewrite too,
+//! as if the delete had come after it, and so does a replica that has the rewrite in memory when the tombstone arrives.
 //! The merged context still covers the rewrite, so repair removes it everywhere.
 //!
-//! A change that the delete has not seen, such as an INCR on the other side, stays like any concurrent write. The tombstone
-//! waits for the rewrite however long the partition lasts, because it has no purge time (rule E1).
+//! A change that the delete has not seen, such as an INCR on the other side, stays like any concurrent write. The
+//! tombstone waits for the rewrite however long the partition lasts, because it has no purge time (rule E1).
 //!
 //! Invariant: a sibling is dropped only beside a tombstone that its writer had not seen.
 

@@ -103,8 +103,8 @@ fn options_of(command: Command) -> &'static [&'static str] {
     }
 }
 
-/// The number of active members after these changes, if a LEAVE lowers it below the replication factor. The control plane refuses
-/// to let the last one leave, with or without FORCE.
+/// The number of active members after these changes, if a LEAVE lowers it below the replication factor. The control
+/// plane refuses to let the last one leave, with or without FORCE.
 fn too_few_remain(view: &ClusterView, changes: &[(NodeId, MapChange)]) -> Option<usize> {
     let change_of =
         |member: &MemberView| changes.iter().find(|(node, _)| *node == member.node).map(|(_, change)| *change);

@@ -1,7 +1,8 @@
 //! The fault that the pulse is for, caused on a real executor.
 //!
-//! The executor arms its pre-emption timer with a system call, and looks at the timer before it runs a task. A signal that arrives
-//! during that call is handled between the two. Its handler here outlasts the timer, as a thread does that loses its processor.
+//! The executor arms its pre-emption timer with a system call, and looks at the timer before it runs a task. A signal
+//! that arrives during that call is handled between the two. Its handler here outlasts the timer, as a thread does that
+//! loses its processor.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Instant;
@@ -24,8 +25,8 @@ fn stall() {
     STALLS.fetch_add(1, Ordering::SeqCst);
 }
 
-/// A timer of the kernel that stalls one thread. It hits the thread at any point; a signal from another thread on the same
-/// processor would find it only where the scheduler has stopped it.
+/// A timer of the kernel that stalls one thread. It hits the thread at any point; a signal from another thread on the
+/// same processor would find it only where the scheduler has stopped it.
 struct Alarm(libc::timer_t);
 
 impl Alarm {
@@ -86,7 +87,8 @@ fn an_executor_that_is_pre_empted_before_it_ran_anything_goes_on() {
     wait_until("the task to begin", &|| yields() > 0);
     gate.close();
     let alarm = Alarm::of(sleeper);
-    // The task is always runnable, so an executor that sleeps has the fault. A stall at another place of its loop does no harm.
+    // The task is always runnable, so an executor that sleeps has the fault. A stall at another place of its loop does
+    // no harm.
     wait_until("a stall that puts the executor to sleep", &|| {
         let stalls = STALLS.load(Ordering::SeqCst);
         // The stalls sweep over the executor's loop, which takes a little longer than the timer.

@@ -1,4 +1,5 @@
-//! System calls in a snapshot's directory, whose file system may hang: each runs on a thread of its own, with a deadline.
+//! System calls in a snapshot's directory, whose file system may hang: each runs on a thread of its own, with a
+//! deadline.
 //!
 //! Invariant: a call that never returns holds its own thread and nothing else, and such threads are limited in number.
 

@@ -76,7 +76,8 @@ mod tests {
 
     use super::*;
 
-    /// Of node 1 of four, with 16 partitions: it has given the first up in its incarnation 7, and has all of the others.
+    /// Of node 1 of four, with 16 partitions: it has given the first up in its incarnation 7, and has all of the
+    /// others.
     #[test]
     fn format_1_is_read() {
         let stored = include_bytes!("../../../tests/fixtures/holdings-1");

@@ -103,8 +103,8 @@ impl Desk {
         replica_states_file::read_encoded(&self.node.config.data).ok()?
     }
 
-    /// Adds the members, the replica states and `node.meta`. States that have changed since `holdings_before` may describe
-    /// other data than the snapshot has. They are left out, and a node that is restored from it bootstraps.
+    /// Adds the members, the replica states and `node.meta`. States that have changed since `holdings_before` may
+    /// describe other data than the snapshot has. They are left out, and a node that is restored from it bootstraps.
     fn write_cluster(&self, directory: &Path, holdings_before: Option<Vec<u8>>) -> Result<(), String> {
         let map = members_file::read(&self.node.config.data).map_err(|error| error.to_string())?;
         let holdings = self.stored_holdings().filter(|now| Some(now) == holdings_before.as_ref());

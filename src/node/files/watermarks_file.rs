@@ -1,7 +1,8 @@
 //! The file `watermarks`: how far this node and each member have advanced. `control::rollback` defines its content and
 //! use.
 //!
-//! The file is replaced once a second. A thread of its own writes it, so that a slow disk does not hold the failure detector up.
+//! The file is replaced once a second. A thread of its own writes it, so that a slow disk does not hold the failure
+//! detector up.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Health and metrics over HTTP/1.1, on a thread of its own: `/health/live`, `/health/ready`, `/metrics`. Nothing else, and
-//! no keep-alive: every answer closes its connection.
+//! Health and metrics over HTTP/1.1, on a thread of its own: `/health/live`, `/health/ready`, `/metrics`. Nothing else,
+//! and no keep-alive: every answer closes its connection.
 //!
 //! No HTTP library is used, so that everything is bounded: concurrent connections, request size, and the total time per
 //! request. The server reads only state that the cores publish.

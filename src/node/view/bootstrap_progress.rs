@@ -1,7 +1,7 @@
 //! Whether this node has a partial replica (rule S11), as a flag that boot and the control plane set for other threads.
 //!
-//! The cores take each replica's state from their routes instead. The methods for single partitions serve programs that were
-//! written against version 0.1.0.
+//! The cores take each replica's state from their routes instead. The methods for single partitions serve programs that
+//! were written against version 0.1.0.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

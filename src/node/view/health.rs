@@ -1,7 +1,7 @@
 //! Health: the faults of members that gossip still hears, and the condition of this node's cores.
 //!
-//! `control::health` exchanges the reports. The status line, the health checks, Sentinel and the metrics read the result
-//! in the view.
+//! `control::health` exchanges the reports. The status line, the health checks, Sentinel and the metrics read the
+//! result in the view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

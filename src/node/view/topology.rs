@@ -43,7 +43,8 @@ use crate::node::{Node, PEERS_PORT_OFFSET};
 pub use advice::{advice, base_port, endpoint, host_reached, is_owner};
 pub use cache::{Reply, TopologyCache};
 
-/// The 40 hexadecimal digits under which a core of any node is announced: stable as long as that node's data directory is.
+/// The 40 hexadecimal digits under which a core of any node is announced: stable as long as that node's data directory
+/// is.
 pub fn core_id(cluster_id: &[u8; 16], node_id: u64, core: u16) -> String {
     let mut text = String::with_capacity(40);
     for part in 0..3_u64 {

@@ -90,8 +90,8 @@ fn message(number: u32) -> Vec<u8> {
     [&number.to_le_bytes()[..], &vec![number as u8; bytes]].concat()
 }
 
-/// Runs one core until both have sent everything and got everything, which `finished` counts: a core that went earlier would take
-/// the other's link with it. What it got, and how many notices of loss it had until then.
+/// Runs one core until both have sent everything and got everything, which `finished` counts: a core that went earlier
+/// would take the other's link with it. What it got, and how many notices of loss it had until then.
 fn run(
     node: super::sockets::TestNode,
     number: u16,

@@ -1,5 +1,5 @@
-//! Two tables that talk over connections which come, go and fail: every message arrives, or its sender is told that it may not
-//! have.
+//! Two tables that talk over connections which come, go and fail: every message arrives, or its sender is told that it
+//! may not have.
 
 use proptest::prelude::*;
 

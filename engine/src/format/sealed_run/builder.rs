@@ -255,7 +255,8 @@ fn encode_extra(extra: &OwnedExtra, out: &mut AlignedBuffer) {
     }
 }
 
-/// The fields of the trailer that the run's writer decides; see [`Trailer`] for their meaning. The rest follows from the records.
+/// The fields of the trailer that the run's writer decides; see [`Trailer`] for their meaning. The rest follows from
+/// the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunFields {
     /// The identity of the containing file.

@@ -1,6 +1,7 @@
 //! A zero-copy view of a run's footer: validated once, then read entry by entry.
 //!
-//! Invariant: accessors cannot fail, because the checksum, the order of the hashes, every slot, place and extra were checked.
+//! Invariant: accessors cannot fail, because the checksum, the order of the hashes, every slot, place and extra were
+//! checked.
 
 use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, Database, Dot, Version};
 

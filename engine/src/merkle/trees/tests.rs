@@ -73,8 +73,8 @@ impl Store {
 
 const BEGIN_MS: u64 = 1_800_000_000_000;
 
-/// Writes over eight epochs, and for each how long it is on its way to either store: up to an epoch. One link keeps the order
-/// of a key's writes.
+/// Writes over eight epochs, and for each how long it is on its way to either store: up to an epoch. One link keeps the
+/// order of a key's writes.
 fn writes() -> impl Strategy<Value = Vec<(Write, [u64; 2])>> {
     let write = (0..8 * EPOCH_MS, 0..12u64, 0..3u64, [0..EPOCH_MS, 0..EPOCH_MS]);
     prop::collection::vec(write, 1..120).prop_map(|writes| {

@@ -1,6 +1,8 @@
-//! What was written and acknowledged when, by points of a recorded disk: what a crash at any point may leave of each key.
+//! What was written and acknowledged when, by points of a recorded disk: what a crash at any point may leave of each
+//! key.
 //!
-//! Invariant: of a key's writes the last that was acknowledged at a point counts, and every later one that had begun by then.
+//! Invariant: of a key's writes the last that was acknowledged at a point counts, and every later one that had begun by
+//! then.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -87,8 +89,8 @@ impl History {
         times.map(|(_, now_ms)| *now_ms).max().unwrap_or(START_MS)
     }
 
-    /// What a key may hold of what had begun at a point, in order; the last write that was acknowledged by another first, if
-    /// there is one.
+    /// What a key may hold of what had begun at a point, in order; the last write that was acknowledged by another
+    /// first, if there is one.
     fn possible(&self, key: &[u8], acknowledged: usize, point: usize) -> impl Iterator<Item = &Noted> {
         let writes = &self.keys[key];
         let first = writes.iter().rposition(|write| write.is_acknowledged(acknowledged)).unwrap_or(0);
@@ -117,7 +119,8 @@ impl Node {
         Node::on_image(image, history, (point, point), later_ms)
     }
 
-    /// As [`Node::after_crash`], where what was acknowledged by the first point is there, and what had begun by the second may be.
+    /// As [`Node::after_crash`], where what was acknowledged by the first point is there, and what had begun by the
+    /// second may be.
     pub fn on_image(
         image: MemoryDisk,
         history: &History,

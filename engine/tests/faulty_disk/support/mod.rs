@@ -1,7 +1,7 @@
 //! A node of several cores over one disk in memory, and a model of what each key may hold.
 //!
-//! The model keeps, for every key, the last write that was acknowledged and all later ones. While the node runs, the newest
-//! write that has not failed is what a reader must see; after a crash any of those kept may be.
+//! The model keeps, for every key, the last write that was acknowledged and all later ones. While the node runs, the
+//! newest write that has not failed is what a reader must see; after a crash any of those kept may be.
 
 mod background;
 mod history;
@@ -102,7 +102,8 @@ pub struct Node {
     /// The next piece of background work is kept back in `held_work`.
     pub holds_next_work: bool,
     pub held_work: Vec<Work<MemoryDisk>>,
-    /// Background work makes at most so many steps a turn, a step ending where it waits for the disk; `None`: all at once.
+    /// Background work makes at most so many steps a turn, a step ending where it waits for the disk; `None`: all at
+    /// once.
     pub work_steps: Option<usize>,
     /// Of the writes, if they are noted.
     pub history: Option<History>,

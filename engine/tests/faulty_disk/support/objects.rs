@@ -5,8 +5,9 @@
 //!
 //! Some objects are kept for other nodes: hints, each of which has a name of its own in the model.
 //!
-//! Every write that was taken is a step: the whole object after it. While the node runs, the newest step that has not failed
-//! is what must be seen. After a crash the object is the last durable step, merged with any of those that were not.
+//! Every write that was taken is a step: the whole object after it. While the node runs, the newest step that has not
+//! failed is what must be seen. After a crash the object is the last durable step, merged with any of those that were
+//! not.
 
 mod checks;
 mod foreign;
@@ -430,7 +431,8 @@ impl Objects {
             };
             match result {
                 Ok(Some(written)) => {
-                    // Of several siblings with values the store does not know before it reads them that all have expired.
+                    // Of several siblings with values the store does not know before it reads them that all have
+                    // expired.
                     let is_plain = object.siblings().len() < 2;
                     assert!(
                         written.existed == was_there || (written.existed && !is_plain),

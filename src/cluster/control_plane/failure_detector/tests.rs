@@ -1,4 +1,5 @@
-//! What goes beyond foca: stalls, coming back, limits. Detectors are moved by hand; whole stories are in the golden scripts.
+//! What goes beyond foca: stalls, coming back, limits. Detectors are moved by hand; whole stories are in the golden
+//! scripts.
 
 use std::collections::VecDeque;
 

@@ -6,13 +6,13 @@
 //! write           hash u128 │ target u64, 0 = the receiver │ remaining u64      rest: object; flags: accept
 //! repair          hash u128                                                     rest: object
 //! version read, object read   hash u128                                         no rest
-//! write reply     nothing; flags: durable; detail: 0, or a refusal from 1 on
+//! write reply     newest dot 16, if it flags a conflict; flags: durable; detail: 0, or a refusal from 1 on
 //! version reply   nothing; flags: owner                                         rest: versions
 //! object reply    nothing; flags: owner, present                                rest: object
 //! forward put     hash u128 │ number u64 │ expiry u64 │ deadline u64 │ own dot 16 │ quorum 6 │ zero u16
 //!                 │ bytes of the context u32 │ value dot 16, if flagged         rest: context, value
 //! forward get     hash u128 │ deadline u64 │ own dot 16 │ quorum 6 │ zero u16   no rest
-//! forward reply   written: dot 16; else nothing                                 rest: context or object
+//! forward reply   written: dot 16 │ newest dot 16, if in conflict; else nothing  rest: context or object
 //! clock read      nothing                                                       no rest
 //! clock reply     wall clock u64                                                no rest
 //! hint watermark read    nothing                                                no rest

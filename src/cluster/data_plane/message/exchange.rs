@@ -10,6 +10,7 @@
 //! keys read    from u64 │ to u64
 //! keys         next u64; flags: next                                          rest: hash u64 │ u8 │ form u8 │ versions
 //! wanted       nothing                                                        rest: hash u64 │ u8, ascending
+//! offer, promise   round u64
 //! records read from u64 │ has u64
 //! records      next u64; flags: next                                          rest: records in the store's format
 //! gone         GC horizon u64                                                 rest: as in keys

@@ -19,7 +19,8 @@ fn ring(members: &[Member], partitions: u16, copies: u8) -> Ring {
     Ring::new(Clock::ZERO, members, partitions, copies)
 }
 
-/// A node of another version that owns something else finds its keys elsewhere: whoever changes this table changes every cluster.
+/// A node of another version that owns something else finds its keys elsewhere: whoever changes this table changes
+/// every cluster.
 #[test]
 fn the_ring_never_changes_silently() {
     let golden = [

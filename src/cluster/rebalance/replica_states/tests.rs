@@ -314,7 +314,8 @@ fn who_was_heard_before_it_announced_is_not_behind() {
     assert!(is_behind(&nodes));
 }
 
-/// Two heirs are being filled, and one of them has a seat. Whether the other may be whole before that one is, and after it.
+/// Two heirs are being filled, and one of them has a seat. Whether the other may be whole before that one is, and after
+/// it.
 fn whole_before_and_after_the_seated_one() -> (bool, bool) {
     let (mut nodes, partition) = Nodes::joined();
     let leaver = nodes.leaver(partition);
@@ -336,8 +337,8 @@ fn nobody_takes_the_seat_of_an_owner_that_is_being_filled() {
     assert_eq!(whole_before_and_after_the_seated_one(), (false, true));
 }
 
-/// A node joins another that has everything, and knows of it only that it has something. Whether it may be whole then, and once it
-/// has heard what the other has.
+/// A node joins another that has everything, and knows of it only that it has something. Whether it may be whole then,
+/// and once it has heard what the other has.
 fn whole_before_and_after_hearing() -> (bool, bool) {
     let mut nodes = Nodes::new(2);
     nodes.give(1, Role::Active);

@@ -64,7 +64,8 @@ fn who_is_stopped_as_soon_as_it_has_left_is_forgotten_without_giving_data_up() {
     let deadline_us = world.now_us + 120 * SECOND;
     while world.control(node(5)).holdings().summary().is_any() {
         assert!(world.now_us < deadline_us, "it leaves");
-        // A node announces once a second. With other news all the time, its last holdings are not announced before it stops.
+        // A node announces once a second. With other news all the time, its last holdings are not announced before it
+        // stops.
         let cores = (world.now_us / 1_000 % 61 + 1) as u16;
         let announced = world.control(node(5)).map().get(node(5)).unwrap().announced().unwrap().clone();
         world.announce(node(5), Announced { cores, ..announced });

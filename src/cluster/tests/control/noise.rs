@@ -47,7 +47,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a cluster says while its nodes meet, change their maps, stall, die and come back: failure detector's parts, messages.
+/// What a cluster says while its nodes meet, change their maps, stall, die and come back: failure detector's parts,
+/// messages.
 fn samples() -> &'static Samples {
     static SAMPLES: OnceLock<Samples> = OnceLock::new();
     SAMPLES.get_or_init(|| {

@@ -56,8 +56,8 @@ fn removed(world: &World, at: u64) -> usize {
 /// A story; true when it ends as it should.
 pub type Story = fn() -> bool;
 
-/// A node changes what it says of itself on one side of a split, while an operator has it leave on the other side, and another one
-/// gives it a weight.
+/// A node changes what it says of itself on one side of a split, while an operator has it leave on the other side, and
+/// another one gives it a weight.
 pub fn what_a_node_says_does_not_undo_what_operators_say() -> bool {
     let mut world = cluster(4);
     for (left, right) in [(1, 3), (1, 4), (2, 3), (2, 4)] {
@@ -99,8 +99,8 @@ pub fn two_removals_at_once_remove_one() -> bool {
     world.agrees() && removed(&world, 3) == 1
 }
 
-/// The second operator does not hear of the first one's removal until that was carried out; its own is the lower one, by a clock
-/// that is behind.
+/// The second operator does not hear of the first one's removal until that was carried out; its own is the lower one,
+/// by a clock that is behind.
 pub fn a_removal_that_was_carried_out_ends_another() -> bool {
     let mut world = cluster(5);
     world.skews_ms.insert(node(1), 600_000);
@@ -244,7 +244,8 @@ pub fn a_dead_one_of_three_may_leave() -> bool {
     is_right && may(&world, 2, MapChange::Leave) == Err(Refusal::TooFewRemain(node(2)))
 }
 
-/// What a node said before it was removed is void. What it says from now on has to be later than that, whatever its wall clock shows.
+/// What a node said before it was removed is void. What it says from now on has to be later than that, whatever its
+/// wall clock shows.
 #[test]
 fn who_returns_with_a_clock_that_is_behind_is_heard_at_once() {
     let (own, partitions) = (node(1), 64);

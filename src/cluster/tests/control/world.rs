@@ -1,7 +1,7 @@
 //! Control planes in virtual time: an event queue, a network that can be partitioned, and nodes that stall or crash.
 //!
-//! What happens at one instant happens in the order in which it came about. A node that stalls reads nothing and hears no time
-//! until it runs again; what arrived meanwhile is read first, unless it was lost.
+//! What happens at one instant happens in the order in which it came about. A node that stalls reads nothing and hears
+//! no time until it runs again; what arrived meanwhile is read first, unless it was lost.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

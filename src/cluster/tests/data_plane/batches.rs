@@ -12,7 +12,8 @@ use crate::data_plane::world::{BEGIN_MS, Heard, NEVER_US, World, values};
 
 const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
 
-/// Two owners with the same keys, one of which loses its disk and has not asked for anything yet. Regular exchanges do not come.
+/// Two owners with the same keys, one of which loses its disk and has not asked for anything yet. Regular exchanges do
+/// not come.
 fn one_is_empty() -> World {
     let limits = Limits { batches_read_max: 1, exchange_interval_us: NEVER_US, exchange_epoch_bits: 31, ..limits() };
     let mut world = World::with_limits(2, limits);
@@ -190,7 +191,8 @@ fn nothing_is_read_for_a_node_that_has_gone() {
     assert_eq!((world.heard.len(), counters(&world, 0).batches_sent), (sent, 0));
 }
 
-/// A write that the batches leave out, because it has not come to that part of the other side's disk: whether it is there in the end.
+/// A write that the batches leave out, because it has not come to that part of the other side's disk: whether it is
+/// there in the end.
 fn has_what_was_left_out() -> bool {
     let mut world = one_is_empty();
     until_asked(&mut world);
@@ -211,7 +213,8 @@ fn what_batches_leave_out_comes_by_the_walk() {
     assert!(has_what_was_left_out());
 }
 
-/// The disk is slow to take the last batch, and then does not take it: whether the node says to have everything, and has it not.
+/// The disk is slow to take the last batch, and then does not take it: whether the node says to have everything, and
+/// has it not.
 fn is_complete_too_soon() -> bool {
     let mut world = one_is_empty();
     for _ in 0..100 {

@@ -41,7 +41,8 @@ fn no_conflict_is_reported_while_a_member_would_not_understand_it() {
     assert_eq!(overwrite_after_missed_write(World::new(3), 0, false).1, []);
 }
 
-/// A replica beyond a network partition may extend the value, and the tombstone has to be there when it returns (rule S17).
+/// A replica beyond a network partition may extend the value, and the tombstone has to be there when it returns (rule
+/// S17).
 #[test]
 fn a_tombstone_has_a_purge_time_only_if_the_value_had_expired() {
     for (expires_at_ms, has_purge_time) in [(START_MS + 100_000_000, false), (START_MS + 1, true)] {

@@ -156,8 +156,8 @@ fn finish_stores(world: &mut World) {
     }
 }
 
-/// An owner was down while a key was written, nobody was to keep hints, and regular exchanges are far away: the first round is
-/// over, and this owner begins none.
+/// An owner was down while a key was written, nobody was to keep hints, and regular exchanges are far away: the first
+/// round is over, and this owner begins none.
 pub fn a_copy_that_nobody_keeps() -> World {
     let limits = Limits { hints_per_target_max: 0, exchange_interval_us: 1 << 40, ..limits() };
     let mut world = World::with_limits(3, limits);

@@ -7,8 +7,8 @@ use annulus_object::Clock;
 use crate::data_plane::exchanges::{ROUND_MS, keep, limits, single};
 use crate::data_plane::world::{BEGIN_MS, PARTITION, World, WriteOptions, hash, node};
 
-/// One owner has forgotten everything up to a clock. Another one still has something older, and a read repairs the others with it.
-/// Whether the forgetful one has it then.
+/// One owner has forgotten everything up to a clock. Another one still has something older, and a read repairs the
+/// others with it. Whether the forgetful one has it then.
 fn takes_a_stray() -> bool {
     let mut world = World::new(3);
     keep(&mut world, 0, b"k", &single(10, 1, Some(b"v")));
@@ -31,7 +31,8 @@ fn takes_an_old_hint() -> bool {
     world.nodes[3].store.homes(hash(b"k")).iter().any(|(home, _)| *home == hinted)
 }
 
-/// No member has a hint any more, and all trees are equal. One owner has acknowledged an old write that is not on its disk.
+/// No member has a hint any more, and all trees are equal. One owner has acknowledged an old write that is not on its
+/// disk.
 fn with_unwritten(owner: usize) -> World {
     let mut world = World::with_limits(3, Limits { floor_interval_us: 100_000, ..limits() });
     for node in &mut world.nodes {

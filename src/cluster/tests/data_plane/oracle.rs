@@ -1,9 +1,9 @@
 //! The invariants of every object that any node stores, and of every acknowledged write.
 //!
-//! A write is known by its dot. When it is stamped, it says by its context which others it replaces; it may replace only what
-//! its writer had seen: what the client's context was read with and its own last write, or, without a context, what the
-//! coordinator had; a plain delete whatever any node ever had. From then on the replaced ones may be missing anywhere; nothing else
-//! may ever be covered by an object's context without being in it.
+//! A write is known by its dot. When it is stamped, it says by its context which others it replaces; it may replace
+//! only what its writer had seen: what the client's context was read with and its own last write, or, without a
+//! context, what the coordinator had; a plain delete whatever any node ever had. From then on the replaced ones may be
+//! missing anywhere; nothing else may ever be covered by an object's context without being in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

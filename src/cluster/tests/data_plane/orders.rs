@@ -62,8 +62,8 @@ enum Move {
     Load(usize, bool),
 }
 
-/// Everything that can happen next at the coordinator, node 0. What happens elsewhere first comes first, as it changes nothing
-/// else; it may fail as well. Packets of one link keep their order.
+/// Everything that can happen next at the coordinator, node 0. What happens elsewhere first comes first, as it changes
+/// nothing else; it may fail as well. Packets of one link keep their order.
 fn moves(world: &World, with_losses: bool) -> Vec<Move> {
     let mut moves = Vec::new();
     let mut links = BTreeSet::new();

@@ -120,7 +120,8 @@ fn an_owner_that_is_cut_off_from_the_others_is_followed_by_the_next() {
     }
 }
 
-/// The last owner is gone, or has had its time, under two writes at once; or the second comes while the first waits to stamp.
+/// The last owner is gone, or has had its time, under two writes at once; or the second comes while the first waits to
+/// stamp.
 #[test]
 fn writes_that_come_back_together_are_stamped_one_after_the_other() {
     for how in ["gone", "silent", "silent, and no actor"] {

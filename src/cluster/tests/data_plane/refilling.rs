@@ -140,8 +140,8 @@ fn once_it_is_refilled_it_counts_again() {
     assert_eq!(counters(&world, 1).words_uncounted, uncounted);
 }
 
-/// B's disk is replaced at once after a write on A and B, and its clock, an hour behind when it starts, is put right. What A has
-/// of this epoch it leaves out of what it compares, as it does among healthy owners.
+/// B's disk is replaced at once after a write on A and B, and its clock, an hour behind when it starts, is put right.
+/// What A has of this epoch it leaves out of what it compares, as it does among healthy owners.
 fn started_with_a_clock_that_is_behind() -> Object {
     let mut world = world(Limits { exchange_interval_us: 20_000, ..limits() });
     world.wait(ROUND_MS);

@@ -1,8 +1,8 @@
 //! Golden scripts of the data plane, in the crate's `testscripts/data_plane/`. A line is a command; the indented lines
 //! below it are the nodes' resulting actions, in order. `ANNULUS_BLESS=1` rewrites the scripts with the current output.
 //!
-//! The first three nodes, A B C, are the owners of every key; D and E are fallbacks. A client is a small word; it remembers
-//! what it read and wrote, as a connection does.
+//! The first three nodes, A B C, are the owners of every key; D and E are fallbacks. A client is a small word; it
+//! remembers what it read and wrote, as a connection does.
 //!
 //! ```text
 //! nodes 5 [siblings]                 begins the world; with a cap on siblings

@@ -1,7 +1,7 @@
 //! Formats the nodes' actions as lines of text: messages, stores, dropped hints and replies.
 //!
-//! Nodes are A, B, C and so on. A dot is written as its node, its incarnation where that is not the first, and its clock in
-//! milliseconds since the world began, with the counter behind: `A@0`, `B2@15.1`.
+//! Nodes are A, B, C and so on. A dot is written as its node, its incarnation where that is not the first, and its
+//! clock in milliseconds since the world began, with the counter behind: `A@0`, `B2@15.1`.
 
 use annulus_cluster::base::ids::{Home, NodeId};
 use annulus_cluster::data_plane::effect::{Answer, Effect, Effects, Reach};

@@ -250,7 +250,8 @@ impl Coordinator {
         }
     }
 
-    /// Reads of an object in memory: their events, the end of the turn, and the answer of the owner that is asked. `owner` is that one.
+    /// Reads of an object in memory: their events, the end of the turn, and the answer of the owner that is asked.
+    /// `owner` is that one.
     pub fn get_bundled(&mut self, owner: &mut Coordinator, reads: u64) {
         self.steady_us += 3;
         self.store.at_once = Some(std::mem::take(&mut self.object));

@@ -1,7 +1,7 @@
 //! The Merkle trees of a map-based test store, computed from all its keys on each request.
 //!
-//! Invariant: the same rule of cuts as in production: a change belongs to the epoch of the newest version that it adds, or else
-//! removes, and is kept in mind while that is one of the two before now's, now's, or the next.
+//! Invariant: the same rule of cuts as in production: a change belongs to the epoch of the newest version that it adds,
+//! or else removes, and is kept in mind while that is one of the two before now's, now's, or the next.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};

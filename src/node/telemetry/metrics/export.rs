@@ -81,7 +81,8 @@ fn encode_cores(
     Ok(())
 }
 
-/// Buckets as (upper bound in seconds, observations in it); the encoder accumulates, and writes the largest number as +Inf.
+/// Buckets as (upper bound in seconds, observations in it); the encoder accumulates, and writes the largest number as
+/// +Inf.
 fn buckets(snapshot: &HistogramSnapshot) -> Vec<(f64, u64)> {
     let upper = |bucket| bucket_upper_us(bucket).map_or(f64::MAX, |upper_us| upper_us as f64 / 1e6);
     snapshot.counts.iter().enumerate().map(|(bucket, count)| (upper(bucket), *count)).collect()

@@ -137,7 +137,8 @@ fn a_walk_on_a_cores_port_sees_that_cores_partitions() {
     assert_eq!(coverage.next_of(coverage.core_of(0), 64), None);
 }
 
-/// Walks with the cursors of several commands, each core answering to the end of its run; the partitions in their order.
+/// Walks with the cursors of several commands, each core answering to the end of its run; the partitions in their
+/// order.
 fn walk(coverages: &[Coverage], count: usize) -> (Vec<u32>, usize) {
     let (mut walked, mut cursor, mut commands) = (Vec::new(), 0, 0);
     loop {

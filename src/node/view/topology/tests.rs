@@ -132,7 +132,8 @@ fn clients_are_told_of_the_ports_that_they_can_reach() {
     assert_eq!(node.core_port(1), 7381, "where it listens is another matter");
 }
 
-/// As redis-cli and redis-benchmark read them: each slot on one line that is no replica's, one `myself`, hosts that can be used.
+/// As redis-cli and redis-benchmark read them: each slot on one line that is no replica's, one `myself`, hosts that can
+/// be used.
 #[test]
 fn lines_of_nodes_cover_every_slot_once() {
     for own in 1..=4 {
@@ -158,7 +159,8 @@ fn lines_of_nodes_cover_every_slot_once() {
     }
 }
 
-/// As redis-py and node-redis read CLUSTER SLOTS: the role in which an endpoint is first named is taken for its only one.
+/// As redis-py and node-redis read CLUSTER SLOTS: the role in which an endpoint is first named is taken for its only
+/// one.
 #[test]
 fn every_primary_is_named_as_one_before_it_is_a_replica() {
     let members = |count: u8| (1..=count).map(|number| member(number, 2, Role::Active, true)).collect::<Vec<_>>();

@@ -126,7 +126,8 @@ impl Objects {
         let core = self.core_of(key);
         let engine = &mut self.node.cores[core];
         let known = engine_key(engine, key);
-        // A core that becomes read-only gives up what waits behind a write in flight, and shows that one again when it ends.
+        // A core that becomes read-only gives up what waits behind a write in flight, and shows that one again when it
+        // ends.
         let is_open = |step: &Step| matches!(step.fate, Fate::Open(..));
         if engine.statistics().is_read_only && self.model.get(key).into_iter().flatten().any(is_open) {
             return;

@@ -47,7 +47,8 @@ impl Objects {
     }
 }
 
-/// All that an object has seen, or the part of it that covers some siblings only: as a client says that had read an older one.
+/// All that an object has seen, or the part of it that covers some siblings only: as a client says that had read an
+/// older one.
 pub(super) fn some_context(random: &mut Random, object: &Object) -> Context {
     if random.one_in(2) {
         return object.context().clone();

@@ -56,8 +56,8 @@ impl Objects {
         for (key, steps) in &self.model {
             let durable = |step: &Step| step.durable_at.is_some_and(|at| at <= point);
             let last = steps.iter().rposition(durable);
-            // What was on its way before the last durable step is a part of that, but for what another node has sent: it lies in a
-            // file of its own.
+            // What was on its way before the last durable step is a part of that, but for what another node has sent:
+            // it lies in a file of its own.
             let last = last.unwrap_or(0);
             let steps = steps.iter().enumerate().filter(|(at, step)| *at >= last || step.fate == Fate::Failed);
             let steps = steps.map(|(_, step)| step).filter(|step| step.from <= point).map(|step| {

@@ -1,7 +1,7 @@
 //! Records that go from one node to another, or come from one.
 //!
-//! A record that came may be on the disk from the moment that it was given to the store. It is seen, and durable, when the
-//! store's index has it; when its batch has ended the store has it, or something else of the key.
+//! A record that came may be on the disk from the moment that it was given to the store. It is seen, and durable, when
+//! the store's index has it; when its batch has ended the store has it, or something else of the key.
 
 use annulus_engine::{ReadError, RecordRef, Records, Refusal, TakeError};
 

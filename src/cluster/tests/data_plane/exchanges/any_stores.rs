@@ -7,7 +7,8 @@ use super::{dot, keep, limits, sum};
 use crate::data_plane::world::World;
 use annulus_cluster::base::limits::Limits;
 
-/// A step of a key's history: who writes, from whom it learns before, whether it replaces what it has, whether it deletes.
+/// A step of a key's history: who writes, from whom it learns before, whether it replaces what it has, whether it
+/// deletes.
 type Step = (u64, u64, bool, bool);
 
 /// What two of three actors have of a key after some history: each has seen all of its own.

@@ -156,8 +156,8 @@ impl ModelStore {
         places.into_iter().for_each(|place| self.follow(place));
     }
 
-    /// A read begins; of a hint that is known by its name, and of an own key that is known by a part of its hash, the key is
-    /// found now.
+    /// A read begins; of a hint that is known by its name, and of an own key that is known by a part of its hash, the
+    /// key is found now.
     pub fn start_load(&mut self, token: StoreToken, home: Home, hash: u128, key: &[u8]) {
         let is_it = |place: &&Place| match home {
             Home::Owned(_) => place.1 == home && hashes_told_as(hash).contains(&place.0),
