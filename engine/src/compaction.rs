@@ -267,7 +267,7 @@ impl<D: Disk> Engine<D> {
             // This step cleaned up after an aborted compaction.
             return self.on_cleaned_up(done);
         };
-        assert!(job.busy, "a step that ended is of the compaction under way");
+        assert!(job.busy, "a finished step is of the running compaction");
         job.busy = false;
         for (part, file) in done.opened {
             let writer = job.writers.get_mut(&part).expect("a file is opened for a writer");

@@ -191,7 +191,7 @@ impl<D: Disk> Engine<D> {
     /// Drops a hint after its handoff, and returns whether it did. `dot` is the newest dot that was delivered. The hint
     /// stays if its newest dot differs, or if a write or merge of it is pending.
     pub fn forget(&mut self, hint: &Key<'_>, dot: Dot) -> bool {
-        assert!(self.partitions.is_hints(hint.partition), "only hints are forgotten");
+        assert!(self.partitions.is_hints(hint.partition), "only hints are dropped");
         assert_eq!(
             self.hint_partition(target_of(hint.hash)),
             Some(hint.partition),

@@ -136,14 +136,14 @@ impl<D: Disk> Engine<D> {
     /// all nodes or a write replaces it.
     pub(crate) fn expire(&mut self, partition: u16, hash: IndexHash) {
         self.counts.expired += 1;
-        let entry = self.keydir.index.get(partition, hash).expect("what expires is indexed");
+        let entry = self.keydir.index.get(partition, hash).expect("expiring keys are indexed");
         assert!(!entry.is_tombstone() || entry.has_siblings(), "a value expires once");
         if !self.config.is_alone || entry.has_siblings() {
             self.keydir.side.note_expired(partition, hash);
             let updated = self.keydir.index.update(partition, hash, |entry| {
                 entry.flags = entry.flags.with(Flags::TOMBSTONE).with(Flags::EXPIRED);
             });
-            assert!(updated.is_some(), "what expires is indexed");
+            assert!(updated.is_some(), "expiring keys are indexed");
             return;
         }
         if !self.needs_tombstones() {

@@ -63,7 +63,7 @@ impl Index {
 
     /// Adds a hint partition.
     pub(crate) fn add_hints(&mut self) {
-        let partition = self.partitions.add_hints().expect("whoever adds a partition has a number for it");
+        let partition = self.partitions.add_hints().expect("a hint partition number is free");
         self.tables.push(PartitionTable { table: Table::new(partition), live: 0 });
     }
 

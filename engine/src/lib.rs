@@ -1,5 +1,5 @@
 //! The storage engine of one core. It is log-structured with an in-memory hash index, like Bitcask (Sheehy and Smith
-//! 2010). Unlike Bitcask, it flushes its write-ahead log into sorted runs, per partition, and its index holds hashes
+//! 2010). Unlike Bitcask, it flushes its write-ahead log into sealed runs, per partition, and its index holds hashes
 //! instead of keys. Keys and values are bytes, partitions are numbers; the engine knows no sockets and no cluster.
 //!
 //! * [`Engine`]: the store of one core. `read` and `write` are its two paths, `housekeeping` is its periodic work.

@@ -378,7 +378,7 @@ impl<F> PartitionFiles<F> {
 
     /// Adds a hint partition.
     pub(crate) fn add_hints(&mut self) {
-        self.partitions.add_hints().expect("whoever adds a partition has a number for it");
+        self.partitions.add_hints().expect("a hint partition number is free");
         self.sets.push(FileSet::default());
         self.totals.resize(self.sets.len().div_ceil(GROUP_SETS), Cell::new(None));
     }

@@ -212,7 +212,7 @@ impl<D: Disk> Engine<D> {
 
     /// Takes the cut: fixes the snapshot's files and pins its segments.
     fn capture_contents(&mut self, job: &mut Snapshot<D::File>) {
-        assert!(job.files.is_empty() && job.copies.is_empty(), "a snapshot has one cut");
+        assert!(job.files.is_empty() && job.copies.is_empty(), "contents are fixed once");
         let SnapshotContents { files, segments } = self.current_contents();
         for file in &files {
             let CapturedFile { path, bytes, sequence, .. } = file;
@@ -291,7 +291,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn on_snapshot_step(&mut self, done: SnapshotStepDone<D::File>) {
         // A step of an abandoned snapshot may end later. Its result is not needed.
         let Some(mut job) = self.snapshots.current.take_if(|job| job.id == done.id) else { return };
-        assert!(job.busy, "a step that ended was under way");
+        assert!(job.busy, "a finished step was in flight");
         job.busy = false;
         match done.result {
             Err(error) => return self.end_snapshot(*job, Err(error)),

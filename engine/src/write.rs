@@ -283,7 +283,7 @@ impl<D: Disk> Engine<D> {
         // The length does not depend on the clock, as long as the clock is above every version in the context.
         fields.dot.clock = before.above.next();
         let bytes = self.check_length(&fields)?;
-        debug_assert!(kind == Kind::Mark || self.replaces_all(key, &fields), "a stamp covers all versions of its key");
+        debug_assert!(kind == Kind::Mark || self.replaces_all(key, &fields), "a write covers all versions of its key");
         let destination = self.destination_for(bytes)?;
         fields.dot.clock = self.dots.clock.stamp(now_ms, before.above);
         let after = self.store_record(key, &fields, bytes, destination, &before.counted);
@@ -426,7 +426,7 @@ impl<D: Disk> Engine<D> {
         let ceiling_ms = self.dots.clock.last().unix_ms() + self.config.limits.clock_ceiling_ms;
         let ceiling = Clock::from_unix_ms(ceiling_ms, 0);
         // After a crash the clock resumes above the ceiling. A lower ceiling would let a dot be issued twice.
-        assert!(ceiling >= self.dots.clock.last(), "the ceiling is above all stamps");
+        assert!(ceiling >= self.dots.clock.last(), "the ceiling is above all dots");
         if !self.wal.instances[instance].fits_active(&self.wal.segments) {
             self.enter_durable();
         }

@@ -116,7 +116,7 @@ impl LinkLimits {
         assert!(self.message_bytes_max <= self.stream_bytes_max, "the longest message can travel");
         assert!(self.queue_bytes_max > 0 && self.queue_messages_max > 0 && self.output_bytes > 0);
         assert!(self.streams_max > 0);
-        assert!(self.ask_awaited_us < self.dead_us, "who is asked has time to answer");
+        assert!(self.ask_awaited_us < self.dead_us, "a ping has time for its reply");
         assert!(self.ask_idle_us > 0 && self.slow_send_us > 0);
     }
 }

@@ -115,7 +115,7 @@ pub enum FrameError {
 /// Appends a frame whose payload is the concatenation of `parts`. Asserts that it fits [`PAYLOAD_BYTES_MAX`].
 pub fn write(label: Label, parts: [&[u8]; 2], out: &mut Vec<u8>) {
     let bytes = parts[0].len() + parts[1].len();
-    assert!(bytes <= PAYLOAD_BYTES_MAX, "what is longer is sent in chunks");
+    assert!(bytes <= PAYLOAD_BYTES_MAX, "longer payloads are chunked");
     let payload_bytes = u32::try_from(bytes).expect("below the maximum").to_le_bytes();
     let Label { channel, flags, stream } = label;
     let header = Header { checksum: [0; 4], payload_bytes, channel, flags, zero: [0; 2], stream: stream.to_le_bytes() };

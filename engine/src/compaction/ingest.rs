@@ -300,7 +300,7 @@ impl<D: Disk> Engine<D> {
 
     /// Fails all queued batches.
     pub(super) fn refuse_waiting(&mut self) {
-        assert_eq!(self.received.begun, 0, "what is being written ends by itself");
+        assert_eq!(self.received.begun, 0, "no batch is being written");
         self.end_batches(self.received.batches.len(), &Err(TakeError::NotStored("the store writes no more")));
     }
 

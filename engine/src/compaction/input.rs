@@ -140,7 +140,7 @@ impl<F> InputReader<F> {
     pub(crate) fn push(&mut self, bytes: &AlignedBuffer) {
         assert_eq!(self.start + self.bytes.len() as u64, self.next, "new bytes follow those that are held");
         // Discard consumed bytes first, in whole blocks, so that the rest stays aligned.
-        let done = usize::try_from(self.at.min(self.next) - self.start).expect("what is held fits memory");
+        let done = usize::try_from(self.at.min(self.next) - self.start).expect("the buffer fits memory");
         let done = done & !(BLOCK_BYTES - 1);
         if done > 0 {
             let kept = self.bytes.len() - done;
@@ -336,7 +336,7 @@ impl<F> InputReader<F> {
 
     /// The buffered bytes from `offset` on.
     fn held(&self, offset: u64) -> &[u8] {
-        let at = usize::try_from(offset - self.start).expect("what is held fits memory");
+        let at = usize::try_from(offset - self.start).expect("the buffer fits memory");
         self.bytes.as_slice().get(at..).unwrap_or_default()
     }
 }

@@ -27,7 +27,7 @@ impl<D: Disk> Engine<D> {
         assert!(job.readers.is_empty(), "all input was read before the runs are synced");
         let names_changed = job.writers.values().any(|writer| writer.is_new);
         let names_in = if names_changed { self.partition_directories() } else { Vec::new() };
-        let syncs = job.writers.values().map(|writer| writer.file.clone().expect("what was written is open")).collect();
+        let syncs = job.writers.values().map(|writer| writer.file.clone().expect("a written file is open")).collect();
         CompactionStep { syncs, names_in, ..CompactionStep::default() }
     }
 
@@ -39,7 +39,7 @@ impl<D: Disk> Engine<D> {
             if last.replace(part.0) == Some(part.0) {
                 continue;
             }
-            step.syncs.push(writer.file.clone().expect("what was written is open"));
+            step.syncs.push(writer.file.clone().expect("a written file is open"));
             step.writes.push(writer.take_trailer(*part));
         }
         step
@@ -54,7 +54,7 @@ impl<D: Disk> Engine<D> {
             assert!(writer.is_sealed && writer.has_trailer, "a run counts when a crash would leave all of it");
             let place_file = writer.place_file.or_else(|| {
                 // A file of this compaction may hold the run before this one.
-                let file = writer.file.clone().expect("what was written is open");
+                let file = writer.file.clone().expect("a written file is open");
                 let header = writer.header;
                 self.partition_files.add_file(partition, file, writer.path.clone(), (header.number, header.node))
             });
@@ -140,15 +140,15 @@ impl<D: Disk> Engine<D> {
                     return Some(self.keep_flushed_segments(&segments));
                 }
                 let log = &self.wal.instances[instance];
-                assert!(log.sealed.iter().take(segments.len()).eq(&segments), "a drain takes the oldest segments");
-                assert!(through > log.flushed_through, "every drain ends behind the one before it");
+                assert!(log.sealed.iter().take(segments.len()).eq(&segments), "a flush takes the oldest segments");
+                assert!(through > log.flushed_through, "every flush ends after the previous one");
                 segments.iter().for_each(|file| self.wal.segments.get_mut(*file).held = false);
                 self.counts.drains += 1;
                 self.counts.segments_drained += segments.len() as u64;
                 self.wal.advance_tail(instance);
                 // A flushed run is not valid while the log still has any of its source segments.
                 let are_passed = segments.iter().all(|file| self.wal.segments.get(*file).state == SegmentState::Passed);
-                assert!(are_passed, "the tail passes all segments of a drain at once");
+                assert!(are_passed, "the tail passes all segments of a flush at once");
                 let log = &mut self.wal.instances[instance];
                 log.flushed_through = through;
                 if log.is_quiet() && !self.failures.read_only {
@@ -220,7 +220,7 @@ impl<D: Disk> Engine<D> {
             else {
                 continue;
             };
-            assert!(entry.is_only_tombstone() || entry.is_gone(), "no value is forgotten");
+            assert!(entry.is_only_tombstone() || entry.is_gone(), "no value is purged");
             self.remove_entry(partition, hash);
             self.counts.tombstones_reaped += 1;
         }

@@ -128,7 +128,7 @@ impl<F: Clone> RunWriter<F> {
     pub(crate) fn seal(&mut self, sequence: u64, replaces_below: u64, drained: Option<Replayed>) {
         assert!(!self.is_sealed, "a run ends once");
         // A log flush sees only some of the partition's records.
-        assert!(drained.is_none() || replaces_below == 0, "a drained run replaces no other");
+        assert!(drained.is_none() || replaces_below == 0, "a flushed run replaces no other");
         let records_bytes = self.end() - self.run_start;
         let (file, run_start) = (self.header, self.run_start);
         let fields = RunFields { file, drained, run_start, records_bytes, sequence, replaces_below };

@@ -284,9 +284,9 @@ impl<D: Disk> Engine<D> {
         let segments: Vec<u16> = self.flushable_segments(instance).take(count).collect();
         segments.iter().for_each(|file| self.wal.segments.get_mut(*file).held = true);
         let newest = segments.last().map(|file| self.wal.segments.get(*file).sequence);
-        let through = newest.expect("a drain is due when a segment is sealed");
+        let through = newest.expect("a flush is due when a segment is sealed");
         let sequences = segments.iter().map(|file| self.wal.segments.get(*file).sequence);
-        assert!(sequences.is_sorted_by(|a, b| a < b), "a drain takes segments in the order of their sequences");
+        assert!(sequences.is_sorted_by(|a, b| a < b), "a flush takes segments in sequence order");
         self.begin(CompactionInput::LogFlush { instance, segments, through }, VecDeque::new());
     }
 
@@ -343,7 +343,7 @@ impl<D: Disk> Engine<D> {
         // Otherwise a crash could leave more than the newest runs half-done.
         assert!(
             self.wal.instances.iter().all(|log| log.flushes_are_durable()),
-            "the last drain is durably behind the tail"
+            "the last flush is durably behind the tail"
         );
         tracing::debug!(core = self.config.core, %input, "a compaction begins");
         self.pacing.took_received = input == CompactionInput::Received;

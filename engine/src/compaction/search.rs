@@ -98,7 +98,7 @@ impl<D: Disk> Engine<D> {
     /// If the scan is complete, creates the log flush's readers in log order and returns true.
     pub(super) fn maybe_end_search(&mut self, job: &mut Compaction<D::File>) -> bool {
         let CompactionInput::LogFlush { segments: drained, .. } = &job.input else {
-            unreachable!("only a drain searches")
+            unreachable!("only a flush searches")
         };
         if !job.search.partitions.is_empty() {
             return false;

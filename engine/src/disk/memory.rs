@@ -235,7 +235,7 @@ impl MemoryDisk {
     pub fn crash(&self) {
         let mut guard = self.state.borrow_mut();
         let state = &mut *guard;
-        assert!(state.recording.is_none(), "what is recorded crashes in its images");
+        assert!(state.recording.is_none(), "a recording disk crashes via its images");
         state.injected.crashes += 1;
         for operation in std::mem::take(&mut state.operations) {
             state.tear(&operation);
@@ -379,5 +379,5 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
             return output;
         }
     }
-    panic!("a disk in memory never makes anybody wait");
+    panic!("an in-memory disk never blocks");
 }

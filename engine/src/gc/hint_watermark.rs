@@ -159,7 +159,7 @@ impl<D: Disk> Engine<D> {
 
     /// Handles the completion of a watermark write.
     pub(crate) fn on_hint_watermark_stored(&mut self, result: Result<(), DiskError>) {
-        let watermark = self.gc.hint_watermark.writing.take().expect("one low is written at a time");
+        let watermark = self.gc.hint_watermark.writing.take().expect("a watermark is being written");
         match result {
             Ok(()) => self.gc.hint_watermark.published = watermark,
             // It may be on disk anyway: no hint up to it is accepted, so recovery skips no hint that is here now.

@@ -58,7 +58,7 @@ impl<D: Disk> Engine<D> {
     /// Purges a partition's tombstones up to `horizon` from its Merkle tree, as other replicas have. Returns whether
     /// there were any.
     pub fn leave_out(&mut self, partition: u16, horizon: Clock) -> bool {
-        assert!(self.partitions.owned().contains(&partition), "hints are forgotten one by one");
+        assert!(self.partitions.owned().contains(&partition), "hints are dropped one by one");
         // A later dot at or below the horizon would be mistaken for a deleted version.
         self.dots.clock.observe(horizon);
         let mut settled = Vec::new();

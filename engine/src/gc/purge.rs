@@ -41,8 +41,8 @@ impl<D: Disk> Engine<D> {
         let mut due = Vec::new();
         self.keydir.side.passed(self.gc.passed_ms, most, &mut due);
         for &(partition, hash) in &due {
-            let entry = self.keydir.index.get(partition, hash).expect("what ends is indexed");
-            let extra = self.keydir.side.get(partition, hash).expect("what ends is in the side table");
+            let entry = self.keydir.index.get(partition, hash).expect("a purged key is indexed");
+            let extra = self.keydir.side.get(partition, hash).expect("a purged key is in the side table");
             if entry.has_siblings() {
                 self.purge_due_siblings(partition, &entry);
             } else if (1..=self.gc.passed_ms).contains(&extra.ends_at_ms) {
@@ -71,7 +71,7 @@ impl<D: Disk> Engine<D> {
 
     /// Purges a key whose last versions have passed their purge time.
     fn purge_key(&mut self, partition: u16, entry: &Entry, versions: &[Version]) {
-        assert!(versions.iter().all(|version| version.has_ended(self.gc.passed_ms)), "what has not ended stays");
+        assert!(versions.iter().all(|version| version.has_ended(self.gc.passed_ms)), "only due versions are purged");
         self.counts.ended += 1;
         if entry.flags.contains(Flags::HIDES) {
             self.mark_purged(partition, entry);
@@ -79,7 +79,7 @@ impl<D: Disk> Engine<D> {
         }
         assert!(self.keydir.index.remove(partition, entry.hash).is_some(), "the key is indexed");
         self.release_record(partition, entry);
-        assert!(self.keydir.side.remove(partition, entry.hash), "what ends is in the side table");
+        assert!(self.keydir.side.remove(partition, entry.hash), "a purged key is in the side table");
         self.tree_remove_purged(partition, entry.hash, versions);
     }
 
@@ -93,7 +93,7 @@ impl<D: Disk> Engine<D> {
 
     /// Turns an expired value's entry into a tombstone. The value's bytes are garbage until their file is compacted.
     pub(crate) fn convert_to_tombstone(&mut self, partition: u16, entry: &Entry) {
-        let extra = self.keydir.side.get(partition, entry.hash).expect("what expires is in the side table");
+        let extra = self.keydir.side.get(partition, entry.hash).expect("an expiring key has a side row");
         let (actor, ends_at_ms, context) = (extra.actor, extra.ends_at_ms, extra.context.to_vec());
         let rest = Extra { actor, ends_at_ms, context: &context, ..Extra::default() };
         let keeps_extra = !rest.is_empty();

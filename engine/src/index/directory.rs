@@ -181,7 +181,7 @@ impl KeyDirectory {
 
     /// The entries whose context can be pruned at this GC horizon.
     pub(crate) fn prunable_contexts(&self, partition: u16, horizon: Clock) -> impl Iterator<Item = Entry> {
-        let entry_of = move |hash| self.index.get(partition, hash).expect("what has a row is indexed");
+        let entry_of = move |hash| self.index.get(partition, hash).expect("a row's key is indexed");
         let entries = self.side.with_replaced(partition).map(entry_of);
         entries.filter(move |entry| entry.clock <= horizon && !entry.is_only_tombstone() && !entry.is_gone())
     }

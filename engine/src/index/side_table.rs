@@ -239,7 +239,7 @@ impl SideTable {
 
     /// Adds a hint partition.
     pub(crate) fn add_hints(&mut self) {
-        let partition = self.partitions.add_hints().expect("whoever adds a partition has a number for it");
+        let partition = self.partitions.add_hints().expect("a hint partition number is free");
         self.tables.push(Table::new(partition));
         self.databases.add_partition();
         self.earliest.iter_mut().for_each(|earliest| earliest.push(Earliest::default()));
@@ -343,7 +343,7 @@ impl SideTable {
             self.remove(partition, hash);
             return;
         }
-        assert!(!extra.has_expired || extra.expires_at_ms > 0, "what has expired was to");
+        assert!(!extra.has_expired || extra.expires_at_ms > 0, "expired keys have a TTL");
         let is_purged_later =
             extra.expires_at_ms > 0 && extra.ends_at_ms != extra.expires_at_ms && extra.ends_at_ms > 0;
         let has_lists = !extra.context.is_empty() || !extra.siblings.is_empty();
@@ -368,7 +368,7 @@ impl SideTable {
 
     /// Marks a key as expired. It must have an unprocessed expiry time (asserted).
     pub fn note_expired(&mut self, partition: u16, hash: IndexHash) {
-        let before = *self.table(partition).get(hash).expect("what expires has a row");
+        let before = *self.table(partition).get(hash).expect("expiring keys have rows");
         assert!(before.is_expiring(), "a value expires once");
         let mut now = before;
         now.0[1] |= EXPIRED;
@@ -428,7 +428,7 @@ impl SideTable {
     }
 
     fn assert_counts(&self) {
-        assert!(self.expiring <= self.len && self.details.len() <= self.len, "what is kept beside the rows is theirs");
+        assert!(self.expiring <= self.len && self.details.len() <= self.len, "expiries and details never exceed rows");
     }
 
     /// Appends to `due` up to about `max` keys whose expiry is at or before `now_ms` and not yet marked. A key that the

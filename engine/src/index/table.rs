@@ -151,7 +151,7 @@ impl<S: Slot> Table<S> {
             Ok(index) => Some(std::mem::replace(self.slot_mut(index), slot)),
             Err(index) => {
                 self.insert_at(index, slot);
-                debug_assert!(self.find(slot.hash()).is_ok(), "what was stored is found");
+                debug_assert!(self.find(slot.hash()).is_ok(), "a stored slot is found");
                 None
             }
         }

@@ -127,7 +127,7 @@ impl Versions {
     /// Linear in the number of siblings.
     fn assert_invariant(&self) {
         debug_assert!(self.siblings.is_sorted_by(|a, b| a.dot < b.dot), "siblings ascend");
-        debug_assert!(self.siblings.iter().all(|version| self.context.covers(version.dot)), "what is there was seen");
+        debug_assert!(self.siblings.iter().all(|version| self.context.covers(version.dot)), "siblings are in context");
     }
 
     /// Whether merging `other` would leave the siblings unchanged. Any extra context of `other` then covers only

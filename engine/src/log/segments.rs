@@ -153,7 +153,7 @@ impl<F> Segments<F> {
     pub fn remove(&mut self, file: u16) -> Segment<F> {
         let segment = self.by_file[usize::from(file)].take().expect("a segment is removed once");
         assert!(segment.live == 0 && segment.pins == 0, "nothing points at a segment that goes");
-        assert!(!segment.held, "a segment stays while it is drained");
+        assert!(!segment.held, "a segment stays while it is flushed");
         segment
     }
 
@@ -198,10 +198,10 @@ impl<F> Segments<F> {
     /// Records that `file` holds the newest flush marker.
     pub fn add_flush_marker(&mut self, file: u16) {
         let segment = self.get_mut(file);
-        assert!(!std::mem::replace(&mut segment.has_flush_marker, true), "there is one newest mark");
+        assert!(!std::mem::replace(&mut segment.has_flush_marker, true), "one newest flush marker");
         assert!(
             matches!(segment.state, SegmentState::Active | SegmentState::Sealed),
-            "the newest mark is in a segment that stays"
+            "the flush marker's segment is in use"
         );
         segment.live += 1;
     }
@@ -209,7 +209,7 @@ impl<F> Segments<F> {
     /// Records that `file` no longer holds the newest flush marker.
     pub fn remove_flush_marker(&mut self, file: u16) {
         let segment = self.get_mut(file);
-        assert!(std::mem::replace(&mut segment.has_flush_marker, false), "the mark was counted");
+        assert!(std::mem::replace(&mut segment.has_flush_marker, false), "the marker is counted");
         segment.live -= 1;
     }
 

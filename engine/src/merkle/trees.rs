@@ -61,7 +61,7 @@ impl Trees {
 
     /// Adds the tree of a new hint partition.
     pub(crate) fn add_hints(&mut self) {
-        self.partitions.add_hints().expect("whoever adds a partition has a number for it");
+        self.partitions.add_hints().expect("a hint partition number is free");
         self.trees.push(MerkleTree::new());
     }
 

@@ -184,7 +184,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn finish_recovery(&mut self) {
         if let Some((clock, _)) = self.flush_all.marker {
             self.apply_flush_marker_at_start(clock, self.partitions.all());
-            assert!(clock <= self.dots.clock.last(), "stamps are above a FLUSHALL");
+            assert!(clock <= self.dots.clock.last(), "dots are above a FLUSHALL");
         }
         // Records that a migration rewrote were counted when they became durable.
         let counts_log = self.config.migrate_from.is_none();
@@ -203,7 +203,7 @@ impl<D: Disk> Engine<D> {
         }
         if self.config.is_alone {
             self.dots.context_floor = self.dots.clock.last();
-            assert!(self.dots.highest <= self.dots.context_floor, "the floor covers all that was merged");
+            assert!(self.dots.highest <= self.dots.context_floor, "the context floor covers merged dots");
         }
         self.drop_hints_below_watermark();
         self.keydir.build_trees();

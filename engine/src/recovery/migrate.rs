@@ -176,7 +176,7 @@ impl<D: Disk> Engine<D> {
             self.apply(number, &written, written.payload(&buffer));
             self.wal.instances[number].recycle_buffer(buffer, &self.config.limits);
         }
-        assert!(self.pending.is_empty(), "nobody writes while a store opens");
+        assert!(self.pending.is_empty(), "no write is pending in recovery");
         // No client waits for these events.
         self.work.clear();
         self.wal.preparing = [false; 2];
@@ -207,7 +207,7 @@ impl<D: Disk> Engine<D> {
         }
         let moved = self.hints.moved.entry(record.hash()).or_default();
         moved.key = record.key().to_vec();
-        moved.object.merge(record.object().expect("a mark is of no key"));
+        moved.object.merge(record.object().expect("not a flush marker"));
         Ok(())
     }
 

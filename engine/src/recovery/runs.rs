@@ -153,7 +153,7 @@ impl<F: File> RunSearch<F> {
             }
             match trailer {
                 Some((trailer, ..)) if next_sequence.is_none() && is_interrupted(&trailer) => {
-                    assert!(trailer.drained.is_some(), "only a drain leaves its records in the log");
+                    assert!(trailer.drained.is_some(), "only a flush leaves its records in the log");
                     self.found.interrupted += 1;
                     end = trailer.run_start;
                 }
@@ -276,7 +276,7 @@ impl<F: File> RunSearch<F> {
         let mut builder = FooterBuilder::new(0);
         let (mut held, mut held_start, mut at) = (AlignedBuffer::default(), start, start);
         loop {
-            let from = usize::try_from(at - held_start).expect("what is held fits memory");
+            let from = usize::try_from(at - held_start).expect("the buffer fits memory");
             let rest = held.as_slice().get(from..).unwrap_or_default();
             match RecordRef::check(rest) {
                 Ok(record)

@@ -45,7 +45,7 @@ pub(crate) struct TransferThrottle {
 impl TransferThrottle {
     /// A throttle that never goes below `rate_min` bytes a second.
     pub(crate) fn new(rate_min: u64) -> Self {
-        assert!(rate_min > 0, "what moves arrives");
+        assert!(rate_min > 0, "the rate is not 0");
         Self {
             quiet_us: 0.0,
             moving_us: 0.0,

@@ -204,8 +204,8 @@ impl<D: Disk> Engine<D> {
     ///
     /// Its records are soon removed from disk (`compaction::dropped_partitions`). A restart before that recovers them.
     pub fn drop_partition(&mut self, partition: u16) {
-        assert!(self.partitions.owned().contains(&partition), "hints are forgotten one by one");
-        assert!(!self.is_arriving(partition), "what arrives now would be all that is left of the partition");
+        assert!(self.partitions.owned().contains(&partition), "hints are dropped one by one");
+        assert!(!self.is_arriving(partition), "a partition is not dropped while it is being received");
         self.drop_entries(partition, |_| true);
         self.reset_gc_horizon(partition);
         self.note_dropped_partition(partition);

@@ -232,7 +232,7 @@ impl<D: Disk> Engine<D> {
                 self.mark_file_damaged(key.partition, place);
             }
             self.counts.siblings_written += u64::from(merged.siblings.len() > 1);
-            debug_assert!(self.stored_versions(key).includes(&merged), "what was merged is visible at once");
+            debug_assert!(self.stored_versions(key).includes(&merged), "a merge is visible at once");
             MergeAttempt::Done(Merged { changed: true, after })
         })
     }

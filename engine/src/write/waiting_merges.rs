@@ -80,14 +80,14 @@ impl WaitingMerges {
         let waiting = self.merges.remove(&ticket).expect("the ticket is of a merge that waits");
         self.bytes -= waiting.bytes();
         let key = KeyedHash::new(waiting.hash);
-        let tickets = self.by_key.get_mut(&key).expect("what waits is found by its key");
+        let tickets = self.by_key.get_mut(&key).expect("a waiting merge is indexed");
         let before = tickets.len();
         tickets.retain(|other| *other != ticket);
-        assert_eq!(tickets.len() + 1, before, "what waits is found by its key once");
+        assert_eq!(tickets.len() + 1, before, "a waiting merge is indexed once");
         if tickets.is_empty() {
             self.by_key.remove(&key);
         }
-        assert_eq!(self.merges.is_empty(), self.by_key.is_empty(), "no stamp overlooks what waits");
+        assert_eq!(self.merges.is_empty(), self.by_key.is_empty(), "waiting merges are indexed");
         assert!(!self.merges.is_empty() || self.bytes == 0, "the bytes are those of what waits");
         waiting
     }

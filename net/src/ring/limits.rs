@@ -28,7 +28,7 @@ impl RingLimits {
         assert!(self.completion_entries.is_power_of_two());
         assert!(self.completion_entries >= 2 * self.submission_entries);
         assert!(self.provided_buffers.is_power_of_two());
-        assert!(u32::from(self.provided_buffers) < self.completion_entries, "every buffer may complete in one turn");
+        assert!(u32::from(self.provided_buffers) < self.completion_entries, "all buffers fit the completion queue");
         assert!(self.provided_buffer_bytes >= 512);
     }
 

@@ -35,7 +35,7 @@ impl MemoryDisk {
     pub fn end(&self, id: OperationId, fails: bool) -> Completion {
         let mut state = self.state.borrow_mut();
         let is_it = |operation: &Operation| (operation.id, operation.core) == (id, self.core);
-        let index = state.operations.iter().position(is_it).expect("the operation is under way");
+        let index = state.operations.iter().position(is_it).expect("the operation is in flight");
         let operation = state.operations.remove(index);
         let what = if operation.write_from.is_some() { "write" } else { "read" };
         let result = if fails { Err(state.failure(what)) } else { state.call(what) };

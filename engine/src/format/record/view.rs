@@ -245,7 +245,7 @@ impl<'a> RecordRef<'a> {
             Kind::Siblings => {
                 let (siblings, mut bytes) = (self.siblings().collect::<Vec<_>>(), Vec::new());
                 encode_object(&self.context(), siblings, &mut bytes);
-                Some(Object::decode(&bytes).expect("what was encoded is decoded"))
+                Some(Object::decode(&bytes).expect("an encoded object decodes"))
             }
             Kind::Value | Kind::Tombstone => {
                 let only = self.siblings().next().expect("there is one version");

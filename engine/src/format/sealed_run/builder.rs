@@ -113,7 +113,7 @@ impl FooterBuilder {
 
     /// Adds the record at `offset` of the file. It must not be a flush marker (asserted).
     pub fn note(&mut self, record: &RecordRef<'_>, offset: u64) {
-        assert!(record.kind() != Kind::Mark, "a mark is of a log, not of a partition");
+        assert!(record.kind() != Kind::Mark, "flush markers stay in the log");
         let (dot, floor) = (record.dot(), record.floor());
         let (actor_slot, actor) = match self.actors.intern(dot.actor, floor) {
             Ok(slot) => (slot, None),
