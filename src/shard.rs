@@ -156,7 +156,7 @@ impl<D: Disk> Shard<D> {
     /// Adopts a new cluster view, and reports liveness changes to the protocol.
     fn follow(&mut self, view: Arc<ClusterView>) {
         let before = self.core.see(Arc::clone(&view));
-        assert!(!self.core.cluster.is_alone || before.is_alone, "who was not alone keeps to the protocol");
+        assert!(!self.core.cluster.is_alone || before.is_alone, "a cluster node never becomes standalone");
         if before.is_alone && !self.core.cluster.is_alone {
             self.execution.join_others();
         }
@@ -375,7 +375,7 @@ impl<D: Disk> Shard<D> {
         let (core, _, mut way) = self.rooms();
         while let Some((token, reply, next)) = batch.reply(offset) {
             let to = ReplyTo::from_token(token);
-            assert_ne!(to, ReplyTo::Nobody, "who wants no reply is sent none");
+            assert_ne!(to, ReplyTo::Nobody, "the request expects a reply");
             way.reply(core, to, reply);
             offset = next;
         }
@@ -629,7 +629,7 @@ impl<D: Disk> Shard<D> {
         // Operations that need no disk have already completed.
         self.take_ended();
         self.settle_protocol();
-        assert!(self.execution.is_carried_out(), "what the protocol wants leaves before the core sleeps");
+        assert!(self.execution.is_carried_out(), "all effects are carried out before the core sleeps");
         // A core that is shutting down may have no next iteration.
         self.links.flush(&mut self.core, more_comes && self.drain == Drain::No);
         self.clients.flush(&mut self.core);

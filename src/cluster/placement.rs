@@ -84,7 +84,7 @@ type Scored = Reverse<(u64, u16)>;
 #[must_use]
 pub fn place(members: &[Member], partitions: u16, copies: u8) -> Placement {
     assert!(partitions.is_power_of_two() && partitions <= PARTITIONS_MAX, "{partitions} partitions");
-    assert!(copies > 0, "who wants no copy has no ring");
+    assert!(copies > 0, "a ring needs a replica");
     let mut members = members.to_vec();
     members.sort_unstable();
     assert!(members.len() < usize::from(u16::MAX), "places of members fit 16 bits");
@@ -189,7 +189,7 @@ impl Placement {
     fn assign_one(&mut self, assignment: &mut Assignment, heap: &mut BinaryHeap<Scored>) {
         let mut passed: Vec<u16> = Vec::new();
         while !assignment.is_complete() {
-            let Reverse((_, node)) = heap.pop().expect("what is still to come can be seated");
+            let Reverse((_, node)) = heap.pop().expect("enough candidate nodes remain");
             if assignment.take(node) {
                 self.table.push(node);
             } else {

@@ -179,14 +179,14 @@ impl Replica {
             turn.reply(from, asked, &Message::WriteReply(WriteOutcome::Stored { is_durable: true }));
         }
         turn.common.counters.hints_taken += u64::from(target.is_some());
-        let operation = self.operations.get(handle).expect("claimed just now");
+        let operation = self.operations.get(handle).expect("just allocated");
         assert!(operation.loads == 0, "an operation ends after its reads");
         (operation.from, operation.asked) = (Some(from), *asked);
         (operation.is_stable, operation.beside) = (turn.store.is_stable(key), beside);
         let partition = key.partition;
         let target = target.filter(|_| !mutated(Mutation::HintKeptAsOwn));
         let home = target.map_or(Home::Owned(partition), |target| Home::Hinted { partition, target });
-        assert!(target != Some(turn.common.node), "what is for this node it keeps as owner: nobody hands it a hint");
+        assert!(target != Some(turn.common.node), "this node stores its own writes as a replica, never as hints");
         store(turn, handle, home, key, object);
     }
 
@@ -347,7 +347,7 @@ impl Replica {
             turn.reply(from, asked, &Message::ObjectReply { is_owner, object });
             return;
         };
-        let operation = self.operations.get(handle).expect("claimed just now");
+        let operation = self.operations.get(handle).expect("just allocated");
         (operation.from, operation.asked) = (Some(from), *asked);
         operation.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
         operation.object.get_or_insert_default().clear();

@@ -172,7 +172,7 @@ impl Shard {
             // A release assigns no dot, so there is no store result to wait for.
             lines = self.parts.requests.lines();
         }
-        assert!(lines <= self.parts.requests.lines(), "only the next event moves a line up (rule S2)");
+        assert!(lines <= self.parts.requests.lines(), "only the next event advances a queue (rule S2)");
         self.parts.requests.move_up(turn, lines);
         self.parts.requests.on_time(turn);
         debug_assert!(are_answered_once(&turn.effects.list()[before..]), "a client is answered once");

@@ -69,7 +69,7 @@ impl<H: Host> Control<H> {
             return false;
         };
         let returns = |meta: &mut NodeMeta| {
-            meta.return_as(node.raw(), incarnation, 0).expect("who has used every incarnation is not found");
+            meta.return_as(node.raw(), incarnation, 0).expect("a former node has an incarnation left");
         };
         // Persist the old id first: a process that starts under a forgotten id must stop.
         if let Err(error) = node_meta::save(&self.meta, returns) {

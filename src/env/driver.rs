@@ -375,7 +375,7 @@ impl Driver {
             match self.shard.mesh().send(core, Message::Client(socket)) {
                 Ok(()) => self.ring_at(core),
                 Err(Message::Client(socket)) => self.handovers.push((core, socket)),
-                Err(_) => unreachable!("what was sent comes back"),
+                Err(_) => unreachable!("send returns its message"),
             }
         }
     }

@@ -63,7 +63,7 @@ impl Watchdog {
 
     /// Returns the gate of one executor, initially open.
     pub fn gate(&self, core: u16) -> Gate {
-        let thread = self.thread.as_ref().expect("the thread ends with the pulse").thread().clone();
+        let thread = self.thread.as_ref().expect("the watchdog thread runs").thread().clone();
         let gate = Gate { sleepers: Arc::clone(&self.sleepers), core: usize::from(core), thread };
         gate.open();
         gate

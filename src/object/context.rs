@@ -158,7 +158,7 @@ impl Context {
 
     /// Appends floor, count and entries, all little endian. Asserts [`Context::fits`].
     pub fn encode(&self, out: &mut Vec<u8>) {
-        assert!(self.fits(), "who merges checks the number of entries");
+        assert!(self.fits(), "a merge checks the number of entries");
         out.reserve(self.encoded_bytes());
         out.extend_from_slice(&self.floor.raw().to_le_bytes());
         out.extend_from_slice(&(self.entries.len() as u32).to_le_bytes());

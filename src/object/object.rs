@@ -118,7 +118,7 @@ impl Object {
     /// write whose dot was already seen could never become visible.
     pub fn write(&mut self, dot: Dot, context: &Context, value: Option<Vec<u8>>, expires_at_ms: u64) {
         assert!(!self.context.covers(dot), "a dot is issued once");
-        assert!(dot.clock > context.highest(), "a stamp is above what it saw");
+        assert!(dot.clock > context.highest(), "a dot is above its context");
         self.siblings.retain(|sibling| !context.covers(sibling.dot));
         let index = self.siblings.partition_point(|sibling| sibling.dot < dot);
         let sibling = Sibling { dot, expires_at_ms, value, value_dot: None, ends_at_ms: 0 };

@@ -421,7 +421,7 @@ pub fn encode_object<'a>(context: &Context, siblings: impl IntoIterator<Item = S
     let (mut last, mut format) = (None, FORMAT_PLAIN);
     for sibling in siblings {
         assert!(last.is_none_or(|last| last < sibling.dot), "siblings ascend");
-        assert!(context.covers(sibling.dot), "what is there was seen");
+        assert!(context.covers(sibling.dot), "siblings are in context");
         last = Some(sibling.dot);
         count += 1;
         format = format.max(format_of(&sibling));

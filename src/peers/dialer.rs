@@ -152,7 +152,7 @@ fn connect(
     let (stream, dialled) = shake_hands(context, request.address, wish)?;
     match dialled {
         Dialled::Link(established) => Ok((hand_over(stream)?, established)),
-        Dialled::Introduced(_) => unreachable!("a wish for a link ends in one, or in an error"),
+        Dialled::Introduced(_) => unreachable!("a link request yields a link or an error"),
     }
 }
 

@@ -71,7 +71,7 @@ impl Peer {
     }
 
     pub(super) fn begin_dial(&mut self, waiting: Box<Link>, now_us: u64) {
-        assert!(!self.is_dialling(), "at most one dial per peer is under way");
+        assert!(!self.is_dialling(), "at most one dial per peer is in flight");
         self.dial = Dial::UnderWay { since_us: now_us };
         self.waiting = Some(waiting);
     }

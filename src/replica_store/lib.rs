@@ -65,7 +65,7 @@ pub struct ReplicaStore<D: Disk> {
 impl<D: Disk> ReplicaStore<D> {
     /// A store over an engine that has recovered, and was opened with this durability (asserted).
     pub fn new(engine: Engine<D>, durability: Durability) -> Self {
-        assert_eq!(engine.durability(), durability, "replies promise what the engine keeps");
+        assert_eq!(engine.durability(), durability, "replies match the engine's durability");
         Self {
             engine,
             is_stable: durability == Durability::Sync,
@@ -118,7 +118,7 @@ impl<D: Disk> ReplicaStore<D> {
     /// Drops a hint ([`annulus_cluster::data_plane::effect::Effect::Forget`]), and returns whether it is gone. A hint
     /// is kept while a write to it is pending, and is then handed off again.
     pub fn forget(&mut self, home: Home, key: &Key<'_>, dot: Dot) -> bool {
-        assert!(matches!(home, Home::Hinted { .. }), "an owner forgets nothing");
+        assert!(matches!(home, Home::Hinted { .. }), "only hints are dropped");
         if self.waiting.stalled_at(home, key.hash).next().is_some() {
             return false;
         }
@@ -424,7 +424,7 @@ fn join_unmerged<D: Disk>(
 }
 
 fn decoded(bytes: &[u8]) -> Object {
-    Object::decode(bytes).expect("what is stored was checked")
+    Object::decode(bytes).expect("stored objects were checked")
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ impl<D: Disk> Store for ReplicaStore<D> {
             return None;
         }
         let dot = self.engine.stamp(unix_ms, above);
-        assert!(dot.is_none_or(|dot| dot.clock > above), "a stamp is above all that it replaces");
+        assert!(dot.is_none_or(|dot| dot.clock > above), "a dot is above all that it replaces");
         dot
     }
 

@@ -141,7 +141,7 @@ impl Clients {
         // Memory that is kept for the next request is not held by one.
         let bytes = if session.input.is_empty() { 0 } else { session.input.capacity() };
         let before = std::mem::replace(&mut session.counted_bytes, bytes);
-        assert!(self.input_bytes >= before, "what a session takes is counted until it goes");
+        assert!(self.input_bytes >= before, "a session's input bytes are counted");
         self.input_bytes = self.input_bytes - before + session.counted_bytes;
     }
 

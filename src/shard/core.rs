@@ -103,7 +103,7 @@ impl Surroundings {
 
     /// This core's coverage. The node must not be standalone (asserted).
     pub fn coverage(&self) -> &OwnCoverage {
-        self.coverage.as_ref().expect("a node that is not alone knows who answers")
+        self.coverage.as_ref().expect("a cluster node has a coverage map")
     }
 
     /// A node's peer address, if the view has it.

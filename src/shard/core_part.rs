@@ -52,7 +52,7 @@ impl<D: Disk> Shard<D> {
             kill: &mut kill,
         };
         let outcome = session::core_part(command, &mut part, request.args);
-        assert!(kill.is_empty() || is_about_clients(command), "other commands close nobody's connection");
+        assert!(kill.is_empty() || is_about_clients(command), "other commands close no connection");
         core.note_failure(command, &reply);
         core.time_command(command, request.args);
         core.scripts.time_max_ms = core.runtime.script_ms_max;

@@ -240,7 +240,7 @@ impl<D: Disk> Execution<D> {
 
     /// Puts back the commands that were not retried, behind those that stalled again, which are older.
     pub fn stall_again(&mut self, mut waiting: VecDeque<Parked>) {
-        assert!(waiting.is_empty() || self.is_stalled(), "what waits goes back only behind what found no room");
+        assert!(waiting.is_empty() || self.is_stalled(), "commands are requeued only behind a stalled one");
         self.stalled.append(&mut waiting);
     }
 

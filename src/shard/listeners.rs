@@ -79,6 +79,6 @@ impl Core {
         for kind in Kind::ALL {
             messages::names(client, kind).iter().for_each(|name| self.unsubscribe((index, client), kind, name));
         }
-        assert!(client.subscriptions.is_none(), "who has unsubscribed from everything has no subscriptions");
+        assert!(client.subscriptions.is_none(), "no subscription is left after unsubscribing from all");
     }
 }

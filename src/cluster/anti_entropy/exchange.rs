@@ -192,9 +192,9 @@ impl Exchanges {
     fn start(&mut self, turn: &mut EventContext<'_>, pair: (PartitionId, NodeId), is_dirty: bool) {
         let handle = self.comparisons.claim().expect("there is room for one");
         let cut = cut_of(epoch_of(turn.now, &turn.common.limits));
-        let comparison = self.comparisons.get(handle).expect("claimed just now");
+        let comparison = self.comparisons.get(handle).expect("just allocated");
         comparison.start(pair, cut, is_dirty);
-        assert!(pair.1 != turn.common.node, "an owner is compared with another");
+        assert!(pair.1 != turn.common.node, "a replica's peer is another node");
         turn.common.counters.exchanges += 1;
         turn.common.counters.exchanges_of_dirty += u64::from(is_dirty);
         self.ask_root(turn, handle);
@@ -206,7 +206,7 @@ impl Exchanges {
     }
 
     fn ask_root(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        let comparison = self.comparisons.get(handle).expect("it is under way");
+        let comparison = self.comparisons.get(handle).expect("it is in flight");
         let (partition, cut) = (comparison.partition, comparison.cut);
         let root = turn.store.root_at(partition, cut_in_use(cut));
         let floor = if turn.routes.knows_ends() { turn.store.floor(partition) } else { Clock::ZERO };
@@ -217,7 +217,7 @@ impl Exchanges {
     fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, question: &ExchangeMessage<'_>) {
         // A new request id keeps a duplicate reply to an earlier request from matching this one.
         let handle = self.comparisons.renew(handle);
-        let comparison = self.comparisons.get(handle).expect("it is under way");
+        let comparison = self.comparisons.get(handle).expect("it is in flight");
         comparison.waits = false;
         let (partition, peer) = (comparison.partition, comparison.peer.expect("every exchange has another side"));
         let message = turn.write_message(partition, handle.request(), &Message::Exchange(*question));
@@ -230,7 +230,7 @@ impl Exchanges {
         let limits = &turn.common.limits;
         let has_room = self.supply.has_room(limits, 2 * limits.exchange_keys_per_message);
         let may_go_on = self.sums.has_any(turn.now) && self.keys.has_any(turn.now) && has_room;
-        let comparison = self.comparisons.get(handle).expect("it is under way");
+        let comparison = self.comparisons.get(handle).expect("it is in flight");
         if !may_go_on {
             comparison.waits = true;
             self.timers.clear(handle.slot());
@@ -347,7 +347,7 @@ impl Exchanges {
     }
 
     fn on_sums(&mut self, turn: &mut EventContext<'_>, handle: Handle, others: SumList<'_>) {
-        let comparison = self.comparisons.get(handle).expect("it is under way");
+        let comparison = self.comparisons.get(handle).expect("it is in flight");
         comparison.read_sums(&*turn.store, &mut self.own_sums);
         self.sums.spend(self.own_sums.len());
         if comparison.compare(&self.own_sums, others.iter()) {
@@ -358,7 +358,7 @@ impl Exchanges {
     }
 
     fn on_keys(&mut self, turn: &mut EventContext<'_>, handle: Handle, next: Option<u64>, keys: KeyList<'_>) {
-        let comparison = self.comparisons.get(handle).expect("it is under way");
+        let comparison = self.comparisons.get(handle).expect("it is in flight");
         let partition = comparison.partition;
         let Some(told) = comparison.told(next, keys) else {
             turn.common.counters.bad_messages += 1;
@@ -480,7 +480,7 @@ impl Exchanges {
     /// Ends an incomplete exchange. A pair that is known to differ is scheduled again.
     fn fail(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         turn.common.counters.exchanges_failed += 1;
-        let comparison = self.comparisons.get(handle).expect("it is under way");
+        let comparison = self.comparisons.get(handle).expect("it is in flight");
         let pair = (comparison.partition, comparison.peer.expect("every exchange has another side"));
         turn.note_pair(pair, |fact| fact.failed += 1);
         if comparison.is_dirty {

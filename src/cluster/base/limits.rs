@@ -188,26 +188,26 @@ impl Limits {
         assert!(self.replica_operations_max > 0 && self.forwarders_max > 0, "others are served");
         assert!(self.requests_max <= SLOTS_MAX && self.replica_operations_max <= SLOTS_MAX, "places have 20 bits");
         assert!(self.message_bytes_max <= 1 << 30, "a message fits a span");
-        assert!(self.object_bytes_max + OBJECT_OVERHEAD_MAX <= self.message_bytes_max, "what is stored can travel");
-        assert!(self.turn_bytes_max <= 1 << 30, "what one event makes fits a span, the last message included");
+        assert!(self.object_bytes_max + OBJECT_OVERHEAD_MAX <= self.message_bytes_max, "an object fits a message");
+        assert!(self.turn_bytes_max <= 1 << 30, "an event's output fits a span, the last message included");
         assert!(self.hint_backoff_us.0 > 0 && self.hint_backoff_us.0 <= self.hint_backoff_us.1, "waiting grows");
         assert!(self.reroute_after_us > 0 && self.hint_timeout_us > 0, "time for an answer");
-        assert!(self.ask_all_after_us > 0, "time for an answer of the owners that are asked first");
+        assert!(self.ask_all_after_us > 0, "time for a reply from the replicas asked first");
         assert!(self.exchange_interval_us > 0 && self.exchange_timeout_us > 0, "time for an exchange");
-        assert!((1..=64).contains(&self.exchanges_max) && self.dirty_pairs_max > 0, "owners are compared");
-        assert!((1..=64).contains(&self.errands_max), "who lacks something gets it");
+        assert!((1..=64).contains(&self.exchanges_max) && self.dirty_pairs_max > 0, "anti-entropy can run");
+        assert!((1..=64).contains(&self.errands_max), "1 to 64 catch-up tasks");
         assert!(self.exchange_epoch_bits < 32, "an epoch is short");
-        assert!(self.floor_interval_us > 0 && self.floor_step_ms > 0, "time for what is to be forgotten");
+        assert!(self.floor_interval_us > 0 && self.floor_step_ms > 0, "the GC horizon can advance");
         assert!(self.exchange_keys_per_message > 0, "a message tells of a key");
         assert!(
             self.exchange_objects_waiting_max >= 2 * self.exchange_keys_per_message,
-            "what a message tells of can be sent"
+            "a message's keys fit the send queue"
         );
         let rates = [self.exchange_sums_per_second, self.exchange_keys_per_second, self.exchange_objects_per_second];
         assert!(rates.iter().all(|rate| *rate > 0), "an exchange goes on");
         assert!(
             self.exchange_objects_per_second <= self.filling_objects_per_second,
-            "who lacks most does not wait longest"
+            "bootstrap is not the slower rate"
         );
     }
 }

@@ -154,7 +154,7 @@ impl<T: Default> Slab<T> {
 
     /// Gives the request a new handle, so that replies to the old one count as late.
     pub(crate) fn renew(&mut self, handle: Handle) -> Handle {
-        assert!(self.get(handle).is_some(), "what is renewed is under way");
+        assert!(self.get(handle).is_some(), "a renewed handle is in use");
         let place = &mut self.places[handle.slot as usize];
         place.generation = place.generation.wrapping_add(1);
         Handle { generation: place.generation, ..handle }

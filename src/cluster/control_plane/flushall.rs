@@ -48,7 +48,7 @@ impl Flush {
     /// Acknowledges a proposal, with the clock of this node's newest dot and whether it has keys in databases other
     /// than 0.
     pub fn hear(&mut self, question: Stamp, stamped: Clock, has_databases: bool) {
-        assert!(self.heard < Some(question), "a question is answered once");
+        assert!(self.heard < Some(question), "a proposal is answered once");
         (self.heard, self.stamped, self.has_databases) = (Some(question), stamped, has_databases);
     }
 
@@ -140,7 +140,7 @@ impl Leading {
     /// Proposes `clock`, which is at least [`above_all`]. With `only_alone`, nothing is deleted if any member has keys
     /// in databases other than 0.
     pub fn begin(own: NodeId, clock: Clock, flush: &mut Flush, only_alone: bool) -> Self {
-        assert!(clock > flush.asks, "a question is newer than the one before");
+        assert!(clock > flush.asks, "a proposal is newer than the one before");
         flush.asks = clock;
         let mut leading = Self { question: Stamp { clock, author: own }, step: FlushStep::Finding, only_alone };
         if mutated(Mutation::FlushWithoutLifting) {

@@ -219,7 +219,7 @@ impl Membership {
         assert!(
             before.is_none_or(|before| !before.entry.is_forgotten() || entry.is_forgotten())
                 || mutated(Mutation::ForgottenComesBack),
-            "what was forgotten does not come back"
+            "a forgotten member does not return"
         );
         self.remove(node);
         self.insert(node, entry);

@@ -173,8 +173,8 @@ impl Reachability {
             && due_us <= now_us
         {
             self.due.pop_first();
-            let peer = self.peers.get_mut(&node).expect("what is due is of a peer");
-            let avoided = peer.avoided.as_mut().expect("what is due is avoided");
+            let peer = self.peers.get_mut(&node).expect("a due node is a peer");
+            let avoided = peer.avoided.as_mut().expect("a due peer is avoided");
             assert!(
                 avoided.next_us == due_us,
                 "a node that is avoided has one instant at which something happens next"
@@ -223,7 +223,7 @@ impl Reachability {
     fn forget(&mut self, node: NodeId) {
         if let Some(Peer { avoided: Some(avoided), .. }) = self.peers.remove(&node) {
             let was_due = self.due.remove(&(avoided.next_us, node));
-            assert!(was_due, "what is due is of a node that is there");
+            assert!(was_due, "an avoided peer is scheduled");
         }
     }
 }

@@ -385,7 +385,7 @@ impl Routing {
         let ring = &self.ring;
         debug_assert!(
             !is_same || ring.moves_from(&old).is_empty(),
-            "rings with one fingerprint have the same owners (rule S13)"
+            "rings with one fingerprint have equal replicas (rule S13)"
         );
         (!is_same).then(|| RingNews { moves: ring.moves_from(&old), copies: ring.copies(), wanted: ring.wanted() })
     }
@@ -411,9 +411,9 @@ impl Routing {
         }
         assert!(
             self.table.fingerprint == self.ring.fingerprint(),
-            "the cores know the ring of now, or writes go to former owners"
+            "the cores have the current ring, or writes go to former replicas"
         );
-        assert!(self.table.up.iter().all(|node| self.up.contains(node)), "the cores wait for nobody who is down");
+        assert!(self.table.up.iter().all(|node| self.up.contains(node)), "the cores wait for no node that is down");
         &self.table
     }
 }

@@ -198,7 +198,7 @@ pub(crate) fn compose(
     if ballot.is_some() && !mutated(Mutation::OlderBallotStays) {
         dot.actor = Actor::CLAIMS;
     }
-    assert!(!context.covers(dot), "a new dot is one that nobody has seen (rule S1)");
+    assert!(!context.covers(dot), "a new dot is not in the context (rule S1)");
     assert!(!versions.siblings.iter().any(|known| known.dot == dot), "no two writes have one dot");
     if mutated(Mutation::ContextNotOnWire) {
         *context = Context::from_parts(Clock::ZERO, stays.iter().map(|dot| (dot.actor, dot.clock)));
@@ -215,7 +215,7 @@ pub(crate) fn compose(
     );
     assert!(
         mutated(Mutation::ContextNotOnWire) || context.includes(seen),
-        "a plain delete replaces all that other owners have told of (rule S7)"
+        "a plain delete replaces all that other replicas reported (rule S7)"
     );
     // The new dot is above everything seen, and so above `value_dot`, the write that created a rewritten value.
     let Write { value, expires_at_ms, value_dot } = write.wanted;

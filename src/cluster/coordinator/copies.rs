@@ -121,7 +121,7 @@ impl Copies {
         self.key.extend_from_slice(key.bytes);
         self.owners.clear();
         self.owners.extend_from_slice(list.owners);
-        assert!(!self.object.is_empty(), "what is sent was composed");
+        assert!(!self.object.is_empty(), "the object was composed");
         self.tally.start(self.owners.len(), quorum);
         (self.strictness, self.is_claimed) = (Strictness::None, is_claimed);
         if is_claimed || quorum.pw > 0 {
@@ -149,7 +149,7 @@ impl Copies {
         if !self.tally.was_asked(turn.common.node) {
             self.stand_in_itself(turn, id, &message);
         }
-        assert!(self.tally.was_asked(turn.common.node), "who stamps keeps what it stamps (rule S4)");
+        assert!(self.tally.was_asked(turn.common.node), "the coordinator stores its write (rule S4)");
         for slot in 0..self.owners.len() {
             let owner = self.owners[slot];
             let is_missing = !self.tally.was_asked(owner) || turn.is_avoided(owner);
@@ -202,7 +202,7 @@ impl Copies {
     /// This node coordinates without being a replica. It must store what it assigns a dot to (rule S4), and does so as
     /// a hint for a missing replica.
     fn stand_in_itself(&mut self, turn: &mut EventContext<'_>, id: Handle, message: &Span) {
-        assert!(!self.owners.contains(&turn.common.node), "an owner keeps its own copy");
+        assert!(!self.owners.contains(&turn.common.node), "a replica keeps its own copy");
         let is_missing = |owner: &NodeId| !self.tally.was_asked(*owner);
         let is_avoided = |owner: &NodeId| turn.is_avoided(*owner);
         let slot = self.owners.iter().position(is_missing).or_else(|| self.owners.iter().position(is_avoided));
@@ -222,7 +222,7 @@ impl Copies {
             }
             return false;
         };
-        assert!(!self.owners.contains(&node), "an owner's copy and a fallback's are two machines");
+        assert!(!self.owners.contains(&node), "a fallback is not one of the replicas");
         self.tally.ask(node, slot, false);
         self.asked_us[slot] = turn.now.steady_us;
         turn.common.counters.sloppy_copies += 1;
@@ -322,7 +322,7 @@ impl Copies {
             Strictness::Fixed(only) if mark != only => self.tally.discount(node),
             Strictness::None | Strictness::Seated(_) | Strictness::Fixed(_) => {}
         }
-        assert!(is_stored || !is_durable, "what is on a disk is stored");
+        assert!(is_stored || !is_durable, "durable implies stored");
         let is_stored = is_stored || mutated(Mutation::FailureCounts);
         let keeping = match (is_stored, is_durable) {
             _ if mutated(Mutation::FailureCounts) => Keeping::Durable,
@@ -431,10 +431,7 @@ impl Copies {
                 self.hint_here(turn, id, slot);
             }
         }
-        assert!(
-            self.is_own_open || self.are_all_cared_for(),
-            "after the deadline nobody looks for a missing copy any more"
-        );
+        assert!(self.is_own_open || self.are_all_cared_for(), "no missing replica is retried after the deadline");
     }
 
     /// Whether the write quorum is met, pending or impossible.

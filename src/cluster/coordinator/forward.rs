@@ -152,13 +152,13 @@ impl Forward {
     pub(crate) fn send_on(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         let Some((owner, share_us)) = self.next_owner(turn) else { return self.end_of_list(turn) };
         assert!(owner != turn.common.node, "a command is passed to another node");
-        assert!(!self.tried.contains(&owner), "an owner is asked once, or it could carry a write out twice (rule S8)");
+        assert!(!self.tried.contains(&owner), "a replica is asked once, or it could apply a write twice (rule S8)");
         self.current = Some(owner);
         self.ends_us = self.deadline_us;
         if self.is_put && self.may_be_repeated() && self.has_time_left(turn) {
             self.ends_us = turn.now.steady_us + share_us.max(2 * turn.common.limits.reroute_after_us);
         }
-        assert!(self.ends_us <= self.deadline_us, "an owner's share of the time is over before the client's");
+        assert!(self.ends_us <= self.deadline_us, "a replica's timeout ends by the client's deadline");
         turn.wait_for(owner, id.request());
         self.send(turn, id, owner, number);
         let timeout_us = turn.common.limits.reroute_after_us + carrying_us(self.bytes);
@@ -235,7 +235,7 @@ impl Forward {
 
     /// Resends the command to the same replica.
     pub(crate) fn send_again(&self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) {
-        self.send(turn, id, self.current.expect("an owner was asked"), number);
+        self.send(turn, id, self.current.expect("a replica was asked"), number);
     }
 
     /// Handles a replica's reply.
@@ -320,7 +320,7 @@ impl Forward {
         if self.is_put {
             assert!(
                 self.repetition != Repetition::Forbidden || mutated(Mutation::BlindPutRetried),
-                "a blind write that may have been carried out is not sent to another owner (rule S8)"
+                "a blind write that may have been applied is not sent to another replica (rule S8)"
             );
             self.repetition = Repetition::Suspected;
             turn.common.counters.forwards_again += 1;

@@ -97,7 +97,7 @@ pub(crate) struct Begun {
 impl Begun {
     /// Captures the current time and routes.
     pub(crate) fn new(turn: &EventContext<'_>, owners: &[NodeId], standing: &PartitionState) -> Self {
-        let owners = u8::try_from(owners.len()).expect("a key has few owners");
+        let owners = u8::try_from(owners.len()).expect("replicas are few");
         Self { at_us: turn.now.steady_us, mark: standing.mark, owners, are_all: !standing.is_elsewhere }
     }
 
@@ -173,7 +173,7 @@ impl Get {
     /// Starts or retries the read.
     pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         assert!(self.phase != Phase::Reading, "a read starts when it waits");
-        assert!(self.loads == 0 && !self.is_answered, "nothing of it is under way");
+        assert!(self.loads == 0 && !self.is_answered, "none of it is in flight");
         self.phase = Phase::Reading;
         (self.has_object, self.asked, self.is_late) = (false, Asked::Nobody, false);
         // A write below the GC horizon that is not here was replaced or deleted, so no replica is asked for it.
@@ -236,7 +236,7 @@ impl Get {
     /// Continues a read that began in a digest batch: this node was a complete replica, had `object`, and has asked
     /// `peer`.
     pub(crate) fn resume(&mut self, turn: &EventContext<'_>, (peer, begun): (NodeId, Begun), object: &[u8]) {
-        assert!(self.phase == Phase::Done, "a free place holds no read that is under way");
+        assert!(self.phase == Phase::Done, "a free slot holds no read in flight");
         (self.phase, self.asked) = (Phase::Reading, if begun.owners > 2 { Asked::Enough } else { Asked::All });
         (self.is_owner, self.counts, self.has_object) = (true, true, true);
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));

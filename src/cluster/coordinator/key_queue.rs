@@ -49,14 +49,14 @@ impl KeyQueue {
     /// Makes a write the head of its key's queue, unless it is already.
     pub(crate) fn enter(&mut self, hash: u128, write: Handle) {
         let row = self.keys.entry(hash).or_default();
-        debug_assert!(!row.waiting.contains(&write), "nobody waits for itself");
+        debug_assert!(!row.waiting.contains(&write), "no write waits for itself");
         assert!(*row.ahead.get_or_insert(write) == write, "one write of a key at a time");
     }
 
     /// Replaces the handle of the Paxos round at the head.
     pub(crate) fn pass(&mut self, hash: u128, claim: Handle, renewed: Handle) {
         let ahead = self.keys.get_mut(&hash).and_then(|row| row.ahead.replace(renewed));
-        assert!(ahead == Some(claim), "a claim holds its key");
+        assert!(ahead == Some(claim), "a round holds its key");
     }
 
     /// The write or Paxos round at the head of the key's queue.
@@ -72,7 +72,7 @@ impl KeyQueue {
     /// Appends a command to its key's queue.
     pub(crate) fn wait(&mut self, hash: u128, command: Handle) {
         let row = self.keys.entry(hash).or_default();
-        assert!(row.is_taken(), "a command waits for somebody, or it would wait for ever");
+        assert!(row.is_taken(), "a command waits only for a key that is held");
         row.waiting.push_back(command);
     }
 
@@ -107,7 +107,7 @@ impl KeyQueue {
     /// Takes the key of the next queue to advance.
     pub(crate) fn take_moving(&mut self) -> Option<u128> {
         let hash = self.moving.pop_front()?;
-        self.keys.get_mut(&hash).expect("a line that moves is there").is_moving = false;
+        self.keys.get_mut(&hash).expect("an advancing queue exists").is_moving = false;
         self.forget_idle(hash);
         Some(hash)
     }

@@ -260,7 +260,7 @@ impl Put {
         }
         let loaded = (!self.loaded.is_empty()).then(|| ObjectView::check(&self.loaded).expect("checked when loaded"));
         let write = fresh.copied().unwrap_or_else(|| self.saved.borrowed());
-        assert!(self.stamped.is_none() && !self.is_answered, "a write is stamped once, and before its answer");
+        assert!(self.stamped.is_none() && !self.is_answered, "a write gets one dot, and before its reply");
         // Use the current ring: a fallback assigns dots under stricter rules (rule S4).
         let is_owner = turn.preference_list(self.partition, self.quorum.n).owners.contains(&turn.common.node);
         let ballot = self.grant.map(|grant| grant.ballot);
@@ -342,7 +342,7 @@ impl Put {
         part: u8,
         result: Result<(), StoreFailure>,
     ) {
-        let stamped = self.stamped.expect("what is stored was stamped");
+        let stamped = self.stamped.expect("a stored write has a dot");
         assert!(self.phase == Phase::Copying, "a write does not end before its own copy has");
         let is_stored = result.is_ok();
         if part == OWN_COPY && !is_stored && self.grant.is_none() && !mutated(Mutation::SameActorAfterFailedAppend) {
@@ -366,7 +366,7 @@ impl Put {
             turn.common.counters.late_replies += 1;
             return;
         }
-        assert!(self.stamped.is_some(), "copies are of a stamped write");
+        assert!(self.stamped.is_some(), "a replicated write has a dot");
         let (is_stored, is_durable) = match outcome {
             WriteOutcome::Stored { is_durable } => (true, is_durable),
             WriteOutcome::StoredBeside { is_durable, newest } => {
@@ -403,7 +403,7 @@ impl Put {
 
     /// Stops waiting for more nodes, and refuses the write.
     pub(crate) fn give_up(&mut self, turn: &mut EventContext<'_>) {
-        assert!(self.awaits_nodes(), "what is under way is not given up");
+        assert!(self.awaits_nodes(), "only a waiting write is given up");
         self.refuse(turn, Failure::NoReplicas);
     }
 
@@ -471,7 +471,7 @@ impl Put {
     fn answer_written(&mut self, turn: &mut EventContext<'_>) {
         assert!(!self.is_answered, "a client is answered once");
         self.is_answered = true;
-        let Composed { dot, is_alone, beside } = self.stamped.expect("what is kept was stamped");
+        let Composed { dot, is_alone, beside } = self.stamped.expect("a kept write has a dot");
         let asker = (self.origin, self.partition);
         if self.grant.is_some() {
             turn.common.promises.note_committed(self.hash, dot.clock);
@@ -494,7 +494,7 @@ impl Put {
 
     /// Fails a write of which nothing was sent.
     fn refuse(&mut self, turn: &mut EventContext<'_>, failure: Failure) {
-        assert!(self.stamped.is_none() && !self.is_answered, "what was sent is not refused");
+        assert!(self.stamped.is_none() && !self.is_answered, "a sent write is not refused");
         assert!(failure != Failure::InDoubt, "nothing was sent");
         self.is_answered = true;
         self.phase = Phase::Done;
@@ -531,6 +531,6 @@ pub(crate) fn merge_into(into: &mut Vec<u8>, object: &[u8]) -> bool {
     }
     into.clear();
     ours.encode(into);
-    debug_assert!(ObjectView::check(into).is_ok(), "what was merged can be sent and stored");
+    debug_assert!(ObjectView::check(into).is_ok(), "a merged object is well-formed");
     true
 }

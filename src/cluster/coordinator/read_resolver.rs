@@ -168,7 +168,7 @@ impl ReadResolver {
 
     /// Takes the local object, which `read` appends if no disk read is needed. Returns false otherwise.
     pub(crate) fn see_own(&mut self, node: NodeId, read: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
-        assert!(self.object.is_empty(), "what was read before would be lost");
+        assert!(self.object.is_empty(), "an earlier read would be lost");
         if !read(&mut self.object) {
             assert!(self.object.is_empty(), "half an object is none");
             return false;

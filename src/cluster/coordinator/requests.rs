@@ -125,7 +125,7 @@ impl Requests {
         self.bundles.send_before_write(turn, hash);
         self.make_way(turn, hash);
         let id = self.forwards.claim().expect("there is room");
-        let forward = self.forwards.get(id).expect("claimed just now");
+        let forward = self.forwards.get(id).expect("just allocated");
         begin(forward);
         forward.note_writes(turn);
         turn.common.request_bytes += forward.bytes;
@@ -144,8 +144,8 @@ impl Requests {
         };
         self.bundles.send_before_write(turn, command.write.key.hash);
         self.make_way(turn, command.write.key.hash);
-        let put = self.puts.get(id).expect("claimed just now");
-        assert!(put.phase == PutPhase::Done, "a free place holds no write that is under way");
+        let put = self.puts.get(id).expect("just allocated");
+        assert!(put.phase == PutPhase::Done, "a free slot holds no write in flight");
         put.begin(turn, command);
         turn.common.request_bytes += put.bytes;
         let hash = put.hash;
@@ -169,8 +169,8 @@ impl Requests {
             turn.answer_failed((command.origin, command.key.partition), Failure::Busy);
             return;
         };
-        let get = self.gets.get(id).expect("claimed just now");
-        assert!(get.phase == GetPhase::Done, "a free place holds no read that is under way");
+        let get = self.gets.get(id).expect("just allocated");
+        assert!(get.phase == GetPhase::Done, "a free slot holds no read in flight");
         get.begin(turn, command);
         get.is_cold = why == SlowPath::IsCold;
         if is_behind {
@@ -204,7 +204,7 @@ impl Requests {
             while let Some(id) = self.queue.next(hash) {
                 assert!(
                     !self.queue.is_taken(hash) || mutated(Mutation::LineMovesAtOnce),
-                    "a command goes on when no write of its key is on the way to its stamp (rule S2)"
+                    "a command proceeds only when no write of its key awaits its dot (rule S2)"
                 );
                 if id.kind == Kind::Put {
                     self.puts.get(id).expect("it waits").start(turn, id, None);
@@ -231,7 +231,7 @@ impl Requests {
 
     /// Sets a write's next deadline, or ends it.
     fn after_put(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        let put = self.puts.get(id).expect("it is under way");
+        let put = self.puts.get(id).expect("it is in flight");
         if put.awaits_nodes() && self.queue.has_behind(put.hash) {
             put.give_up(turn);
         }
@@ -245,14 +245,14 @@ impl Requests {
             self.queue.leave(put.hash, id);
         }
         if put.phase == PutPhase::Done {
-            assert!(turn.common.request_bytes >= put.bytes, "what a request took is given back once");
+            assert!(turn.common.request_bytes >= put.bytes, "a request's bytes are released once");
             turn.common.request_bytes -= put.bytes;
             put.shrink(turn.common.limits.buffer_keep_bytes);
             self.put_timers.clear(id.slot());
             self.puts.release(id);
         } else if put.wake_us == u64::MAX {
             // The deadline has passed, and only the local store is still awaited.
-            assert!(!put.is_unstamped(), "a write that was not stamped has a deadline");
+            assert!(!put.is_unstamped(), "a write without a dot has a deadline");
             self.put_timers.clear(id.slot());
         } else {
             assert!(put.wake_us <= put.deadline_us, "a client is answered by its deadline");
@@ -261,7 +261,7 @@ impl Requests {
     }
 
     fn after_get(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        let get = self.gets.get(id).expect("it is under way");
+        let get = self.gets.get(id).expect("it is in flight");
         let waits = get.phase == GetPhase::Waiting;
         turn.common.retry_budget.count(&mut get.is_counted, waits, 0);
         if get.phase == GetPhase::Done {
@@ -447,12 +447,12 @@ impl Requests {
             && let Some(slot) = self.put_timers.pop_due(steady_us)
         {
             let (id, is_crowded) =
-                (self.puts.at(slot).expect("a deadline is of a write under way"), self.is_crowded(turn));
+                (self.puts.at(slot).expect("a deadline is of a write in flight"), self.is_crowded(turn));
             let put = self.puts.get(id).expect("it is there");
             put.on_time(turn, id, is_crowded);
             assert!(
                 put.phase == PutPhase::Done || put.wake_us > steady_us,
-                "what is due again at once would never end"
+                "a write due again at once would never end"
             );
             self.after_put(turn, id);
         }
@@ -460,32 +460,29 @@ impl Requests {
         while has_room(turn)
             && let Some(slot) = self.get_timers.pop_due(steady_us)
         {
-            let id = self.gets.at(slot).expect("a deadline is of a read under way");
+            let id = self.gets.at(slot).expect("a deadline is of a read in flight");
             let get = self.gets.get(id).expect("it is there");
             get.on_time(turn, id);
             assert!(
                 get.phase == GetPhase::Done || get.wake_us > steady_us,
-                "what is due again at once would never end"
+                "a write due again at once would never end"
             );
             self.after_get(turn, id);
         }
         while has_room(turn)
             && let Some(slot) = self.forward_timers.pop_due(steady_us)
         {
-            let id = self.forwards.at(slot).expect("a deadline is of a command under way");
+            let id = self.forwards.at(slot).expect("a deadline is of a command in flight");
             let forward = self.forwards.get(id).expect("it is there");
             let next = forward.on_time(turn, id, &mut self.number);
-            assert!(next != Next::Wait || forward.wake_us > steady_us, "what is due again at once would never end");
+            assert!(next != Next::Wait || forward.wake_us > steady_us, "a write due again at once would never end");
             self.after_forward_of_many(turn, id, next);
         }
         self.rounds_on_time(turn);
         let is_idle = self.len() == 0;
         assert!(!is_idle || !self.queue.has_commands(), "a key would stay locked for ever");
         let has_bytes = self.puts.len() + self.forwards.len() > 0;
-        assert!(
-            has_bytes || turn.common.request_bytes == 0,
-            "what is never given back would refuse all writes in the end"
-        );
+        assert!(has_bytes || turn.common.request_bytes == 0, "leaked request bytes would eventually refuse all writes");
     }
 
     /// Handles a replica's reply to a forwarded command.
@@ -509,20 +506,20 @@ impl Requests {
     fn after_forward(&mut self, turn: &mut EventContext<'_>, mut id: Handle, next: Next) {
         if next == Next::Again {
             id = self.forwards.renew(id);
-            self.forwards.get(id).expect("it is under way").send_again(turn, id, &mut self.number);
+            self.forwards.get(id).expect("it is in flight").send_again(turn, id, &mut self.number);
         }
-        let forward = self.forwards.get(id).expect("it is under way");
+        let forward = self.forwards.get(id).expect("it is in flight");
         if matches!(next, Next::Wait | Next::Again) {
             self.forward_timers.set(id.slot(), forward.wake_us);
             return;
         }
         turn.common.counters.forwards += 1;
-        assert!(turn.common.request_bytes >= forward.bytes, "what a request took is given back once");
+        assert!(turn.common.request_bytes >= forward.bytes, "a request's bytes are released once");
         turn.common.request_bytes -= forward.bytes;
         if next == Next::Coordinate {
             self.coordinate_as_fallback(turn, id);
         }
-        let forward = self.forwards.get(id).expect("it is under way");
+        let forward = self.forwards.get(id).expect("it is in flight");
         forward.shrink(turn.common.limits.buffer_keep_bytes);
         self.forward_timers.clear(id.slot());
         self.forwards.release(id);
@@ -543,7 +540,7 @@ impl Requests {
     /// Coordinates a forward locally, because no replica is left to ask.
     fn coordinate_as_fallback(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         // Moved out, because the new request goes into another slab.
-        let forward = std::mem::take(self.forwards.get(id).expect("it is under way"));
+        let forward = std::mem::take(self.forwards.get(id).expect("it is in flight"));
         if forward.is_put() {
             let command = forward.put_command();
             let partition = command.write.key.partition;
@@ -563,6 +560,6 @@ impl Requests {
         } else {
             self.coordinate_get(turn, &forward.get_command());
         }
-        *self.forwards.get(id).expect("it is under way") = forward;
+        *self.forwards.get(id).expect("it is in flight") = forward;
     }
 }

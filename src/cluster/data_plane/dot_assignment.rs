@@ -58,8 +58,8 @@ impl DotAssigner {
         let dot = store.stamp(unix_ms, above);
         self.is_blocked = true;
         let dot = dot.ok_or(NotNow)?;
-        assert!(dot.actor.node() == self.node.raw(), "the store stamps as this node");
-        assert!(dot.clock > above, "a stamp is above what it saw");
+        assert!(dot.actor.node() == self.node.raw(), "the store assigns this node's dots");
+        assert!(dot.clock > above, "a dot is above those seen");
         let last = self.last.replace(dot);
         assert!(
             last.is_none_or(|last| dot.clock > last.clock),

@@ -240,7 +240,7 @@ impl<'a> EventContext<'a> {
         assert!(!object.is_empty(), "a store merges an object, which is never empty");
         assert!(
             !matches!(home, Home::Hinted { target, .. } if target == self.common.node),
-            "a hint for this node itself would be handed to nobody"
+            "a hint for this node itself would never be delivered"
         );
         if let Home::Owned(partition) = home {
             self.common.rebalancer.on_taken(partition, self.now);

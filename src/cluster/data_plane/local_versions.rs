@@ -44,6 +44,6 @@ impl LocalVersions {
                 self.homes.push(home);
             }
         }
-        assert!(self.versions.is_empty() == self.homes.is_empty(), "what is known is kept somewhere");
+        assert!(self.versions.is_empty() == self.homes.is_empty(), "known versions have a location");
     }
 }

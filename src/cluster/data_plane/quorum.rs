@@ -135,7 +135,7 @@ impl WriteTally {
     /// (asserted).
     pub fn ask(&mut self, node: NodeId, slot: usize, is_owner: bool) {
         assert!(!self.was_asked(node), "a node counts once");
-        assert!(slot < usize::from(self.slots), "a slot is one of the owners");
+        assert!(slot < usize::from(self.slots), "a slot is one of the replicas");
         self.keepers.push(Keeper { node, slot: slot as u8, is_owner, keeping: Keeping::Waiting });
     }
 
@@ -175,7 +175,7 @@ impl WriteTally {
 
     /// Records that a possibly lost write is resent to the slot's replica.
     pub fn ask_again(&mut self, slot: usize) {
-        assert!(!self.is_kept(slot), "who has its copy is not sent another");
+        assert!(!self.is_kept(slot), "a stored write is not resent");
         let is_lost = |keeper: &&mut Keeper| usize::from(keeper.slot) == slot && keeper.keeping == Keeping::Lost;
         self.keepers.iter_mut().filter(is_lost).for_each(|keeper| keeper.keeping = Keeping::Waiting);
     }
@@ -189,7 +189,7 @@ impl WriteTally {
 
     /// Records that no further node will be asked for this slot.
     pub fn close(&mut self, slot: usize) {
-        assert!(slot < usize::from(self.slots), "a slot is one of the owners");
+        assert!(slot < usize::from(self.slots), "a slot is one of the replicas");
         self.closed |= 1 << slot;
     }
 
@@ -287,8 +287,8 @@ impl WriteTally {
                 }
             }
         }
-        assert!(slots.kept & !self.all() == 0, "no more copies count than there are owners");
-        assert!((slots.owned | slots.durable) & !slots.kept == 0, "what an owner or a disk has is kept");
+        assert!(slots.kept & !self.all() == 0, "only the key's replica slots count");
+        assert!((slots.owned | slots.durable) & !slots.kept == 0, "owned or durable slots are kept");
         slots
     }
 }
@@ -331,7 +331,7 @@ impl ReadTally {
     /// Resets the tally for a read of a key with `owners` replicas; keeps the memory. With `are_all`, no other node can
     /// have the key under the routes with the fingerprint `mark`.
     pub fn start(&mut self, (owners, are_all, mark): (usize, bool, Fingerprint), r: u8, pr: u8) {
-        assert!(owners <= crate::base::limits::COPIES_MAX, "a key has a bounded number of owners");
+        assert!(owners <= crate::base::limits::COPIES_MAX, "a key's replica count is bounded");
         let fewer = u8::from(mutated(Mutation::ReadAnswersEarly));
         self.owners = owners;
         self.trusts_partial = mutated(Mutation::PartialReplicaCounts);
@@ -345,7 +345,7 @@ impl ReadTally {
         assert!(!self.was_asked(node), "a node counts once");
         self.witnesses.push(Witness { node, is_owner, counts: is_owner, knowing: Knowing::Waiting });
         let owners = self.witnesses.iter().filter(|witness| witness.is_owner).count();
-        assert!(owners <= self.owners, "all owners have told only when those of one ring have (rule S11)");
+        assert!(owners <= self.owners, "a read asks no more replicas than one ring has (rule S11)");
     }
 
     /// Whether the node was asked.
@@ -419,7 +419,7 @@ impl ReadTally {
         let knows = |other: &&Witness| other.knowing != Knowing::Absent || mutated(Mutation::FallbackNotFoundCounts);
         let may_count = |other: &&Witness| have_all_told || !other.is_owner || self.trusts_partial;
         let others = answered().filter(|other| !is_counted(other) && may_count(other) && knows(other)).count();
-        assert!(owners <= self.owners, "no more owners count than there are");
+        assert!(owners <= self.owners, "no more replicas count than exist");
         (owners, owners + others)
     }
 

@@ -39,7 +39,7 @@ impl RetryBudget {
         match (std::mem::replace(was_counted, waits), waits) {
             (false, true) => (self.commands, self.bytes) = (self.commands + 1, self.bytes + bytes),
             (true, false) => {
-                assert!(self.commands > 0 && self.bytes >= bytes, "what waits is counted until it goes on");
+                assert!(self.commands > 0 && self.bytes >= bytes, "a waiting command is counted");
                 (self.commands, self.bytes) = (self.commands - 1, self.bytes - bytes);
             }
             _ => {}

@@ -77,7 +77,7 @@ impl Versions {
 
     /// Merges `other` into this (the lattice join).
     pub fn merge(&mut self, other: &Versions) {
-        debug_assert!(other.siblings.iter().all(|version| other.context.covers(version.dot)), "what lives was seen");
+        debug_assert!(other.siblings.iter().all(|version| other.context.covers(version.dot)), "siblings are covered");
         self.siblings.retain(|own| other.has_sibling(own.dot) || !other.context.covers(own.dot));
         for version in &other.siblings {
             if !self.context.covers(version.dot) {

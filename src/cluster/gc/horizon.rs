@@ -149,7 +149,7 @@ impl Horizons {
         }
         let Some(handle) = self.rounds.claim() else { return };
         turn.common.counters.floor_rounds += 1;
-        let round = self.rounds.get(handle).expect("claimed just now");
+        let round = self.rounds.get(handle).expect("just allocated");
         *round = Round {
             partition,
             mark: turn.routes.standing(partition).mark,
@@ -164,7 +164,7 @@ impl Horizons {
 
     /// Sends a request to all nodes in `waiting`.
     fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, question: &Message<'_>) {
-        let round = self.rounds.get(handle).expect("it is under way");
+        let round = self.rounds.get(handle).expect("it is in flight");
         let (partition, waiting) = (round.partition, round.waiting.clone());
         let message = turn.write_message(partition, handle.request(), question);
         waiting.into_iter().for_each(|node| turn.send(node, partition, &message));
@@ -213,7 +213,7 @@ impl Horizons {
 
     /// Takes the next step once all replies have arrived.
     fn go_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        let round = self.rounds.get(handle).expect("it is under way");
+        let round = self.rounds.get(handle).expect("it is in flight");
         if !round.waiting.is_empty() {
             return;
         }
@@ -252,7 +252,7 @@ impl Horizons {
 
     fn compare(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let own = turn.common.node;
-        let round = self.rounds.get(handle).expect("it is under way");
+        let round = self.rounds.get(handle).expect("it is in flight");
         let (partition, cut) = (round.partition, round.cut);
         round.waiting = turn.routes.owners(partition).iter().copied().filter(|owner| *owner != own).collect();
         if round.waiting.is_empty() {

@@ -135,7 +135,7 @@ impl Proposer {
     /// Sends the prepare to the acceptors, or forwards the round to the first of them.
     pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let is_new = matches!(self.phase, Phase::Done | Phase::Queued | Phase::Again);
-        assert!(is_new, "a claim starts when it waits");
+        assert!(is_new, "a round starts when it waits");
         let node = turn.common.node;
         if turn.common.awaits_clocks && !self.origin.is_forward() {
             // With a wrong clock, the command could take a lock that has not expired.
@@ -412,7 +412,7 @@ impl Proposer {
             return;
         }
         if self.awaits_clock() {
-            self.awaits_store = !turn.store.keep_clock(self.ballot.expect("the guards were asked").clock);
+            self.awaits_store = !turn.store.keep_clock(self.ballot.expect("prepare was sent").clock);
             if self.awaits_store && !turn.store.takes_promises() {
                 // Another acceptor may be able to propose it.
                 return self.begin_anew(Clock::ZERO);
@@ -519,7 +519,7 @@ impl Proposer {
 
     /// Fails the round, because the retry budget is exhausted.
     pub(crate) fn give_up(&mut self, turn: &mut EventContext<'_>) {
-        assert!(self.awaits_nodes(), "what goes on is not given up");
+        assert!(self.awaits_nodes(), "only a waiting round gives up");
         self.fail(turn, Failure::NoReplicas);
     }
 
@@ -580,12 +580,12 @@ impl Proposer {
     /// Ends the round and returns the ballot for the client's write; `None` if the round was forwarded to another
     /// acceptor.
     pub(crate) fn hand_over(&mut self) -> Option<Grant> {
-        assert!(self.phase == Phase::Held, "only what was promised is written");
+        assert!(self.phase == Phase::Held, "accept follows a successful prepare");
         if self.through.is_some() {
             return None;
         }
         self.phase = Phase::Done;
-        Some(Grant { ballot: self.ballot.expect("it was promised"), mark: self.mark })
+        Some(Grant { ballot: self.ballot.expect("it was prepared"), mark: self.mark })
     }
 
     /// Forwards the write to the acceptor that holds the round. It is never resent: a silent acceptor may have executed
@@ -597,8 +597,8 @@ impl Proposer {
         command: &PutCommand<'_>,
         number: u64,
     ) {
-        let acceptor = self.through.expect("another guard holds it");
-        assert!(self.phase == Phase::Held, "a claim is written once");
+        let acceptor = self.through.expect("the round was forwarded");
+        assert!(self.phase == Phase::Held, "a round is written once");
         (self.phase, self.origin, self.deadline_us) = (Phase::Writing, command.origin, command.deadline_us);
         self.wake_us = self.deadline_us;
         self.waiting.clear();

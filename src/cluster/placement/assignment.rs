@@ -144,7 +144,7 @@ impl Assignment {
 
     /// Starts the next partition; `to_go` counts it and those after it.
     pub(crate) fn begin(&mut self, to_go: u32) {
-        assert_eq!(self.missing, 0, "the partition before has all its seats");
+        assert_eq!(self.missing, 0, "the previous partition is fully placed");
         self.to_go = i64::from(to_go);
         self.missing = self.copies;
         for zone in &mut self.zones {

@@ -145,7 +145,7 @@ impl<'a> PreferenceList<'a> {
         let fallbacks = routes.fallbacks(partition);
         debug_assert!(
             !fallbacks.iter().any(|node| owners.contains(node)),
-            "an owner that stands in for another counts twice"
+            "a replica used as a fallback would count twice"
         );
         Self { owners, others, fallbacks }
     }

@@ -21,7 +21,7 @@ pub(crate) struct Spread {
 /// still have a node; the last round may reach only some zones.
 pub(crate) fn spreads(nodes_of_zones: &[u32], copies: u32) -> Vec<Spread> {
     let in_turns = |turns: u32| nodes_of_zones.iter().map(|nodes| nodes.min(&turns)).sum::<u32>();
-    let full = (0..=copies).rev().find(|turns| in_turns(*turns) <= copies).expect("no turn takes no copy");
+    let full = (0..=copies).rev().find(|turns| in_turns(*turns) <= copies).expect("0 rounds place 0 copies");
     let left = copies - in_turns(full);
     let spread = |nodes: &u32| {
         let least = *nodes.min(&full);

@@ -239,7 +239,7 @@ impl Rebalancer {
         if let Some(leaving) = self.leaving.get_mut(&partition).filter(|leaving| leaving.step.is_closed()) {
             assert!(
                 leaving.step != HandoffStep::Released,
-                "what all heirs have promised to keep takes nothing new (invariant I3)"
+                "a partition that was handed off takes no new writes (invariant I3)"
             );
             leaving.rest(now);
             self.count_closed();
@@ -419,7 +419,7 @@ impl Rebalancer {
                 self.next_bootstrap = partition.wrapping_add(1);
                 Some(partition)
             })?;
-            let filling = self.filling.get(&partition).expect("what is begun is being filled");
+            let filling = self.filling.get(&partition).expect("the partition is bootstrapping");
             if !is_ready(partition, filling) || self.reports.contains_key(&partition) {
                 continue;
             }

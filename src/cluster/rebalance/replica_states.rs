@@ -293,7 +293,7 @@ impl ReplicaStates {
     /// Declares this node's first states: complete if `is_whole`, else partial, for the partitions that the ring
     /// assigns to it.
     pub fn begin(&mut self, is_whole: bool, clocks: &mut Clocks<'_>) {
-        assert!(!self.said.contains_key(&self.own), "what this node said before is in force");
+        assert!(!self.said.contains_key(&self.own), "this node declares its first states once");
         let state = if is_whole { State::Whole } else { State::Part };
         for partition in self.all() {
             if self.heirs(partition).contains(&self.own) {
@@ -477,7 +477,7 @@ impl ReplicaStates {
 
     /// Stores a node's state, which must be newer than the stored one.
     fn put(&mut self, partition: PartitionId, new: Holder) {
-        let said = self.said.get_mut(&new.node).expect("whoever speaks has begun to");
+        let said = self.said.get_mut(&new.node).expect("the reporting node is known");
         let holders = &mut self.partitions[usize::from(partition)].holders;
         match holders.binary_search_by_key(&new.node, |holder| holder.node) {
             Ok(index) => {

@@ -194,10 +194,7 @@ impl Hints {
             let last = found.last().map(|(_, hash)| *hash);
             match last.and_then(|hash| hash.checked_add(1)) {
                 Some(next) => {
-                    assert!(
-                        next > replay.cursor,
-                        "a pass through the hints goes on, or some would never be handed over"
-                    );
+                    assert!(next > replay.cursor, "hint replay advances, or some hints would never be delivered");
                     replay.cursor = next;
                 }
                 None => replay.is_at_end = true,
@@ -231,7 +228,7 @@ impl Hints {
             return false;
         };
         self.replays[index].in_flight += 1;
-        let handover = self.handovers.get(handle).expect("claimed just now");
+        let handover = self.handovers.get(handle).expect("just allocated");
         (handover.target, handover.partition, handover.hash) = (Some(target), partition, hash);
         handover.waiting.clear();
         self.timers.set(handle.slot(), turn.now.steady_us + turn.common.limits.hint_timeout_us);
@@ -271,7 +268,7 @@ impl Hints {
             replay.largest = object.len().max(replay.largest - replay.largest / 8);
         }
         handover.handed.copy_from_object(view);
-        assert!(!handover.handed.siblings.is_empty(), "a hint holds a write, or it could never be forgotten");
+        assert!(!handover.handed.siblings.is_empty(), "a hint holds a write, or it could never be dropped");
         let is_old = view.siblings().all(|sibling| sibling.dot.clock.unix_ms() + 1_000 < turn.now.unix_ms);
         let is_forgotten = (mutated(Mutation::HintForgottenByAge) && is_old)
             || (mutated(Mutation::HintSkipsTombstones) && view.siblings().all(|sibling| sibling.value.is_none()));
@@ -361,7 +358,7 @@ impl Hints {
                 || mutated(Mutation::HintForgottenByAge)
                 || mutated(Mutation::HintForgottenWhenSent)
                 || mutated(Mutation::HintSkipsTombstones),
-            "a hint is forgotten when everybody to whom it was handed has it (rule S5)"
+            "a hint is dropped only when all its recipients have stored it (rule S5)"
         );
         let (partition, hash) = (handover.partition, handover.hash);
         let target = handover.target.expect("every handover has a target");
@@ -399,7 +396,7 @@ impl Hints {
     /// Ends a failed delivery. A later pass retries it, after a backoff.
     fn fail(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         turn.common.counters.hint_failures += 1;
-        let handover = self.handovers.get(handle).expect("it is under way");
+        let handover = self.handovers.get(handle).expect("it is in flight");
         let target = handover.target.expect("every handover has a target");
         if let Ok(index) = self.replays.binary_search_by_key(&target, |replay| replay.target) {
             let replay = &mut self.replays[index];
@@ -411,7 +408,7 @@ impl Hints {
     }
 
     fn end(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        let handover = self.handovers.get(handle).expect("it is under way");
+        let handover = self.handovers.get(handle).expect("it is in flight");
         shrink(&mut handover.key, turn.common.limits.buffer_keep_bytes);
         let target = handover.target.expect("every handover has a target");
         self.timers.clear(handle.slot());

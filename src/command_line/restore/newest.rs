@@ -95,7 +95,7 @@ impl Newest {
                 }
                 if is_whole { Taken::Whole } else { Taken::Not }
             }
-            Entry::Occupied(_) => unreachable!("what was noted includes every record"),
+            Entry::Occupied(_) => unreachable!("noted versions include every record"),
         }
     }
 
@@ -115,7 +115,7 @@ pub(super) fn joined_record(records: &[Vec<u8>]) -> Option<Vec<u8>> {
     let first = RecordRef::checked_before(&records[0]);
     let mut joined = Object::default();
     for record in records {
-        joined.merge(RecordRef::checked_before(record).object().expect("a mark is of no key"));
+        joined.merge(RecordRef::checked_before(record).object().expect("not a flush marker"));
     }
     let mut bytes = Vec::new();
     joined.encode(&mut bytes);

@@ -106,7 +106,7 @@ fn optional(words: &mut &[&str], before: &mut Vec<Argument>) {
     assert_eq!(ahead.get(1), Some(&"]"));
     *words = &ahead[2..];
     let start = before.len().checked_sub(repeated.len());
-    let start = start.expect("what is repeated stands before");
+    let start = start.expect("repeated arguments come first");
     let same = before[start..].iter().map(|argument| &argument.name);
     assert!(same.eq(repeated.iter().map(|argument| &argument.name)), "{repeated:?}");
     let mut last = before.split_off(start);

@@ -43,7 +43,7 @@ impl Writer {
     /// Begins a write. The caller must have taken the previous result.
     pub(crate) fn write(&self, content: Vec<u8>) {
         let contents = self.contents.as_ref().expect("it goes only with the writer");
-        contents.try_send(content).expect("one write is under way at a time");
+        contents.try_send(content).expect("one write is in flight at a time");
     }
 
     /// The result of the write, once it has ended.

@@ -74,7 +74,7 @@ impl NodeSubscriptions {
     /// A client unsubscribes from a name.
     pub fn leave(&self, kind: Kind, name: &[u8]) {
         let names = &mut self.lock()[kind as usize];
-        let clients = names.get_mut(name).expect("who leaves has joined");
+        let clients = names.get_mut(name).expect("the subscription exists");
         *clients -= 1;
         if *clients == 0 {
             names.remove(name);

@@ -238,7 +238,7 @@ impl Topology {
         let mut next = 0;
         for range in &self.ranges {
             assert!(range.first == next && range.last >= next, "slots are covered once, in order");
-            assert!(!range.owners.is_empty(), "every slot has somebody who answers");
+            assert!(!range.owners.is_empty(), "every slot has a serving node");
             next = range.last + 1;
         }
         assert_eq!(next, SLOTS, "every slot is covered");

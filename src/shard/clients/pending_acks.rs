@@ -53,7 +53,7 @@ impl PendingAcks {
     pub fn give(&mut self, replies: &mut Replies, promise: PendingAck) {
         if replies.outstanding() > 0 {
             let slot = replies.reserve();
-            assert!(!replies.is_next(slot), "a promise waits behind the replies that it speaks of");
+            assert!(!replies.is_next(slot), "an acknowledgement waits behind earlier replies");
             self.waiting.push_back((slot, promise));
         } else {
             let reply = self.choose(&promise);

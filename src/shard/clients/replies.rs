@@ -205,7 +205,7 @@ impl Replies {
 
     /// The slot at the front has left for the output.
     fn leave(&mut self) {
-        assert!(!self.slots.is_empty(), "what leaves had a place");
+        assert!(!self.slots.is_empty(), "a sent reply had a slot");
         self.slots.pop_front();
         self.first_slot = self.first_slot.wrapping_add(1);
     }

@@ -134,7 +134,7 @@ impl<D: Disk> Execution<D> {
     fn carry_out_stores(&mut self, now: Now) {
         let Replication { effects, carried, .. } = &mut self.replication;
         let store = &mut self.store;
-        assert!(*carried <= effects.list().len(), "effects are forgotten only when all were carried out");
+        assert!(*carried <= effects.list().len(), "effects are cleared only when all were carried out");
         for effect in &effects.list()[*carried..] {
             match effect {
                 Effect::Store { token, home, key, hash, object } => {

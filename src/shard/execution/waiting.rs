@@ -18,7 +18,7 @@ pub struct CommitWaiters {
 impl CommitWaiters {
     /// Adds a reply.
     pub fn push(&mut self, commit: Commit, to: ReplyTo, reply: &[u8]) {
-        assert!(!reply.is_empty(), "whoever waits for a commit gets a reply");
+        assert!(!reply.is_empty(), "a commit's waiter gets a reply");
         let queue = &mut self.queues[usize::from(commit.instance)];
         self.bytes += reply.len();
         let waiter = (commit, to, ReplyBytes::from_slice(reply));

@@ -109,7 +109,7 @@ impl<D: Disk> Dispatch<'_, D> {
     fn route_to_all(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) {
         let coverage = Arc::clone(self.core.cluster.coverage().all());
         let cores = coverage.cores();
-        assert!(!cores.is_empty(), "where there are owners, every partition is covered");
+        assert!(!cores.is_empty(), "if there are replicas, all partitions are covered");
         let Some(command) = self.may_ask(row, cores.len(), args) else { return };
         let to = self.requester.reserve();
         let random = self.core.next_random();

@@ -64,7 +64,7 @@ impl Answers {
                 (sums, 0)
             }
             ExchangeMessage::KeysRead { from: first, to } => (0, self.keys(turn, (from, asked), (first, to))),
-            _ => unreachable!("only questions are answered"),
+            _ => unreachable!("only requests are answered"),
         }
     }
 
@@ -113,7 +113,7 @@ impl Answers {
             }
         });
         let next = cut_off.or(next);
-        assert!(next.is_none_or(|next| next > first && Some(next) > last), "what was not told is asked for again");
+        assert!(next.is_none_or(|next| next > first && Some(next) > last), "the next page follows the keys sent");
         let answer = ExchangeMessage::Keys { next, keys: KeyList::written(bytes) };
         turn.reply(from, asked, &Message::Exchange(answer));
         count
@@ -145,7 +145,7 @@ fn is_equal(
 
 /// The descendants of `node`, of the level with 2^`parent_bits` nodes, on the level with 2^`bits` nodes.
 pub(super) fn nodes_below(node: u32, parent_bits: u32, bits: u32) -> Range<u32> {
-    assert!(parent_bits <= bits && node >> parent_bits == 0, "a question is checked before its nodes are looked up");
+    assert!(parent_bits <= bits && node >> parent_bits == 0, "a request is checked before its nodes are looked up");
     let step = bits - parent_bits;
     node << step..(node + 1) << step
 }

@@ -96,7 +96,7 @@ impl Batches {
         while !self.waiting.is_empty() {
             let Some(handle) = self.reads.claim() else { return };
             let asker = self.waiting.pop_front().expect("one waits");
-            *self.reads.get(handle).expect("claimed just now") = Some(asker);
+            *self.reads.get(handle).expect("just allocated") = Some(asker);
             let (token, partition, from) = (handle.token(0), asker.asked.partition, asker.from);
             turn.effects.push(Effect::ReadRecords { token, partition, from });
         }
@@ -188,7 +188,7 @@ impl Taking {
     /// Registers a batch of `bytes` and returns its token; `None` if too many are in flight.
     pub(super) fn begin(&mut self, partition: PartitionId, bytes: usize) -> Option<StoreToken> {
         let handle = self.batches.claim()?;
-        *self.batches.get(handle).expect("claimed just now") = (partition, bytes);
+        *self.batches.get(handle).expect("just allocated") = (partition, bytes);
         // The last batch of a partition is short, so the estimate decays slowly.
         (self.bytes, self.expected) = (self.bytes + bytes, bytes.max(self.expected - self.expected / 8));
         Some(handle.token(0))

@@ -159,10 +159,10 @@ impl Exchanges {
             let Some(task) = task else { return };
             assert!(
                 task.peer != turn.common.node,
-                "a node that catches up with itself would count as whole (rule S11)"
+                "a node cannot become complete by catching up with itself (rule S11)"
             );
             let handle = self.catch_ups.claim().expect("there is room for one");
-            let one = self.catch_ups.get(handle).expect("claimed just now");
+            let one = self.catch_ups.get(handle).expect("just allocated");
             one.task = Some(task);
             let asks_for_batches = turn.common.limits.batches_read_max > 0
                 && !turn.routes.is_mixed()
@@ -196,9 +196,9 @@ impl Exchanges {
             _ => limits.exchange_timeout_us,
         };
         let handle = self.catch_ups.renew(handle);
-        let one = self.catch_ups.get(handle).expect("it is under way");
+        let one = self.catch_ups.get(handle).expect("it is in flight");
         one.awaits = true;
-        let CatchUpTask { partition, peer, .. } = one.task.expect("it has an errand");
+        let CatchUpTask { partition, peer, .. } = one.task.expect("it has a task");
         let message = turn.write_message(partition, handle.request(), &Message::Exchange(*question));
         turn.send(peer, partition, &message);
         self.task_timers.set(handle.slot(), turn.now.steady_us + within_us);
@@ -233,8 +233,8 @@ impl Exchanges {
     }
 
     fn advance_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        let one = self.catch_ups.get(handle).expect("it is under way");
-        let CatchUpTask { partition, peer, offer } = one.task.expect("it has an errand");
+        let one = self.catch_ups.get(handle).expect("it is in flight");
+        let CatchUpTask { partition, peer, offer } = one.task.expect("it has a task");
         let before = one.missing.len();
         one.note_arrived(&*turn.store, partition);
         if one.missing.len() < before {
@@ -246,7 +246,7 @@ impl Exchanges {
         let has_room = one.missing.len() * 2 <= missing_max(&turn.common.limits);
         let may_ask =
             one.waits_for_room() && turn.common.taking.may_ask(partition) && self.has_room_for_batch(turn, peer);
-        let one = self.catch_ups.get(handle).expect("it is under way");
+        let one = self.catch_ups.get(handle).expect("it is in flight");
         let taking = &turn.common.taking;
         // The walk does not depend on the last batches.
         let timeouts = u64::from(one.batch_timeouts(TAKING_TIMEOUTS));
@@ -287,7 +287,7 @@ impl Exchanges {
     }
 
     fn walk_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        let one = self.catch_ups.get(handle).expect("it is under way");
+        let one = self.catch_ups.get(handle).expect("it is in flight");
         let mut nodes = std::mem::take(&mut self.wanted);
         let question = one.walk.question(&mut nodes);
         let is_over = question.is_none();
@@ -318,7 +318,7 @@ impl Exchanges {
         };
         self.task_timers.clear(handle.slot());
         one.awaits = false;
-        let partition = one.task.expect("it has an errand").partition;
+        let partition = one.task.expect("it has a task").partition;
         if let CatchUpStep::Batches(from) = one.step {
             if !is_same && matches!(answer, ExchangeMessage::Refused { why: ExchangeRefusal::Ring, .. }) {
                 // The peer has not learned of the ring change yet. It will serve batches soon, whereas a walk would
@@ -361,14 +361,14 @@ impl Exchanges {
     /// Handles a batch timeout: the peer's disk may be busy with other batches or with clients. Returns false if the
     /// request that timed out was not for a batch.
     fn ask_for_batch_again(&mut self, turn: &mut EventContext<'_>, handle: Handle) -> bool {
-        let one = self.catch_ups.get(handle).expect("it is under way");
+        let one = self.catch_ups.get(handle).expect("it is in flight");
         let CatchUpStep::Batches(from) = one.step else { return false };
         one.tries += 1;
         if one.tries > one.batch_timeouts(GIVING_TIMEOUTS) {
             // The walk may still succeed.
             return self.end_batches(handle);
         }
-        let partition = one.task.expect("it has an errand").partition;
+        let partition = one.task.expect("it has a task").partition;
         let has = turn.store.key_count(partition);
         self.ask_catch_up(turn, handle, &ExchangeMessage::RecordsRead { from, has });
         true
@@ -377,7 +377,7 @@ impl Exchanges {
     /// Stops requesting batches; an outstanding one counts as a late reply. Returns false if that phase was already
     /// over.
     fn end_batches(&mut self, handle: Handle) -> bool {
-        let one = self.catch_ups.get(handle).expect("it is under way");
+        let one = self.catch_ups.get(handle).expect("it is in flight");
         let CatchUpStep::Batches(_) = one.step else { return false };
         (one.step, one.awaits, one.tries) = (CatchUpStep::Taking, false, 0);
         self.task_timers.clear(handle.slot());
@@ -411,8 +411,8 @@ impl Exchanges {
         next: Option<u64>,
         keys: KeyList<'_>,
     ) -> bool {
-        let one = self.catch_ups.get(handle).expect("it is under way");
-        let partition = one.task.expect("it has an errand").partition;
+        let one = self.catch_ups.get(handle).expect("it is in flight");
+        let partition = one.task.expect("it has a task").partition;
         let Some(told) = one.walk.told(next, keys) else {
             turn.common.counters.bad_messages += 1;
             return false;
@@ -435,14 +435,14 @@ impl Exchanges {
 
     /// Requests the objects in `missing`, starting at index `from`.
     fn ask_for_missing(&mut self, turn: &mut EventContext<'_>, handle: Handle, from: usize) {
-        let one = self.catch_ups.get(handle).expect("it is under way");
+        let one = self.catch_ups.get(handle).expect("it is in flight");
         one.asked_us = turn.now.steady_us;
         let mut missing: Vec<u128> = one.missing[from..].iter().map(|(hash, _)| *hash).collect();
         if missing.is_empty() {
             return;
         }
         missing.sort_unstable();
-        let CatchUpTask { partition, peer, .. } = one.task.expect("it has an errand");
+        let CatchUpTask { partition, peer, .. } = one.task.expect("it has a task");
         self.wanted.clear();
         missing.into_iter().for_each(|hash| write_hash(hash, &mut self.wanted));
         let wanted = Message::Exchange(ExchangeMessage::Wanted(HashList::written(&self.wanted)));
@@ -451,15 +451,15 @@ impl Exchanges {
     }
 
     fn end_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        let one = self.catch_ups.get(handle).expect("it is under way");
-        let (task, is_same) = (one.task.take().expect("it has an errand"), one.is_same);
+        let one = self.catch_ups.get(handle).expect("it is in flight");
+        let (task, is_same) = (one.task.take().expect("it has a task"), one.is_same);
         self.release_catch_up(handle);
         turn.with_custody(|rebalancer, turn| rebalancer.on_caught_up(turn, task, is_same));
         self.begin_catch_ups(turn);
     }
 
     fn fail_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        let task = self.catch_ups.get(handle).and_then(|one| one.task.take()).expect("it has an errand");
+        let task = self.catch_ups.get(handle).and_then(|one| one.task.take()).expect("it has a task");
         turn.common.counters.errands_failed += 1;
         self.release_catch_up(handle);
         turn.with_custody(|rebalancer, turn| rebalancer.on_failed(turn, task));

@@ -129,7 +129,7 @@ impl Comparison {
             self.asked.push(node.number);
         }
         let bits = (first.bits + STEP_BITS).min(self.leaf_bits);
-        assert!(!self.asked.is_empty() && bits > first.bits, "each question leads further down the tree");
+        assert!(!self.asked.is_empty() && bits > first.bits, "each request leads further down the tree");
         assert!(self.asked.is_sorted_by(|one, next| one < next), "sums come back in the order of their nodes");
         self.levels = (first.bits, bits);
         Next::Sums { parent_bits: first.bits, bits }
@@ -172,7 +172,7 @@ impl Comparison {
     /// Records that the keys up to `end` have been compared.
     pub(super) fn pass(&mut self, end: u64) {
         let range = self.range.take().expect("keys were asked for");
-        assert!(range.contains(&end), "what was compared is part of what was asked for");
+        assert!(range.contains(&end), "the compared range is within the requested one");
         self.range = end.checked_add(1).filter(|next| next <= range.end()).map(|next| next..=*range.end());
     }
 

@@ -116,7 +116,7 @@ impl Schedule {
 /// Whether this node initiates the partition's exchanges with `node`.
 fn begins(turn: &EventContext<'_>, partition: PartitionId, node: NodeId) -> bool {
     let own = turn.common.node;
-    assert!(own != node, "of two owners one begins");
+    assert!(own != node, "the peer is another node");
     if partition.is_multiple_of(2) { own < node } else { own > node }
 }
 

@@ -78,7 +78,7 @@ impl Supply {
         while !self.waiting.is_empty() && self.budget.has_any(turn.now) {
             let Some(handle) = self.loads.claim() else { return };
             let lacking = self.waiting.pop_front().expect("one waits");
-            *self.loads.get(handle).expect("claimed just now") = Some(lacking);
+            *self.loads.get(handle).expect("just allocated") = Some(lacking);
             self.budget.spend(cost(turn, &lacking));
             let (partition, hash) = (lacking.partition, lacking.hash);
             turn.load(handle.token(0), Home::Owned(partition), &Key { bytes: &[], partition, hash });

@@ -123,7 +123,7 @@ impl Entry {
         let flag = |is_there: bool, flag: u8| if is_there { flag } else { 0 };
         assert!(
             self.forgotten.is_none() || *self == Self { forgotten: self.forgotten, ..Self::default() },
-            "a tombstone has no registers: nobody could read them"
+            "a tombstone has no registers: they are unreadable"
         );
         let founding = self.announced.as_ref().map_or(0, |register| register.value.founding);
         out.push(

@@ -279,7 +279,7 @@ impl ControlNode {
         (self.announce_us, self.next_announce_us) = (None, now_us + self.limits.announce_self_every_us);
         assert!(
             self.announced.incarnation > self.lost_incarnation,
-            "a node does not announce an incarnation that it had used and forgot (rule S1)"
+            "a node does not announce an incarnation that it used and lost (rule S1)"
         );
         let (own, announced) = (self.own, self.announced.clone());
         let known = self.map.get(own).map_or(0, |entry| entry.incarnation_most());
@@ -304,7 +304,7 @@ impl ControlNode {
         // A wall clock beyond `CLOCK_LAST` would produce stamps that peers reject.
         let wall_ms = if self.unix_ms < CLOCK_LAST.unix_ms() { self.unix_ms } else { 0 };
         let clock = self.clock.stamp(wall_ms, above);
-        assert!(clock > above, "what is written is newer than all in the map, or nobody would take it");
+        assert!(clock > above, "a write is newer than all in the map, or peers would ignore it");
         let before = self.placed(node);
         if write(&mut self.map, clock)? {
             self.heard_by.clear();

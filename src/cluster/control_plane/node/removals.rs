@@ -64,7 +64,7 @@ impl Removals {
     pub(super) fn begin(&mut self, now_us: u64, node: NodeId, stamp: Stamp) {
         assert!(
             self.own.is_none_or(|own| own.node == node),
-            "a removal that is forgotten would leave its operator without an answer"
+            "replacing a pending removal would leave its operator without a reply"
         );
         self.own = Some(Own { node, stamp, due_us: now_us + self.wait_us });
     }

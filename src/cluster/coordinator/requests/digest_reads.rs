@@ -162,7 +162,7 @@ impl DigestReads {
         let core = turn.routes.core_for_digests(peer, partition)?;
         self.open.iter().position(|open| (open.0, open.1) == (peer, core)).or_else(|| {
             let id = self.all.claim()?;
-            let batch = self.all.get(id).expect("claimed just now");
+            let batch = self.all.get(id).expect("just allocated");
             (batch.peer, batch.is_late) = (Some(peer), false);
             self.open.push((peer, core, id));
             Some(self.open.len() - 1)
@@ -204,7 +204,7 @@ impl DigestReads {
     }
 
     fn release(&mut self, id: Handle) {
-        let batch = self.all.get(id).expect("it is under way");
+        let batch = self.all.get(id).expect("it is in flight");
         batch.reads.clear();
         batch.questions.clear();
         batch.bytes.clear();
@@ -291,8 +291,8 @@ impl Requests {
         id: Handle,
         tellings: impl Iterator<Item = DigestReply<'a>>,
     ) {
-        let batch = std::mem::take(self.bundles.all.get(id).expect("it is under way"));
-        let peer = batch.peer.expect("a bundle is for a node");
+        let batch = std::mem::take(self.bundles.all.get(id).expect("it is in flight"));
+        let peer = batch.peer.expect("a batch is for a node");
         for (read, telling) in batch.reads.iter().zip(tellings) {
             if !batch.is_late && telling == DigestReply::Same {
                 self.bundles.reads -= 1;
@@ -307,21 +307,21 @@ impl Requests {
                 self.get_timers.set(get_id.slot(), 0);
             }
         }
-        *self.bundles.all.get(id).expect("it is under way") = batch;
+        *self.bundles.all.get(id).expect("it is in flight") = batch;
         self.bundles.release(id);
     }
 
     /// Moves the reads of overdue batches to the slow path.
     pub(super) fn digest_batches_on_time(&mut self, turn: &mut EventContext<'_>) {
         while let Some(slot) = self.bundles.timers.pop_due(turn.now.steady_us) {
-            let id = self.bundles.all.at(slot).expect("a deadline is of a bundle under way");
+            let id = self.bundles.all.at(slot).expect("a deadline is of a batch in flight");
             let batch = self.bundles.all.get(id).expect("it is there");
             if batch.is_late {
                 self.bundles.release(id);
                 continue;
             }
             let mut batch = std::mem::take(batch);
-            let peer = batch.peer.expect("a bundle is for a node");
+            let peer = batch.peer.expect("a batch is for a node");
             batch.is_late = true;
             for read in &mut batch.reads {
                 read.get = self.make_get(turn, (read, peer), &batch.bytes);
@@ -341,7 +341,7 @@ impl Requests {
             return None;
         };
         let key = Key { bytes: &bytes[read.object.end..read.key_end], partition, hash };
-        let get = self.gets.get(id).expect("claimed just now");
+        let get = self.gets.get(id).expect("just allocated");
         get.begin(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes });
         get.resume(turn, (peer, read.begun), &bytes[read.object.clone()]);
         Some(id)

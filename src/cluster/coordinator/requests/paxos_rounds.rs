@@ -31,8 +31,8 @@ impl Requests {
             // The sending core runs one round per key at a time, so it has abandoned its previous one.
             self.on_release(turn, command.origin, hash);
         }
-        let proposer = self.proposers.get(id).expect("claimed just now");
-        assert!(proposer.phase == Phase::Done, "a free place holds no claim that is under way");
+        let proposer = self.proposers.get(id).expect("just allocated");
+        assert!(proposer.phase == Phase::Done, "a free slot holds no Paxos round in flight");
         proposer.begin(command, deletes);
         if self.queue.is_taken(queue_of(hash)) {
             proposer.queue();
@@ -76,12 +76,12 @@ impl Requests {
             self.after_round(turn, round_id);
             return turn.answer_failed(asker, Failure::Busy);
         };
-        let put = self.puts.get(id).expect("claimed just now");
+        let put = self.puts.get(id).expect("just allocated");
         put.begin(turn, command);
         turn.common.request_bytes += put.bytes;
         put.grant = Some(grant);
         put.start(turn, id, Some(&command.write));
-        assert!(!put.is_unstamped(), "a claimed write is stamped or refused at once");
+        assert!(!put.is_unstamped(), "a Paxos write gets a dot or fails at once");
         self.after_round(turn, round_id);
         self.after_put(turn, id);
     }
@@ -131,9 +131,9 @@ impl Requests {
     pub(super) fn after_round(&mut self, turn: &mut EventContext<'_>, mut id: Handle) {
         while self.proposers.get(id).is_some_and(|proposer| proposer.phase == Phase::Again) {
             id = self.renew_round(id);
-            self.proposers.get(id).expect("it is under way").start(turn, id);
+            self.proposers.get(id).expect("it is in flight").start(turn, id);
         }
-        let proposer = self.proposers.get(id).expect("it is under way");
+        let proposer = self.proposers.get(id).expect("it is in flight");
         proposer.schedule(turn);
         let may_wait = proposer.is_counted || turn.common.retry_budget.has_room(&turn.common.limits, 0);
         if proposer.awaits_nodes() && !may_wait {
@@ -156,7 +156,7 @@ impl Requests {
     /// Gives a round a new handle, and keeps its place in the queue.
     fn renew_round(&mut self, id: Handle) -> Handle {
         let renewed = self.proposers.renew(id);
-        let queue = queue_of(self.proposers.get(renewed).expect("it is under way").hash);
+        let queue = queue_of(self.proposers.get(renewed).expect("it is in flight").hash);
         if self.queue.ahead(queue) == Some(id) {
             self.queue.pass(queue, id, renewed);
         }
@@ -164,8 +164,8 @@ impl Requests {
     }
 
     fn end_round(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        let proposer = self.proposers.get(id).expect("it is under way");
-        assert!(proposer.phase == Phase::Done, "a claim ends once");
+        let proposer = self.proposers.get(id).expect("it is in flight");
+        assert!(proposer.phase == Phase::Done, "a round ends once");
         proposer.shrink(turn.common.limits.buffer_keep_bytes);
         self.proposer_timers.clear(id.slot());
         self.proposers.release(id);
@@ -181,7 +181,7 @@ impl Requests {
         while turn.effects.byte_count() < turn.common.limits.turn_bytes_max
             && let Some(slot) = self.proposer_timers.pop_due(turn.now.steady_us)
         {
-            let id = self.proposers.at(slot).expect("a deadline is of a claim under way");
+            let id = self.proposers.at(slot).expect("a deadline is of a round in flight");
             self.proposers.get(id).expect("it is there").on_time(turn, id);
             self.after_round(turn, id);
         }

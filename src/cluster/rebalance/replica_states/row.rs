@@ -39,7 +39,7 @@ impl ReplicaStates {
         let is_serving_now = |node: &NodeId| counted.contains(node) || missing.contains(node);
         let mut row = Row { seats: heirs.iter().copied().filter(is_serving_now).collect(), ..Row::default() };
         row.seats.extend(counted.iter().copied().filter(|node| !heirs.contains(node)));
-        assert!(row.seats.len() <= crate::base::limits::COPIES_MAX, "a partition has a bounded number of seats");
+        assert!(row.seats.len() <= crate::base::limits::COPIES_MAX, "a partition's serving replicas are bounded");
         let seats = row.seats.iter().enumerate();
         let whole = seats.fold(0, |whole, (seat, node)| whole | u32::from(counted.contains(node)) << seat);
         let holds = |node: NodeId| self.said_of(partition, node).is_some_and(State::is_any);

@@ -46,7 +46,7 @@ impl Topology {
     pub(super) fn told_ranges(&self) -> Vec<SlotRange> {
         let mut told: Vec<SlotRange> = Vec::with_capacity(self.ranges.len());
         for SlotRange { first, last, owners } in &self.ranges {
-            let (primary, others) = owners.split_first().expect("every slot has somebody who answers");
+            let (primary, others) = owners.split_first().expect("every slot has a serving node");
             let others = others.iter().filter(|place| self.endpoint(**place).is_up);
             let owners: SmallVec<[u32; 4]> = std::iter::once(primary).chain(others).copied().collect();
             match told.last_mut() {

@@ -41,7 +41,7 @@ impl Asked {
 
     /// Registers a part, and returns the token for its reply. There must be room for it (asserted).
     pub fn insert(&mut self, given: Given) -> u64 {
-        assert!(self.has_room(1), "whoever asks looks whether there is room");
+        assert!(self.has_room(1), "the caller checked for room");
         assert!(given.deadline_us > given.since_us, "a part has time to be answered in");
         self.last_token += 1;
         self.given.insert(self.last_token, given);
