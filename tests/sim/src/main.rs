@@ -144,7 +144,7 @@ impl Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     #[cfg(feature = "mutations")]
-    if (arguments.hunt || arguments.mutation.is_some()) && !annulus_cluster::mutation::COMPILED_IN {
+    if (arguments.hunt || arguments.mutation.is_some()) && !annulus_cluster::base::mutation::COMPILED_IN {
         eprintln!("this build has no deliberate bugs: --hunt and --mutation need --profile sim instead of --release");
         return ExitCode::FAILURE;
     }
