@@ -1,6 +1,6 @@
 //! The protocol version that each feature needs, and whether all members speak it: the gates of a rolling upgrade.
 
-use super::ReplicaStates;
+use super::{Member, ReplicaStates};
 use crate::base::ids::NodeId;
 
 /// The first protocol version whose nodes declare replica states.
