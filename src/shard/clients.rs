@@ -1,11 +1,11 @@
-//! The clients of one core: their connections, what they sent, and their replies on the way back.
+//! The clients of one core: their connections, their input, and their replies.
 //!
 //! ```text
-//! bytes ─▶ input: commands ─▶ routing … execution ─▶ replies, in the commands' order ─▶ one send per turn and client
+//! bytes ─▶ input: commands ─▶ routing … execution ─▶ replies, in command order ─▶ one send per iteration and client
 //! ```
 //!
-//! Invariant: within a client, replies are in command order; `routing/ordering.rs` orders their effects. A list that names a session
-//! keeps its place: else it would later find another client there.
+//! Invariant: within a client, replies are in command order; `routing/ordering.rs` orders their effects. A session's
+//! index is not reused while a list names it, or the list would later find another client there.
 
 pub mod input;
 pub mod pending_acks;
@@ -32,37 +32,37 @@ use replies::Says;
 use session::{Blocked, Requester, Session};
 use sessions::Sessions;
 
-/// Unparsed bytes of a blocked client above which it is not received from.
+/// Receiving pauses when a blocked client has more unparsed bytes than this.
 const BLOCKED_INPUT_BYTES: usize = 64 << 10;
 
-/// See the module.
+/// A core's sessions, and the lists of those that wait or have output.
 #[derive(Default)]
 pub struct Clients {
     pub(super) sessions: Sessions,
-    /// Sessions whose output may have to leave at the end of the turn.
+    /// Sessions that may have output to send at the end of the iteration.
     dirty: Vec<u32>,
     /// Sessions whose output waits a moment for replies that come behind it.
     held: Vec<u32>,
-    /// Sessions that wait until the core or the mesh takes more.
+    /// Sessions that wait for capacity in the core or the mesh.
     busy: Vec<u32>,
     /// Sessions whose next command publishes, and waits for flow control.
     publishers: Vec<u32>,
     /// Subscribers that have much to read.
     lagging: Vec<u32>,
-    /// This turn sends to one of those.
+    /// This iteration sends to a lagging subscriber.
     awaits_sends: bool,
-    /// Sessions that may go on.
+    /// Sessions that were unblocked.
     ready: Vec<u32>,
     /// Emptied output buffers.
     buffers: Vec<Vec<u8>>,
     /// Memory of all sessions' unfinished requests.
     input_bytes: usize,
-    /// Bytes that clients have not read, as of the last look at all of them.
+    /// Bytes that clients have not read, as of the last sweep.
     output_bytes: usize,
 }
 
 impl Clients {
-    /// Sessions, finished connections with late replies included.
+    /// The number of sessions, including closed ones that still wait for replies.
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
@@ -72,7 +72,7 @@ impl Clients {
         self.sessions.is_empty()
     }
 
-    /// True when a session may go on at once.
+    /// Whether an unblocked session waits to run.
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -92,12 +92,12 @@ impl Clients {
         self.sessions.get_mut(index)
     }
 
-    /// Those that are there, as the commands about clients show them.
+    /// The open sessions, as CLIENT LIST and CLIENT KILL see them.
     pub fn list(&self) -> Vec<Listed<'_>> {
         self.sessions.iter().filter(|session| !session.closed).map(Session::listed).collect()
     }
 
-    /// A client has connected.
+    /// Creates the session of a new connection.
     pub fn connect(&mut self, core: &mut Core, connection: ConnectionId, addresses: (SocketAddr, SocketAddr)) {
         let limits = RespLimits {
             bulk_bytes_max: usize::try_from(core.runtime.bulk_bytes_max).expect("checked with the configuration"),
@@ -110,21 +110,21 @@ impl Clients {
         core.counts.set(Metric::ConnectionsOpen, self.sessions.len() as u64);
     }
 
-    /// What clients have written is kept by so many nodes at least, and not more, as far as is known.
+    /// Lowers the guarantee that WAIT reports to these W and DW, for every client that has written.
     pub fn promise_at_most(&mut self, write: u8, durable: u8) {
         for (_, session) in self.sessions.iter_mut().filter(|(_, session)| session.requester.client.has_written) {
             session.requester.client.promised.lower(write, durable);
         }
     }
 
-    /// Memory of requests that have not arrived whole, and of replies that were not read.
+    /// Memory of incomplete requests and unread replies.
     pub fn buffer_bytes(&self) -> usize {
         self.input_bytes + self.output_bytes
     }
 
-    /// Whether a session may hold so many more bytes of a request that has not arrived whole. Unfinished requests have a quarter
-    /// of the core's memory, and at least room for the longest: else clients that send the beginning of large values, and never
-    /// the end, would take all of it.
+    /// Whether a session may buffer `needed` more bytes of an incomplete request. Incomplete requests share a quarter
+    /// of the core's memory, and at least room for the longest. Otherwise clients that start large values and never
+    /// finish them could take all memory.
     pub fn may_hold(&mut self, core: &Core, index: u32, needed: usize) -> bool {
         let input = &self.sessions.get_mut(index).input;
         if input.len() + needed <= limits::SESSION_INPUT_FREE_BYTES || input.capacity() - input.len() >= needed {
@@ -135,10 +135,10 @@ impl Clients {
         self.input_bytes + needed <= most
     }
 
-    /// Counts what a session's unfinished request takes now.
+    /// Updates the memory accounting for a session's incomplete request.
     fn count_input(&mut self, index: u32) {
         let session = self.sessions.get_mut(index);
-        // Memory that is kept for the next request is not held by one.
+        // An empty buffer that is kept for the next request does not count.
         let bytes = if session.input.is_empty() { 0 } else { session.input.capacity() };
         let before = std::mem::replace(&mut session.counted_bytes, bytes);
         assert!(self.input_bytes >= before, "a session's input bytes are counted");
@@ -168,8 +168,8 @@ impl Clients {
         }
     }
 
-    /// Keeps what a session has not run of its input, and notes why it stopped. `rest` is what arrived last and was not taken
-    /// into the session's own buffer; of that buffer `consumed` bytes were run. At least `needed` more bytes will come.
+    /// Buffers a session's unprocessed input, and records why it stopped. `rest` is newly received input that is not in
+    /// the session's own buffer; `consumed` bytes of that buffer were run. At least `needed` more bytes will come.
     pub fn stop_input(
         &mut self,
         core: &mut Core,
@@ -183,7 +183,7 @@ impl Clients {
         if session.requester.closing {
             session.input = Vec::new();
         } else {
-            // A session that waits again and again would else move its whole input for each command.
+            // A session that blocks repeatedly would otherwise move its whole input for each command.
             let keeps_place = blocked != Blocked::No && consumed < session.input.len() / 2;
             session.input_start = if keeps_place { consumed } else { 0 };
             session.consume_input(consumed - session.input_start);
@@ -212,8 +212,8 @@ impl Clients {
         self.mark_dirty(index);
     }
 
-    /// Lets `receive` append to a long request that has not arrived whole, which saves a copy; whether it has. It is told how many bytes
-    /// are missing, and whether they may be waited for together.
+    /// Lets `receive` append directly to a long incomplete request, which saves a copy, and returns whether it did.
+    /// `receive` gets the number of missing bytes, and whether it may wait for all of them at once.
     #[inline]
     pub fn receive_rest(
         &mut self,
@@ -227,7 +227,7 @@ impl Clients {
         if needed == 0 || before + needed < limits::LONG_REQUEST_BYTES || session.is_over() {
             return false;
         }
-        // A slow client would seem idle while its bytes gather.
+        // With an idle timeout, a slow client would seem idle while its bytes accumulate.
         receive(&mut session.input, needed, core.runtime.timeout_s == 0);
         let bytes = (session.input.len() - before) as u64;
         session.requester.client.bytes_in += bytes;
@@ -236,7 +236,7 @@ impl Clients {
         bytes > 0
     }
 
-    /// Notes that a session's output may have to leave.
+    /// Schedules a session for the next flush.
     fn mark_dirty(&mut self, index: u32) {
         let session = self.sessions.get_mut(index);
         if !std::mem::replace(&mut session.dirty, true) {
@@ -244,14 +244,14 @@ impl Clients {
         }
     }
 
-    /// Lets a session go on if nothing keeps it.
+    /// Unblocks a session if nothing blocks it any more.
     fn maybe_unblock(&mut self, index: u32) {
         let session = self.sessions.get_mut(index);
         let Requester { replies, barriers, .. } = &session.requester;
         match session.blocked {
             Blocked::Outstanding if replies.awaits_before(barriers.awaited) => {}
             Blocked::Outstanding | Blocked::SlowReader => {
-                // The reason may change: the reply that it waited for can be more than it has read.
+                // The reason may change: the awaited reply may be so large that the client is now a slow reader.
                 session.blocked = session.requester.why_blocked();
                 self.ready.extend((session.blocked == Blocked::No).then_some(index));
             }
@@ -259,7 +259,7 @@ impl Clients {
         }
     }
 
-    /// The sessions that may run what they have kept; also those that waited for room, unless the core `is_busy` still.
+    /// Takes the unblocked sessions, including those that waited for capacity unless the core `is_busy`.
     pub fn take_ready(&mut self, is_busy: bool) -> Vec<u32> {
         if !is_busy {
             for index in std::mem::take(&mut self.busy) {
@@ -270,8 +270,8 @@ impl Clients {
         std::mem::take(&mut self.ready)
     }
 
-    /// A session goes on; false when its client has gone. It is received from again when it has run most of what it has kept:
-    /// else its input would grow with each wait.
+    /// Prepares to resume a session; false if its client is gone. Receiving resumes only when most of its buffered
+    /// input has run, or the input would grow with each wait.
     pub fn resume(&mut self, core: &mut Core, index: u32) -> bool {
         let session = self.sessions.get_mut(index);
         if session.connection.is_none() || session.closed {
@@ -284,7 +284,7 @@ impl Clients {
         true
     }
 
-    /// A send has ended: more output, or the end of a closing session, may follow.
+    /// Handles the completion of a send. More output, or the close of a closing session, may follow.
     pub fn on_sent(&mut self, core: &mut Core, connection: ConnectionId, buffer: Vec<u8>, sent: bool) {
         let sent_bytes = buffer.len();
         self.recycle(buffer);
@@ -308,24 +308,24 @@ impl Clients {
         }
     }
 
-    /// The client sends no more: what it sent is still run and answered.
+    /// Handles the end of a client's input. After an orderly end, its commands are still run and answered.
     pub fn end_input(&mut self, core: &mut Core, index: u32, orderly: bool) {
         if !orderly {
             return self.close_now(core, index);
         }
         let session = self.sessions.get_mut(index);
         session.ended = true;
-        // A session that is about to be resumed runs what it has kept first.
+        // A session that is about to resume runs its buffered input first.
         if session.blocked == Blocked::No && !self.ready.contains(&index) {
             self.close_after_replies(index);
         }
     }
 
-    /// A connection is closed for good; its id may come again.
+    /// Handles the final close of a connection. Its id may be reused.
     pub fn on_closed(&mut self, core: &mut Core, connection: ConnectionId) {
         let index = self.sessions.disconnect(connection);
         core.node.remove_client(core.number);
-        // Nobody reads what it waited to write, and nothing will unblock it.
+        // Its output will never be read, so no send would unblock it.
         let session = self.sessions.get_mut(index);
         session.abandon();
         core.forget_subscriptions((index, &mut session.requester.client));
@@ -341,14 +341,14 @@ impl Clients {
         self.mark_dirty(index);
     }
 
-    /// The same with all sessions.
+    /// Like `close_after_replies`, for all sessions.
     pub fn close_all_after_replies(&mut self) {
         for index in self.indexes() {
             self.close_after_replies(index);
         }
     }
 
-    /// Gives up those that are still connected.
+    /// Closes all remaining connections at once.
     pub fn abandon_all(&mut self, core: &mut Core) {
         for index in self.indexes() {
             if self.sessions.get_mut(index).connection.is_some() {
@@ -370,7 +370,7 @@ impl Clients {
         }
     }
 
-    /// Closes a client that does not read what it is sent.
+    /// Closes a client that has exceeded its output limit.
     fn close_slow(&mut self, core: &mut Core, index: u32) {
         let session = self.sessions.get_mut(index);
         if !session.closed {
@@ -382,7 +382,7 @@ impl Clients {
         }
     }
 
-    /// Frees a session's place when nothing refers to it any more.
+    /// Frees a session's index when nothing refers to it any more.
     fn maybe_forget(&mut self, core: &mut Core, index: u32) {
         let session = self.sessions.get_mut(index);
         if session.is_finished() && !session.dirty && session.blocked == Blocked::No && !self.ready.contains(&index) {
@@ -393,14 +393,14 @@ impl Clients {
         }
     }
 
-    /// Sends what has gathered.
+    /// Sends the sessions' pending output.
     pub fn flush(&mut self, core: &mut Core) {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.append(&mut self.held);
         for index in dirty.drain(..) {
             self.flush_session(core, index);
         }
-        // Whoever was marked meanwhile leaves with the next turn.
+        // Sessions that became dirty meanwhile are flushed in the next iteration.
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
     }
@@ -418,7 +418,7 @@ impl Clients {
         }
         let Requester { client, replies, closing, .. } = &mut session.requester;
         if replies.has_output() && replies.is_within_burst() && !*closing {
-            // The rest of what it asked for at once is about to come: one send for all is cheaper for both sides.
+            // The rest of this burst's replies will come soon, and one send for all is cheaper for both sides.
             let since = *session.held_since_ns.get_or_insert(core.now.steady_ns);
             if core.now.steady_ns - since < limits::PARTIAL_REPLIES_HOLD.as_nanos() as u64 {
                 self.held.push(index);
@@ -462,7 +462,7 @@ impl Clients {
         self.output_bytes = 0;
         for (index, session) in self.sessions.iter_mut() {
             let client = &session.requester.client;
-            // A subscriber may have nothing to say for ever.
+            // A subscriber may be silent for ever.
             let may_idle = timeout_ms == 0 || client.subscriptions.is_some();
             if !may_idle && session.is_drained() && now.saturating_sub(client.last_ms) > timeout_ms {
                 idle.push(index);
@@ -487,7 +487,7 @@ impl Clients {
     }
 }
 
-/// How much may wait for a client.
+/// The output buffer limit of a client.
 fn output_limit(core: &Core, client: &ClientState) -> OutputLimit {
     core.runtime.output_limit_of(client.subscriptions.is_some())
 }

@@ -1,10 +1,11 @@
-//! From a client's bytes to its commands.
+//! Parses a client's bytes into commands, and runs them.
 //!
-//! Bytes are parsed where they arrived; only an unfinished command is copied, once, into the session's own buffer. A session
-//! that is blocked keeps its bytes unparsed and, when they grow, stops receiving: the kernel's window then slows the client.
+//! Bytes are parsed in the receive buffer; only an incomplete command is copied, once, into the session's own buffer. A
+//! blocked session keeps its bytes unparsed and stops receiving when they grow, so that TCP flow control slows the
+//! client.
 //!
-//! Several commands of a pipeline are parsed before the first is run, so that the memory which their keys need is asked for all
-//! at once. Waiting for memory is most of what a small command costs; here the waits overlap.
+//! Several commands of a pipeline are parsed before the first runs, so that their keys are prefetched together. Cache
+//! misses are most of the cost of a small command, and here they overlap.
 //!
 //! Invariant: looking ahead changes nothing but caches. A command that was parsed ahead and not run is parsed again.
 
@@ -23,19 +24,19 @@ use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
 use crate::shard::routing::dispatch::{Dispatch, Known};
 
-/// Commands parsed ahead at most.
+/// Maximum number of commands that are parsed ahead.
 const COMMANDS_MAX: usize = 16;
 
 /// Why a run over input ended.
 pub enum Ran {
-    /// Every whole command was run; this many more bytes are needed at least.
+    /// Every complete command was run, and more input is needed.
     Exhausted {
-        /// Bytes.
+        /// The minimum number of further bytes.
         needed: usize,
     },
     /// Parts of the last command must be run by this core before the next one.
     Due,
-    /// The session may not go on for now.
+    /// The session is blocked for now.
     Blocked(Blocked),
     /// No further command of this session is run.
     Stopped,
@@ -47,21 +48,21 @@ struct Ahead<'a> {
     args: Range<usize>,
     /// Where it ends, from the start of what was parsed.
     end: usize,
-    /// What is known of it.
+    /// The results of the look-ahead.
     known: Known<'a>,
 }
 
-/// What comes behind the commands.
+/// The input that follows the parsed commands.
 enum Then {
     /// Perhaps more.
     More,
     /// An inline command, which the parser holds.
     Inline { consumed: usize },
-    /// Bytes that are no command.
+    /// Bytes to skip, which hold no command.
     Nothing { consumed: usize },
-    /// A command that has not arrived whole.
+    /// An incomplete command.
     Incomplete { needed: usize },
-    /// Bytes that are no request.
+    /// A protocol error.
     Failed(ProtocolError),
 }
 
@@ -73,8 +74,8 @@ struct Lookahead<'a> {
 }
 
 impl<'a> Lookahead<'a> {
-    /// Parses what `input` begins with, in place of the commands before. A client that may yet log in is not looked ahead of, since
-    /// that changes what is parsed.
+    /// Parses the next commands of `input`, replacing the previous ones. An unauthenticated client gets no look-ahead,
+    /// because AUTH changes the parser's limits.
     fn parse(&mut self, parser: &mut Parser, input: &'a [u8], authenticated: bool) -> Then {
         let most = if authenticated { COMMANDS_MAX } else { 1 };
         self.commands.clear();
@@ -101,7 +102,7 @@ impl<'a> Lookahead<'a> {
         Then::Incomplete { needed: 0 }
     }
 
-    /// Finds the commands' rows and keys, and asks for the memory of the keys.
+    /// Looks up the commands' rows and keys, and prefetches the keys.
     fn warm<D: Disk>(&mut self, dispatch: &Dispatch<'_, D>) {
         let (mut writes, mut only_sets) = (false, true);
         for Ahead { args, known, .. } in &mut self.commands {
@@ -137,14 +138,14 @@ pub fn run<D: Disk>(
             return ran;
         }
         let then = ahead.parse(parser, &input[*start..], dispatch.requester.client.authenticated);
-        // Alone, a command would only wait in another place.
+        // A single command has no other cache miss to overlap with.
         if ahead.commands.len() > 1 {
             ahead.warm(dispatch);
         }
         let parsed_from = *start;
         for command in &ahead.commands {
             if let Some(stopped) = stops(dispatch) {
-                // What was parsed beyond will be parsed again.
+                // The commands that were parsed ahead will be parsed again.
                 parser.reset();
                 return stopped;
             }
@@ -192,7 +193,7 @@ pub fn run<D: Disk>(
     }
 }
 
-/// Runs the inline command that the parser holds. Why it has to wait, if so.
+/// Runs the inline command that the parser holds. Returns the reason if it has to wait.
 fn run_inline<D: Disk>(parser: &Parser, input: &[u8], dispatch: &mut Dispatch<'_, D>) -> Option<Ran> {
     let arguments = parser.arguments(input);
     let args: SmallVec<[&[u8]; 8]> = arguments.iter().collect();
@@ -200,7 +201,8 @@ fn run_inline<D: Disk>(parser: &Parser, input: &[u8], dispatch: &mut Dispatch<'_
     (blocked != Blocked::No).then_some(Ran::Blocked(blocked))
 }
 
-/// Passes over what came of a command that was too long, if there is one. Why nothing else is run now, if so.
+/// Discards the received bytes of an oversized command, if there is one. Returns the reason if no other command can run
+/// now.
 fn pass_over<D: Disk>(
     passing: &mut Option<Box<Passing>>,
     input: &[u8],
@@ -224,7 +226,7 @@ fn pass_over<D: Disk>(
     }
 }
 
-/// Answers a command that is too long.
+/// Replies with an error to an oversized command.
 #[cold]
 pub fn refuse_long(core: &mut Core, requester: &mut Requester, text: &str) {
     core.counts.add(Metric::CommandErrors, 1);
@@ -252,7 +254,7 @@ fn stops<D: Disk>(dispatch: &Dispatch<'_, D>) -> Option<Ran> {
     (blocked != Blocked::No).then_some(Ran::Blocked(blocked))
 }
 
-/// Tells a client that what it sent is no request, and hears it no more.
+/// Replies with a protocol error, and closes the client.
 fn refuse<D: Disk>(dispatch: &mut Dispatch<'_, D>, error: &ProtocolError) {
     let (core, requester) = (&mut *dispatch.core, &mut *dispatch.requester);
     core.counts.add(Metric::ProtocolErrors, 1);

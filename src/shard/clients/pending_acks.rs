@@ -1,47 +1,48 @@
-//! What WAIT and WAITAOF tell a connection: a number that holds unless a write of it is in doubt, which is known when all earlier
-//! replies have come.
+//! The pending acknowledgements of WAIT and WAITAOF. Their replica count holds unless a write of the connection is in
+//! doubt, which is known once all earlier replies have come.
 //!
 //! ```text
-//!  a write ends INDOUBT ──▶ WAIT tells 0, as often as it is asked ──▶ the next write ──▶ what is in force again
+//!  a write ends INDOUBT ──▶ WAIT replies 0, however often it is sent ──▶ the next write ──▶ the normal count again
 //! ```
 //!
-//! Invariant: a reply that waits here is given in its turn, and only after it was known how every earlier write ended.
+//! Invariant: a pending acknowledgement is sent in command order, and only after the outcome of every earlier write is
+//! known.
 
 use std::collections::VecDeque;
 
 use super::replies::{Replies, Says};
 use crate::shard::execution::request::ReplyBytes;
 
-/// How the writes have ended since the last one that WAIT has not told of.
+/// Whether a write of the connection is in doubt, and whether WAIT has reported it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Doubt {
     #[default]
     None,
-    /// One is in doubt.
+    /// A write is in doubt, and WAIT has not reported it.
     Untold,
-    /// The client has heard so from WAIT, and has written nothing since.
+    /// WAIT has reported it, and the client has written nothing since.
     Told,
 }
 
-/// A reply of WAIT's or WAITAOF's.
+/// The two possible replies of a WAIT or WAITAOF.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingAck {
-    /// It holds if no earlier write is in doubt.
+    /// The reply if no earlier write is in doubt.
     pub kept: ReplyBytes,
-    /// Else this is true.
+    /// The reply otherwise.
     pub broken: &'static [u8],
 }
 
-/// See the module.
+/// One connection's pending acknowledgements.
 #[derive(Debug, Default)]
 pub struct PendingAcks {
     doubt: Doubt,
-    /// With the places of their replies, in order.
+    /// Each with its reply slot, in order.
     waiting: VecDeque<(u32, PendingAck)>,
 }
 
 impl PendingAcks {
-    /// The client writes.
+    /// Records a new write, which clears a doubt that was already reported.
     #[inline]
     pub fn note_write(&mut self) {
         if self.doubt == Doubt::Told {
@@ -49,7 +50,7 @@ impl PendingAcks {
         }
     }
 
-    /// Gives a promise at its turn: now, if no reply is outstanding.
+    /// Queues an acknowledgement behind the outstanding replies, or sends it now if there are none.
     pub fn give(&mut self, replies: &mut Replies, promise: PendingAck) {
         if replies.outstanding() > 0 {
             let slot = replies.reserve();
@@ -61,7 +62,7 @@ impl PendingAcks {
         }
     }
 
-    /// A reply that was outstanding has come, and is in its place.
+    /// Records the outcome of a reply that has filled its slot, and sends the acknowledgements that are now due.
     #[inline]
     pub fn on_reply(&mut self, replies: &mut Replies, says: Says) {
         if says == Says::InDoubt {

@@ -1,7 +1,7 @@
-//! Replies of one client in the order of its commands, although some are ready later than others.
+//! A reorder buffer: keeps one client's replies in command order, although they complete out of order.
 //!
-//! A reply that is ready while nothing is outstanding goes straight to the output. Otherwise it takes a *slot*; slots leave
-//! for the output from the front as they become ready.
+//! A reply that is ready while nothing is outstanding goes straight to the output. Otherwise it takes a *slot*. Slots
+//! move to the output from the front as they become ready.
 //!
 //! Invariant: output bytes are in command order, and every slot is filled exactly once.
 
@@ -9,22 +9,22 @@ use std::collections::VecDeque;
 
 use crate::shard::execution::request::Reply;
 
-/// Held bytes above which the gaps that replies left are closed.
+/// The slack in the held bytes above which they are compacted.
 const HELD_SLACK_BYTES: usize = 64 << 10;
 
-/// What a reply that has come says of its command.
+/// The outcome of a command, as its reply reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Says {
     /// It was carried out, or the client wants no reply.
     Done,
     /// It was answered with an error.
     Error,
-    /// Nobody knows whether it was carried out.
+    /// It is unknown whether it was carried out.
     InDoubt,
 }
 
 impl Says {
-    /// Of a whole reply.
+    /// Classifies a complete reply.
     #[inline]
     pub fn of(reply: &[u8]) -> Self {
         match reply.first() {
@@ -35,7 +35,7 @@ impl Says {
     }
 }
 
-/// The place of a reply: where its bytes are held, once they are there.
+/// A reply's slot, with the position of its held bytes once it is filled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Slot {
     Missing,
@@ -47,7 +47,7 @@ enum Slot {
     },
 }
 
-/// Where replies of one client gather.
+/// The pending replies of one client.
 #[derive(Debug, Default)]
 pub struct Replies {
     output: Vec<u8>,
@@ -60,16 +60,16 @@ pub struct Replies {
     held: Vec<u8>,
     /// Bytes of filled slots.
     held_bytes: usize,
-    /// Number of the first slot that belongs to the commands that arrived last, together.
+    /// The first slot of the current burst: the commands that last arrived together.
     burst_slot: u32,
-    /// One of their replies needed no slot.
+    /// A reply of the current burst needed no slot.
     burst_has_direct: bool,
-    /// Bytes that left with the last send, which has not ended.
+    /// Bytes of the send in flight.
     sending_bytes: usize,
 }
 
 impl Replies {
-    /// Commands have arrived together: their replies may leave together.
+    /// Starts a burst of commands that arrived together. Their replies may share one send.
     pub fn begin_burst(&mut self) {
         self.burst_slot = self.first_slot.wrapping_add(u32::try_from(self.slots.len()).expect("slots are bounded"));
         self.burst_has_direct = false;
@@ -81,8 +81,8 @@ impl Replies {
         self.outstanding > 0 && (into_burst > 0 || into_burst == 0 && self.burst_has_direct)
     }
 
-    /// Lets `write` answer the next command. A reply that is ready goes to where it leaves from; for one that comes later a place
-    /// is kept, whose number `write` was given.
+    /// Lets `write` answer the next command. A ready reply is queued for output. A deferred one gets the slot whose
+    /// number `write` was given.
     #[inline]
     pub fn answer(&mut self, write: impl FnOnce(u32, &mut Vec<u8>) -> Reply) -> Says {
         let ahead = u32::try_from(self.slots.len()).expect("slots are bounded by the session");
@@ -119,7 +119,7 @@ impl Replies {
         });
     }
 
-    /// Keeps the place of a reply that comes later; [`Replies::fill`] takes the number.
+    /// Reserves a slot for a deferred reply. [`Replies::fill`] takes its number.
     pub fn reserve(&mut self) -> u32 {
         let mut reserved = 0;
         self.answer(|slot, _| {
@@ -129,7 +129,7 @@ impl Replies {
         reserved
     }
 
-    /// As [`Replies::answer`], for a client that wants no reply. A command that ends later has a place all the same, so that later
+    /// As [`Replies::answer`], for a client that wants no reply. A deferred command still gets a slot, so that later
     /// commands can wait for it.
     pub(crate) fn answer_muted(&mut self, write: impl FnOnce(u32, &mut Vec<u8>) -> Reply) -> Says {
         let mut unsent = Vec::new();
@@ -141,20 +141,20 @@ impl Replies {
         Says::Done
     }
 
-    /// The number of the next place.
+    /// The number of the next slot.
     #[inline]
     pub(crate) fn next_slot(&self) -> u32 {
         // Slots are bounded by the session.
         self.first_slot.wrapping_add(self.slots.len() as u32)
     }
 
-    /// True while a reply is outstanding whose place is before `slot`, a number that [`Replies::next_slot`] gave.
+    /// Whether a reply is outstanding before `slot`, a number that [`Replies::next_slot`] returned.
     #[inline]
     pub(crate) fn awaits_before(&self, slot: u32) -> bool {
         (slot.wrapping_sub(self.first_slot).wrapping_sub(1) as usize) < self.slots.len()
     }
 
-    /// Lets `write` fill a place that was kept; `None` when the reply comes later still. An empty reply stands for none.
+    /// Lets `write` fill a reserved slot; `None` if the reply is deferred again. An empty reply means no reply.
     pub fn fill(&mut self, slot: u32, write: impl FnOnce(&mut Vec<u8>) -> Reply) -> Option<Says> {
         let index = slot.wrapping_sub(self.first_slot) as usize;
         assert!(index < self.slots.len(), "a slot leaves only after it was filled");
@@ -194,7 +194,7 @@ impl Replies {
         Some(says)
     }
 
-    /// Fills a place that was kept with a reply that is ready.
+    /// Fills a reserved slot with a complete reply.
     pub fn fill_with(&mut self, slot: u32, reply: &[u8]) -> Says {
         let filled = self.fill(slot, |out| {
             out.extend_from_slice(reply);
@@ -203,7 +203,7 @@ impl Replies {
         filled.expect("the reply is ready")
     }
 
-    /// The slot at the front has left for the output.
+    /// Removes the front slot, whose reply has moved to the output.
     fn leave(&mut self) {
         assert!(!self.slots.is_empty(), "a sent reply had a slot");
         self.slots.pop_front();
@@ -228,7 +228,7 @@ impl Replies {
         self.held = packed;
     }
 
-    /// True when all replies before this place have left it.
+    /// Whether all replies before this slot have moved to the output.
     pub fn is_next(&self, slot: u32) -> bool {
         slot == self.first_slot
     }
@@ -253,12 +253,12 @@ impl Replies {
         !self.output.is_empty()
     }
 
-    /// Drops the output: nobody reads it. Late replies still find their slots.
+    /// Drops the output of a client that is gone. Late replies still find their slots.
     pub fn drop_output(&mut self) {
         self.output = Vec::new();
     }
 
-    /// Takes the output to send it, leaving `spare` (empty) to gather the next. [`Replies::sent`] follows.
+    /// Takes the output for a send, and leaves the empty `spare` in its place. [`Replies::sent`] follows.
     pub fn take_output(&mut self, spare: Vec<u8>) -> Vec<u8> {
         assert!(spare.is_empty(), "replies are not mixed with what another client was sent");
         assert_eq!(self.sending_bytes, 0, "one send is in flight at a time");
@@ -269,13 +269,13 @@ impl Replies {
         std::mem::replace(&mut self.output, spare)
     }
 
-    /// So many bytes of the output that was taken have been sent; the rest follows.
+    /// Records that `bytes` of the taken output have been sent. The rest follows.
     pub(crate) fn sent_part(&mut self, bytes: usize) {
         assert!(bytes < self.sending_bytes, "a part is less than the whole");
         self.sending_bytes -= bytes;
     }
 
-    /// The last send has ended.
+    /// Records the completion of the last send.
     pub fn sent(&mut self) {
         self.sending_bytes = 0;
     }

@@ -1,4 +1,4 @@
-//! One client of a core: what it is, its bytes that are not yet a command, and its replies in order.
+//! One client of a core: its state, its unparsed input, and its replies in order.
 //!
 //! Invariant: a session outlives its connection until every reply that it waits for has come (see [`Session::is_finished`]),
 //! so a late reply never reaches another client.
@@ -16,10 +16,10 @@ use crate::limits;
 use crate::shard::core::Lone;
 use crate::shard::execution::request::{Reply, ReplyTo};
 
-/// What keeps a session from running its next command.
+/// Why a session cannot run its next command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Blocked {
-    /// Nothing.
+    /// It is not blocked.
     No,
     /// The core or the mesh cannot take more work for now.
     Busy,
@@ -31,17 +31,17 @@ pub enum Blocked {
     Window,
 }
 
-/// An operation beside which nothing else of its client is run.
+/// The state of a command that runs while no other command of its client is in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Alone {
-    /// For earlier replies.
+    /// It waits for earlier replies.
     Waits(Lone),
-    /// Its reply is the only one to come.
+    /// It runs, and its reply is the only one outstanding.
     Runs,
 }
 
-/// Places among a client's replies, each behind its last command of one class that had not taken effect when it was dispatched. A
-/// barrier is passed when all replies before it have come. See `routing/ordering.rs`.
+/// Positions among a client's reply slots, each behind its last command of one class that had not taken effect when it
+/// was dispatched. A barrier is passed when all replies before it have come. See `routing/ordering.rs`.
 #[derive(Debug, Default)]
 pub(crate) struct Barriers {
     /// Behind a command of any class.
@@ -60,10 +60,10 @@ pub(crate) struct Barriers {
     pub(crate) awaited: u32,
 }
 
-/// The part of a session that a command works on while it runs: who asks, and where the reply goes.
+/// The part of a session that a running command uses: the client's state and its replies.
 #[derive(Debug)]
 pub struct Requester {
-    /// The session's place among those of its core.
+    /// The session's index on its core.
     pub index: u32,
     /// The number of its connection, for CLIENT INFO.
     pub connection: usize,
@@ -71,9 +71,9 @@ pub struct Requester {
     pub client: ClientState,
     /// Replies in order.
     pub replies: Replies,
-    /// Whether one of its writes is in doubt, and which replies wait to tell.
+    /// The pending acknowledgements of WAIT and WAITAOF.
     pub promises: PendingAcks,
-    /// A FLUSHDB, a FLUSHALL of the cluster, or a command in several rounds is under way: nothing else is run.
+    /// A FLUSHDB, a cluster-wide FLUSHALL, or a multi-round command is in flight, and no other command runs.
     pub alone: Option<Alone>,
     /// The earlier commands that later ones wait for.
     pub(crate) barriers: Barriers,
@@ -82,7 +82,7 @@ pub struct Requester {
 }
 
 impl Requester {
-    /// Lets `run` answer the current command: into the buffer that it is given, or later under the name that it is given.
+    /// Lets `run` answer the current command: at once into the buffer, or later to the destination that it is given.
     #[inline]
     pub fn answer(&mut self, run: impl FnOnce(ReplyTo, &mut Vec<u8>) -> Reply) -> Says {
         let session = self.index;
@@ -90,7 +90,7 @@ impl Requester {
         if self.client.is_muted() { self.replies.answer_muted(run) } else { self.replies.answer(run) }
     }
 
-    /// Where the reply to the current command goes, which comes later.
+    /// Reserves a slot for the current command's deferred reply, and returns its destination.
     pub fn reserve(&mut self) -> ReplyTo {
         let mut reserved = ReplyTo::Nobody;
         self.answer(|to, _| {
@@ -100,20 +100,20 @@ impl Requester {
         reserved
     }
 
-    /// Answers with what holds only if no earlier write is in doubt.
+    /// Answers a WAIT or WAITAOF, once the outcome of all earlier writes is known.
     pub fn promise(&mut self, promise: PendingAck) {
         if !self.client.is_muted() {
             self.promises.give(&mut self.replies, promise);
         }
     }
 
-    /// Runs an operation that concerns everything written before it and nothing written later: after all replies before its own.
+    /// Queues a command that must see all earlier writes and no later ones. It begins after all earlier replies.
     pub fn run_alone(&mut self, lone: Lone) {
         assert!(self.alone.is_none(), "nothing is run beside it");
         self.alone = Some(Alone::Waits(lone));
     }
 
-    /// A reply has come, or none is waited for: the operation that may begin now.
+    /// The queued command, if it may begin now. Call this after queueing it, and after each reply.
     #[inline]
     pub fn begin_alone(&mut self) -> Option<Lone> {
         self.alone.as_ref()?;
@@ -130,7 +130,7 @@ impl Requester {
         }
     }
 
-    /// What the client may not do more of now, if anything.
+    /// Why the client may not run its next command, if it may not.
     pub fn why_blocked(&self) -> Blocked {
         if self.replies.unread_bytes() > limits::SESSION_OUTPUT_PAUSE_BYTES {
             Blocked::SlowReader
@@ -142,23 +142,23 @@ impl Requester {
     }
 }
 
-/// See the module.
+/// One client's connection, buffers and replies.
 pub struct Session {
-    /// Who asks, and where replies go.
+    /// The client's state and its replies.
     pub requester: Requester,
     /// Its connection, until that is closed.
     pub connection: Option<ConnectionId>,
     /// Turns bytes into commands.
     pub parser: Parser,
-    /// A command that is too long, of which more comes.
+    /// An oversized command whose remaining bytes are being discarded.
     pub passing: Option<Box<Passing>>,
     /// Bytes that are not a whole command yet.
     pub input: Vec<u8>,
     /// Bytes at the start of `input` that were run already. Only a blocked session keeps any.
     pub(crate) input_start: usize,
-    /// Memory of these as it was last counted.
+    /// The input's memory, as last counted.
     pub counted_bytes: usize,
-    /// Bytes that the unfinished command lacks at least.
+    /// The minimum number of bytes that the incomplete command still needs.
     pub needed_bytes: usize,
     /// A send is in flight.
     pub sending: bool,
@@ -166,11 +166,11 @@ pub struct Session {
     pub(crate) unsent_parts: VecDeque<Vec<u8>>,
     /// When a subscriber's last send began, steady nanoseconds.
     pub(crate) send_began_ns: u64,
-    /// The core's list of lagging subscribers has it.
+    /// It is in the core's list of lagging subscribers.
     pub(crate) is_lagging: bool,
-    /// Until when it had read enough, Unix milliseconds.
+    /// When its unread output was last within the soft limit, in Unix milliseconds.
     pub above_soft_since_ms: u64,
-    /// The core's list of sessions to flush has it.
+    /// It is in the core's list of sessions to flush.
     pub dirty: bool,
     /// Since when replies are held back until those behind them are ready, steady nanoseconds.
     pub held_since_ns: Option<u64>,
@@ -229,7 +229,7 @@ impl Session {
         self.input.len().saturating_sub(self.input_start)
     }
 
-    /// Forgets the first `consumed` bytes of the input.
+    /// Drops the first `consumed` bytes of the input.
     pub fn consume_input(&mut self, consumed: usize) {
         assert!(consumed <= self.input.len(), "only what has arrived is consumed");
         if consumed == self.input.len() {
@@ -242,13 +242,13 @@ impl Session {
         }
     }
 
-    /// Runs nothing more of what the client has sent.
+    /// Drops the remaining input, and closes the session once its replies are sent.
     pub fn close_after_replies(&mut self) {
         self.requester.closing = true;
         self.input = Vec::new();
     }
 
-    /// Drops what nobody will read or run any more: its connection has gone.
+    /// Drops the input and output of a session whose connection is gone.
     pub fn abandon(&mut self) {
         assert!(self.connection.is_none(), "a client that is there is told");
         self.blocked = Blocked::No;
@@ -263,12 +263,12 @@ impl Session {
         !self.sending && replies.outstanding() == 0 && !replies.has_output()
     }
 
-    /// True when its place may be given to another client.
+    /// Whether its index may be reused.
     pub fn is_finished(&self) -> bool {
         self.connection.is_none() && self.requester.replies.outstanding() == 0
     }
 
-    /// As the commands about clients show it.
+    /// The session as CLIENT LIST and CLIENT KILL see it.
     pub fn listed(&self) -> Listed<'_> {
         let Requester { index, client, replies, closing, .. } = &self.requester;
         let buffers = Buffers {

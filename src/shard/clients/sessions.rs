@@ -1,6 +1,6 @@
 //! The clients of one core, by index and by connection.
 //!
-//! Invariant: an index is given to another client only after its session is finished.
+//! Invariant: an index is reused only after its session is finished.
 
 use annulus_net::ring::ConnectionId;
 
@@ -15,7 +15,7 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// Adds a client, which is told its index.
+    /// Adds a session, and assigns its index.
     pub fn add(&mut self, mut session: Session) -> u32 {
         let connection = session.connection.expect("a new session has a connection");
         let index = self.free.pop().unwrap_or_else(|| {
@@ -39,7 +39,7 @@ impl Sessions {
         self.by_connection[connection.index()].expect("every connection has a session until it is closed")
     }
 
-    /// Forgets a connection; its id may be given to another client from now on.
+    /// Detaches a connection from its session. Its id may be reused from now on.
     pub fn disconnect(&mut self, connection: ConnectionId) -> u32 {
         let index = self.by_connection[connection.index()].take().expect("a connection is closed once");
         let before = self.get_mut(index).connection.take();
@@ -52,7 +52,7 @@ impl Sessions {
         self.places[index as usize].as_mut().expect("an index is used only until its session is finished")
     }
 
-    /// Frees the place of a finished session.
+    /// Frees the index of a finished session.
     pub fn remove(&mut self, index: u32) {
         let session = self.places[index as usize].take().expect("a session is removed once");
         assert!(session.is_finished(), "a late reply would reach the next client");
@@ -69,7 +69,7 @@ impl Sessions {
         self.places.iter_mut().flatten().map(|session| (session.requester.index, &mut **session))
     }
 
-    /// Number of sessions, finished connections with late replies included.
+    /// The number of sessions, including closed ones that still wait for replies.
     pub fn len(&self) -> usize {
         self.places.len() - self.free.len()
     }

@@ -1,6 +1,7 @@
 //! Published messages at the clients of one core: delivery to subscribers, and the clients' side of flow control.
 //!
-//! A subscriber *lags* while much waits for it. Its output leaves in parts, so that the end of each send shows that it reads.
+//! A subscriber *lags* while much output waits for it. Its output is sent in parts, so that each completed send shows
+//! that it still reads.
 //!
 //! Invariant: publishers wait for a subscriber only until [`limits::SUBSCRIBER_SEND_TIMEOUT`] after its last send began.
 
@@ -16,7 +17,7 @@ use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
 
 impl Clients {
-    /// Gives a message to all clients that subscribe to its channel; how many times.
+    /// Delivers a message to all subscribers of its channel, and returns the number of deliveries.
     pub fn deliver(&mut self, core: &mut Core, message: Message<'_>) -> usize {
         let (mut given, mut slow) = (0, Vec::new());
         for (kind, name, clients) in core.listeners.of(message) {
@@ -29,7 +30,7 @@ impl Clients {
         given
     }
 
-    /// Tells those who watch for it, as clients of Redis Sentinel do, that a member is lost and which node to use instead.
+    /// Publishes Redis Sentinel's failover event to its subscribers: a member is lost, and which node to use instead.
     pub fn tell_of_lost(&mut self, core: &mut Core, lost: &MemberView) {
         let mut slow = Vec::new();
         let watched = Message { is_sharded: false, channel: sentinel::SWITCHED, payload: b"" };
@@ -45,8 +46,9 @@ impl Clients {
         slow.into_iter().for_each(|index| self.close_slow(core, index));
     }
 
-    /// Adds a message to what a client is sent, unless the client is about to go. It comes behind all replies that the client waits
-    /// for, so nobody gets a message before the confirmation of the subscription. A client that has too much to read now is `slow`.
+    /// Appends a message to a client's output, unless the client is closing. It goes behind all outstanding replies, so
+    /// a message never precedes the confirmation of its subscription. A client above its hard output limit is added to
+    /// `slow`.
     fn push_message(
         &mut self,
         core: &Core,
@@ -96,14 +98,14 @@ impl Clients {
         self.awaits_sends |= session.requester.replies.unread_bytes() > limits::SUBSCRIBER_BACKLOG_BYTES;
     }
 
-    /// The sends of the last turn have been made.
+    /// Begins an event-loop iteration. The last iteration's sends have been submitted.
     #[inline]
     pub(crate) fn begin_turn(&mut self) {
         self.awaits_sends = false;
     }
 
-    /// Whether work waits for the end of a send of this turn. The core must not sleep then: a send that the network takes at once
-    /// wakes nobody.
+    /// Whether work waits for a send of this iteration to complete. The core must not sleep then: a send that completes
+    /// at once causes no wake-up.
     pub(crate) fn awaits_sends(&self) -> bool {
         self.awaits_sends
     }
@@ -121,7 +123,7 @@ impl Clients {
         any
     }
 
-    /// Lets the publishers go on that waited for flow control. They take turns at being first, for the first may fill the window.
+    /// Unblocks the publishers that waited for flow control, round-robin, because the first may fill the window.
     #[inline]
     pub(crate) fn release_publishers(&mut self) {
         if self.publishers.is_empty() {
