@@ -1,15 +1,15 @@
-//! What clients are told while a node loads: a thread that accepts them before any core can, answers every command with how
-//! far loading has come, and lets them go when the cores take over.
+//! Answers clients while a node loads. A thread accepts them before any core can, replies LOADING with the progress,
+//! and disconnects them when the cores take over.
 //!
-//! What it is not: a server. It answers what clients greet with (`greeter`), runs no other command and counts nothing; and it shares
-//! nothing with the cores but the listening sockets, of which it has duplicates.
+//! This is not a full server. It answers handshake commands (`greeter`), runs no other command and keeps no metrics. It
+//! shares only the listening sockets with the cores, as duplicates.
 //!
 //! ```text
 //! bind ──▶ Loading::start ──▶ cores recover ──▶ Loading::stop ──▶ phase changes ──▶ cores accept
 //! ```
 //!
-//! Invariant: either this thread accepts or the cores do, never both. What it accepted it has answered before it ends, as far
-//! as the client reads; what it did not accept waits in the kernel for the cores.
+//! Invariant: either this thread accepts or the cores do, never both. It answers the clients that it accepted before it
+//! ends, as far as they read. The others wait in the kernel's backlog for the cores.
 
 mod answer;
 mod client;
@@ -34,9 +34,9 @@ use client::{Client, Next};
 use estimate::Estimate;
 pub(super) use greeter::Greeter;
 
-/// Clients at once; further ones are refused.
+/// Maximum number of clients. Further ones are refused.
 const CLIENTS_MAX: usize = 256;
-/// Clients of one port that are taken in before those that are there get their turn.
+/// Maximum number of accepts on one port before the connected clients are served again.
 const ACCEPTS_PER_TURN: usize = 64;
 /// How long clients that do not read may hold up the end of loading.
 const END_TIMEOUT: Duration = Duration::from_millis(100);
@@ -50,7 +50,7 @@ pub(super) struct Loading {
 }
 
 impl Loading {
-    /// Accepts on duplicates of these sockets from now on. Errors: the kernel's.
+    /// Starts accepting on duplicates of these sockets. Fails if a system call does.
     pub fn start<'a>(
         listeners: impl IntoIterator<Item = &'a OwnedFd>,
         progress: &Arc<Progress>,
@@ -78,8 +78,8 @@ impl Loading {
         Ok(Self { stop, thread: Mutex::new(Some(thread)) })
     }
 
-    /// Ends it. When this returns, nothing is accepted any more and every client has been let go; also for whoever calls it
-    /// while somebody else does.
+    /// Stops the thread. When this returns, nothing is accepted any more and every client is disconnected, also for
+    /// concurrent callers.
     pub fn stop(&self) {
         let mut thread = self.thread.lock().expect("a panic ends the process");
         let Some(thread) = thread.take() else { return };
@@ -97,19 +97,19 @@ impl Drop for Loading {
     }
 }
 
-/// What the thread has.
+/// The thread's state.
 struct Server {
     listeners: Vec<TcpListener>,
     stop: Arc<OwnedFd>,
     clients: Vec<Client>,
     greeter: Greeter,
     estimate: Estimate,
-    /// Not before this: an attempt to accept has failed.
+    /// After a failed accept, the time of the next attempt.
     accepts_from: Instant,
     next_line: Instant,
 }
 
-/// What has something to do.
+/// The sockets that `poll` reported as ready.
 #[derive(Default)]
 struct Ready {
     stop: bool,
@@ -130,14 +130,14 @@ impl Server {
         }
         self.let_go();
         for listener in &self.listeners {
-            // The duplicate shares this with the socket that the cores accept on, and they wait in their ring.
+            // The duplicate shares this flag with the socket that the cores accept on, and they wait in their io_uring.
             if let Err(error) = listener.set_nonblocking(false) {
                 tracing::warn!(%error, "a listening socket cannot be set back to blocking");
             }
         }
     }
 
-    /// Waits until something can be done, at most until the next line of the log.
+    /// Waits until a socket is ready, at most until the next log line is due.
     fn wait(&self) -> Ready {
         let now = Instant::now();
         let listeners = if now < self.accepts_from { &[][..] } else { &self.listeners };
@@ -164,7 +164,7 @@ impl Server {
         }
     }
 
-    /// Reads, answers and writes, where the kernel says that it can be done.
+    /// Reads, answers and writes for the clients that are ready.
     fn serve(&mut self, ready: &[bool]) {
         let mut ready = ready.iter();
         let now = Instant::now();
@@ -208,14 +208,14 @@ impl Server {
         if now >= self.next_line {
             self.next_line = now + LOG_EVERY;
             let loaded = self.estimate.at(now);
-            // Whoever waits for something says so.
+            // A node that waits for a seed logs that itself.
             if loaded.awaited.is_none() {
                 tracing::info!("{}", loaded.line());
             }
         }
     }
 
-    /// Answers what has arrived, and closes every connection once that is sent; only so long for those that do not read.
+    /// Answers the received commands, and closes every connection once its replies are sent, or after `END_TIMEOUT`.
     fn let_go(&mut self) {
         let now = Instant::now();
         let deadline = now + END_TIMEOUT;

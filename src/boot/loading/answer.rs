@@ -9,16 +9,16 @@ use super::estimate::Loaded;
 use super::greeter::Greeter;
 use crate::commands::client_state::ClientState;
 
-/// What becomes of the client behind the reply.
+/// The client's fate after the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Then {
-    /// Its next command.
+    /// Continue with its next command.
     GoOn,
     /// It is closed.
     Close,
 }
 
-/// Answers a command. Nobody is asked for a password for INFO: what it tells here, `/health/ready` tells as well.
+/// Answers a command. INFO needs no password here: `/health/ready` reports the same.
 pub(super) fn answer(
     out: &mut Vec<u8>,
     args: Arguments<'_>,
@@ -39,7 +39,7 @@ pub(super) fn answer(
     Then::GoOn
 }
 
-/// The reply to what is not looked at.
+/// The LOADING error, for every command that is not served yet.
 pub(super) fn refuse(out: &mut Vec<u8>, loaded: &Loaded) {
     let text = match &loaded.awaited {
         Some(awaited) => format!("LOADING Annulus is waiting: {awaited}"),
@@ -48,7 +48,7 @@ pub(super) fn refuse(out: &mut Vec<u8>, loaded: &Loaded) {
     writer::error(out, &text);
 }
 
-/// Whatever sections are asked for: there is nothing to tell in the others.
+/// The reply to INFO, whichever sections are requested: the others have nothing to report yet.
 fn info(loaded: &Loaded) -> String {
     let (percent, eta) = (loaded.percent(), loaded.eta_seconds());
     format!("# Persistence\r\nloading:1\r\nloading_loaded_perc:{percent:.2}\r\nloading_eta_seconds:{eta}\r\n")

@@ -1,7 +1,7 @@
-//! One client of a node that loads: bytes in, replies out, and an orderly end.
+//! One client of a loading node: bytes in, replies out, and a graceful close.
 //!
-//! Invariant: it holds at most [`INPUT_BYTES_MAX`] of what was received, and little more than [`OUTPUT_BYTES_MAX`] of what is to
-//! be sent: it is not read from while it does not read.
+//! Invariant: it buffers at most [`INPUT_BYTES_MAX`] of input, and little more than [`OUTPUT_BYTES_MAX`] of output. A
+//! client that does not read is not read from.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -17,19 +17,19 @@ use super::estimate::Loaded;
 use super::greeter::Greeter;
 use crate::commands::client_state::ClientState;
 
-/// Bytes of one command that are kept until it is whole.
+/// Maximum bytes of an incomplete command.
 pub(super) const INPUT_BYTES_MAX: usize = 64 << 10;
 /// Bytes of replies that may wait before the next command is answered.
 const OUTPUT_BYTES_MAX: usize = 16 << 10;
-/// How long a client that was closed may take to notice.
+/// How long a closing client may take to disconnect.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes that are received at a time.
 const READ_BYTES: usize = 16 << 10;
 
-/// Whether a client stays.
+/// Whether a client stays connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
-    /// It does.
+    /// Keep it.
     Stay,
     /// Its connection is over: drop it.
     Gone,
@@ -38,22 +38,22 @@ pub(super) enum Next {
 /// One connection.
 pub(super) struct Client {
     stream: TcpStream,
-    /// What it has said of itself.
+    /// The connection's settings, such as its name and RESP version.
     state: ClientState,
     parser: Parser,
     /// From the first byte of the command that is not answered yet.
     input: Vec<u8>,
     output: Vec<u8>,
-    /// It sends no more.
+    /// The client has ended its input.
     ended: bool,
-    /// Until when its last replies, and the end, may take: it gets no further ones.
+    /// The deadline of a closing client, which gets no further replies.
     leaves: Option<Instant>,
-    /// It was told that nothing follows.
+    /// The socket's write side is shut down.
     is_shut: bool,
 }
 
 impl Client {
-    /// A client that was just accepted. Errors: it has gone.
+    /// Sets up a client that was just accepted. Fails if it has already disconnected.
     pub fn new(stream: TcpStream, greeter: &mut Greeter) -> io::Result<Self> {
         stream.set_nonblocking(true)?;
         stream.set_nodelay(true)?;
@@ -75,7 +75,7 @@ impl Client {
         &self.stream
     }
 
-    /// What to wait for.
+    /// The events to poll for.
     pub fn interest(&self) -> PollFlags {
         let mut flags = PollFlags::empty();
         flags.set(PollFlags::IN, !self.ended && self.output.len() < OUTPUT_BYTES_MAX);
@@ -88,12 +88,12 @@ impl Client {
         !self.output.is_empty()
     }
 
-    /// True for a client that was closed and does not notice.
+    /// Whether a closing client has passed its deadline.
     pub fn is_overdue(&self, now: Instant) -> bool {
         self.leaves.is_some_and(|until| now >= until)
     }
 
-    /// Takes what has arrived, answers it, and sends what the socket takes.
+    /// Receives the available input, answers it, and sends as much as the socket takes.
     pub fn turn(&mut self, greeter: &Greeter, loaded: &Loaded, now: Instant) -> Next {
         if !self.ended && self.output.len() < OUTPUT_BYTES_MAX && self.receive() == Next::Gone {
             return Next::Gone;
@@ -110,14 +110,14 @@ impl Client {
         if self.ended && !self.has_output() { Next::Gone } else { Next::Stay }
     }
 
-    /// Answers nothing more; what is to be sent is sent, and then the client is told that nothing follows.
+    /// Starts a graceful close: answers nothing more, sends the pending replies, then shuts down the write side.
     pub fn leave(&mut self, now: Instant) {
         self.leaves.get_or_insert(now + LEAVE_TIMEOUT);
         self.input = Vec::new();
         self.shut();
     }
 
-    /// Sends what the socket takes.
+    /// Sends as much output as the socket takes.
     pub fn flush(&mut self) -> Next {
         let mut sent = 0;
         while sent < self.output.len() {
@@ -133,12 +133,12 @@ impl Client {
         Next::Stay
     }
 
-    /// Behind the last reply of a client that leaves. What it still sends is read on, because closing a socket that holds
-    /// unread bytes would take the reply away from it.
+    /// Shuts down the write side after a closing client's last reply. Its input is still read, because closing a socket
+    /// with unread bytes resets the connection and would discard the reply.
     fn shut(&mut self) {
         if self.leaves.is_some() && !self.has_output() && !self.is_shut {
             self.is_shut = true;
-            // It has gone by itself.
+            // An error means that the client has already disconnected.
             let _ = self.stream.shutdown(Shutdown::Write);
         }
     }
@@ -155,7 +155,7 @@ impl Client {
         Next::Stay
     }
 
-    /// Answers commands while there is room for replies; true when whole commands may be left.
+    /// Answers commands while there is room for replies. Returns whether complete commands may be left.
     fn answer(&mut self, greeter: &Greeter, loaded: &Loaded, now: Instant) -> bool {
         let mut used = 0;
         let mut has_more = false;
@@ -175,7 +175,7 @@ impl Client {
                 }
                 Ok(Parsed::Nothing { consumed }) => used += consumed,
                 Ok(Parsed::Incomplete { needed }) if input.len() + needed > INPUT_BYTES_MAX => {
-                    // Where the next command begins is not known then, so this one is the last.
+                    // The start of the next command is then unknown, so this one is the last.
                     answer::refuse(&mut self.output, loaded);
                     self.leave(now);
                 }
@@ -186,7 +186,7 @@ impl Client {
                 }
             }
         }
-        // Nothing is left of a client that leaves.
+        // A closing client's input is already empty.
         self.input.drain(..used.min(self.input.len()));
         if self.input.is_empty() {
             self.input = Vec::new();
@@ -195,7 +195,7 @@ impl Client {
     }
 }
 
-/// Tells a client that there are too many, as far as its socket takes it; there is nothing to wait for.
+/// Sends the "max number of clients" error, best effort and without blocking.
 pub(super) fn refuse(stream: &TcpStream) {
     let reply = b"-ERR max number of clients reached\r\n";
     let _ = rustix::net::send(stream, reply, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);

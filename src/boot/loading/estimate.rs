@@ -1,6 +1,6 @@
-//! How far loading has come at a moment, and how long it will take if it goes on like that.
+//! The progress of loading, and a linear estimate of the remaining time.
 //!
-//! Invariant: what is shown as done is never more than the total beside it.
+//! Invariant: the bytes shown as done never exceed the total.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,17 +9,17 @@ use annulus_engine::Progress;
 
 use crate::boot::awaited::Awaited;
 
-/// The cores' progress, and since when.
+/// The cores' progress, and the start time.
 pub(super) struct Estimate {
     progress: Arc<Progress>,
     awaited: Awaited,
     began: Instant,
 }
 
-/// What is known at one moment.
+/// The progress at one moment.
 #[derive(Debug, Clone)]
 pub(super) struct Loaded {
-    /// What the node waits for before it loads.
+    /// The condition that the node waits for before it loads.
     pub awaited: Option<Arc<str>>,
     done_bytes: u64,
     total_bytes: u64,
@@ -27,15 +27,15 @@ pub(super) struct Loaded {
 }
 
 impl Estimate {
-    /// Loading has begun.
+    /// Starts an estimate at `began`.
     pub fn new(progress: Arc<Progress>, awaited: Awaited, began: Instant) -> Self {
         Self { progress, awaited, began }
     }
 
-    /// How far it has come.
+    /// The progress at `now`.
     pub fn at(&self, now: Instant) -> Loaded {
         let done_bytes = self.progress.bytes_done();
-        // Read afterwards, and it only grows.
+        // Read the total second, because it only grows.
         let total_bytes = self.progress.bytes_total();
         let (awaited, took) = (self.awaited.get(), now.duration_since(self.began));
         Loaded { awaited, done_bytes: done_bytes.min(total_bytes), total_bytes, took }
@@ -48,7 +48,7 @@ impl Loaded {
         if self.total_bytes == 0 { 0.0 } else { self.done_bytes as f64 / self.total_bytes as f64 * 100.0 }
     }
 
-    /// Seconds until the end; −1, as in Redis, while nothing can be said.
+    /// The remaining seconds; −1, as in Redis, while there is no estimate.
     pub fn eta_seconds(&self) -> i64 {
         if self.done_bytes == 0 {
             return -1;

@@ -1,5 +1,5 @@
-//! The commands with which client libraries greet a server, answered while it loads as they are answered afterwards: some
-//! libraries take a refused HELLO for the end, and give up everything that waits.
+//! The handshake commands of client libraries, answered during loading as they are afterwards. Some libraries treat a
+//! refused HELLO as fatal, and fail all queued commands.
 //!
 //! Invariant: nothing here reads or writes keys, or changes the node.
 
@@ -15,29 +15,30 @@ use crate::node::Node;
 use crate::node::core_map::CoreMap;
 use crate::node::telemetry::metrics::NodeMetrics;
 
-/// See the module.
+/// Answers handshake commands while the node loads.
 pub(in crate::boot) struct Greeter {
-    /// As the commands want to see one: with the true configuration, and nothing else. The real one may not be known yet.
+    /// A placeholder for the command handlers, in which only the configuration is real. The node's identity may not be
+    /// known yet.
     node: Node,
     clients: u64,
 }
 
 impl Greeter {
-    /// Of the node with this configuration.
+    /// Creates the greeter of a node with this configuration.
     pub fn new(config: &Config) -> Self {
         let (map, listen) = (CoreMap::new(config.partitions, 1), config.listen);
         let node = Node::new(config.clone(), ([0; 16], 1, 1), "0".repeat(40), map, listen, 0, NodeMetrics::new(1));
         Self { node, clients: 0 }
     }
 
-    /// Somebody has come.
+    /// Creates the state of a new client.
     pub fn welcome(&mut self, peer: SocketAddr, local: SocketAddr) -> ClientState {
         self.clients += 1;
         let is_open = self.node.config.runtime.requirepass.is_none();
         ClientState::new(self.clients, (peer, local), is_open, 0)
     }
 
-    /// Answers a command; false where it has to wait until the node is loaded.
+    /// Answers a handshake command. Returns false for any other command.
     pub fn answer(&self, client: &mut ClientState, args: &[&[u8]], out: &mut Vec<u8>) -> bool {
         let Ok(row) = table::resolve(args[0], args.get(1).copied()) else { return false };
         let Some(command) = row.command().filter(|command| is_greeting(*command)) else { return false };
