@@ -4,10 +4,10 @@
 
 use std::hash::Hasher;
 
-use annulus_cluster::control_plane::control_message::{ControlMessage, Unchecked};
-use annulus_cluster::control_plane::datagram::{Datagram, HEADER_BYTES, NEWS_BYTES, Secrets};
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::limits::ControlLimits;
+use annulus_cluster::control_plane::control_message::{ControlMessage, Unchecked};
+use annulus_cluster::control_plane::datagram::{Datagram, HEADER_BYTES, NEWS_BYTES, Secrets};
 use annulus_cluster::control_plane::membership::{Entry, UnverifiedMembership};
 use libfuzzer_sys::fuzz_target;
 use siphasher::sip::SipHasher24;
