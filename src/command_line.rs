@@ -3,7 +3,8 @@
 //! The names and meaning of commands, flags and exit codes are stable: 0 done, 1 failed while running, 2 wrong flags or
 //! configuration, 3 the preflight check failed, 4 cannot continue as a member of its cluster.
 //!
-//! Invariant: a flag only ever sets the key of the configuration that has its name, so file and flags cannot drift apart.
+//! Invariant: a flag only ever sets the key of the configuration that has its name, so file and flags cannot drift
+//! apart.
 
 pub mod admin;
 pub mod dev;
@@ -152,7 +153,7 @@ struct NodeFlags {
     /// Let the kernel move cores between CPUs, where several nodes or other programs share them
     #[arg(long)]
     unpinned: bool,
-    /// What a reply promises: sync = on stable storage, interval = soon, memory = nothing on disk [default: sync]
+    /// What a reply guarantees: sync = on stable storage, interval = soon, memory = nothing on disk [default: sync]
     #[arg(long, value_name = "sync|interval|memory")]
     durability: Option<String>,
     /// Cache of values, for example 512mb [default: a quarter of --memory-limit]
@@ -161,7 +162,7 @@ struct NodeFlags {
     /// Limit of index, cache and buffers [default: 80 % of the cgroup or machine]
     #[arg(long, value_name = "BYTES")]
     memory_limit: Option<String>,
-    /// Size of the hot log [default: 5 % of the live bytes, at least 256mb]
+    /// Size of the write-ahead log [default: 5 % of the live bytes, at least 256mb]
     #[arg(long, value_name = "BYTES")]
     hot_log_bytes: Option<String>,
     /// Address of health and metrics [default: 127.0.0.1, client port plus 2000]
@@ -173,7 +174,7 @@ struct NodeFlags {
     /// Base port that cluster clients are given; core k is on this port plus 1 plus k [default: the same]
     #[arg(long, value_name = "PORT")]
     announce_port: Option<String>,
-    /// Name of the cluster that the node belongs to; without it the node is alone for ever
+    /// Name of the cluster that the node belongs to; without it the node is standalone
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
     /// File with the cluster's secret, the same on every node: a line, or two while it is replaced
@@ -185,7 +186,7 @@ struct NodeFlags {
     /// Create the cluster when this many nodes with empty directories see each other
     #[arg(long, value_name = "N")]
     found: Option<String>,
-    /// Group of nodes that can fail together, such as a rack: copies are spread over zones
+    /// Group of nodes that can fail together, such as a rack: replicas are spread over zones
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
     /// Address on which to listen for other nodes, TCP and UDP [default: the host of --listen, its port plus 10000]
@@ -194,16 +195,16 @@ struct NodeFlags {
     /// Address at which other nodes reach --peer-listen, as behind NAT [default: --announce-host, or the same]
     #[arg(long, value_name = "HOST:PORT")]
     peer_announce: Option<String>,
-    /// Copies of a key, the same on every node [default: 3]
+    /// Replication factor (N), the same on every node [default: 3]
     #[arg(long, value_name = "N")]
     copies: Option<String>,
-    /// Nodes that must answer a read [default: most of the copies]
+    /// Nodes that must answer a read [default: a majority]
     #[arg(long, value_name = "R")]
     read_quorum: Option<String>,
-    /// Nodes that have a write before it is acknowledged [default: most of the copies]
+    /// Nodes that have a write before it is acknowledged [default: a majority]
     #[arg(long, value_name = "W")]
     write_quorum: Option<String>,
-    /// Nodes that have a write on stable storage before it is acknowledged [default: all with --durability sync, else 0]
+    /// Nodes that have a write on stable storage before it is acknowledged [default: W with --durability sync, else 0]
     #[arg(long, value_name = "DW")]
     durable_quorum: Option<String>,
     /// How long a command may take [default: 1s]
@@ -212,7 +213,7 @@ struct NodeFlags {
     /// While fewer nodes answer than R or W ask for: refuse, or serve with those that do [default: refuse]
     #[arg(long, value_name = "refuse|serve")]
     when_cut_off: Option<String>,
-    /// Remove a member that does not answer for so long, and let others own what it had [default: off]
+    /// Remove a member that does not answer for so long, and rebalance [default: off]
     #[arg(long, value_name = "DURATION")]
     replace_dead_after: Option<String>,
     /// Listen beyond loopback without a password
@@ -240,7 +241,8 @@ struct AdminFlags {
     /// Only for join and leave: the node that is meant, by its id or its HOST:PORT [default: the one that is asked]
     #[arg(long, value_name = "ID|ADDRESS")]
     node: Option<String>,
-    /// Only for leave: answer at once; the node must not be stopped before `admin status` shows that it hands nothing over
+    /// Only for leave: answer at once; the node must not be stopped before `admin status` shows that it hands nothing
+    /// over
     #[arg(long)]
     no_wait: bool,
     /// Only for leave and apply: go on although fewer members remain than a key has copies
@@ -252,7 +254,8 @@ struct AdminFlags {
     /// Only for restore: this partition alone
     #[arg(long, value_name = "N", requires = "data")]
     partition: Option<u16>,
-    /// Only for restore: make the node a member of a new cluster with this name, to recover from a disaster or for a drill
+    /// Only for restore: make the node a member of a new cluster with this name, to recover from a disaster or for a
+    /// drill
     #[arg(long, value_name = "NAME", requires = "data", conflicts_with = "partition", value_parser = crate::config::cluster_name)]
     cluster: Option<String>,
     /// Only for status: print the first line, and exit with 1 unless every key has all of its replicas in working order

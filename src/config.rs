@@ -182,8 +182,8 @@ impl Config {
         Ports::new(self.listen, self.core_count(), self.http, peers)
     }
 
-    /// Size of one core's hot log when the node holds `live_bytes`: what was configured, else 5 % of the live bytes but at
-    /// least 256 MiB a node, and in any case between the smallest and the largest size of a core's log.
+    /// Size of one core's hot log when the node holds `live_bytes`: what was configured, else 5 % of the live bytes but
+    /// at least 256 MiB a node, and in any case between the smallest and the largest size of a core's log.
     pub fn hot_log_bytes_per_core(&self, live_bytes: u64) -> u64 {
         let node = self.hot_log_bytes.unwrap_or(Limits::HOT_LOG_BYTES_MIN_AUTO.max(live_bytes / 20));
         (node / self.cores.len() as u64).clamp(Limits::HOT_LOG_CORE_BYTES_MIN, Limits::HOT_LOG_CORE_BYTES_MAX)
@@ -201,7 +201,8 @@ impl Config {
         }
     }
 
-    /// Every key as (name, value as it would be written, origin), in the order of the documentation. A password is hidden.
+    /// Every key as (name, value as it would be written, origin), in the order of the documentation. A password is
+    /// hidden.
     pub fn listing(&self) -> Vec<(&'static str, String, Origin)> {
         listing::entries(self)
     }

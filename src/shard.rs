@@ -12,8 +12,8 @@
 //! execution runs the command and produces one reply: at once, or later through `answers`
 //! ```
 //!
-//! Invariant: within a client, replies are in command order and a command sees every earlier one on its key; within a key, commands
-//! run in the order in which they reached the key's core.
+//! Invariant: within a client, replies are in command order and a command sees every earlier one on its key; within a
+//! key, commands run in the order in which they reached the key's core.
 
 mod answers;
 pub mod clients;

@@ -1,7 +1,8 @@
-//! The preflight: whether a node with this configuration can run here, test by test, each with its cause and exact remedy.
+//! The preflight: whether a node with this configuration can run here, test by test, each with its cause and exact
+//! remedy.
 //!
-//! `annulus check` prints it; `serve` runs it first, holding the data directory's lock and without trying the ports, which it
-//! is about to bind itself. It changes nothing but the soft descriptor limit, and leaves nothing behind.
+//! `annulus check` prints it; `serve` runs it first, holding the data directory's lock and without trying the ports,
+//! which it is about to bind itself. It changes nothing but the soft descriptor limit, and leaves nothing behind.
 //!
 //! Invariant: every failed test has a remedy.
 

@@ -1,6 +1,7 @@
 //! Stops a node when its parent process exits, even by `kill -9`, which allows no cleanup.
 //!
-//! The parent holds the other end of the node's standard input and writes nothing. When the parent has gone, the kernel closes it.
+//! The parent holds the other end of the node's standard input and writes nothing. When the parent has gone, the kernel
+//! closes it.
 
 use std::io::{self, Read};
 

@@ -152,8 +152,8 @@ fn restore_all(source: &Source, data: &Path, new_cluster: Option<&str>) -> Resul
     ))
 }
 
-/// Copies the first `bytes` of a file and makes the copy `length` long, with zeros that are really written: the log writes into
-/// them in place.
+/// Copies the first `bytes` of a file and makes the copy `length` long, with zeros that are really written: the log
+/// writes into them in place.
 fn copy(from: &Path, to: &Path, bytes: u64, length: u64) -> Result<(), RestoreError> {
     let mut source = File::open(from).map_err(at(from))?.take(bytes);
     let mut target = File::options().write(true).create_new(true).open(to).map_err(at(to))?;

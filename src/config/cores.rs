@@ -1,7 +1,7 @@
 //! Which CPUs the node runs on: `all`, a number of CPUs of the affinity mask, or a list of CPU numbers.
 //!
-//! Invariant: the result is not empty, ascending for a count and `all`, in the order given for a list, without repeats, and
-//! within the affinity mask.
+//! Invariant: the result is not empty, ascending for a count and `all`, in the order given for a list, without repeats,
+//! and within the affinity mask.
 
 /// Highest CPU number that is accepted.
 const CPU_MAX: usize = 8191;

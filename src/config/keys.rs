@@ -1,4 +1,5 @@
-//! The table of keys: every key of the configuration file once, with its section of the listing and its line in the manual.
+//! The table of keys: every key of the configuration file once, with its section of the listing and its line in the
+//! manual.
 
 /// One key of the configuration.
 #[derive(Debug, Clone, Copy)]

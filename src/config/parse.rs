@@ -33,7 +33,8 @@ pub(super) fn bytes(raw: &Raw) -> Result<u64, String> {
     of_units().ok_or_else(|| format!("`{text}` is not a size; write for example 64mb, 1.5gb or 1048576"))
 }
 
-/// The number of bytes that `text` names, `None` when it names none or overflows. No decimals: Redis takes none in CONFIG SET.
+/// The number of bytes that `text` names, `None` when it names none or overflows. No decimals: Redis takes none in
+/// CONFIG SET.
 pub(super) fn bytes_text(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();

@@ -57,7 +57,8 @@ impl Sources {
         Self::default()
     }
 
-    /// Reads a TOML file. Errors: unreadable, too large, not TOML, unknown keys, tables or other values that no key takes.
+    /// Reads a TOML file. Errors: unreadable, too large, not TOML, unknown keys, tables or other values that no key
+    /// takes.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let name: Arc<str> = path.display().to_string().into();
         let failed = |text: String| ConfigError::new("", Origin::File(Arc::clone(&name), 0), text);

@@ -451,8 +451,8 @@ impl Clients {
         }
     }
 
-    /// Closes clients that have been idle for too long, and those that have not read for too long. A node that is cut off
-    /// closes the earlier connections of Sentinel clients too, so that they look for another master.
+    /// Closes clients that have been idle for too long, and those that have not read for too long. A node that is cut
+    /// off closes the earlier connections of Sentinel clients too, so that they look for another master.
     pub fn close_idle(&mut self, core: &mut Core) {
         let timeout_ms = u64::from(core.runtime.timeout_s) * 1000;
         let now = core.now.unix_ms;

@@ -1,6 +1,7 @@
 //! The receiving side of Pub/Sub: published messages and flow-control probes that arrive at a core.
 //!
-//! Invariant: neither waits for the store, so messages keep their order, and a probe arrives behind the messages that it asks about.
+//! Invariant: neither waits for the store, so messages keep their order, and a probe arrives behind the messages that
+//! it asks about.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Operations in flight, by number: the crate `slab` with `u32` keys, which fit into the tokens of queues and of the ring.
+//! Operations in flight, by number: the crate `slab` with `u32` keys, which fit into the tokens of queues and of the
+//! ring.
 //!
 //! Invariant: a number names one value until that is removed; then it may name another. A vacant number panics.
 

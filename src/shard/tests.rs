@@ -1,8 +1,8 @@
-//! Cores driven by hand, over a disk in memory: what clients send, when the disk and the other cores answer, and what must
-//! come back. No socket, no clock, no thread; everything is a function of the test and its seed.
+//! Cores driven by hand, over a disk in memory: what clients send, when the disk and the other cores answer, and what
+//! must come back. No socket, no clock, no thread; everything is a function of the test and its seed.
 //!
-//! [`Cluster`] stands for the driver and the ring: it keeps what they keep (one send in flight per client, an id reused only
-//! after its close) and asserts it.
+//! [`Cluster`] stands for the driver and the ring: it keeps what they keep (one send in flight per client, an id reused
+//! only after its close) and asserts it.
 
 mod admin;
 mod claims;

@@ -1,4 +1,5 @@
-//! Tests of the data directory: its lock, its file system, whether it can be written, direct I/O, its format, its files, space.
+//! Tests of the data directory: its lock, its file system, whether it can be written, direct I/O, its format, its
+//! files, space.
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};

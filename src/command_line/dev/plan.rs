@@ -105,8 +105,8 @@ pub fn nodes(options: &Options) -> Result<Vec<NodePlan>, DevError> {
     Ok((0..options.nodes).map(place).collect())
 }
 
-/// The arguments of one node's process, which shares the machine's CPUs with the others as the kernel sees fit. `memory_bytes` and
-/// `cpus` are the machine's.
+/// The arguments of one node's process, which shares the machine's CPUs with the others as the kernel sees fit.
+/// `memory_bytes` and `cpus` are the machine's.
 pub fn arguments(
     options: &Options,
     plan: &[NodePlan],

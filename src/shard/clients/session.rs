@@ -1,7 +1,7 @@
 //! One client of a core: its state, its unparsed input, and its replies in order.
 //!
-//! Invariant: a session outlives its connection until every reply that it waits for has come (see [`Session::is_finished`]),
-//! so a late reply never reaches another client.
+//! Invariant: a session outlives its connection until every reply that it waits for has come (see
+//! [`Session::is_finished`]), so a late reply never reaches another client.
 
 use std::collections::VecDeque;
 

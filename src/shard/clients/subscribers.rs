@@ -3,7 +3,8 @@
 //! A subscriber *lags* while much output waits for it. Its output is sent in parts, so that each completed send shows
 //! that it still reads.
 //!
-//! Invariant: publishers wait for a subscriber only until [`limits::SUBSCRIBER_SEND_TIMEOUT`] after its last send began.
+//! Invariant: publishers wait for a subscriber only until [`limits::SUBSCRIBER_SEND_TIMEOUT`] after its last send
+//! began.
 
 use super::session::{Blocked, Requester};
 use super::{Clients, output_limit};

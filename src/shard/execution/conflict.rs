@@ -15,8 +15,8 @@ pub(super) struct Conflict {
 }
 
 impl Conflict {
-    /// Whether the write must be made again, given the birth of the key's value. That value may be older than the write. If
-    /// there is none, a command may have deleted the write while an older value hid it.
+    /// Whether the write must be made again, given the birth of the key's value. That value may be older than the
+    /// write. If there is none, a command may have deleted the write while an older value hid it.
     pub(super) fn is_lost(&self, object: &ReadObject<'_>, birth: Option<Dot>) -> bool {
         let is_lost = match birth {
             Some(birth) => !object.is_born_of(birth, self.own.dot) && birth.clock <= self.newest.clock,

@@ -178,8 +178,8 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// Ends a running command with an error. Commands that have waited behind it for two timeouts are refused: each would
-    /// else wait for its own timeout, and a long pipeline would hang for minutes.
+    /// Ends a running command with an error. Commands that have waited behind it for two timeouts are refused: each
+    /// would else wait for its own timeout, and a long pipeline would hang for minutes.
     pub(super) fn fail(
         &mut self,
         core: &mut Core,

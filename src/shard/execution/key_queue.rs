@@ -1,7 +1,7 @@
 //! The order of one connection's commands on one key.
 //!
-//! A command starts only when the connection's earlier commands on its key have ended, so no route, retry or fault below
-//! the executor can reorder them. Three cases need not wait, because they keep the order by themselves:
+//! A command starts only when the connection's earlier commands on its key have ended, so no route, retry or fault
+//! below the executor can reorder them. Three cases need not wait, because they keep the order by themselves:
 //!
 //! * A read starts beside other reads.
 //! * A command joins the CASPaxos rounds of the commands before it, which run their commands in order.

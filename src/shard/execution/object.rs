@@ -80,7 +80,8 @@ impl<'a> ReadObject<'a> {
         })
     }
 
-    /// The write for a change of this object, if it needs one. A new value gets the given value dot, or else is born now.
+    /// The write for a change of this object, if it needs one. A new value gets the given value dot, or else is born
+    /// now.
     pub(super) fn write_of(&self, change: &'a Change, value_dot: Option<Dot>) -> Option<Write<'a>> {
         match change {
             Change::None => None,

@@ -1,4 +1,5 @@
-//! End-to-end flow control of published messages: a sliding window for each pair of a publishing core and a receiving node.
+//! End-to-end flow control of published messages: a sliding window for each pair of a publishing core and a receiving
+//! node.
 //!
 //! ```text
 //! publishing core ── messages … probe ──▶ receiving core ──▶ each core with subscribers: holds the probe while one lags
@@ -10,8 +11,8 @@
 //! publisher's own node has a window too. While any window is full, a client whose next command publishes waits, and
 //! other clients continue.
 //!
-//! A node that loses its link or leaves a probe unanswered is *unresponsive* until it answers one. Publishers do not wait for it,
-//! and messages that its link has no room for are dropped.
+//! A node that loses its link or leaves a probe unanswered is *unresponsive* until it answers one. Publishers do not
+//! wait for it, and messages that its link has no room for are dropped.
 //!
 //! Invariant: a full window has a probe in flight, and stops being full if no reply comes within
 //! [`Window::timeout_us`].
@@ -39,7 +40,8 @@ use crate::shard::execution::request::{ReplyTo, Request};
 use crate::shard::links::Links;
 
 const PROBE: Args<'static> = &[b"PING"];
-/// Set in the token of a probe, whose other bits are its position in the window. Tokens of other requests count up from 1.
+/// Set in the token of a probe, whose other bits are its position in the window. Tokens of other requests count up
+/// from 1.
 const PROBE_TOKEN: u64 = 1 << 63;
 /// A probe is sent once this many bytes are unacknowledged.
 const PROBE_BYTES: u64 = MESSAGES_WINDOW_BYTES / 4;

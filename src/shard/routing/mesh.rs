@@ -286,8 +286,8 @@ impl Mesh {
         Ok(())
     }
 
-    /// Counts a published message of another node that is about to be sent to a core; false when too many wait for that core. No
-    /// client of this core sends them, so congestion would not stop them.
+    /// Counts a published message of another node that is about to be sent to a core; false when too many wait for that
+    /// core. No client of this core sends them, so congestion would not stop them.
     pub(crate) fn admit_published(&mut self, core: u16, bytes: usize) -> bool {
         let Neighbour { requests_out, requests_pushed, published, published_bytes, .. } = self.neighbour(core);
         let taken = *requests_pushed - (limits::MESH_QUEUE_MESSAGES - requests_out.slots()) as u64;

@@ -9,7 +9,8 @@
 //! would miss messages until all nodes knew of it. A lost message is not resent. The reply does not wait for other
 //! nodes, but the next PUBLISH does if they are too far behind: see `flow_control`.
 //!
-//! Invariant: a subscriber gets each message at most once, and those of one publisher in the order of their PUBLISH commands.
+//! Invariant: a subscriber gets each message at most once, and those of one publisher in the order of their PUBLISH
+//! commands.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

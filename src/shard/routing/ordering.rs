@@ -6,12 +6,12 @@
 //! | a plain write, and an EXEC that writes | exact commands, deletes, and an EXEC that writes |
 //! | any, with strict order | all |
 //!
-//! A plain write does not wait here for exact commands on its own key: the key queue puts it behind them, and ends a CASPaxos round
-//! early that cannot succeed.
+//! A plain write does not wait here for exact commands on its own key: the key queue puts it behind them, and ends a
+//! CASPaxos round early that cannot succeed.
 //!
-//! A command that has to wait stays in the session's input, and so do those behind it. A command has taken effect when its reply has
-//! come. On a standalone node it also has when it ran on this core and only its reply waits for the log, so that a pipeline still
-//! shares one commit.
+//! A command that has to wait stays in the session's input, and so do those behind it. A command has taken effect when
+//! its reply has come. On a standalone node it also has when it ran on this core and only its reply waits for the log,
+//! so that a pipeline still shares one commit.
 //!
 //! Invariant: a command that has not taken effect has a reply slot, also under CLIENT REPLY OFF, and is before the
 //! barriers of its class.
@@ -164,8 +164,9 @@ impl<D: Disk> Dispatch<'_, D> {
         matches!(row.route, Route::OneKey | Route::Script) && self.execution.commits.len() > before.commit_waiters
     }
 
-    /// Whether all earlier commands of the client have run on this core's engine. This covers commands of several parts, which
-    /// [`Dispatch::has_run_at_once`] cannot judge; it errs towards waiting while any client's command is unfinished on this core.
+    /// Whether all earlier commands of the client have run on this core's engine. This covers commands of several
+    /// parts, which [`Dispatch::has_run_at_once`] cannot judge; it errs towards waiting while any client's command is
+    /// unfinished on this core.
     fn only_log_is_awaited(&self) -> bool {
         let Self { core, routing, execution, requester, .. } = self;
         let is_quiet = execution.is_idle() && !execution.is_stalled() && execution.readings.is_empty();

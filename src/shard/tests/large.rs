@@ -80,7 +80,8 @@ fn siblings_that_no_store_takes_together_are_not_made() {
     assert_eq!((0..4).map(|node| fleet.refused(node)).sum::<u64>(), 5, "also by the owner that one was passed to");
 }
 
-/// Many clients at once, with more than twice of what links take: they wait for each other, and nobody is refused or in doubt.
+/// Many clients at once, with more than twice of what links take: they wait for each other, and nobody is refused or in
+/// doubt.
 #[test]
 fn large_values_wait_until_those_before_them_are_written() {
     let most = limits().value_bytes_max();

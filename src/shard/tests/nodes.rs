@@ -223,7 +223,8 @@ impl Fleet {
     }
 }
 
-/// Bytes that a node sends its peers in each of some turns of 150 µs, each with a SET of so many bytes, and more to come.
+/// Bytes that a node sends its peers in each of some turns of 150 µs, each with a SET of so many bytes, and more to
+/// come.
 fn sent_while_more_comes(value_bytes: usize) -> [usize; 3] {
     let mut fleet = Fleet::new(3, 1);
     let client = fleet.nodes[0].connect(0);
@@ -482,7 +483,8 @@ fn a_connection_never_makes_siblings_of_its_own_pipelined_writes() {
     );
 }
 
-/// What one node touches while another writes anew, neither knowing of the other, and what is found when they meet again.
+/// What one node touches while another writes anew, neither knowing of the other, and what is found when they meet
+/// again.
 #[test]
 fn touching_an_old_value_does_not_hide_a_newer_one() {
     for touch in ["EXPIRE k 5000", "PERSIST k", "GETEX k EX 5000"] {

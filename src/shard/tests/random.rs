@@ -1,5 +1,5 @@
-//! Random pipelines of several clients on two cores, compared with one map per client: whatever the order in which bytes,
-//! disks and cores come, each client gets the replies of a store of its own.
+//! Random pipelines of several clients on two cores, compared with one map per client: whatever the order in which
+//! bytes, disks and cores come, each client gets the replies of a store of its own.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Transactions, scripts and MSETNX beside other clients, on several cores and nodes. `tests/commands` compares their replies with Redis.
+//! Transactions, scripts and MSETNX beside other clients, on several cores and nodes. `tests/commands` compares their
+//! replies with Redis.
 
 use super::nodes::Fleet;
 use super::*;

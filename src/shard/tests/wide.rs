@@ -63,7 +63,8 @@ fn sorted(mut keys: Vec<String>) -> Vec<String> {
     keys
 }
 
-/// A fleet with keys that were set at all of its nodes, some of which have gone again; the names of those that are there.
+/// A fleet with keys that were set at all of its nodes, some of which have gone again; the names of those that are
+/// there.
 fn filled(nodes: usize, cores: u16) -> (Fleet, Vec<usize>, Vec<String>) {
     fill(Fleet::new(nodes, cores))
 }

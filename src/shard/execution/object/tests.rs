@@ -11,8 +11,8 @@ use crate::commands::table;
 
 const NOW: u64 = 1_700_000_000_000;
 
-/// A run in words: `ASK` if it needs the key, else its reply, and behind `<-` its write: the value, `@` its expiry, `seen`
-/// if it replaces an object, and `of` the clock of its birth.
+/// A run in words: `ASK` if it needs the key, else its reply, and behind `<-` its write: the value, `@` its expiry,
+/// `seen` if it replaces an object, and `of` the clock of its birth.
 fn run(text: &str, object: Option<&[u8]>) -> String {
     let args: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
     let row = table::resolve(args[0], args.get(1).copied()).expect(text);

@@ -8,7 +8,8 @@
 //! All clients set keys in name order, so of two that want the same keys one gets all. Other clients may see the first
 //! keys before the last are set, or before they are rolled back.
 //!
-//! Invariant: no value of another client is replaced or deleted. Unless the reply is 1 or INDOUBT, none of the values stays.
+//! Invariant: no value of another client is replaced or deleted. Unless the reply is 1 or INDOUBT, none of the values
+//! stays.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! MULTI … EXEC, and WATCH: from queued commands to one unit for each key, and from the units' replies to the reply of EXEC.
+//! MULTI … EXEC, and WATCH: from queued commands to one unit for each key, and from the units' replies to the reply of
+//! EXEC.
 //!
 //! ```text
 //! 1  watched keys that are not written   have they changed?
@@ -7,8 +8,8 @@
 //! 4  commands without a key              last, so that a published message follows the writes
 //! ```
 //!
-//! Most transactions have only round 3. A transaction that writes two watched keys is refused: the second could turn out to have changed
-//! when the first is written already.
+//! Most transactions have only round 3. A transaction that writes two watched keys is refused: the second could turn
+//! out to have changed when the first is written already.
 //!
 //! Invariant: when EXEC replies null, nothing was written.
 
