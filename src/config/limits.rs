@@ -45,11 +45,11 @@ impl ConfigLimits {
     pub const MEMORY_CORE_BYTES_MIN: u64 = 16 * MIB;
     /// By default the cache is `memory-limit` divided by this.
     pub const CACHE_SHARE: u64 = 4;
-    /// Minimum hot log of a node when its size is chosen automatically.
+    /// Minimum write-ahead log of a node when its size is chosen automatically.
     pub const HOT_LOG_BYTES_MIN_AUTO: u64 = 256 * MIB;
-    /// Least hot log of a core: four of the smallest segments.
+    /// Least write-ahead log of a core: four of the smallest segments.
     pub const HOT_LOG_CORE_BYTES_MIN: u64 = 16 * MIB;
-    /// Largest hot log of a core.
+    /// Largest write-ahead log of a core.
     pub const HOT_LOG_CORE_BYTES_MAX: u64 = 8 * 1024 * MIB;
 
     /// Default `interval`.

@@ -67,10 +67,10 @@ metrics! {
     Counter MeshReceived "mesh_received" "Messages received from other cores";
     Counter MeshWaits "mesh_waits" "Turns in which a queue to another core was full";
     Counter LogCommits "log_commits" "Group commits that became durable";
-    Counter LogBytes "log_bytes" "Bytes written to the hot log";
-    Counter LogWriteFailures "log_write_failures" "Writes of the hot log that failed";
+    Counter LogBytes "log_bytes" "Bytes written to the write-ahead log";
+    Counter LogWriteFailures "log_write_failures" "Writes of the write-ahead log that failed";
     Gauge LogSegments "log_segments" "Segments of the write-ahead log that hold data";
-    Gauge LogFileBytes "log_file_bytes" "Bytes of the hot log's files";
+    Gauge LogFileBytes "log_file_bytes" "Bytes of the write-ahead log's files";
     Gauge PartitionFiles "partition_files" "Partition files";
     Gauge PartitionRuns "partition_runs" "Sealed runs in partition files";
     Gauge PartitionFileBytes "partition_file_bytes" "Bytes of partition files";
