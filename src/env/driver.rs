@@ -1,5 +1,5 @@
-//! One core's event loop. Each iteration reaps completions, runs the shard and submits its effects, with one system
-//! call.
+//! One core's event loop. Each iteration reaps completions, runs the shard and submits its effects, usually with one
+//! system call.
 //!
 //! The driver is a task of the core's executor, but sleeps in the io_uring instead, so a request neither parks nor
 //! wakes the executor. While background work awaits the executor's own completions, the driver sleeps only briefly and

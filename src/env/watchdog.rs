@@ -57,7 +57,7 @@ impl Watchdog {
         let sleepers: Arc<[Sleeper]> = (0..cores).map(|_| Sleeper::default()).collect();
         let ends = Arc::new(AtomicBool::new(false));
         let (of_thread, must_end) = (Arc::clone(&sleepers), Arc::clone(&ends));
-        let thread = std::thread::Builder::new().name("pulse".into()).spawn(move || beat(&of_thread, &must_end))?;
+        let thread = std::thread::Builder::new().name("watchdog".into()).spawn(move || beat(&of_thread, &must_end))?;
         Ok(Self { sleepers, ends, thread: Some(thread) })
     }
 

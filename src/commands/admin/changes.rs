@@ -354,7 +354,10 @@ mod tests {
             let refusal =
                 parse_request(&view, command, &words.split_whitespace().map(str::as_bytes).collect::<Vec<_>>()).err();
             assert_eq!(refusal.is_some(), is_refused, "{words}: {refusal:?}");
-            assert!(refusal.is_none_or(|text| text.contains("would remain (2) than a key has copies (3)")), "{words}");
+            assert!(
+                refusal.is_none_or(|text| text.contains("would remain (2) than the replication factor (3)")),
+                "{words}"
+            );
         }
     }
 

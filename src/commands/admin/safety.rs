@@ -424,6 +424,6 @@ mod tests {
             )
         );
         view.members[3].role = Role::Active;
-        assert!(line(&view).contains("waits for 10.0.0.4:7379: start it, or: annulus admin remove 10.0.0.4:7379."));
+        assert!(line(&view).contains("wait for 10.0.0.4:7379: start it, or: annulus admin remove 10.0.0.4:7379."));
     }
 }

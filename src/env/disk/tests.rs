@@ -12,8 +12,8 @@ fn a_call_that_hangs_fails_alone() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     mknodat(CWD, path("pipe"), FileType::Fifo, Mode::RWXU, 0).unwrap();
-    let pulse = crate::env::watchdog::Watchdog::start(1).unwrap();
-    let gate = pulse.gate(0);
+    let watchdog = crate::env::watchdog::Watchdog::start(1).unwrap();
+    let gate = watchdog.gate(0);
     gate.attach();
     glommio::LocalExecutor::default().run(async {
         let disk = RingDisk::new(directory.path(), None);

@@ -1,4 +1,4 @@
-//! The fault that the pulse is for, caused on a real executor.
+//! The fault that the watchdog is for, caused on a real executor.
 //!
 //! The executor arms its pre-emption timer with a system call, and looks at the timer before it runs a task. A signal
 //! that arrives during that call is handled between the two. Its handler here outlasts the timer, as a thread does that
@@ -70,8 +70,8 @@ fn an_executor_that_is_pre_empted_before_it_ran_anything_goes_on() {
     };
     // SAFETY: the handler sleeps and adds to an atomic number; both are async-signal-safe.
     unsafe { signal_hook::low_level::register(STALL_SIGNAL, stall) }.expect("the signal can be caught");
-    let pulse = Watchdog::start(1).expect("threads can be started");
-    let (gate, sleeper) = (Arc::new(pulse.gate(0)), &pulse.sleepers[0]);
+    let watchdog = Watchdog::start(1).expect("threads can be started");
+    let (gate, sleeper) = (Arc::new(watchdog.gate(0)), &watchdog.sleepers[0]);
     let of_executor = Arc::clone(&gate);
     let executor = std::thread::spawn(move || {
         of_executor.attach();
@@ -100,19 +100,19 @@ fn an_executor_that_is_pre_empted_before_it_ran_anything_goes_on() {
     });
     ENDS.store(true, Ordering::SeqCst);
     gate.open();
-    wait_until("the pulse to wake the executor", &|| executor.is_finished());
+    wait_until("the watchdog to wake the executor", &|| executor.is_finished());
     executor.join().expect("the executor ends");
 }
 
 #[test]
-fn a_closed_gate_lets_the_thread_sleep_and_ends_with_the_pulse() {
-    let pulse = Watchdog::start(2).expect("threads can be started");
-    let gates = [pulse.gate(0), pulse.gate(1)];
+fn a_closed_gate_lets_the_thread_sleep_and_ends_with_the_watchdog() {
+    let watchdog = Watchdog::start(2).expect("threads can be started");
+    let gates = [watchdog.gate(0), watchdog.gate(1)];
     gates.iter().for_each(Gate::close);
-    assert!(pulse.sleepers.iter().all(|sleeper| !sleeper.may_sleep.load(Ordering::Acquire)));
+    assert!(watchdog.sleepers.iter().all(|sleeper| !sleeper.may_sleep.load(Ordering::Acquire)));
     gates[1].open();
-    assert!(pulse.sleepers[1].may_sleep.load(Ordering::Acquire));
+    assert!(watchdog.sleepers[1].may_sleep.load(Ordering::Acquire));
     drop(gates);
-    assert!(pulse.sleepers.iter().all(|sleeper| !sleeper.may_sleep.load(Ordering::Acquire)));
-    drop(pulse);
+    assert!(watchdog.sleepers.iter().all(|sleeper| !sleeper.may_sleep.load(Ordering::Acquire)));
+    drop(watchdog);
 }

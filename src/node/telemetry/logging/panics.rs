@@ -87,7 +87,7 @@ mod tests {
 
     fn run_child(kind: &str) -> String {
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "node::logging::panics::tests::child", "--nocapture"])
+            .args(["--exact", "node::telemetry::logging::panics::tests::child", "--nocapture"])
             .env(CHILD, kind)
             .env("RUST_BACKTRACE", "0")
             .output()
