@@ -1,4 +1,4 @@
-//! What the command line means.
+//! Tests of command-line parsing.
 //!
 //! Invariant: every flag is given once here, or in the tests of its subcommand.
 

@@ -10,7 +10,7 @@ pub struct ErrorReply {
     pub begins: &'static str,
     /// The cause, in Markdown.
     pub why: &'static str,
-    /// What to do, in Markdown.
+    /// The remedy, in Markdown.
     pub remedy: &'static str,
 }
 

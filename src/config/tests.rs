@@ -1,4 +1,4 @@
-//! What the configuration promises: defaults, ranges, places of errors, relations, the listing.
+//! Tests of the configuration: defaults, ranges, error locations, relations between settings, the listing.
 
 use std::time::Duration;
 

@@ -118,7 +118,8 @@ mod tests {
         map
     }
 
-    /// Who node 9 finds that it was, asked every second, when those that are `up` are heard.
+    /// Polls every second, with the nodes in `up` reachable, until node 9 finds its former id. Returns the second and
+    /// the id.
     fn found(members: &[(u64, u16, bool)], up: &[u64]) -> Option<(u64, u64)> {
         let (map, mut former) = (map(members), Former::default());
         let is_up = |node: NodeId| up.contains(&node.raw());

@@ -132,7 +132,7 @@ mod tests {
     fn one_too_many_is_no_founder() {
         let four = [(1, 3, false), (2, 3, false), (3, 3, false), (4, 3, false)];
         assert_eq!(of(4, &four), FoundingStep::Wait { seen: 3 });
-        // Who is Active is chosen before who is not.
+        // Active members are chosen first.
         assert_eq!(of(3, &[(1, 3, false), (2, 3, false), (3, 3, false), (4, 3, true)]), FoundingStep::Wait { seen: 3 });
         assert_eq!(of(4, &[(1, 3, true), (2, 3, true), (3, 3, true), (4, 3, false)]), FoundingStep::Late);
         assert_eq!(of(4, &[(1, 0, true), (4, 3, false)]), FoundingStep::Late, "a cluster that stands");

@@ -1,7 +1,7 @@
 //! Control planes in threads of one process, on sockets of 127.0.0.1, with cores that only carry messages.
 //!
-//! What depends on time is waited for, for as long as a slow machine may take; what must not happen is looked for after
-//! something else has happened.
+//! Tests wait for timed events as long as a slow machine may need. They check that an event has not happened only after
+//! another one has.
 
 mod world;
 
@@ -312,7 +312,7 @@ fn a_dead_node_that_is_told_to_leave_is_removed() {
     world.until("nobody waits for it", |world| (0..2).all(|at| world.role(at, 2) == Role::Removed));
 }
 
-/// What may be lacking is remembered by the holdings from then on.
+/// From then on the replica states record that data may be missing.
 #[test]
 fn who_may_lack_something_says_so_and_has_it_stored() {
     let mut world = founded();

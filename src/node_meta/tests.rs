@@ -247,7 +247,7 @@ fn logs_without_meta_are_not_taken_over() {
     assert!(!directory.path().join(FILE_NAME).exists());
 }
 
-/// What the first version of this program has written, in the bytes that it wrote.
+/// The fixture holds the exact bytes that the first version of this program wrote.
 #[test]
 fn the_first_format_is_read_and_was_never_in_a_cluster() {
     let bytes = include_bytes!("../../tests/fixtures/format-1/data/node.meta");

@@ -35,7 +35,7 @@ fn accepted(peer: PeerCore) -> Connected {
 /// Channels and bytes.
 type Messages = Vec<(u8, Vec<u8>)>;
 
-/// What a buffer holds, as the other end finds it.
+/// The messages in a buffer, as the receiver decodes them.
 fn messages(buffer: &[u8]) -> Messages {
     let mut link = Link::new(PeersLimits::PRODUCTION.link, 0);
     let mut found = Vec::new();
@@ -197,7 +197,7 @@ fn a_link_that_ends_is_closed_once_and_its_node_told_of() {
     let (_, buffer) = peers.next_send().unwrap();
     peers.on_ended(connection(0));
     assert_eq!(lost(&mut peers), [7]);
-    // What still comes of it is of no interest.
+    // Late events of the lost connection are ignored.
     peers.on_sent(connection(0), buffer, false, 0);
     peers.on_received(connection(0), b"noise", 0, &mut |_, _, _| unreachable!());
     peers.on_ended(connection(0));

@@ -22,7 +22,7 @@ pub(super) enum Drain {
     Done,
 }
 
-/// What a core's driver does next.
+/// The next action of a core's driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
     /// Run another event-loop iteration.

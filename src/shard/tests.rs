@@ -47,7 +47,7 @@ use support::{Random, bulk, encode, encode_command, key_of};
 
 const START_MS: u64 = 1_800_000_000_000;
 const NODE_ID: u64 = 77;
-/// What one receive brings at most.
+/// The maximum size of one receive.
 const RECEIVE_BYTES: usize = 16 << 10;
 
 thread_local! {
@@ -123,7 +123,7 @@ struct LinkEnd {
 struct Cluster {
     node: Arc<Node>,
     links: Vec<LinkEnd>,
-    /// Of which core, and what.
+    /// Dial requests, by core.
     dials: Vec<(usize, DialRequest)>,
     cores: Vec<Core>,
     clients: Vec<Client>,
@@ -136,7 +136,7 @@ struct Cluster {
     /// A new incarnation is given as soon as it is needed.
     gives_incarnations: bool,
     needs_incarnation: Vec<usize>,
-    /// What operators want, by core.
+    /// Admin requests, by core.
     operations: Vec<(usize, Operation)>,
 }
 
@@ -279,7 +279,7 @@ impl Cluster {
         })
     }
 
-    /// What a client sent arrives, as far as the core receives it.
+    /// Delivers a client's bytes, if the core is receiving.
     fn arrive(&mut self, client: usize) -> bool {
         let at = &mut self.clients[client];
         if !at.receives || at.fin_seen || at.closed {
@@ -296,7 +296,7 @@ impl Cluster {
         ends || !arrived.is_empty()
     }
 
-    /// What became of sends and closes.
+    /// Completes sends and closes.
     fn finish_socket_operations(&mut self, core: usize) -> bool {
         let Core { shard, free, .. } = &mut self.cores[core];
         let mut any = false;
@@ -414,7 +414,7 @@ impl Cluster {
                 .cores
                 .iter()
                 .any(|core| !core.shard.execution.commits.is_empty() || !core.shard.execution.stalled.is_empty());
-            // What failed in the background is tried again after a second.
+            // Failed background work is retried after a second.
             if quiet >= if waits { 3000 } else { 50 } {
                 return;
             }

@@ -93,7 +93,7 @@ fn every_bit_of_a_version_counts_in_every_sum() {
     }
 }
 
-/// What is on disk and on the wire stays: a node of this version compares its sums with those of the next.
+/// The sums on disk and on the wire must not change: a node compares its sums with those of the next version.
 #[test]
 fn the_sums_of_a_known_item() {
     let item = item_of(IndexHash { high: 0x0123_4567_89ab_cdef, low: 0x42 }, dot(1 << 40, 0x0007_0001));

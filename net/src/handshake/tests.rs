@@ -44,7 +44,7 @@ fn pair() -> (Side, Side) {
 
 const LINK: Wish = Wish::Link { node: 8, from_core: 2, to_core: 3 };
 
-/// What was sent, in its order, the dialler's first.
+/// The frames sent, in order, starting with the dialler's.
 type Frames = Vec<Vec<u8>>;
 
 /// How it ended for the dialler, and for the acceptor.

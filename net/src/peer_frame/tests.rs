@@ -10,7 +10,7 @@ fn framed(label: Label, payload: &[u8]) -> Vec<u8> {
     out
 }
 
-/// What a decoder finds when the bytes come in pieces of that length.
+/// Decodes `bytes`, delivered in pieces of `piece_bytes`.
 fn decode(bytes: &[u8], piece_bytes: usize) -> (Vec<(Label, Vec<u8>)>, Option<FrameError>) {
     let mut decoder = FrameDecoder::new();
     let mut frames = Vec::new();

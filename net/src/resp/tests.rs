@@ -1,4 +1,4 @@
-//! What the parser promises: the same result however the bytes are cut, the texts of Redis, and every limit.
+//! The parser's guarantees: the same result however the input is split, Redis' error texts, and every limit.
 
 use super::*;
 use crate::limits::{BULK_BYTES_CEILING, Limits};
@@ -13,7 +13,7 @@ const SMALL: Limits = Limits {
     unauthenticated_bulk_bytes_max: 30,
 };
 
-/// What a stream of bytes turned into.
+/// One result of parsing a byte stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Seen {
     Command(Vec<Vec<u8>>),
@@ -212,7 +212,7 @@ fn a_large_argument_tells_what_it_needs_and_costs_nothing_while_it_arrives() {
     assert_eq!(parser.arguments(&whole)[2].len(), bytes);
 }
 
-/// Whoever reads no more than what is needed at least never reads into the next command.
+/// A caller that reads only `needed` bytes never reads into the next command.
 #[test]
 fn the_hint_never_leads_beyond_the_command() {
     let whole = b"*3\r\n$3\r\nSET\r\n$10\r\n0123456789\r\n$0\r\n\r\n";

@@ -291,7 +291,7 @@ fn a_paused_connection_receives_nothing_until_it_is_resumed() {
     bench.until("bytes arrive", |bench| bench.bytes() > 1 << 20);
     bench.ring.pause(id);
     bench.ring.pause(id);
-    // What was under way when the pause reached the kernel.
+    // Collect the receives that were in flight when the pause reached the kernel.
     bench.turn(Wait::No);
     bench.turn(Wait::No);
     let at_pause = bench.bytes();

@@ -76,7 +76,7 @@ fn ask_one(stream: &TcpStream, bytes: &[u8]) -> String {
     ask(stream, bytes, 1).remove(0)
 }
 
-/// What comes until the end of the connection, which has to be orderly.
+/// Reads until the connection closes, which it must do cleanly.
 fn rest(mut stream: &TcpStream) -> String {
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
@@ -273,7 +273,7 @@ fn the_cores_get_their_sockets_back() {
     assert_eq!(Arc::strong_count(&progress), 1, "the thread has gone");
     for (listener, address) in listeners.into_iter().zip(addresses) {
         assert!(!rustix::fs::fcntl_getfl(&listener).unwrap().contains(OFlags::NONBLOCK));
-        // Whoever comes now waits for the cores, and nobody else has the socket any more.
+        // A new client now waits for the cores, and no duplicate of the listening socket remains.
         let mut client = TcpStream::connect(address).unwrap();
         let listener = TcpListener::from(listener);
         let (mut served, _) = listener.accept().unwrap();

@@ -80,7 +80,7 @@ mod tests {
 
     const ONE: f64 = (1u64 << FRACTION_BITS) as f64;
 
-    /// What the processor makes of it, and how far it may be off.
+    /// The floating-point result, and its tolerance.
     fn expected(number: u64) -> (f64, f64) {
         let distance = u64::MAX - number;
         // Near 1 the distance from 1 is exact in a double, the number is not.

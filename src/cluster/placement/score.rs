@@ -97,8 +97,8 @@ mod tests {
         }
     }
 
-    /// Of two nodes with weights 1 and 3 the second has the better score three times out of four; and any two nodes'
-    /// draws are as good as independent.
+    /// A node of weight 3 outscores a node of weight 1 three times out of four, and any two nodes' draws are nearly
+    /// independent.
     #[test]
     fn nodes_draw_independently_and_by_weight() {
         let (mut wins, mut product, mut trials) = (0u32, 0.0, 0u32);

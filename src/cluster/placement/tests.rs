@@ -170,7 +170,7 @@ fn thirty_nodes_are_balanced() {
     }
 }
 
-/// Of what has to move at least when a node joins or leaves: the mean of several clusters, and the worst.
+/// Data moved when a node joins or leaves, relative to the minimum: the mean of several clusters, and the worst.
 #[test]
 fn little_moves() {
     for (partitions, nodes, zones) in [(1024, 6, 3), (1024, 12, 3), (1024, 24, 6), (4096, 24, 6), (1024, 30, 1)] {

@@ -13,7 +13,7 @@ use coordinator::Coordinator;
 struct Counting;
 
 thread_local! {
-    /// Of this thread: the test's own harness has another.
+    /// Counted per thread, because the test harness runs on another.
     static COUNT: Cell<u64> = const { Cell::new(0) };
 }
 

@@ -75,6 +75,6 @@ fn kill_filters() {
     for (text, expected) in bad {
         assert_eq!(Filter::of_kill(&args(text), Some(1)).unwrap_err(), expected, "{text}");
     }
-    // What the cores get.
+    // The filter as the cores receive it.
     assert!(!Filter::of_kill(&args("TYPE normal NOTID 2"), None).unwrap().fits(&client(2), 0));
 }

@@ -1,4 +1,4 @@
-//! What the commands ask for, and what their answers look like.
+//! The requests that the commands make, and the format of their replies.
 
 use annulus_object::{Actor, Clock, SiblingRef, encode_object};
 

@@ -83,7 +83,7 @@ fn hot_parameters_change_and_read_back() {
     {
         assert_eq!(read(&config, name), value);
     }
-    // What can be set can be set to what is read, too.
+    // Every runtime setting accepts the value that reading it returns.
     for (name, value) in get(&config, &config.runtime, is_hot) {
         assert_eq!(change(&config, &[(name, &value)]).as_ref(), Ok(&config.runtime), "{name} {value}");
     }

@@ -76,8 +76,8 @@ mod tests {
 
     use super::*;
 
-    /// Of node 1 of four, with 16 partitions: it has given the first up in its incarnation 7, and has all of the
-    /// others.
+    /// The fixture is from node 1 of four, with 16 partitions. It gave up the first in incarnation 7, and is a complete
+    /// replica of the others.
     #[test]
     fn format_1_is_read() {
         let stored = include_bytes!("../../../tests/fixtures/holdings-1");

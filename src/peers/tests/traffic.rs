@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What happens next, each by a number that says to whom.
+/// One step of a test; a number selects its target.
 #[derive(Debug, Clone)]
 enum Step {
     Send(usize, usize),
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// What every turn does.
+    /// The work of every event-loop iteration.
     fn settle(&mut self) {
         for side in 0..2 {
             while let Some(at) = self.sides[side].next_close() {

@@ -1,8 +1,8 @@
 //! A key as its replicas returned it, and the write that follows from a command's change.
 //!
-//! Of several siblings the key's value is the newest that is neither a tombstone nor expired. A value's age is its
-//! *birth*: the dot of the write that created it, which later writes keep as their value dot (rule S10). So a rewrite
-//! of an old value neither hides a concurrent SET nor escapes a FLUSHALL.
+//! The key's value is the newest sibling that is neither a tombstone nor expired. A value's age is its *birth*: the dot
+//! of the write that created it, which later writes keep as their value dot (rule S10). So a rewrite of an old value
+//! neither hides a concurrent SET nor escapes a FLUSHALL.
 
 use std::borrow::Cow;
 

@@ -37,7 +37,7 @@ fn status_of_the_node_and_of_every_core() {
             ("version", vec![env!("CARGO_PKG_VERSION")]),
             ("phase", vec!["ready"]),
             ("durability", vec!["sync"]),
-            // Of the node, of its member, and of the cluster.
+            // Reported three times: for the node, its member entry, and the cluster.
             ("partitions", vec![":1024"; 3]),
             ("clients", vec![":2"]),
             ("members_active", vec![":1"]),

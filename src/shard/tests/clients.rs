@@ -140,7 +140,7 @@ fn who_was_refused_as_another_user_does_not_go_on_as_the_one_before() {
     cluster.expect(client, "DEL k; AUTH secret; GET k", &[refused, "+OK|", "$1|v|"]);
 }
 
-/// A page that somebody visits may have the browser send this.
+/// Cross-protocol scripting: a web page can make a browser send this.
 #[test]
 fn what_comes_behind_a_line_of_another_protocol_is_no_command() {
     let mut cluster = Cluster::new(1, 0);

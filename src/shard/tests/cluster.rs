@@ -28,7 +28,7 @@ fn publish(cluster: &Cluster, number: u64, third_is_up: bool) {
     cluster.node.view.publish(example::view(OWN, number, 1024, 3, &members));
 }
 
-/// What operators wait for, all of one core.
+/// Takes the pending admin requests, which must all come from `core`.
 fn operations(cluster: &mut Cluster, core: usize) -> Vec<Operation> {
     let wanted = std::mem::take(&mut cluster.operations);
     assert!(wanted.iter().all(|(of, _)| *of == core));

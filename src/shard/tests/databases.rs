@@ -16,7 +16,7 @@ fn keys(reply: &str) -> Vec<String> {
     keys
 }
 
-/// What a chain of SCANs shows.
+/// The keys that a full SCAN iteration returns.
 fn scanned(cluster: &mut Cluster, client: usize) -> Vec<String> {
     let (mut found, mut cursor) = (BTreeSet::new(), "0".to_owned());
     for _ in 0..1000 {
@@ -91,7 +91,7 @@ fn flushdb_deletes_one_database() {
         let set: String = (0..3000).map(|number| format!("SET key:{number} {database};")).collect();
         assert!(cluster.ask(client, &set).iter().all(|said| said == "+OK|"));
     }
-    // What the client sends before it goes, and what it sends behind it stays.
+    // The client's writes before FLUSHDB are deleted, and those after it stay.
     cluster.expect(
         client,
         "SELECT 1; SET before 1; FLUSHDB; SET behind 1; DBSIZE; KEYS *",

@@ -173,7 +173,7 @@ fn commands_that_waited_for_a_key_come_before_what_stalled_later() {
     cluster.expect(client, "GET k", &["$7|stalled|"]);
 }
 
-/// Clients come and go, and writes fail: whoever stays gets a reply to each command, and the node ends.
+/// Clients come and go, and writes fail: each remaining client gets a reply to every command, and the node shuts down.
 #[test]
 fn faults_and_departures_leave_nobody_without_a_reply() {
     let mut failed_calls = 0;

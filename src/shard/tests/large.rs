@@ -200,7 +200,7 @@ fn a_core_that_waits_for_others_as_much_as_it_may_says_so() {
         fleet.nodes[0].say(*other, &"DBSIZE;".repeat(COMMANDS));
     }
     fleet.nodes[0].turn(0);
-    // What room there is left is taken by commands that wait for one.
+    // Waiting commands use up the remaining capacity.
     let slots: Vec<String> = (0..64).map(|partition| format!("CLUSTER COUNTKEYSINSLOT {}", partition * 16)).collect();
     fleet.nodes[0].say(waiting[0], &slots.join(";"));
     fleet.nodes[0].turn(0);

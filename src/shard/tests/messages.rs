@@ -105,7 +105,7 @@ fn a_message_comes_behind_the_replies_that_a_client_waits_for() {
     cluster.settle();
     let confirmation = confirmed("subscribe", "a", 1).replacen('*', ">", 1);
     assert_eq!(cluster.replies(client), ["_|", &confirmation, &message('>', &["message", "a", "1"])]);
-    // Who wants no replies gets messages all the same.
+    // A client with replies turned off still gets messages.
     cluster.expect(client, "CLIENT REPLY OFF; PING; PUBLISH a 2", &[&message('>', &["message", "a", "2"])]);
 }
 

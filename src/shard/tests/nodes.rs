@@ -155,7 +155,7 @@ impl Fleet {
         (node, cluster.links.len() - 1)
     }
 
-    /// What was sent over links arrives.
+    /// Delivers the bytes sent over links.
     fn carry(&mut self) -> bool {
         let mut any = false;
         for wire in self.wires.clone() {
@@ -343,7 +343,7 @@ fn writes_go_on_without_a_node_and_reach_it_when_it_is_back() {
     for _ in 0..20_000 {
         fleet.turn();
     }
-    // What it has it was given behind its back.
+    // The node received its keys in the background.
     let keys = fleet.nodes[2].cores[0].shard.execution.store.engine().keys();
     assert_eq!(keys, 61);
     assert_eq!(kept(&mut fleet), 0, "handed over");
@@ -381,7 +381,7 @@ fn what_needs_no_other_node_is_answered_at_once() {
 
 #[test]
 fn locks_and_counters_are_exact_whichever_node_is_asked() {
-    // Of four nodes three own a key.
+    // Each key has three replicas among the four nodes.
     let mut fleet = Fleet::new(4, 1);
     let clients: Vec<usize> = (0..4).map(|node| fleet.nodes[node].connect(0)).collect();
     for (node, client) in clients.iter().enumerate() {
@@ -483,8 +483,7 @@ fn a_connection_never_makes_siblings_of_its_own_pipelined_writes() {
     );
 }
 
-/// What one node touches while another writes anew, neither knowing of the other, and what is found when they meet
-/// again.
+/// One node touches a key while another concurrently overwrites it. Checks the value after they reconnect.
 #[test]
 fn touching_an_old_value_does_not_hide_a_newer_one() {
     for touch in ["EXPIRE k 5000", "PERSIST k", "GETEX k EX 5000"] {
@@ -513,7 +512,7 @@ fn touching_an_old_value_does_not_hide_a_newer_one() {
                 "{touch}, node {node}: {said:?}"
             );
         }
-        // Whoever touches what is shown has seen both.
+        // A touch of the visible value supersedes both siblings.
         let client = fleet.nodes[0].connect(0);
         let said = fleet.ask((0, client), "EXPIRE k 100; GET k; TTL k; DYN.GET k");
         assert_eq!(said[..3], [":1|", &bulk("new"), ":100|"]);

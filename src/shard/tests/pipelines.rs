@@ -99,7 +99,7 @@ fn a_core_does_not_sleep_on_a_commit_that_it_has_left_to_the_next_turn() {
     cluster.arrive(client);
     cluster.cores[0].shard.end_turn(true);
     assert!(cluster.in_flight() == 0 && cluster.cores[0].shard.sleep_at_most().is_zero());
-    // What seemed to come has brought nothing.
+    // The input that seemed to be pending brought no command.
     cluster.begin(0);
     cluster.end(0);
     assert!(cluster.in_flight() == 1 && !cluster.cores[0].shard.sleep_at_most().is_zero());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-/// What a client has stored: values, and whether they expire.
+/// A model of a client's keys: their values, and whether they expire.
 #[derive(Default)]
 struct Model {
     keys: BTreeMap<String, (String, bool)>,

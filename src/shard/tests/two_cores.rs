@@ -65,7 +65,7 @@ fn commands_on_several_keys() {
     }
 }
 
-/// What INFO says of commands that came to the wrong place.
+/// The INFO counters of forwarded commands.
 fn forwarded(cluster: &mut Cluster, client: usize) -> [u64; 3] {
     let told = cluster.ask(client, "INFO stats").remove(0);
     ["forwarded_requests:", "forwarded_to_cores:", "forwarded_to_nodes:"].map(|name| {

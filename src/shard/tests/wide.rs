@@ -106,7 +106,7 @@ fn every_key_is_shown_once_on_every_base_port() {
         assert_eq!(sorted(texts(&said[0])), keys);
         assert_eq!(sorted(texts(&said[1])), some);
         assert_eq!(said[2..], ["*0|", "-ERR invalid cursor|", "-ERR invalid cursor|"]);
-        // Expired keys are counted until somebody removes them, as on a node alone.
+        // Expired keys are counted until they are removed, as on a standalone node.
         let counted: usize = fleet.ask(at, "DBSIZE")[0][1..4].parse().unwrap();
         assert!((keys.len()..=keys.len() + 20).contains(&counted), "{counted}");
     }

@@ -1,4 +1,4 @@
-//! What is written into a run is read again, and nothing else.
+//! A sealed run reads back exactly the data written into it.
 
 use annulus_object::{Actor, Clock, Dot};
 use proptest::prelude::*;

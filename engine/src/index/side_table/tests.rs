@@ -5,7 +5,7 @@ use annulus_object::Dot;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// What the row of a key should say.
+/// The expected contents of a key's row.
 #[derive(Clone, Debug, Default)]
 struct Owned {
     expires_at_ms: u64,

@@ -39,7 +39,7 @@ fn versions(object: &Object) -> Versions {
     Versions::of_object(&ObjectView::check(&bytes).unwrap())
 }
 
-/// What [`relation_of_plain`] takes, if that says all of a state.
+/// The arguments for [`relation_of_plain`], if they describe the object's state completely.
 fn plain(object: &Object) -> Option<(Dot, Clock)> {
     let ([only], context) = (object.siblings(), object.context()) else { return None };
     let says_all = Context::from_parts(context.floor(), [(only.dot.actor, only.dot.clock)]) == *context;

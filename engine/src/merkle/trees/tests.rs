@@ -84,7 +84,7 @@ fn writes() -> impl Strategy<Value = Vec<(Write, [u64; 2])>> {
         let mut writes: Vec<_> = writes.into_iter().map(write).collect();
         writes.sort_unstable();
         writes.dedup_by_key(|(write, _)| *write);
-        // What was written to a key later does not arrive earlier.
+        // One actor's writes to a key arrive at each store in order.
         let mut arrived: BTreeMap<(u64, u64, usize), u64> = BTreeMap::new();
         for (write, late) in &mut writes {
             for (store, late) in late.iter_mut().enumerate() {

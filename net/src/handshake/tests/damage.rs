@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Gives a damaged frame a right checksum, as somebody who means it would.
+/// Gives a damaged frame a valid checksum, as an attacker would.
 fn mend(payload: &[u8]) -> Vec<u8> {
     codec::framed(payload)
 }
@@ -62,7 +62,7 @@ fn frames_of_an_earlier_handshake_are_worth_nothing() {
     let (dialler, acceptor) = pair();
     let (_, earlier) = shake_hands(&dialler, &acceptor, LINK, |_, bytes| bytes);
     let (mut again, mut accepts_again) = (dialler.clone(), acceptor.clone());
-    // Whoever replays the dialler's frames meets another nonce of the acceptor, and the reverse.
+    // A replay of the dialler's frames meets a different acceptor nonce, and vice versa.
     accepts_again.nonce = [0x55; 16];
     let (ends, _) = shake_hands(&dialler, &accepts_again, LINK, |at, bytes| match at {
         0 | 2 => earlier[at].clone(),
@@ -79,7 +79,7 @@ fn frames_of_an_earlier_handshake_are_worth_nothing() {
 
 #[test]
 fn a_proof_sent_back_is_worth_nothing() {
-    // Somebody without the secret answers with what it was sent: the dialler's hello, the acceptor's own proof.
+    // Reflection: a peer without the secret echoes the dialler's hello, or the acceptor's own proof.
     let (dialler, acceptor) = pair();
     let (ends, _) = shake_hands(&dialler, &acceptor, LINK, |at, bytes| if at == 1 { mend(b"") } else { bytes });
     assert!(ends.0.is_err());

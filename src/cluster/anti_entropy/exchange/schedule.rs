@@ -198,7 +198,7 @@ mod tests {
             let mut schedule = Schedule { owners: (0, 1), ..Schedule::default() };
             let mut turns = vec![schedule.owners];
             loop {
-                // What the partitions say that are passed meanwhile.
+                // Stands in for the replica counts of the partitions visited meanwhile.
                 schedule.has_more_owners |= owners > schedule.owners.1 + 1;
                 if schedule.next_owners().is_none() {
                     break;

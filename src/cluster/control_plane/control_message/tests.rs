@@ -1,4 +1,4 @@
-//! What is written is read; what is cut, changed or out of order is refused.
+//! Messages round-trip; truncated, altered or misordered input is rejected.
 
 use super::{
     BadMessage, ControlMessage, Unchecked, write_ask_holdings, write_ask_members, write_compare, write_entries,

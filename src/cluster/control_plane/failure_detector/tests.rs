@@ -1,4 +1,4 @@
-//! What goes beyond foca: stalls, coming back, limits. Detectors are moved by hand; whole stories are in the golden
+//! Our additions to foca: stalls, rejoining, limits. Detectors are stepped by hand; full scenarios are in the golden
 //! scripts.
 
 use std::collections::VecDeque;
@@ -187,7 +187,7 @@ fn after_a_stall_nobody_is_judged_before_others_were_asked_again() {
     let detector = &mut cluster.detectors[0];
     detector.on_tick(now_us, &mut output);
     assert_eq!((output.sendings().len(), detector.counts().stalls), (0, 1), "the late tick reads no timer");
-    // What had arrived is not read at all here: the harshest case. The probe of before is not judged yet.
+    // The worst case: the datagrams that arrived are never read. The earlier probe is not judged yet.
     detector.on_tick(now_us + 60_000, &mut output);
     assert!(output.notices().is_empty());
     cluster.now_us = now_us + 60_000;

@@ -190,7 +190,7 @@ proptest! {
     }
 }
 
-/// What the node writes does not touch what operators write, and the other way round (rule S13).
+/// A node's own fields and the fields that operators write never overwrite each other (rule S13).
 #[test]
 fn an_address_does_not_undo_a_removal() {
     let mut ours = Membership::default();
@@ -310,7 +310,7 @@ fn a_stamp_beyond_the_last_clock_is_refused() {
     assert_eq!(at(CLOCK_LAST.next()), Err(MapError::Future(node(1))));
 }
 
-/// Forgotten is forgotten, whatever somebody who was away says, and whenever it was written.
+/// A forgotten member stays forgotten, whatever a returning node gossips and whatever its timestamp.
 #[test]
 fn what_was_forgotten_does_not_come_back() {
     let mut ours = map(&[(1, 1, 1, 0, 1), (1, 2, 2, 1, 4), (2, 1, 2, 0, 1)]);

@@ -145,7 +145,7 @@ mod tests {
         assert_eq!((removals.next_due_us(), removals.lowest(120 * SECOND, &map)), (None, None));
     }
 
-    /// What was said while this node did not run has arrived by the next time.
+    /// Gossip sent while this node was stalled has arrived by the second deadline.
     #[test]
     fn who_has_stalled_waits_once_more() {
         let (mut removals, map) = told(&[(7, 5, 1)]);

@@ -68,7 +68,7 @@ fn where_a_zone_is_down_others_stand_in_for_it() {
     }
 }
 
-/// Of a large cluster not all are ranked beforehand; where nearly all of those are down, the rest stands in.
+/// A large cluster ranks only some nodes in advance; if nearly all of those are down, the others serve as fallbacks.
 #[test]
 fn a_minority_finds_those_who_are_left() {
     let ring = ring(300, 1, 8, 3);
@@ -110,7 +110,7 @@ fn a_table_is_made_anew_when_something_changed_and_only_then() {
     assert!(table_of(&mut routing).is_up(node(2)) && !before.is_up(node(2)), "who has the old one sees no change");
     let news = routing.on_effect(&NodeEffect::RingChanged, &map(3)).unwrap();
     assert_eq!((news.copies, news.wanted), (3, 3));
-    // What no owner table shows: another weight of everybody.
+    // Changing every node's weight alike leaves the replica table unchanged.
     let mut heavier = map(3);
     (1..=3).for_each(|number| {
         heavier.set_weight(node(number), Clock::ZERO.next(), node(1), Weight::new(200).unwrap()).unwrap();
@@ -119,7 +119,7 @@ fn a_table_is_made_anew_when_something_changed_and_only_then() {
 }
 
 proptest! {
-    /// No node twice; all owners, whoever answers; fallbacks answer.
+    /// A row has no duplicates, all replicas whether up or down, and only fallbacks that are up.
     #[test]
     fn rows_are_sound(
         nodes in 1..12u64,

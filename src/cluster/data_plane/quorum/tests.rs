@@ -25,7 +25,7 @@ fn permutations<T: Copy>(items: &mut [T], from: usize, visit: &mut dyn FnMut(&[T
     }
 }
 
-/// What the three owners and the fallbacks for the second and third say: a digit of base 3 each.
+/// The replies of three replicas and of the fallbacks for the second and third: one base-3 digit each.
 fn keepings(number: u32) -> [Keeping; 5] {
     std::array::from_fn(|index| match number / 3u32.pow(index as u32) % 3 {
         0 => Keeping::Failed,

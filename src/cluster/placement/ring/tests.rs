@@ -19,8 +19,8 @@ fn ring(members: &[Member], partitions: u16, copies: u8) -> Ring {
     Ring::new(Clock::ZERO, members, partitions, copies)
 }
 
-/// A node of another version that owns something else finds its keys elsewhere: whoever changes this table changes
-/// every cluster.
+/// Nodes of different versions must agree on placement, or they miss their keys: changing this table changes every
+/// cluster.
 #[test]
 fn the_ring_never_changes_silently() {
     let golden = [
@@ -93,7 +93,7 @@ fn the_ring_is_of_active_members() {
 }
 
 proptest! {
-    /// Who follows the moves from one ring has the other.
+    /// Applying the moves to the old ring yields the new ring.
     #[test]
     fn moves_lead_from_ring_to_ring(old in 0..12u64, new in 0..12u64, zones in 1..6u64, copies in 1..4u8) {
         let (old, new) = (ring(&members(old, zones), 32, copies), ring(&members(new, zones), 32, copies));

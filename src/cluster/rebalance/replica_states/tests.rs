@@ -11,7 +11,7 @@ fn node(index: usize) -> NodeId {
     NodeId::new(index as u64 + 1)
 }
 
-/// What a few nodes know of each other; maps and sayings travel when a test says so.
+/// A few nodes' views of each other; membership maps and replica states spread only when a test says so.
 struct Nodes {
     map: Membership,
     clock: HybridClock,

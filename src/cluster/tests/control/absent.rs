@@ -172,7 +172,7 @@ fn who_is_back_in_time_stays() {
     world.start(node(5), &[node(1)]);
     run_s(&mut world, 200);
     assert_eq!(role(&world, 5), Role::Active);
-    // What was called off is no removal: its copies count whatever operators say of it later.
+    // A cancelled removal has no effect: the node's replicas count, whatever operators request for it later.
     world.data = Some(Data { is_copied: false, ..DATA });
     world.operate(node(1), node(5), MapChange::Join);
     run_s(&mut world, 30);

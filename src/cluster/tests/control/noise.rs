@@ -47,8 +47,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a cluster says while its nodes meet, change their maps, stall, die and come back: failure detector's parts,
-/// messages.
+/// Failure detector payloads and messages, recorded while nodes meet, change their maps, stall, die and return.
 fn samples() -> &'static Samples {
     static SAMPLES: OnceLock<Samples> = OnceLock::new();
     SAMPLES.get_or_init(|| {

@@ -118,7 +118,7 @@ pub fn a_removal_that_was_carried_out_ends_another() -> bool {
     world.agrees() && removed(&world, 3) == 1
 }
 
-/// What nodes say of themselves, and zones that have other names, move no data.
+/// Neither a node's announcements nor renamed zones move data.
 pub fn what_moves_no_data_is_the_same_ring() -> bool {
     let mut world = cluster(3);
     let ring = |world: &World| Ring::of(world.map(2), 64, 3).fingerprint();
@@ -244,8 +244,8 @@ pub fn a_dead_one_of_three_may_leave() -> bool {
     is_right && may(&world, 2, MapChange::Leave) == Err(Refusal::TooFewRemain(node(2)))
 }
 
-/// What a node said before it was removed is void. What it says from now on has to be later than that, whatever its
-/// wall clock shows.
+/// A node's reports from before its removal are void. Its new reports must have later timestamps, whatever its wall
+/// clock shows.
 #[test]
 fn who_returns_with_a_clock_that_is_behind_is_heard_at_once() {
     let (own, partitions) = (node(1), 64);
@@ -297,7 +297,7 @@ fn whoever_was_told_of_itself_is_not_alone() {
     assert_eq!(lacking(false, &map, &mut holdings), partitions, "it is filled first");
 }
 
-/// Maps are compared as a whole, so one that lacks an old rumour is like no other, whoever has heard of its own change.
+/// Maps are compared as a whole, so a map that lacks an old rumour matches no other, even if its own change has spread.
 #[test]
 fn an_operator_soon_hears_that_others_know_of_a_change_at_a_node_that_has_missed_a_rumour() {
     let mut world = cluster(6);

@@ -1,7 +1,7 @@
 //! Control planes in virtual time: an event queue, a network that can be partitioned, and nodes that stall or crash.
 //!
-//! What happens at one instant happens in the order in which it came about. A node that stalls reads nothing and hears
-//! no time until it runs again; what arrived meanwhile is read first, unless it was lost.
+//! Events of the same instant run in the order in which they were scheduled. A stalled node gets no input and no ticks
+//! until it resumes; it then first reads the input that arrived meanwhile, unless that was lost.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -31,7 +31,7 @@ pub fn address(node: NodeId) -> SocketAddr {
     SocketAddr::new([10, 0, 0, 1].into(), number)
 }
 
-/// What a node says of itself in the incarnation.
+/// A node's announcement in the given incarnation.
 pub fn announced(node: NodeId, incarnation: u16) -> Announced {
     Announced {
         peers: Endpoint { host: "10.0.0.1".into(), port: address(node).port() },
@@ -67,19 +67,19 @@ enum Arrival {
 /// A process.
 struct Process {
     control: ControlNode,
-    /// What it says of itself.
+    /// The node's own announcement.
     announced: Announced,
     /// The owner table that it made last.
     ring: u64,
     stalled_until_us: u64,
-    /// What arrives while it stalls is lost.
+    /// Whether input that arrives during a stall is lost.
     is_deaf: bool,
     wakes_us: u64,
-    /// What its cores have found out so far.
+    /// The number of reports from its cores so far.
     reports: u64,
 }
 
-/// What a node has stored.
+/// A node's persistent state.
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
     pub generation: u32,
@@ -92,7 +92,7 @@ pub struct Disk {
 /// How nodes deal with data, where they have any.
 #[derive(Debug, Clone, Copy)]
 pub struct Data {
-    /// Whoever lacks something gets it.
+    /// Whether a replica that lacks data receives it.
     pub is_copied: bool,
     /// See [`ControlLimits::replace_after_us`].
     pub replace_after_us: Option<u64>,
@@ -100,10 +100,10 @@ pub struct Data {
     pub old_from: u64,
 }
 
-/// See the module.
+/// A simulated cluster of control planes, with their network, clocks and disks.
 pub struct World {
     pub now_us: u64,
-    /// Of a thousand datagrams.
+    /// Datagrams lost per thousand.
     pub loss_per_mille: u64,
     processes: BTreeMap<NodeId, Process>,
     disks: BTreeMap<NodeId, Disk>,
@@ -118,7 +118,7 @@ pub struct World {
     random: Random,
     /// Nodes keep data; what is copied arrives at once, while this says so.
     pub data: Option<Data>,
-    /// What is worth telling.
+    /// The log of notable events.
     pub said: Vec<String>,
     /// Everything that was sent: datagrams, messages.
     pub sent: (Vec<Vec<u8>>, Vec<Vec<u8>>),
@@ -191,7 +191,7 @@ impl World {
         self.event(node, NodeEvent::Join { seeds: &seeds });
     }
 
-    /// What is on a node's disk, to be changed or put back.
+    /// A node's disk, for a test to change or restore.
     pub fn disk(&mut self, node: NodeId) -> &mut Disk {
         self.disks.get_mut(&node).unwrap()
     }

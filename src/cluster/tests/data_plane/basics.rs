@@ -66,8 +66,7 @@ fn nothing_is_found_of_a_key_that_was_never_written_and_a_deleted_one_is_a_tombs
     assert_eq!(found(&world, get), ["(del)"]);
 }
 
-/// Of three nodes one is silent and nobody else may keep its copies: what waits for it must not fill the places for new
-/// writes.
+/// One of three nodes is silent and no fallback exists: writes that wait for it must not use up the request slots.
 #[test]
 fn writes_go_on_while_the_third_owner_is_silent() {
     let mut world = World::with_limits(3, Limits { requests_max: 16, ..quiet_limits() });

@@ -77,7 +77,7 @@ fn who_has_most_keys_gets_the_rest_by_the_walk() {
     assert_eq!(counters(&world, 0).batches_sent, 0);
 }
 
-/// What the other side's disk does not tell, or the own one does not take.
+/// Covers records that the sender's disk does not return, or that the receiver's disk does not accept.
 #[test]
 fn the_walk_brings_what_batches_do_not() {
     for (tells, is_taken) in [(false, true), (true, false)] {

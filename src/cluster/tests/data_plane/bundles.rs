@@ -122,7 +122,7 @@ fn a_late_answer_counts() {
     assert_eq!(found(&world, client), ["old"]);
 }
 
-/// What a read finds behind which its client has written, while the other owners have `others` of the key.
+/// The result of a read that its client follows with a write. `others`: whether the other replicas have the key.
 fn read_before_a_write(others: bool) -> Vec<String> {
     let mut world = world_with(0);
     world.cuts.extend([(0, 1), (0, 2)].into_iter().filter(|_| !others));

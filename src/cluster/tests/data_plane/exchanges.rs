@@ -116,7 +116,7 @@ pub fn many_keys_in_a_leaf() -> (World, Vec<String>) {
 /// Healthy owners that are written to all the time, one of which gets everything a little later.
 pub fn healthy_under_load() -> World {
     let mut world = World::with_limits(3, limits());
-    // What was changed before the first tick is not known.
+    // Changes before the first tick are not tracked.
     world.wait(ROUND_MS);
     for step in 0..300_u64 {
         let key = format!("k{}", step % 5);
@@ -125,7 +125,7 @@ pub fn healthy_under_load() -> World {
             key.as_bytes(),
             &WriteOptions { value: Some(b"v"), ..WriteOptions::default() },
         );
-        // What goes to the third owner, or comes from it, waits up to 40 ms.
+        // Packets to or from the third replica are delayed by up to 40 ms.
         while world.packets.iter().any(|packet| packet.to != 2) || !stores_rest(&world) {
             if let Some(index) = world.packets.iter().position(|packet| packet.to != 2) {
                 world.deliver(index);

@@ -21,8 +21,8 @@ enum Move {
     Read(usize),
 }
 
-/// What can happen next. Disks do their work at once: what they do late is tried elsewhere. Packets of a link keep
-/// their order, except for doubles, which come at the end of everything.
+/// The possible next moves. Disk operations complete at once; other tests cover late ones. A link's packets keep their
+/// order, except for duplicates, which arrive last.
 fn moves(world: &World, mishaps: usize, with_doubles: bool) -> Vec<Move> {
     for (index, node) in world.nodes.iter().enumerate() {
         if !node.store.writes.is_empty() {

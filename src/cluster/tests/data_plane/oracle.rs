@@ -12,7 +12,7 @@ use annulus_object::{Dot, Object};
 
 use crate::data_plane::world::{ClientReply, Heard, PARTITION, World, hash, node};
 
-/// What a client had seen when it wrote a value.
+/// The versions that a client had seen when it wrote a value.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
     /// `None` for a blind write.
@@ -30,7 +30,7 @@ pub struct Oracle {
     replaced: BTreeSet<Dot>,
     acknowledged: BTreeSet<Dot>,
     seen: BTreeMap<Vec<u8>, Seen>,
-    /// What each node had before the event that is looked at.
+    /// Each node's dots before the current event.
     had: Vec<BTreeSet<Dot>>,
 }
 
@@ -49,7 +49,7 @@ impl Oracle {
         self.had = world.nodes.iter().map(|node| live_of(node.store.homes(hash(&self.key)))).collect();
     }
 
-    /// What has happened since.
+    /// Checks the events since the last call.
     pub fn check(&mut self, world: &World, heard: &[Heard], clients: &BTreeMap<u64, Vec<u8>>) {
         for event in heard {
             match event {

@@ -139,7 +139,7 @@ fn a_put_of_three_copies_in_every_order_with_every_loss() {
             }
         }
         assert_eq!(world.nodes[0].shard.as_ref().unwrap().in_flight().0, 0);
-        // What the coordinator could not place it hands over later.
+        // The coordinator later hands off the writes that it could not deliver.
         world.wait_in_steps(4000, 250);
         for index in 1..3 {
             let is_left = world.nodes[0].dirty.contains(&node(index));

@@ -12,12 +12,12 @@ use crate::data_plane::world::{ClientReply, World, WriteOptions};
 
 const KEYS: [&[u8]; 2] = [b"k", b"l"];
 
-/// What a client remembers of a key.
+/// A client's state for one key.
 #[derive(Debug, Clone, Default)]
 struct Memory {
     context: Context,
     seen: std::collections::BTreeSet<Dot>,
-    /// Of a write beside which others stood.
+    /// The dot of a write that had siblings.
     token: Option<Dot>,
     own: Option<(Dot, bool)>,
 }
@@ -25,7 +25,7 @@ struct Memory {
 struct Run {
     world: World,
     oracles: Vec<Oracle>,
-    /// Of each client's command: its key, the client, and whether it is a read.
+    /// The key and the client of each command.
     commands: BTreeMap<u64, (usize, usize)>,
     keys: BTreeMap<u64, Vec<u8>>,
     memory: BTreeMap<(usize, usize), Memory>,
@@ -56,7 +56,7 @@ impl Run {
             eprintln!("-- {step:?}");
         }
         self.act(step);
-        // Whoever drives a node gives it an incarnation when it asks for one; sooner or later.
+        // The driver eventually grants a new incarnation to a node that requests one.
         for index in 0..self.world.nodes.len() {
             if self.world.nodes[index].incarnations_needed > 0 && step.1.is_multiple_of(2) {
                 self.world.nodes[index].incarnations_needed = 0;

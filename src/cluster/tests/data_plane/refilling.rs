@@ -26,7 +26,7 @@ fn world(limits: Limits) -> World {
 /// A and B have a write that C lacks, B's disk is replaced, and B reaches C alone.
 fn replaced_and_cut_off_from_the_last_copy() -> World {
     let mut world = world(limits());
-    // What was changed before the first tick is not known.
+    // Changes before the first tick are not tracked.
     world.wait(ROUND_MS);
     world.cuts.extend([(0, 2), (1, 2)]);
     world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
@@ -51,7 +51,7 @@ fn strict_read_after(wait_ms: u64) -> ClientReply {
     answer(&mut world, 2)
 }
 
-/// What B is told of as absent has failed, as it must: A does not answer.
+/// Whether the read failed, as it must while A does not reply.
 fn is_refused(told: &ClientReply) -> bool {
     matches!(told, ClientReply::Failed(Failure::ReadTimeout | Failure::NoReplicas))
 }
@@ -140,8 +140,8 @@ fn once_it_is_refilled_it_counts_again() {
     assert_eq!(counters(&world, 1).words_uncounted, uncounted);
 }
 
-/// B's disk is replaced at once after a write on A and B, and its clock, an hour behind when it starts, is put right.
-/// What A has of this epoch it leaves out of what it compares, as it does among healthy owners.
+/// B's disk is replaced right after a write on A and B, and its clock, an hour behind at startup, is corrected. A
+/// leaves the current epoch's writes out of the comparison, as it does among healthy replicas.
 fn started_with_a_clock_that_is_behind() -> Object {
     let mut world = world(Limits { exchange_interval_us: 20_000, ..limits() });
     world.wait(ROUND_MS);
@@ -197,7 +197,7 @@ fn owners_that_have_all_lost_everything_say_so_together() {
     assert!(is_refused(&told(false)), "C might");
 }
 
-/// B owns the partition since now, in place of somebody who had a write together with A, which C lacks.
+/// B has just become a replica, replacing a node that shared with A a write that C lacks.
 fn owned_since_now() -> World {
     let mut world = world(limits());
     keep(&mut world, 0, b"k", &single(10, 1, Some(b"v")));

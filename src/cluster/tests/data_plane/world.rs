@@ -27,7 +27,7 @@ const BEGIN_US: u64 = 5_000_000;
 pub const BEGIN_MS: u64 = START_MS + BEGIN_US / 1000;
 /// Between two exchanges, where there are to be none: longer than any test.
 pub const NEVER_US: u64 = 1 << 40;
-/// Of every command.
+/// The timeout of every command.
 pub const DEADLINE_US: u64 = 1_000_000;
 
 /// Nobody compares anything, and nobody moves records in batches.
@@ -78,7 +78,7 @@ pub struct Packet {
     pub bytes: Vec<u8>,
 }
 
-/// What a client was told, with the bytes.
+/// A reply to a client, with owned data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClientReply {
     Written { dot: Dot, is_alone: bool, context: Context },
@@ -86,7 +86,7 @@ pub enum ClientReply {
     Failed(Failure),
 }
 
-/// What happens, for whoever listens.
+/// An event, recorded for observers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Heard {
     Sent { from: usize, to: usize, bytes: Vec<u8> },
@@ -113,7 +113,7 @@ pub struct World {
     effects: Effects,
     /// Prints what happens.
     pub is_loud: bool,
-    /// What happens, for scripts.
+    /// The event log, for scripts.
     pub story: Option<Vec<String>>,
 }
 
@@ -234,7 +234,7 @@ impl World {
         for other in &mut self.nodes {
             other.ring.lacking.insert(node(index));
         }
-        // Of what only one node owns there is no other that could know better.
+        // A sole replica is complete: no other node could have more.
         self.nodes[index].ring.is_part = self.nodes.len() > 1;
         if self.nodes.len() == 1 {
             self.nodes[index].ring.lacking.clear();
@@ -454,7 +454,7 @@ impl World {
                 let packet =
                     Packet { is_copied: false, from: index, to: place(*to), bytes: effects.bytes(message).to_vec() };
                 self.heard.push(Heard::Sent { from: index, to: packet.to, bytes: packet.bytes.clone() });
-                // What is sent over a cut, or to a node that does not run, is lost.
+                // A packet sent over a cut link, or to a stopped node, is lost.
                 if self.nodes[packet.to].shard.is_some() && !self.cuts.contains(&(index, packet.to)) {
                     self.packets.push_back(packet);
                 }

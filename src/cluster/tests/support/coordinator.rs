@@ -286,7 +286,7 @@ impl Coordinator {
         self.answered += self.effects.list().iter().filter(is_success).count() as u64;
     }
 
-    /// What the store was asked for, and the request that the messages speak of.
+    /// The token of the store operation, and the request id in the messages sent.
     fn asked(&self) -> (Option<StoreToken>, RequestId) {
         let mut asked = (None, RequestId(0));
         for effect in self.effects.list() {

@@ -10,7 +10,7 @@ use annulus_cluster::base::ids::PartitionId;
 use annulus_cluster::data_plane::store::Versions;
 use annulus_object::{Dot, Object, Version};
 
-/// What is told of a hash.
+/// The bits of a hash that are reported.
 const TOLD: u128 = !0 << 56;
 
 #[derive(Debug)]
@@ -96,7 +96,7 @@ impl PlainTrees {
     }
 }
 
-/// What a version adds to a sum.
+/// A version's contribution to a sum.
 fn item(hash: u128, dot: Dot, salt: u64) -> u64 {
     let words = [salt, (hash >> 64) as u64, hash as u64, dot.clock.raw(), dot.actor.raw()];
     words.into_iter().fold(0, |mixed: u64, word| {

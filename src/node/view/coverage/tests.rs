@@ -1,4 +1,4 @@
-//! Who answers, how the walks of SCAN go on, and that nothing is left out or counted twice.
+//! Tests of which node answers for a partition, how SCAN advances, and that nothing is skipped or counted twice.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::node::view::cluster_view::example::{member, view};
 
 const Q: u16 = 64;
 
-/// What a node with `cores` cores makes of a view.
+/// The coverage of a view on a node with `cores` cores.
 fn coverage(view: &ClusterView, cores: u16) -> Coverage {
     Coverage::of(view, &CoreMap::new(Q.into(), cores))
 }

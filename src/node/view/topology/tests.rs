@@ -1,4 +1,4 @@
-//! What clients are told: text for text of one cluster, and what holds of every other.
+//! The topology reported to clients: exact texts for one cluster, and properties of all others.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::peers::core_inbox::PeerCore;
 
 const REACHED: &str = "192.0.2.7";
 
-/// Of a node with two cores.
+/// The style of a node with two cores.
 fn style(map: &CoreMap) -> Style<'_> {
     let (announce, wanted) = (Announce::Core, Quorums::default());
     Style { cluster_id: &[9; 16], map, own_port: 7379, announce, own_host: None, wanted }
@@ -313,7 +313,7 @@ fn what_is_kept_is_of_one_view_and_bounded() {
     let made = cache.made();
     ask(&next, REACHED, 0);
     assert_eq!(cache.made(), made + 2, "another view, another topology");
-    // Who still has the old view is answered from that, and what is kept stays the newest's.
+    // A caller with the old view is answered from it, and the cache keeps the newest view's entry.
     ask(&first, REACHED, 0);
     let made = cache.made();
     ask(&next, REACHED, 0);

@@ -1,4 +1,4 @@
-//! What crosses between cores, in order, and what a full queue does.
+//! Messages between cores: their order, and the effect of a full queue.
 
 use super::*;
 use crate::commands::consistency::{Consistency, Count};

@@ -1,4 +1,4 @@
-//! What travels, what is taken for a reply, and what is waited for.
+//! Forwarding to other nodes: requests sent, replies accepted, and replies awaited.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::Protocol;

@@ -11,7 +11,7 @@ use annulus_cluster::base::limits::Limits;
 /// deletes.
 type Step = (u64, u64, bool, bool);
 
-/// What two of three actors have of a key after some history: each has seen all of its own.
+/// The states of a key at two of three actors after some history. Each actor has seen all its own writes.
 fn states(steps: &[Step]) -> [Object; 2] {
     let mut states: [Object; 3] = std::array::from_fn(|_| Object::default());
     for (clock, (actor, from, replaces, deletes)) in (10..).zip(steps) {
@@ -62,7 +62,7 @@ proptest! {
             merged.merge(second.clone());
             for index in 0..2 {
                 let found = world.owned(index, &key(number));
-                // What was seen of what is gone need not be the same where the siblings are: it is in no tree.
+                // Contexts may differ even where siblings agree: the Merkle trees do not cover them.
                 prop_assert_eq!(found.siblings(), merged.siblings(), "key {} at {}", number, index);
             }
         }

@@ -18,7 +18,7 @@ fn deletes_that_are_left_out() {
 
 #[test]
 fn versions_that_travel_alone() {
-    // What arrives alone has seen what it leaves behind: the other sibling dies everywhere.
+    // A version sent alone has a context that covers its sibling, so that sibling is lost everywhere.
     is_caught(Mutation::ExchangeSendsSingleVersions, || {
         agreed(&two_siblings_of_one_actor(), &["k"]).is_none_or(|found| found[0].len() < 2)
     });

@@ -228,7 +228,7 @@ impl ModelStore {
         assert_eq!(latest, Some(dot), "what is forgotten is what was handed over");
         self.visible.remove(&place);
         self.durable.remove(&place);
-        // What is under way would bring it back.
+        // A write in flight would bring it back.
         self.writes.iter_mut().filter(|write| write.place == place).for_each(|write| write.kept = Kept::default());
     }
 
