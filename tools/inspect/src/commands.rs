@@ -1,6 +1,6 @@
-//! What the tool does: one file a command, each a function of paths to text.
+//! The subcommands, one per file. Each is a function from paths to text.
 //!
-//! Invariant: what is wrong with the files is said by every command, on the error output where the output is for programs.
+//! Invariant: every command reports the damage that it finds, on stderr if its output is meant for programs.
 
 pub mod diff;
 pub mod dump;
@@ -18,28 +18,28 @@ use annulus_object::Dot;
 use crate::finding::Findings;
 use crate::text;
 
-/// How it went.
+/// The outcome of a command, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing was found that should not be.
+    /// No damage or differences were found.
     Fine,
     /// There is no such key.
     Absent,
-    /// Damage or differences were.
+    /// Damage or differences were found.
     Found,
 }
 
-/// Tells people what was found, and what the exit code is to be.
+/// Prints the findings to stderr and returns the verdict.
 pub fn tell(findings: &Findings) -> Verdict {
     let mut error = std::io::stderr().lock();
     for finding in findings.iter() {
-        // Nobody may be reading.
+        // Stderr may be closed.
         let _ = writeln!(error, "annulus-inspect: {finding}");
     }
     if findings.damaged() > 0 { Verdict::Found } else { Verdict::Fine }
 }
 
-/// A dot as people read it: time and counter of the clock, node and incarnation of the actor.
+/// Formats a dot for people: the clock's time and counter, then the actor's node id and incarnation.
 pub fn dot_text(dot: Dot) -> String {
     format!(
         "{}+{} by {:012x}.{}",
@@ -50,19 +50,19 @@ pub fn dot_text(dot: Dot) -> String {
     )
 }
 
-/// A dot for programs: both numbers as they are stored, in hexadecimal digits.
+/// Formats a dot for programs: the raw clock and actor in hexadecimal.
 pub fn dot_json(dot: Dot) -> String {
     format!("{:014x}.{:016x}", dot.clock.raw(), dot.actor.raw())
 }
 
-/// Columns of text, numbers to the right.
+/// A text table with right-aligned columns.
 #[derive(Default)]
 pub struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// One with a head.
+    /// Creates a table with a header row.
     pub fn new(head: &[&str]) -> Self {
         Self { rows: vec![head.iter().map(ToString::to_string).collect()] }
     }

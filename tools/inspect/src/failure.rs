@@ -1,54 +1,54 @@
-//! Why the tool could not do what it was asked, with what to do about it. Damage is no failure: finding it is the tool's work.
+//! Errors that stop the tool, with advice for the operator. Damage is a finding, not an error.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use annulus_node_meta::MetaError;
 
-/// Nothing, or nothing trustworthy, can be said.
+/// An error that prevents a trustworthy result.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The file system failed.
     #[error("cannot {action} {}: {error}", path.display())]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// With what.
+        /// The file or directory.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         error: io::Error,
     },
-    /// A file of a live directory was removed, again and again.
+    /// A file of a live directory vanished on every attempt.
     #[error("{} is gone: the node removes files faster than they can be read; run this again, or on a copy", .0.display())]
     Vanished(PathBuf),
-    /// Not ours.
+    /// The path is not an Annulus file or data directory.
     #[error("{} is {what}; give a data directory, a partition file (*.part) or a segment (*.log)", path.display())]
     Foreign {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// What it is instead.
+        /// A description of the path's contents.
         what: &'static str,
     },
-    /// Of a later version.
+    /// The file has a newer format than this tool reads.
     #[error(
         "{} has format {found}, and this version reads up to {supported}; use the annulus-inspect of the version that wrote it",
         path.display()
     )]
     Newer {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// As it says.
+        /// The file's format version.
         found: u32,
-        /// The newest that is read.
+        /// The newest supported format version.
         supported: u32,
     },
-    /// Nothing is left of it.
+    /// The file is shorter than its header.
     #[error(
         "{} has {available} bytes, and its header alone takes {needed}: nothing can be read; take it from a copy or a replica",
         path.display()
     )]
     Truncated {
-        /// Which.
+        /// The file.
         path: PathBuf,
         /// Bytes of the header.
         needed: u64,
@@ -60,19 +60,19 @@ pub enum Failure {
     Meta {
         /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         error: MetaError,
     },
-    /// What was asked makes no sense.
+    /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
-    /// The reader of the output went away, or the output is full.
+    /// The output was closed or is full.
     #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
 }
 
 impl Failure {
-    /// A failure of the file system. A file that is not there may be there after another listing.
+    /// Wraps a file system error. A missing file becomes `Vanished`, so that the caller can list the directory again.
     pub fn io(action: &'static str, path: &Path, error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::NotFound => Self::Vanished(path.to_owned()),

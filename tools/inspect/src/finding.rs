@@ -1,4 +1,4 @@
-//! What is wrong with the files, or worth knowing about them: where, and which keys it concerns.
+//! Findings: damage and notices about the files, with their location and the affected keys.
 //!
 //! Invariant: every finding names a file; damage to records of a partition names it and, where that is known, the keys' hashes.
 
@@ -9,18 +9,18 @@ use serde_json::{Value, json};
 
 use crate::version::UNKNOWN_BITS;
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weight {
-    /// Something that was acknowledged cannot be trusted or read.
+    /// Acknowledged data is unreadable or cannot be trusted.
     Damage,
-    /// As a crash or an earlier version may leave it.
+    /// A harmless state that a crash or an earlier version may leave.
     Notice,
-    /// A live node has written over it since it was found.
+    /// A live node has overwritten the record since it was found.
     Stale,
 }
 
-/// Where something is, or ought to be.
+/// The location of a finding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Site {
     /// The file or directory.
@@ -59,14 +59,14 @@ impl Site {
     }
 }
 
-/// One of them.
+/// One finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// How bad.
+    /// Its severity.
     pub weight: Weight,
-    /// Where.
+    /// Its location.
     pub site: Site,
-    /// What.
+    /// Its description.
     pub what: String,
 }
 
@@ -90,7 +90,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// All that were made.
+/// A list of findings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings(Vec<Finding>);
 
@@ -105,25 +105,25 @@ impl Findings {
         self.add(Finding { weight: Weight::Notice, site, what: what.into() });
     }
 
-    /// Notes that a live node has gone on.
+    /// Notes that a live node has overwritten a record.
     pub fn stale(&mut self, site: Site) {
         let what = "the log has gone on since it was read, and the record with it; run this again".to_owned();
         self.add(Finding { weight: Weight::Stale, site, what });
     }
 
-    /// Whether another look may find what was missed.
+    /// Whether a retry may find a record that was missed.
     pub fn has_stale(&self) -> bool {
         self.0.iter().any(|finding| finding.weight == Weight::Stale)
     }
 
     fn add(&mut self, finding: Finding) {
-        // Two rules may meet the same thing.
+        // Two checks may report the same finding.
         if !self.0.iter().rev().take(64).any(|earlier| *earlier == finding) {
             self.0.push(finding);
         }
     }
 
-    /// Takes over what others found.
+    /// Appends other findings.
     pub fn extend(&mut self, others: Findings) {
         others.0.into_iter().for_each(|finding| self.add(finding));
     }

@@ -1,8 +1,9 @@
-//! Which files there are: of a data directory, of a directory of partition files, or a single one.
+//! Lists the files of a data directory, a directory of partition files, or a single file.
 //!
-//! What it is not: it opens none of them, except a single one, to see what it is.
+//! Data files are not opened here, except a single file, to detect its type.
 //!
-//! Invariant: names alone decide in a directory, contents alone for a single file, which may have been copied under any name.
+//! Invariant: files in a directory are classified by name alone. A single file is classified by its contents, because
+//! it may have been copied under any name.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +21,7 @@ use crate::source::Source;
 /// Directory of partition files in a data directory.
 pub const PARTITIONS: &str = "partitions";
 
-/// What a partition file's name says.
+/// A parsed partition file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartName {
     /// Its partition.
@@ -46,26 +47,26 @@ impl std::fmt::Display for PartName {
     }
 }
 
-/// A segment as its path tells of it.
+/// A segment file, as identified by its path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogFile {
-    /// Which core's; `None` for a single file.
+    /// The core that writes it; `None` for a single file.
     pub core: Option<u16>,
-    /// Where it is.
+    /// Path of the file.
     pub path: PathBuf,
 }
 
-/// A partition's files; a single file has no name that says anything.
+/// A partition's files. A single file has no parsed name.
 pub type PartFiles = Vec<(PathBuf, Option<PartName>)>;
 
-/// What there is.
+/// The files found under a path.
 #[derive(Debug, Default)]
 pub struct Listing {
-    /// What was given.
+    /// The path given on the command line.
     pub root: PathBuf,
-    /// Who the node is, when the directory says so.
+    /// The node's identity, if `node.meta` is readable.
     pub meta: Option<NodeMeta>,
-    /// The layout whose log counts.
+    /// The layout of the current log.
     pub layout: Option<u32>,
     /// The files of every partition, in the order of their numbers.
     pub parts: BTreeMap<u16, PartFiles>,
@@ -76,7 +77,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Looks at `root`.
+    /// Lists `root`.
     pub fn read(root: &Path, findings: &mut Findings) -> Result<Self, Failure> {
         let metadata = fs::metadata(root).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => Failure::Usage(format!("{} does not exist", root.display())),
@@ -113,7 +114,7 @@ impl Listing {
             !matches!(PartitionFileHeader::decode(&block), Err(RunError::Foreign | RunError::Truncated { .. }));
         let is_segment = match SegmentHeader::decode(&block) {
             Ok(_) | Err(SegmentError::Newer { .. }) => true,
-            // Of another kind of file whose mark is damaged, the checksum may still be right.
+            // Another kind of file with a damaged magic number may still have a valid checksum.
             Err(SegmentError::Damaged) => extension != Some("part"),
             Err(SegmentError::Foreign | SegmentError::Truncated { .. } | SegmentError::Empty) => {
                 extension == Some("log")
@@ -189,7 +190,7 @@ impl Listing {
     }
 }
 
-/// Files that the node had when it ran last.
+/// Reports files from the node's last run that are now missing or truncated.
 fn note_missing(root: &Path, meta: &NodeMeta, findings: &mut Findings) -> Result<(), Failure> {
     let lack = inventory::lack(root, meta).map_err(|error| Failure::io("list", root, error))?;
     for missing in lack.missing {
@@ -202,7 +203,7 @@ fn note_missing(root: &Path, meta: &NodeMeta, findings: &mut Findings) -> Result
     Ok(())
 }
 
-/// What `node.meta` says; a copy without it can be read all the same.
+/// Reads `node.meta`. A copy without it is still readable.
 fn read_meta(root: &Path, findings: &mut Findings) -> Result<Option<NodeMeta>, Failure> {
     match node_meta::read(root) {
         Ok(meta) => Ok(meta),
@@ -224,7 +225,7 @@ fn read_meta(root: &Path, findings: &mut Findings) -> Result<Option<NodeMeta>, F
     }
 }
 
-/// The names in a directory that are text, sorted.
+/// The UTF-8 file names in a directory, sorted.
 fn names(directory: &Path) -> Result<Vec<String>, Failure> {
     let list = || -> std::io::Result<Vec<String>> {
         let mut names = Vec::new();

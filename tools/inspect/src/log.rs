@@ -1,4 +1,4 @@
-//! The log as a start would read it: of every core, which segments and frames count, and the records in them.
+//! The write-ahead log as recovery would read it: each core's replayed segments and frames, and their records.
 //!
 //! ```text
 //! files     a segment file, and what its header and frames say of it
@@ -7,9 +7,10 @@
 //! records   what is kept of every record: 32 bytes, by partition
 //! ```
 //!
-//! What it is not: it decides nothing about keys; versions of all partitions are merged later, one partition at a time.
+//! This module does not resolve keys. Versions are merged later, one partition at a time.
 //!
-//! Invariant: a record is given out only from a frame that a start would accept, or when asked for from one that is damaged.
+//! Invariant: records come only from frames that recovery would accept, or from damaged frames if `Scope::rescue` is
+//! set.
 
 mod chain;
 mod files;
@@ -36,21 +37,21 @@ use records::Records;
 
 /// Segments that are kept open for reading single records.
 const OPEN_SEGMENTS: usize = 64;
-/// How often a log that changes under the reader is read.
+/// Maximum attempts to read a log that changes concurrently.
 const TRIES: usize = 4;
 
 /// One instance of a core's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Instance {
-    /// The sequence that the log begins with, as its newest frame says; `None` without a frame.
+    /// The sequence number at which the log begins, according to its newest frame; `None` without a frame.
     pub tail: Option<u64>,
-    /// The uses of segments that are there, oldest first.
+    /// Sequence numbers of the segments present, oldest first.
     pub sequences: Vec<u64>,
-    /// Frames that count.
+    /// Number of replayed frames.
     pub frames: u64,
     /// Records in them.
     pub records: u64,
-    /// Frames that belong to writes which failed.
+    /// Number of frames from failed writes.
     pub disregarded: u64,
     /// It ends in a torn write.
     pub is_torn: bool,
@@ -66,18 +67,18 @@ pub struct CoreLog {
     records: Records,
 }
 
-/// What is asked of it.
+/// Options for reading the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Scope {
-    /// Only this core's.
+    /// Read only this core's log.
     pub core: Option<u16>,
-    /// Sound records of damaged frames, too.
+    /// Also keep intact records of damaged frames.
     pub rescue: bool,
-    /// The checksum of every record, besides the frames'.
+    /// Verify record checksums as well as frame checksums.
     pub checked: bool,
 }
 
-/// Whose log it ought to be.
+/// The layout, core and node that the log should belong to.
 #[derive(Clone, Copy, Debug, Default)]
 struct Owner<'a> {
     layout: Option<u32>,
@@ -85,14 +86,14 @@ struct Owner<'a> {
     meta: Option<&'a NodeMeta>,
 }
 
-/// All of it.
+/// The logs of all cores.
 #[derive(Debug, Default)]
 pub struct Log {
-    /// The layout that counts.
+    /// The current layout.
     pub layout: Option<u32>,
     /// Every segment file that was looked at.
     pub segments: Vec<Segment>,
-    /// Every core that has one.
+    /// The log of each core that has one.
     pub cores: BTreeMap<u16, CoreLog>,
     open: RefCell<BTreeMap<u32, (u32, Source)>>,
 }
@@ -118,7 +119,7 @@ impl Log {
         Ok(log)
     }
 
-    /// Whether a crash would replay what a run was drained from: then the run says nothing new.
+    /// Whether recovery would replay the part of the log that a run was flushed from. If so, the run is redundant.
     pub fn replays(&self, drained: &Replayed) -> bool {
         let instance = self.cores.get(&drained.core).and_then(|core| core.instances.get(usize::from(drained.instance)));
         instance.filter(|_| Some(drained.layout) == self.layout).is_some_and(|instance| {
@@ -126,19 +127,19 @@ impl Log {
         })
     }
 
-    /// The newest FLUSHALL of a partition's core, by the node's own spread of partitions over cores.
+    /// The newest FLUSHALL of a partition's core, using the node's mapping of partitions to cores.
     pub fn mark(&self, partition: u16, meta: Option<&NodeMeta>) -> Option<Clock> {
         let meta = meta.filter(|meta| u32::from(partition) < meta.partitions)?;
         let core = CoreMap::new(meta.partitions, meta.cores).core_of(partition);
         self.cores.get(&core)?.mark
     }
 
-    /// The partitions of which there are records.
+    /// The partitions that have records in the log.
     pub fn partitions(&self) -> impl Iterator<Item = u16> {
         self.cores.values().flat_map(|core| core.records.partitions())
     }
 
-    /// A partition's records, and for each whether its own core's mark deletes it.
+    /// A partition's versions, each with whether its core's FLUSHALL marker deletes it.
     pub fn versions(&self, partition: u16) -> impl Iterator<Item = (Version, bool)> {
         self.cores.values().flat_map(move |core| {
             let is_flushed = |version: &Version| core.mark.is_some_and(|mark| version.dot.clock <= mark);
@@ -149,7 +150,7 @@ impl Log {
         })
     }
 
-    /// The bytes at a place; they may have changed since the log was read.
+    /// Reads bytes of a segment. They may have changed since the log was scanned.
     pub fn read_at(&self, segment: u32, offset: u64, bytes: usize) -> Result<Vec<u8>, Failure> {
         let mut open = self.open.borrow_mut();
         let slot = segment % OPEN_SEGMENTS as u32;
@@ -161,7 +162,7 @@ impl Log {
     }
 }
 
-/// Reads a core's log until a second look agrees on what is wrong with it: a live node writes its segments anew.
+/// Reads a core's log until it shows no damage or two passes agree on the damage, because a live node reuses segments.
 fn read_settled(
     files: &[&LogFile],
     owner: Owner<'_>,

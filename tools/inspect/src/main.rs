@@ -1,4 +1,4 @@
-//! `annulus-inspect`: looks into data directories and single files without a node, and never writes to them.
+//! `annulus-inspect`: inspects data directories and single files without a running node, and never writes to them.
 //!
 //! ```text
 //! listing ── which files ──▶ log, partition_file ──▶ state ──▶ commands
@@ -6,8 +6,8 @@
 //!                            runs of a file
 //! ```
 //!
-//! [`store`] opens a path and hands out partitions one at a time, each as a start of the node would see it. [`finding`] is what
-//! is wrong with the files, [`failure`] why the tool could not do its work.
+//! [`store`] opens a path and returns its partitions one at a time, as recovery would see them. [`finding`] describes
+//! damage to the files, and [`failure`] the errors that stop the tool.
 
 mod arguments;
 mod commands;
@@ -42,7 +42,7 @@ fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => {
-            // Nobody may be reading.
+            // The output may be closed.
             let _ = error.print();
             return ExitCode::from(if error.use_stderr() { EXIT_FAILED } else { 0 });
         }
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
         Ok(Verdict::Fine) => ExitCode::SUCCESS,
         Ok(Verdict::Absent) => ExitCode::from(EXIT_FAILED),
         Ok(Verdict::Found) => ExitCode::from(EXIT_FOUND),
-        // Whoever has read enough is not told.
+        // The reader closed the pipe, as `head` does: not an error.
         Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(failure) => {
             let _ = writeln!(io::stderr(), "annulus-inspect: {failure}");

@@ -1,7 +1,6 @@
-//! A file in memory without reading it: the only unsafe code of the tool.
+//! Memory-mapped files: the tool's only unsafe code.
 //!
-//! Invariant: what is mapped is never written through the mapping, and only bytes below an end that the writer does not move
-//! back are mapped.
+//! Invariant: mappings are read-only, and cover only bytes that the node never truncates.
 
 use std::fs::File;
 use std::io;
@@ -14,18 +13,18 @@ use memmap2::{Mmap, MmapOptions};
 pub struct Map(Option<Mmap>);
 
 impl Map {
-    /// Maps the first `length` bytes, which are there.
+    /// Maps the first `length` bytes, which must exist.
     #[allow(unsafe_code, reason = "mapping a file is unsafe, since others may change it; see below why they do not")]
     pub fn new(file: &File, length: u64) -> io::Result<Map> {
         if length == 0 {
-            // An empty mapping is an error to the system.
+            // `mmap` rejects a length of zero.
             return Ok(Map(None));
         }
         let length = usize::try_from(length).map_err(io::Error::other)?;
-        // SAFETY: the mapping is read-only. Only partition files are mapped, up to the end of their last trailer: a node
-        // appends behind it and cuts off only what lies behind it, and a file that it removes stays whole while it is mapped.
-        // The bytes are plain numbers, which every value of is valid. Who changes or cuts a copy under the tool by other means
-        // makes it report damage or end with a bus error; nothing is written on the strength of what it reads.
+        // SAFETY: the mapping is read-only. Only partition files are mapped, up to the end of their last trailer: a
+        // node appends and truncates only beyond that point, and a removed file stays intact while it is mapped. Every
+        // bit pattern is a valid byte. If another program modifies or truncates a copy meanwhile, the tool reports
+        // damage or dies of a bus error; nothing is written on the strength of what it reads.
         let map = unsafe { MmapOptions::new().len(length).map(file)? };
         Ok(Map(Some(map)))
     }

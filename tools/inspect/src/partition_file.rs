@@ -1,11 +1,11 @@
-//! One partition file: whose it is, and which runs it has.
+//! One partition file: its identity and its runs.
 //!
-//! The end of a run's last block is its trailer, which says where the run begins, where the run before it ends. So runs are found
-//! from the end of the file backwards. What lies behind the last whole trailer is an append that was cut off. A trailer further in
-//! front that cannot be read is damage: what lies before it, up to the next whole trailer, is one run (or several) of which
-//! only the records can be read.
+//! A run's last block ends with a trailer, which gives the run's start and thus the end of the previous run. Runs are
+//! therefore found backwards from the end of the file. Bytes after the last intact trailer are an interrupted append.
+//! An unreadable earlier trailer is damage: the bytes back to the previous intact trailer form one or more runs of
+//! which only the records can be read.
 //!
-//! What it is not: it reads no records, and does not know which runs count.
+//! This module reads no records and does not decide which runs are current.
 //!
 //! Invariant: the runs are in the order of the file, cover it from the header to the last trailer, and do not overlap.
 
@@ -24,10 +24,10 @@ const BLOCK: u64 = RUN_BLOCK_BYTES as u64;
 /// Bytes that are read at once when looking for a trailer.
 const SEARCH_BYTES: u64 = 1 << 20;
 
-/// One run: everything from its first record to behind its trailer.
+/// One run, from its first record to the end of its trailer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// Bytes of the file.
+    /// Its byte range in the file.
     pub range: Range<u64>,
     /// `None` when it is damaged.
     pub trailer: Option<Trailer>,
@@ -36,9 +36,9 @@ pub struct Run {
 /// A file whose runs are known.
 #[derive(Debug)]
 pub struct PartitionFile {
-    /// Where it is.
+    /// Path of the file.
     pub path: PathBuf,
-    /// Whose it is.
+    /// The cluster, node, partition and file number.
     pub identity: PartitionFileHeader,
     /// Bytes of the file.
     pub length: u64,
@@ -49,7 +49,8 @@ pub struct PartitionFile {
 }
 
 impl PartitionFile {
-    /// Opens the file; its name tells whose it is where its header does not. `None` for a file that was never begun.
+    /// Opens the file. If the header is damaged, a trailer that matches `name` identifies it. Returns `None` if there
+    /// is neither.
     pub fn open(path: &Path, name: Option<PartName>, findings: &mut Findings) -> Result<Option<Self>, Failure> {
         let source = Source::open(path)?;
         let block = source.read(0, RUN_BLOCK_BYTES)?;
@@ -75,7 +76,7 @@ impl PartitionFile {
         Ok(Some(Self { path: path.to_owned(), identity, length: source.length(), bytes, runs }))
     }
 
-    /// Bytes behind the last run.
+    /// Number of bytes after the last run.
     pub fn behind(&self) -> u64 {
         self.length - self.bytes.len() as u64
     }
@@ -129,7 +130,7 @@ fn check_name(path: &Path, identity: &PartitionFileHeader, name: Option<PartName
     }
 }
 
-/// The runs, from the end backwards, and the bytes that they are in.
+/// Finds the runs, backwards from the end, and maps their bytes.
 fn find_runs(
     source: &Source,
     identity: &PartitionFileHeader,
@@ -167,8 +168,8 @@ fn find_runs(
     Ok((runs, bytes))
 }
 
-/// Where the last run ends. A block with a trailer's mark but the wrong checksum is no append that was cut off, as a trailer is
-/// written when all before it is on the disk, within one sector.
+/// Finds the end of the last run. A trailer with the right magic number but a wrong checksum is damage, not an
+/// interrupted append: a trailer fits in one sector and is written only after everything before it is on disk.
 fn find_last(source: &Source, identity: &PartitionFileHeader, blocks: u64) -> Result<u64, Failure> {
     let (mut marked, mut newer) = (None, None);
     let last = search(source, BLOCK..blocks, |block, at| match trailer_of(block, at, identity) {
@@ -191,22 +192,21 @@ fn find_last(source: &Source, identity: &PartitionFileHeader, blocks: u64) -> Re
     }
 }
 
-/// Whether a block ends with what is a trailer but for some bits: it has the mark of one, or another mark and the right
-/// checksum.
+/// Whether a block ends with a corrupted trailer: either its magic number or its checksum is still valid.
 fn was_trailer(block: &[u8], error: RunError) -> bool {
     let trailer = &block[block.len() - TRAILER_BYTES..];
     let stored = u32::from_le_bytes(*trailer[8..].first_chunk().expect("a trailer is longer"));
     error == RunError::Damaged || (error == RunError::Foreign && stored == crc32fast::hash(&trailer[12..]))
 }
 
-/// A whole trailer of this file.
+/// Decodes a trailer and checks that it belongs to this file.
 fn trailer_of(block: &[u8], at: u64, identity: &PartitionFileHeader) -> Result<Trailer, RunError> {
     let trailer = Trailer::decode(block, at)?;
     let whose = |file: &PartitionFileHeader| (file.cluster_id, file.partition, file.number);
     if whose(&trailer.file) == whose(identity) { Ok(trailer) } else { Err(RunError::Foreign) }
 }
 
-/// The last block within a range of which `accept` makes something, with its offset.
+/// Searches a range backwards for a block that `accept` accepts. Returns its offset and the result.
 fn search<T>(
     source: &Source,
     within: Range<u64>,
@@ -227,7 +227,7 @@ fn search<T>(
     Ok(None)
 }
 
-/// An offset in a file that is mapped.
+/// Converts an offset in a mapped file to `usize`.
 pub fn to_usize(offset: u64) -> usize {
     usize::try_from(offset).expect("what is mapped has an address")
 }

@@ -1,6 +1,6 @@
-//! What one run holds: the versions that its footer names, or those of its records where the footer cannot be read.
+//! The versions in one run, from its footer, or from its records if the footer is unreadable.
 //!
-//! What it is not: whether the run counts, or its records are sound, is not asked here.
+//! This module does not decide whether the run is current, and does not verify the records behind a valid footer.
 //!
 //! Invariant: the versions lie within the run and do not overlap.
 
@@ -23,18 +23,18 @@ pub struct RunRef<'a> {
     pub file: &'a PartitionFile,
     /// The run.
     pub run: &'a Run,
-    /// Which of the partition's files, and which of its runs.
+    /// Index of the file in the partition, and of the run in the file.
     pub at: (u16, u16),
 }
 
 impl<'a> RunRef<'a> {
-    /// The checked footer; `None` without a trailer that would tell where it is.
+    /// The checked footer; `None` if there is no trailer to locate it.
     pub fn footer(&self) -> Option<Result<FooterRef<'a>, RunError>> {
         let trailer = self.run.trailer.as_ref()?;
         Some(FooterRef::check(&self.file.bytes[to_usize(trailer.footer_start())..], trailer))
     }
 
-    /// Where its records are: with a trailer exactly, without one somewhere in there.
+    /// The byte range of its records: exact with a trailer, an upper bound without.
     pub fn records(&self) -> Range<usize> {
         let Range { start, end } = self.run.range;
         let end = match &self.run.trailer {
@@ -94,7 +94,7 @@ impl<'a> RunRef<'a> {
         footer.iter().map(version).collect()
     }
 
-    /// The sound records, and damage at `at` with the hashes of all keys that were found.
+    /// Returns the intact records' versions, and reports damage at `at` with the hashes of all keys found.
     fn by_records(&self, at: u64, what: &str, findings: &mut Findings) -> Vec<Version> {
         let walked = self.walk();
         let records = || walked.sound.iter().map(|at| RecordRef::checked_before(&self.file.bytes[*at..]));
@@ -110,12 +110,12 @@ impl<'a> RunRef<'a> {
         versions.map(|(record, at)| Version::of_record(&record, self.place(*at as u64))).collect()
     }
 
-    /// The records, as far as they can be found one behind the other.
+    /// Scans the records sequentially.
     pub fn walk(&self) -> Walked {
         let records = self.records();
         let bytes = &self.file.bytes[..records.end];
         let mut walked = walk(bytes, records, Some(self.file.identity.partition));
-        // Without a trailer nobody knows where the records end: footers and other trailers are among what is no record.
+        // Without a trailer the end of the records is unknown, so the bad ranges include footers and other trailers.
         if self.run.trailer.is_none() {
             for bad in &mut walked.bad {
                 bad.record = bad.record.or(Some(bad.range.start)).filter(|at| self.header_at(*at).is_some());
@@ -125,7 +125,7 @@ impl<'a> RunRef<'a> {
         walked
     }
 
-    /// Every place at which a record was and none can be read.
+    /// Reports every damaged record.
     pub fn report_bad(&self, walked: &Walked, findings: &mut Findings) {
         for bad in &walked.bad {
             let start = bad.record.unwrap_or(bad.range.start);
@@ -136,7 +136,7 @@ impl<'a> RunRef<'a> {
         }
     }
 
-    /// The header of a record that is damaged somewhere else, most likely.
+    /// The header at `at`, if it is plausible for a record of this partition that is damaged elsewhere.
     fn header_at(&self, at: usize) -> Option<RecordHeader> {
         let bytes = &self.file.bytes[at..];
         annulus_engine::record::peek_total_bytes(bytes).ok()?;
@@ -144,7 +144,7 @@ impl<'a> RunRef<'a> {
         (header.partition == self.file.identity.partition).then_some(header)
     }
 
-    /// A byte of the file.
+    /// The site of a byte offset in the file.
     pub fn site(&self, at: u64) -> Site {
         Site::at(&self.file.path, at).of(self.file.identity.partition)
     }
@@ -154,12 +154,12 @@ impl<'a> RunRef<'a> {
     }
 }
 
-/// What a footer's entry says that its record's writer had seen.
+/// The causal context from a footer entry.
 pub fn seen_by(floor: Clock, context: Vec<(Actor, Clock)>, siblings: Option<Vec<annulus_object::Version>>) -> Seen {
     Seen { floor, context: context.into(), siblings: siblings.map(Into::into) }
 }
 
-/// What a footer's flags say of a record.
+/// The record kind that a footer's flags encode.
 pub fn kind_of(flags: Flags) -> Kind {
     if flags.contains(Flags::SIBLINGS) {
         Kind::Siblings

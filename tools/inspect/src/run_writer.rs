@@ -1,6 +1,6 @@
-//! Writes new partition files: the one part of the tool that writes, and only files that it makes.
+//! Writes new partition files. This module only writes to files that it creates.
 //!
-//! Invariant: files have one run each, numbered from 1 as their runs are, and stay within what places can name.
+//! Invariant: each file has one run, files and runs are numbered from 1, and every offset fits in a `Place`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, Write};
@@ -14,12 +14,12 @@ use crate::failure::Failure;
 use crate::listing::PartName;
 
 const BLOCK: u64 = RUN_BLOCK_BYTES as u64;
-/// Records of a file; the longest one, and a footer, still lie where places reach.
+/// Limit on a file's record bytes. It leaves room for the longest record and a footer within the range of a `Place`.
 const RECORDS_BYTES_MAX: u64 = 128 << 20;
 
 const _: () = assert!(RECORDS_BYTES_MAX < Place::FILE_BYTES_MAX / 2 + 1);
 
-/// Whose the files are.
+/// The identity written to the file headers.
 #[derive(Clone, Copy, Debug)]
 pub struct Owner {
     /// Id of the cluster.
@@ -45,7 +45,7 @@ struct OpenRun {
     header: PartitionFileHeader,
     footer: FooterBuilder,
     records_bytes: u64,
-    /// What the records take of their last block.
+    /// The record bytes in the last, partial block.
     tail: Vec<u8>,
 }
 
@@ -111,7 +111,7 @@ impl OpenRun {
             sequence: self.header.number,
             replaces_below: 0,
         };
-        // What the records take of their last block is in the buffer for the checksum's sake, and written already.
+        // The tail is already written. It is in the buffer only for the checksum.
         let mut ending = AlignedBuffer::default();
         ending.extend_from_slice(&self.tail);
         encode_ending(&fields, &mut self.footer, &mut ending);

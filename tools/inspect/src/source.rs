@@ -1,6 +1,6 @@
-//! A file that is read and never written.
+//! A read-only file.
 //!
-//! Invariant: the length is that of the moment of opening; what a live node appends later is not looked at.
+//! Invariant: the length is fixed when the file is opened. Later appends by a live node are ignored.
 
 use std::fs::File;
 use std::io;
@@ -40,7 +40,7 @@ impl Source {
         self.length
     }
 
-    /// So many bytes from an offset; fewer where the file ends before.
+    /// Reads `bytes` bytes at `offset`, or fewer at the end of the file.
     pub fn read(&self, offset: u64, bytes: usize) -> Result<Vec<u8>, Failure> {
         let mut buffer = vec![0; bytes];
         let mut filled = 0;
@@ -56,7 +56,7 @@ impl Source {
         Ok(buffer)
     }
 
-    /// Maps the first bytes of it; see [`Map::new`] for which may be.
+    /// Maps the first `length` bytes. See [`Map::new`] for the bytes that are safe to map.
     pub fn map(&self, length: u64) -> Result<Map, Failure> {
         assert!(length <= self.length, "no more is mapped than there is");
         Map::new(&self.file, length).map_err(|error| Failure::io("map", &self.path, error))

@@ -1,16 +1,17 @@
-//! One partition as a start would see it: which runs count, and of every key which version.
+//! One partition as recovery would see it: its current runs, and each key's current version.
 //!
 //! The rules, in this order:
 //!
-//! * Runs with a sequence below the largest `replaces_below` of the partition's runs do not count.
-//! * The last runs, as long as they were drained from a part of the log which a crash would still replay, do not count: the log
+//! * Runs with a sequence number below the partition's largest `replaces_below` are ignored.
+//! * The newest runs are ignored if they were flushed from a part of the log that recovery would still replay: the log
 //!   has their records.
-//! * The sequences of the others are consecutive from that `replaces_below` on, or from 1; where one is missing, a run is lost.
-//! * Versions at or below the mark (FLUSHALL) of the partition's core are deleted.
-//! * Of two records of a key the one counts that includes the other, tombstones included. Where neither does both count, and a
-//!   start joins them.
+//! * The remaining runs are numbered consecutively from that `replaces_below`, or from 1. A gap means that a run is
+//!   lost.
+//! * Versions at or below the FLUSHALL marker of the partition's core are deleted.
+//! * Given two records of a key, tombstones included, the one that causally includes the other is current. If neither
+//!   does, both are, and recovery merges them.
 //!
-//! What it is not: it reads no values, and takes a footer's word for records; `verify` compares the two.
+//! This module reads no values and trusts the footers. `verify` compares footers with records.
 //!
 //! Invariant: the current versions are sorted by hash, the newest of a key first; none includes another of its key.
 
@@ -28,12 +29,12 @@ use crate::partition_file::{PartitionFile, Run};
 use crate::run::RunRef;
 use crate::version::{Place, Version, counting, joined};
 
-/// What became of a version, or of a whole run.
+/// Whether a version or a whole run is current, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fate {
-    /// It counts.
+    /// It is current.
     Current,
-    /// A newer version of its key counts.
+    /// A newer version of its key supersedes it.
     Older,
     /// FLUSHALL deleted it.
     Flushed,
@@ -44,7 +45,7 @@ pub enum Fate {
 }
 
 impl Fate {
-    /// For a listing.
+    /// The name shown in listings.
     pub fn word(self) -> &'static str {
         match self {
             Self::Current => "current",
@@ -56,14 +57,14 @@ impl Fate {
     }
 }
 
-/// What the rules need to know besides the files.
+/// Inputs to the rules, besides the files.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     /// The newest FLUSHALL of the partition's core.
     pub mark: Option<Clock>,
-    /// All of the partition's files are there, rather than one of them.
+    /// All of the partition's files are present, not just a single file.
     pub is_whole: bool,
-    /// What does not count is kept, too.
+    /// Also keep versions that are not current.
     pub keep_dead: bool,
 }
 
@@ -78,8 +79,8 @@ pub struct Totals {
     pub live_in_files: u64,
     /// Bytes of current records in the log.
     pub live_in_log: u64,
-    /// Bytes of other records in partition files, and of appends that were cut off; not those that wait for their part of the
-    /// log to go.
+    /// Bytes of other records in partition files, and of interrupted appends. Excludes runs whose records are still in
+    /// the log.
     pub dead: u64,
     /// The smallest and the largest clock of a current version.
     pub clocks: Option<(Clock, Clock)>,
@@ -92,13 +93,13 @@ pub struct Partition {
     pub number: u16,
     /// Its files, in the order of their numbers.
     pub files: Vec<PartitionFile>,
-    /// What becomes of every run, file by file.
+    /// The fate of every run, by file.
     pub fates: Vec<Vec<Fate>>,
-    /// What counts: of nearly every key one version.
+    /// The current versions: nearly always one per key.
     pub current: Vec<Version>,
-    /// What does not, when that was asked for.
+    /// The other versions, if `keep_dead` was set.
     pub dead: Vec<(Version, Fate)>,
-    /// What is wrong.
+    /// Damage and notices.
     pub findings: Findings,
 }
 
@@ -146,7 +147,7 @@ impl Partition {
         })
     }
 
-    /// What becomes of a run.
+    /// The fate of a run.
     pub fn fate(&self, (file, run): (u16, u16)) -> Fate {
         self.fates[usize::from(file)][usize::from(run)]
     }
@@ -185,7 +186,7 @@ impl Partition {
         fates
     }
 
-    /// Reports runs that are missing or there twice among those that count.
+    /// Reports missing, duplicate and misordered runs.
     fn check_sequences(&self, counting: Range<u64>, findings: &mut Findings) {
         let mut sequences: BTreeMap<u64, &PartitionFile> = BTreeMap::new();
         let mut unknown: Vec<(u64, u64)> = Vec::new();
@@ -219,7 +220,7 @@ impl Partition {
         }
     }
 
-    /// Of every key the version that counts.
+    /// Selects each key's current versions.
     fn merge(&mut self, mut versions: Vec<Version>, log: &Log, keep_dead: bool) {
         versions.sort_by_key(|version| version.hash);
         let mut rest = versions.as_slice();
@@ -241,7 +242,7 @@ impl Partition {
         }
     }
 
-    /// Where a version's record lies.
+    /// The location of a version's record.
     pub fn site_of(&self, log: &Log, version: &Version) -> Site {
         let site = match version.place {
             Place::Run { file, offset, .. } => Site::at(&self.files[usize::from(file)].path, offset),
@@ -250,19 +251,19 @@ impl Partition {
         site.of(self.number).keys(version.hashes())
     }
 
-    /// What counts of a key.
+    /// The current versions of a key.
     pub fn current_of(&self, hash: IndexHash) -> &[Version] {
         let from = self.current.partition_point(|version| version.hash < hash);
         let of_key = self.current[from..].partition_point(|version| version.hash == hash);
         &self.current[from..from + of_key]
     }
 
-    /// What counts, key by key.
+    /// The current versions, grouped by key.
     pub fn keys(&self) -> impl Iterator<Item = &[Version]> {
         self.current.chunk_by(|one, other| one.hash == other.hash)
     }
 
-    /// The hash tree over what counts.
+    /// The Merkle tree over the current versions.
     pub fn tree(&self) -> MerkleTree {
         let mut tree = MerkleTree::build(leaves_for(self.keys().count()), []);
         for versions in self.keys() {
@@ -271,7 +272,7 @@ impl Partition {
         tree
     }
 
-    /// Sums.
+    /// Counts keys, tombstones and bytes.
     pub fn totals(&self) -> Totals {
         let mut totals = Totals::default();
         for versions in self.keys() {
@@ -293,7 +294,7 @@ impl Partition {
     }
 }
 
-/// The first trailer in a file behind one of its runs.
+/// The first valid trailer after run `at`.
 fn next_trailer(file: &PartitionFile, at: usize) -> Option<&Trailer> {
     file.runs[at + 1..].iter().find_map(|run| run.trailer.as_ref())
 }

@@ -1,8 +1,8 @@
-//! What was given on the command line, opened: the node's identity, its log, and its partitions one at a time.
+//! An opened path: the node's identity, its log, and its partitions, loaded one at a time.
 //!
-//! A live directory changes under the reader. The log is read first: what moves from it into partition files meanwhile is met
-//! twice, which makes no difference. Partition files that vanish are looked for again, and damage counts when a second look
-//! agrees.
+//! A live directory changes while it is read. The log is read first, so records flushed to partition files meanwhile
+//! are seen twice, which is harmless. If a partition file vanishes, the directory is listed again. Damage is reported
+//! when a second pass confirms it.
 //!
 //! Invariant: nothing is ever written here, and files are opened for reading only.
 
@@ -25,7 +25,7 @@ use crate::partition_file::{PartitionFile, to_usize};
 use crate::state::{Options, Partition};
 use crate::version::{Place, Version};
 
-/// How often a partition that changes under the reader is read.
+/// Maximum attempts to read a partition that changes concurrently.
 const TRIES: usize = 5;
 
 /// An open path.
@@ -34,7 +34,7 @@ pub struct Store {
     listing: Listing,
     /// Its log.
     pub log: Log,
-    /// What is wrong with anything but the partitions, which have their own.
+    /// Findings outside the partitions, which keep their own.
     pub findings: Findings,
 }
 
@@ -60,7 +60,7 @@ impl Store {
             let mut findings = Findings::default();
             let opened = Listing::read(path, &mut findings).and_then(|mut listing| {
                 let log = Log::read(&listing, scope(&listing), &mut findings)?;
-                // What has left the log meanwhile may be in new files.
+                // Records flushed from the log meanwhile may be in new files.
                 listing.refresh_parts()?;
                 Ok(Self { listing, log, findings })
             });
@@ -72,17 +72,17 @@ impl Store {
         Err(last.expect("every try but one that returned has failed"))
     }
 
-    /// What was given.
+    /// The path given on the command line.
     pub fn root(&self) -> &Path {
         &self.listing.root
     }
 
-    /// Who the node is, if that is known.
+    /// The node's identity, if known.
     pub fn meta(&self) -> Option<&NodeMeta> {
         self.listing.meta.as_ref()
     }
 
-    /// Where the key of a stored name belongs; known only with the node's hash key.
+    /// The hash and partition of a stored name; `None` without the hash key from `node.meta`.
     pub fn locate(meta: Option<&NodeMeta>, name: &[u8]) -> Option<Wanted> {
         let (_, key) = Database::split(name);
         meta.map(|meta| Wanted {
@@ -91,13 +91,13 @@ impl Store {
         })
     }
 
-    /// The partitions of which there is anything.
+    /// The partitions that have files or log records.
     pub fn partitions(&self) -> Vec<u16> {
         let all: BTreeSet<u16> = self.listing.parts.keys().copied().chain(self.log.partitions()).collect();
         all.into_iter().collect()
     }
 
-    /// A partition as a start would see it. Two looks agree on what is wrong with it.
+    /// Loads a partition as recovery would see it, retrying until two passes agree on any damage.
     pub fn partition(&mut self, number: u16, keep_dead: bool) -> Result<Partition, Failure> {
         let mut last: Option<Findings> = None;
         let mut failure = None;
@@ -147,8 +147,8 @@ impl Store {
         of_cluster && file.identity.partition == number
     }
 
-    /// Notes that a version's record is not where it was. In a log that is written meanwhile that is no damage: its frame was
-    /// whole when the log was read.
+    /// Records that a version's record is unreadable. In the log this is not damage: the frame was intact when scanned,
+    /// so a live node has overwritten it.
     pub fn note_unreadable(
         &self,
         partition: &Partition,
@@ -176,10 +176,10 @@ impl Store {
     }
 }
 
-/// A version's record, if it is sound and the one that it ought to be.
+/// Parses a version's record, checking that it is intact and matches the version.
 pub fn record_of<'a>(bytes: &'a [u8], partition: u16, version: &Version) -> Result<RecordRef<'a>, RecordError> {
     let record = RecordRef::check(bytes)?;
-    // A value that expired may have become a tombstone under the same dot, but not at the same place.
+    // An expired value may become a tombstone with the same dot, but never at the same location.
     let is_expected = record.partition() == partition
         && (IndexHash::of(record.hash()), record.dot()) == (version.hash, version.dot)
         && record.kind() == version.kind;

@@ -1,4 +1,4 @@
-//! Keys, times and sizes as people read and type them.
+//! Formats and parses keys, times and sizes.
 
 use std::borrow::Cow;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -7,7 +7,7 @@ use annulus_object::Database;
 
 use crate::failure::Failure;
 
-/// Bytes as text: what is not printable ASCII as `\xNN`, backslash and quotes with a backslash before them.
+/// Escapes bytes: non-printable ones as `\xNN`, backslashes and quotes with a backslash.
 pub fn escape(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }
@@ -43,7 +43,7 @@ pub fn unescape(text: &str) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// At most so many bytes as text, and how many there are in all when that is not everything.
+/// Quotes at most `most` bytes, adding the total length if it truncates.
 pub fn excerpt(bytes: &[u8], most: usize) -> Cow<'static, str> {
     match bytes.get(..most) {
         Some(start) if bytes.len() > most => format!("\"{}\"… ({} bytes)", escape(start), bytes.len()).into(),
@@ -51,7 +51,7 @@ pub fn excerpt(bytes: &[u8], most: usize) -> Cow<'static, str> {
     }
 }
 
-/// The key that a stored name stands for, with its database unless that is 0.
+/// Formats a stored name as its key, plus its database unless that is 0.
 pub fn key(name: &[u8], most: usize) -> Cow<'static, str> {
     let (database, key) = Database::split(name);
     match database {
@@ -60,7 +60,7 @@ pub fn key(name: &[u8], most: usize) -> Cow<'static, str> {
     }
 }
 
-/// A hash, or the beginning of one, in hexadecimal digits: the smallest and the largest hash that begin so.
+/// Parses a hexadecimal hash prefix into the smallest and largest hash with that prefix.
 pub fn hash_range(text: &str) -> Result<(u128, u128), Failure> {
     let digits = text.len();
     let number = u128::from_str_radix(text, 16).ok().filter(|_| digits <= 32 && !text.starts_with('+'));

@@ -1,9 +1,11 @@
-//! What one record says of its key, as the index of a start would know it, and which of several count.
+//! A record's version metadata (a dotted version vector, Preguiça et al. 2010), as the index would hold it after
+//! recovery.
 //!
-//! It is not the record: it says where that lies. A record says a key's whole state, of one version or of several siblings; of
-//! two records the one counts that includes the other. Where neither does, both count, and a start joins them.
+//! A `Version` points to its record. A record holds a key's full state: one version or several siblings. Of two
+//! records, the one that causally includes the other is current. If neither does, both are current, and recovery merges
+//! them.
 //!
-//! Invariant: the order in which versions are compared makes no difference to which are left.
+//! Invariant: the order of comparison does not affect which versions remain.
 
 use std::cmp::Ordering;
 
@@ -12,51 +14,51 @@ use annulus_engine::index::IndexHash;
 use annulus_engine::record::{Kind, RecordRef};
 use annulus_object::{Actor, Clock, Context, Dot};
 
-/// The bits of a hash that the index does not know.
+/// The bits of a hash that the index does not store.
 pub const UNKNOWN_BITS: u128 = (1 << 56) - 1;
 
-/// Where a record lies.
+/// The location of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
     /// In a segment of the log.
     Log {
-        /// Which, in the order in which they were read.
+        /// Segment index, in the order of reading.
         segment: u32,
-        /// Byte of the file.
+        /// Byte offset in the file.
         offset: u64,
     },
     /// In a run of a partition file.
     Run {
-        /// Which of the partition's files.
+        /// Index among the partition's files.
         file: u16,
-        /// Which of the file's runs.
+        /// Index among the file's runs.
         run: u16,
-        /// Byte of the file.
+        /// Byte offset in the file.
         offset: u64,
     },
 }
 
-/// What a version's writer had seen.
+/// A version's causal context.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct Seen {
-    /// Every dot with a clock up to it.
+    /// The context covers every dot with a clock up to this one.
     pub floor: Clock,
-    /// And of these actors every dot up to these clocks.
+    /// It also covers each listed actor's dots up to the given clock.
     pub context: Box<[(Actor, Clock)]>,
-    /// Which siblings there are; `None` for one version.
+    /// The record's siblings; `None` for a single version.
     pub siblings: Option<Box<[annulus_object::Version]>>,
 }
 
 /// One version, or several that one record holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// The key, as far as the index knows it.
+    /// The part of the key's hash that the index stores.
     pub hash: IndexHash,
-    /// The write that made it; of siblings, the latest.
+    /// The dot of the write; for siblings, the latest dot.
     pub dot: Dot,
-    /// What it replaces, and which siblings it holds.
+    /// Its causal context and siblings.
     pub seen: Seen,
-    /// What it says.
+    /// The record's kind.
     pub kind: Kind,
     /// Where its record is.
     pub place: Place,
@@ -65,7 +67,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// The version that a record is.
+    /// Extracts the version from a record.
     pub fn of_record(record: &RecordRef<'_>, place: Place) -> Self {
         Self {
             hash: IndexHash::of(record.hash()),
@@ -77,17 +79,17 @@ impl Version {
         }
     }
 
-    /// Whether it deletes.
+    /// Whether it is a tombstone.
     pub fn is_tombstone(&self) -> bool {
         self.kind == Kind::Tombstone
     }
 
-    /// The smallest and the largest hash of a key that this may be: the index knows 72 bits.
+    /// The smallest and largest possible hash of the key: the index stores only 72 bits.
     pub fn hashes(&self) -> [u128; 2] {
         hashes_of(self.hash)
     }
 
-    /// The state that it says, without values.
+    /// The siblings and context, without values.
     pub fn state(&self) -> Versions {
         let mut context = Context::from_parts(self.seen.floor, self.seen.context.iter().copied());
         match &self.seen.siblings {
@@ -100,11 +102,12 @@ impl Version {
         }
     }
 
-    /// `Greater` when this one counts, `Less` when the other does; `None` when neither includes the other.
+    /// Causal order: `Greater` if this version supersedes `other`, `Less` for the reverse, `None` if they are
+    /// concurrent.
     pub fn compare(&self, other: &Version) -> Option<Ordering> {
         let (ours, theirs) = (self.state(), other.state());
         match (ours.includes(&theirs), theirs.includes(&ours)) {
-            // The same, copied; a value that expired became a tombstone under its own dot.
+            // Same state. An expired value becomes a tombstone with the same dot, and the tombstone wins.
             (true, true) => Some(self.is_tombstone().cmp(&other.is_tombstone())),
             (true, false) => Some(Ordering::Greater),
             (false, true) => Some(Ordering::Less),
@@ -113,14 +116,14 @@ impl Version {
     }
 }
 
-/// The smallest and the largest hash of a key that the index knows so.
+/// The smallest and largest full hash that match an index hash.
 pub fn hashes_of(hash: IndexHash) -> [u128; 2] {
     let first = u128::from(hash.high) << 64 | u128::from(hash.low) << 56;
     [first, first | UNKNOWN_BITS]
 }
 
 impl Seen {
-    /// What a record's context says, besides its own dot.
+    /// A record's causal context, excluding its own dot.
     pub fn of_record(record: &RecordRef<'_>) -> Self {
         let dots = || record.siblings().map(|sibling| annulus_object::Version::of(&sibling)).collect();
         let siblings = (record.kind() == Kind::Siblings).then(dots);
@@ -128,7 +131,7 @@ impl Seen {
     }
 }
 
-/// The versions of a key that count, by their indices, the newest first: one, unless several say parts of its state.
+/// The indices of a key's current versions, newest first. There are several only if they are concurrent.
 pub fn counting(versions: &[Version]) -> Vec<usize> {
     let mut kept: Vec<usize> = Vec::new();
     for (index, version) in versions.iter().enumerate() {
@@ -143,7 +146,7 @@ pub fn counting(versions: &[Version]) -> Vec<usize> {
     kept
 }
 
-/// What several versions of a key say together.
+/// Merges several versions of a key into one state.
 pub fn joined(versions: &[Version]) -> Versions {
     versions.iter().fold(Versions::default(), |mut joined, version| {
         joined.merge(&version.state());

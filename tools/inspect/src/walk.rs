@@ -1,35 +1,35 @@
-//! Records where nothing says where they are: behind damage, or without their footer.
+//! Scans for records without an index: after damage, or without a footer.
 //!
-//! Records carry their length and a checksum, so sound ones can be found one behind the other, and behind a damaged one again:
-//! where its header says that the next one begins, or else at the next place at which a sound one lies.
+//! Each record carries its length and a checksum. After a damaged record the scan resynchronises at the end given by
+//! that record's header, or else at the next aligned offset that holds an intact record.
 //!
-//! What it is not: a judge of whether the records count.
+//! This module does not decide whether the records are current.
 //!
-//! Invariant: only records whose checksum is right are given out, in ascending order, and none overlap.
+//! Invariant: only records with a valid checksum are returned, in ascending order and without overlap.
 
 use std::ops::Range;
 
 use annulus_engine::record::{RECORD_ALIGNMENT, RecordRef, peek_total_bytes};
 
-/// What was found.
+/// The result of a scan.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Walked {
-    /// Offset of every sound record.
+    /// Offset of every intact record.
     pub sound: Vec<usize>,
-    /// What lies between them and is neither zeros nor a record.
+    /// Ranges between them that are neither zeros nor records.
     pub bad: Vec<Bad>,
 }
 
-/// Bytes that are no sound record.
+/// Bytes that are not an intact record.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Bad {
-    /// Which.
+    /// The byte range.
     pub range: Range<usize>,
-    /// Where one that is damaged begins, when its header still says that it ends where the next one begins.
+    /// The start of a damaged record, if the length in its header still leads to the next record.
     pub record: Option<usize>,
 }
 
-/// Walks `within`, which begins where a record may begin, for the records of one partition, or of all.
+/// Scans `within`, which must start at a record boundary, for the records of one partition or of all.
 pub fn walk(bytes: &[u8], within: Range<usize>, partition: Option<u16>) -> Walked {
     let bytes = &bytes[..within.end.min(bytes.len())];
     let mut walked = Walked::default();
@@ -57,7 +57,7 @@ fn sound_at(bytes: &[u8], offset: usize, partition: Option<u16>) -> Option<Recor
 
 /// Where the next sound record begins, or the end.
 fn next_sound(bytes: &[u8], offset: usize, partition: Option<u16>) -> usize {
-    // What lies inside of a damaged record is its value, which may be anything, even a copy of a file with records.
+    // Skip the damaged record's value: it may contain anything, even a copy of a file with records.
     if let Ok(length) = peek_total_bytes(&bytes[offset..])
         && sound_at(bytes, offset + length, partition).is_some()
     {
@@ -67,13 +67,13 @@ fn next_sound(bytes: &[u8], offset: usize, partition: Option<u16>) -> usize {
     places.find(|place| sound_at(bytes, *place, partition).is_some()).unwrap_or(bytes.len())
 }
 
-/// A record between `offset` and `end` that ends there by its own word.
+/// Finds a record between `offset` and `end` whose header says that it ends at `end`.
 fn damaged_before(bytes: &[u8], offset: usize, end: usize) -> Option<usize> {
     let ends_there = |at: &usize| peek_total_bytes(&bytes[*at..]).is_ok_and(|length| at + length == end);
     (offset..end).step_by(RECORD_ALIGNMENT).find(ends_there)
 }
 
-/// Leaves zeros at both ends out, which pad.
+/// Trims zero padding from both ends.
 fn trim(bytes: &[u8], range: Range<usize>) -> Range<usize> {
     let part = &bytes[range.clone()];
     let Some(last) = part.iter().rposition(|byte| *byte != 0) else {

@@ -1,7 +1,7 @@
 //! `diff`: which keys two sides disagree about.
 //!
-//! Versions are compared by their dots and by what was seen; versions of one dot are the same unless a fault made them differ,
-//! which `--values` looks for.
+//! Versions are compared by their dots and causal contexts. Versions with the same dot are equal unless a fault made
+//! them differ, which `--values` checks.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -22,11 +22,11 @@ use crate::version::{Version, joined};
 
 /// How to compare, and what to print.
 pub struct Options {
-    /// At most so many keys.
+    /// Maximum number of keys to print.
     pub max: usize,
-    /// The contents, too.
+    /// Also compare the values.
     pub values: bool,
-    /// For programs.
+    /// Print JSON.
     pub json: bool,
 }
 
@@ -56,7 +56,7 @@ impl Relation {
     }
 }
 
-/// What counts of a key on either side, nearly always one version.
+/// A key's current versions on each side, nearly always one.
 type Pair<'a> = (Option<&'a [Version]>, Option<&'a [Version]>);
 
 /// Both sides, and what was found so far.
@@ -124,7 +124,7 @@ impl Comparison<'_> {
             _ => return Ok(Relation::OnlyB),
         };
         let (ours, theirs) = (joined(one), joined(other));
-        // Of what is no more, one side may remember less.
+        // Compare the siblings first: one side's context may cover fewer superseded versions.
         if !ours.siblings.iter().map(|own| own.dot).eq(theirs.siblings.iter().map(|other| other.dot)) {
             return Ok(match (ours.includes(&theirs), theirs.includes(&ours)) {
                 (true, false) => Relation::OlderB,
@@ -162,7 +162,7 @@ impl Comparison<'_> {
             (_, Some(versions)) => self.key_of(&self.b, b, &versions[0])?,
             (None, None) => None,
         };
-        // The first 72 bits, which are all that the index knows.
+        // The index stores only the first 72 bits.
         let hash = pair.0.or(pair.1).map_or(0, |versions| versions[0].hashes()[0] >> 56);
         if self.options.json {
             let side =

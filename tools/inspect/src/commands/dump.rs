@@ -43,7 +43,7 @@ impl Filter {
         })
     }
 
-    /// Whether a version may be wanted, as far as can be told without its record.
+    /// Whether a version may match, judged without reading its record.
     fn may_accept(&self, version: &Version) -> bool {
         let [first, last] = version.hashes();
         first <= *self.hashes.end() && last >= *self.hashes.start()
@@ -132,14 +132,14 @@ pub fn write_record(
     }
 }
 
-/// What the writer had seen, as far as neither the floor nor the dot of a single version says it.
+/// Prints the context entries that are not implied by the floor or by a single version's dot.
 fn write_context(record: &RecordRef<'_>, out: &mut dyn Write) -> std::io::Result<()> {
     let entries: Vec<String> =
         record.context_entries().map(|(actor, clock)| dot_text(Dot::new(clock, actor))).collect();
     if entries.is_empty() { Ok(()) } else { writeln!(out, "  has seen {}", entries.join(", ")) }
 }
 
-/// Tells where a version's value comes from, if its write has copied or changed an earlier one.
+/// Prints the origin of a version's value, if its write copied or modified an earlier value.
 fn write_value_dot(version: Option<SiblingRef<'_>>, out: &mut dyn Write) -> std::io::Result<()> {
     let Some((version, made)) = version.and_then(|version| Some((version, version.value_dot?))) else { return Ok(()) };
     match version.copy_of() {
@@ -156,7 +156,7 @@ fn write_expiry(expires_at_ms: u64, out: &mut dyn Write) -> std::io::Result<()> 
     }
 }
 
-/// When nobody needs a version any more, where its expiry does not say it.
+/// Prints a version's purge time, unless it equals the expiry time.
 fn write_end(ends_at_ms: u64, expires_at_ms: u64, out: &mut dyn Write) -> std::io::Result<()> {
     match ends_at_ms {
         0 => Ok(()),
@@ -184,7 +184,7 @@ fn write_siblings(record: &RecordRef<'_>, value_bytes: usize, out: &mut dyn Writ
     Ok(())
 }
 
-/// A record for programs.
+/// A record as JSON.
 pub fn record_json(site: &Site, record: &RecordRef<'_>, fate: Fate) -> Value {
     let (dot, (database, key)) = (record.dot(), Database::split(record.key()));
     let mut value = json!({
@@ -238,7 +238,7 @@ fn note_value_dot(version: Option<SiblingRef<'_>>, value: &mut Value) {
     }
 }
 
-/// What a record says about its key.
+/// The display name of a record kind.
 pub fn kind_word(kind: Kind) -> &'static str {
     match kind {
         Kind::Value => "value",

@@ -1,4 +1,4 @@
-//! `get`: the record of one key that counts.
+//! `get`: the current record of one key.
 
 use std::io::Write;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::store::{Store, Wanted, record_of};
 use crate::text;
 use crate::version::Version;
 
-/// How often a record is looked for in a log that goes on.
+/// Maximum attempts to find a record in a log that changes concurrently.
 const TRIES: usize = 5;
 
 /// Prints the record of a key of a database.
@@ -43,10 +43,10 @@ pub fn run(
     look(path, &key, (raw, json), out).map(|(verdict, _)| verdict)
 }
 
-/// One look; `false` when the record was not found where it ought to be in the log, so that another look is due.
+/// One attempt. Returns `false` if the record was overwritten in the log, so that the caller should retry.
 fn look(path: &Path, key: &[u8], form: (bool, bool), out: &mut dyn Write) -> Result<(Verdict, bool), Failure> {
     let mut store = Store::open_with(path, |listing| {
-        // The other cores' logs say nothing of the key.
+        // The other cores' logs cannot contain the key.
         let map = listing.meta.as_ref().map(|meta| CoreMap::new(meta.partitions, meta.cores));
         let wanted = Store::locate(listing.meta.as_ref(), key);
         Scope { core: map.zip(wanted).map(|(map, wanted)| map.core_of(wanted.partition)), ..Scope::default() }
@@ -70,12 +70,12 @@ fn look(path: &Path, key: &[u8], form: (bool, bool), out: &mut dyn Write) -> Res
         return Ok((Verdict::Absent, false));
     }
     let verdict = tell(&findings);
-    // Nobody may be reading.
+    // Stderr may be closed.
     let _ = writeln!(std::io::stderr(), "annulus-inspect: there is no record of {}", text::key(key, 200));
     Ok((if verdict == Verdict::Found { verdict } else { Verdict::Absent }, true))
 }
 
-/// The key's record that counts, by its hash, or by looking at all of them.
+/// Finds the key's current record by its hash, or by a full scan if the hash is unknown.
 fn find(
     store: &Store,
     partition: &Partition,
@@ -98,7 +98,7 @@ fn find(
     Ok(None)
 }
 
-/// Whether it has a value that has not expired.
+/// Prints the record. Returns whether it has an unexpired value.
 fn print(
     store: &Store,
     partition: &Partition,

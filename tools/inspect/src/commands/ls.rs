@@ -1,4 +1,4 @@
-//! `ls`: what there is, partition by partition and core by core.
+//! `ls`: a summary of each partition and of each core's log.
 
 use std::io::Write;
 use std::path::Path;

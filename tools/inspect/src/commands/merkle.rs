@@ -1,4 +1,4 @@
-//! `merkle`: the roots of the partitions' hash trees, or one tree's leaves.
+//! `merkle`: the roots of the partitions' Merkle trees, or one tree's leaves.
 
 use std::io::Write;
 use std::path::Path;

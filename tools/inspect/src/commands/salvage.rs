@@ -1,7 +1,7 @@
-//! `salvage`: what is sound and counts, in new partition files of a new directory.
+//! `salvage`: copies the intact, current records into partition files in a new directory.
 //!
-//! Every partition gets the current versions of its keys, tombstones included, in runs of its own; the log becomes partition
-//! files, too. A key whose newest record is damaged is lost, rather than taken back to an older state that somebody replaced.
+//! Each partition's current versions, including tombstones and records from the log, are written to new runs. A key
+//! whose newest record is damaged is dropped rather than rolled back to a superseded state.
 //!
 //! Invariant: the source is only read; the destination verifies clean.
 
@@ -24,7 +24,7 @@ use crate::state::Partition;
 use crate::store::{Store, record_of};
 use crate::version::Version;
 
-/// What was copied, and what was not.
+/// Counts of the data copied and lost.
 #[derive(Default)]
 struct Counts {
     partitions: u64,
@@ -114,7 +114,7 @@ fn copy(
     Ok(())
 }
 
-/// The record of a key: the one that counts, or what several say together. `None` if that cannot be had.
+/// A key's current record, or the merge of several. `None` if one is damaged or the merge is too long.
 fn whole_record<'a>(
     store: &'a Store,
     partition: &'a Partition,
@@ -152,7 +152,7 @@ fn whole_record<'a>(
     Ok(record.map(Cow::Owned))
 }
 
-/// Whose the files are, from whatever says so.
+/// The identity for the new files, from `node.meta`, else a partition file, else the log.
 fn owner_of(store: &Store, partition: &Partition) -> Owner {
     let from_files = partition.files.first().map(|file| (file.identity.cluster_id, file.identity.node));
     let from_log = store.log.segments.iter().find_map(|segment| segment.cluster_id.zip(segment.node));

@@ -1,4 +1,4 @@
-//! `stats`: how large keys and values are, how old, and how much of the files is live.
+//! `stats`: histograms of key sizes, value sizes and ages, and the live share of the files.
 
 use std::io::Write;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::version::Version;
 
 /// Characters of the longest bar.
 const BAR: u64 = 40;
-/// Ages: at most so many milliseconds, and what that is called.
+/// Age buckets: upper bound in milliseconds, and label.
 const AGES: [(u64, &str); 8] = [
     (60_000, "a minute"),
     (3_600_000, "an hour"),
@@ -33,12 +33,12 @@ struct Sizes([u64; 32]);
 
 impl Sizes {
     fn add(&mut self, bytes: u32) {
-        // No length that a writer writes comes near the last class.
+        // No valid length comes near the last bucket.
         let class = bytes.checked_ilog2().map_or(0, |power| power as usize + 1);
         self.0[class.min(self.0.len() - 1)] += 1;
     }
 
-    /// The name and count of every class from the first to the last that has any.
+    /// The label and count of every bucket, from the first non-empty one to the last.
     fn classes(&self) -> Vec<(String, u64)> {
         let name = |class: usize| match class {
             0 => "0".to_owned(),
@@ -62,7 +62,7 @@ struct Stats {
     dead: u64,
 }
 
-/// Prints the statistics of what counts.
+/// Prints statistics of the current records.
 pub fn run(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let mut store = Store::open(path)?;
     let mut stats = Stats::default();
@@ -88,7 +88,7 @@ pub fn run(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdict, Fail
 
 impl Stats {
     fn add(&mut self, store: &Store, partition: &Partition, version: &Version, now_ms: u64) -> Result<(), Failure> {
-        // Lengths are all that is wanted; `verify` is for checksums.
+        // Only the lengths are needed; `verify` checks the checksums.
         let head = Version { bytes: RECORD_HEADER_BYTES as u32, ..version.clone() };
         let bytes = store.bytes_of(partition, &head)?;
         let Some(bytes) = bytes.first_chunk::<RECORD_HEADER_BYTES>() else { return Ok(()) };

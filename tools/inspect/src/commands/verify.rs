@@ -1,6 +1,6 @@
-//! `verify`: every checksum, and every rule of the formats; also of what does not count any more.
+//! `verify`: checks every checksum and every format rule, including those of obsolete data.
 //!
-//! Invariant: a path of which nothing was said is one from which a node starts without losing anything.
+//! Invariant: if a path has no findings, a node starts from it without losing data.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ use crate::state::{Fate, Partition};
 use crate::store::Store;
 use crate::version::{Place, Seen, hashes_of};
 
-/// What was looked at.
+/// Counts of the items checked.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     partitions: u64,
@@ -106,7 +106,7 @@ fn verify_run(partition: &Partition, run: RunRef<'_>, findings: &mut Findings) -
     let is_known = partition.fate(run.at) == Fate::Current;
     match (&run.run.trailer, run.footer()) {
         (Some(trailer), Some(Ok(footer))) => verify_footer(partition, run, (trailer, &footer), findings),
-        // What counts was read without its footer before, and reported.
+        // A current run was already read without its footer, and reported.
         _ if is_known => run.walk().sound.len() as u64,
         (Some(_), Some(Err(RunError::SiblingsUnknown))) => run.walk().sound.len() as u64,
         (Some(trailer), Some(Err(error))) => {
@@ -168,7 +168,7 @@ fn verify_footer(
     sound
 }
 
-/// What a footer says otherwise than the record that it points at.
+/// The first field in which a footer entry differs from its record.
 fn difference(run: RunRef<'_>, found: &FooterEntry, record: &RecordRef<'_>) -> Option<&'static str> {
     let seen = seen_by(found.floor, found.context.clone(), found.siblings.clone());
     let checks = [
@@ -184,7 +184,7 @@ fn difference(run: RunRef<'_>, found: &FooterEntry, record: &RecordRef<'_>) -> O
     checks.into_iter().find(|(holds, _)| !holds).map(|(_, what)| what)
 }
 
-/// Records lie back to back and fill what the trailer gives them.
+/// Checks that the records are contiguous and fill the range given by the trailer.
 fn check_tiling(run: RunRef<'_>, trailer: &Trailer, mut places: Vec<(u64, u64)>, findings: &mut Findings) {
     places.sort_unstable();
     let mut end = trailer.run_start;

@@ -1,9 +1,10 @@
-//! The frames of a core's instances, segment after segment, as the chain of their checksums connects them.
+//! Follows the checksum chain of a core's two log instances from segment to segment.
 //!
-//! The rules are those of the engine's recovery; here they report more and keep places instead of an index.
+//! The rules are those of the engine's recovery, but this code reports more and keeps record locations instead of an
+//! index.
 //!
-//! Invariant: a record is kept only when its frame is whole, of its segment's present use, and not disregarded; or when records
-//! of damaged frames were asked for and its own checksum is right.
+//! Invariant: a record is kept only if its frame is intact, belongs to the segment's current use and is not
+//! disregarded; or if `Scope::rescue` is set and the record's own checksum is valid.
 
 use annulus_engine::frame::{FRAME_HEADER_BYTES, FrameError, FrameRef};
 use annulus_engine::record::{Kind, RecordRef};
@@ -23,7 +24,7 @@ use crate::walk::walk;
 pub struct Chain<'a> {
     pub segments: Vec<Segment>,
     pub log: CoreLog,
-    /// What number the first of the segments has among all cores'.
+    /// Index of this core's first segment among the segments of all cores.
     first: usize,
     scope: Scope,
     owner: Owner<'a>,
@@ -39,7 +40,7 @@ impl<'a> Chain<'a> {
     /// Reads both instances.
     pub fn read(&mut self, findings: &mut Findings) -> Result<(), Failure> {
         for instance in 0..2 {
-            // They are in the order of their sequences.
+            // The segments are sorted by sequence number.
             let of_instance = |segment: &Segment| segment.sequence > 0 && usize::from(segment.instance) == instance;
             let all: Vec<usize> = (0..self.segments.len()).filter(|at| of_instance(&self.segments[*at])).collect();
             self.log.instances[instance].sequences = all.iter().map(|at| self.segments[*at].sequence).collect();
@@ -54,7 +55,7 @@ impl<'a> Chain<'a> {
         let tail = tail.unwrap_or(0);
         self.check_tail(tail, all, findings);
         let mut before: Option<Scanned> = None;
-        // The first segment without good frames behind `before`.
+        // The first segment after `before` that has no valid frames.
         let mut empty: Option<usize> = None;
         let begin = all.partition_point(|at| self.segments[*at].sequence < tail);
         for at in all[begin..].iter().copied() {
@@ -71,7 +72,7 @@ impl<'a> Chain<'a> {
                     self.close(instance, &mut earlier, &scanned, empty.take(), findings);
                     self.take_records(instance, &earlier, findings);
                 }
-                // A segment that the log begins with has held a frame.
+                // The log's first segment must have held a frame.
                 None => {
                     if let Some(at) = empty.take().filter(|at| self.segments[*at].sequence == tail) {
                         self.report_missing(at, SEGMENT_HEADER_BYTES, findings);
@@ -86,7 +87,7 @@ impl<'a> Chain<'a> {
         Ok(())
     }
 
-    /// Where the log begins, as its newest frame says.
+    /// The sequence number at which the log begins, according to its newest frame.
     fn find_tail(&self, all: &[usize]) -> Result<Option<u64>, Failure> {
         for at in all.iter().rev() {
             if let Some((_, header)) = self.scan(*at)?.and_then(|scanned| scanned.frames.last().copied()) {
@@ -136,7 +137,7 @@ impl<'a> Chain<'a> {
         findings.damage(site, "frames are missing between here and the next segment");
     }
 
-    /// Cuts a segment where the next one that holds frames says that the log went on; `empty` lies between them.
+    /// Truncates `before` after the frame that `next` chains from. `empty` is a segment without frames between them.
     fn close(
         &mut self,
         instance: usize,
@@ -147,7 +148,7 @@ impl<'a> Chain<'a> {
     ) {
         let previous_crc = next.previous_crc();
         let kept = before.frames.iter().position(|(_, header)| Some(header.crc) == previous_crc).map(|at| at + 1);
-        // The log may have gone on from what came before this segment: its first write failed.
+        // The log may chain from the frame before this segment, if the segment's first write failed.
         let kept = kept.or((before.previous_crc() == previous_crc).then_some(0));
         match (kept, empty) {
             (Some(kept), _) => {

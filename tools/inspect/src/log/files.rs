@@ -1,6 +1,7 @@
-//! Segment files: what each says it is, and what became of it.
+//! Opens segment files and classifies them by their headers.
 //!
-//! Invariant: a file whose sequence is known is of the log that is read; every other one that is not empty was reported.
+//! Invariant: a file with a known sequence number belongs to the log being read. Every other non-empty file is
+//! reported.
 
 use std::path::PathBuf;
 
@@ -14,7 +15,7 @@ use crate::finding::{Findings, Site};
 use crate::listing::LogFile;
 use crate::source::Source;
 
-/// What a segment is to a start.
+/// How recovery treats a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// Its frames are replayed.
@@ -26,7 +27,7 @@ pub enum Standing {
 }
 
 impl Standing {
-    /// For a listing.
+    /// The name shown in listings.
     pub fn word(self) -> &'static str {
         match self {
             Self::Log => "log",
@@ -39,31 +40,31 @@ impl Standing {
 /// One segment file.
 #[derive(Clone, Debug)]
 pub struct Segment {
-    /// Where it is.
+    /// Path of the file.
     pub path: PathBuf,
-    /// Whose it is.
+    /// The core that writes it.
     pub core: u16,
     /// 0 small records, 1 large ones.
     pub instance: u8,
-    /// Which use; 0 for one that holds nothing.
+    /// Sequence number of the current use; 0 if the segment holds nothing.
     pub sequence: u64,
     /// Bytes of the file.
     pub length: u64,
-    /// Bytes up to the end of the last frame that counts.
+    /// Bytes up to the end of the last replayed frame.
     pub used: u64,
-    /// Frames that count.
+    /// Number of replayed frames.
     pub frames: u64,
     /// Records in them.
     pub records: u64,
-    /// What it is to a start.
+    /// How recovery treats it.
     pub standing: Standing,
-    /// As its header or its first frame says.
+    /// Cluster id from the header, if that is readable.
     pub cluster_id: Option<[u8; 16]>,
-    /// Likewise.
+    /// Node id from the header, if that is readable.
     pub node: Option<u64>,
 }
 
-/// Looks into every file's header; one that is gone again was not needed any more.
+/// Reads every file's header. Skips files that have vanished, since the node no longer needed them.
 pub fn open(files: &[&LogFile], owner: Owner<'_>, findings: &mut Findings) -> Result<Vec<Segment>, Failure> {
     let mut segments = Vec::new();
     for file in files {
@@ -148,7 +149,7 @@ fn take_header(segment: &mut Segment, header: &SegmentHeader, owner: Owner<'_>, 
     }
 }
 
-/// A segment without a header; whether its frames tell what it is.
+/// Handles a segment without a valid header. Returns whether its frames identify it.
 fn take_frames(
     segment: &mut Segment,
     source: &Source,
@@ -161,7 +162,7 @@ fn take_frames(
         findings.damage(site, "the segment's header is damaged; its frames were read");
         return Ok(true);
     }
-    // A preparation that was cut off leaves zeros, or nothing.
+    // An interrupted segment preparation leaves zeros or an empty file.
     if !matches!(error, SegmentError::Empty | SegmentError::Truncated { .. }) {
         segment.standing = Standing::Unreadable;
         findings.damage(site, "neither the segment's header nor its first frame can be read");
@@ -169,7 +170,7 @@ fn take_frames(
     Ok(false)
 }
 
-/// A file but for what a cut left of its last block.
+/// Reads a file, dropping a partial last block.
 pub fn whole_blocks(source: &Source) -> Result<Vec<u8>, Failure> {
     let length = usize::try_from(source.length()).expect("segments fit memory");
     let mut bytes = source.read(0, length)?;

@@ -1,8 +1,9 @@
-//! What is kept of a log's records until their partition's turn comes: 32 bytes each.
+//! An in-memory index of the log's records, 32 bytes each, kept until their partition is processed.
 //!
-//! What writers had seen is the same for most records of a run of the node, so it is kept once; only siblings have their own.
+//! Most records written by one run of a node share their causal context, so contexts are interned. Only records with
+//! siblings have their own.
 //!
-//! Invariant: what is taken out is what was put in.
+//! Invariant: versions are returned exactly as they were added.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,7 +19,7 @@ struct LogRecord {
     high: u64,
     /// Clock 56 bits, the low bits of the hash 8: as in the index.
     clock_and_low: u64,
-    /// Actor and what it had seen, by number.
+    /// Index of the interned actor and causal context.
     stamp: u32,
     segment: u32,
     /// Offset in units of 16 bytes.
@@ -38,7 +39,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Keeps a version of a partition, which lies in the log (asserted).
+    /// Adds a version to a partition. Panics unless the version is in the log.
     pub fn add(&mut self, partition: u16, version: Version) {
         let Place::Log { segment, offset } = version.place else { panic!("the place is in the log") };
         let stamp = (version.dot.actor, version.seen);
@@ -62,12 +63,12 @@ impl Records {
         self.partitions.entry(partition).or_default().push(record);
     }
 
-    /// The partitions that have any.
+    /// The partitions that have records.
     pub fn partitions(&self) -> impl Iterator<Item = u16> {
         self.partitions.keys().copied()
     }
 
-    /// A partition's, in the order of the log.
+    /// A partition's versions, in log order.
     pub fn versions(&self, partition: u16) -> impl Iterator<Item = Version> {
         self.partitions.get(&partition).into_iter().flatten().map(|record| {
             let (actor, seen) = self.stamps[record.stamp as usize].clone();

@@ -1,8 +1,8 @@
-//! One segment's bytes: the good frames of its present use, and the gaps between them.
+//! Scans one segment for the valid frames of its current use, and the gaps between them.
 //!
-//! What it is not: whether a good frame counts is decided with the segment that comes after this one.
+//! Whether a valid frame is replayed also depends on the next segment, and is not decided here.
 //!
-//! Invariant: frames that are given out are whole, of the segment's use, and ascend.
+//! Invariant: the returned frames are intact, carry the segment's sequence number, and are in ascending order.
 
 use std::ops::Range;
 
@@ -11,17 +11,17 @@ use annulus_engine::segment::SEGMENT_HEADER_BYTES;
 
 /// A segment that was read.
 pub struct Scanned {
-    /// Which, among the core's.
+    /// Index among the core's segments.
     pub segment: usize,
-    /// The use.
+    /// Sequence number of the segment's current use.
     pub sequence: u64,
     /// The file's whole blocks.
     pub bytes: Vec<u8>,
-    /// Every good frame.
+    /// Offset and header of every valid frame.
     pub frames: Vec<(usize, FrameHeader)>,
-    /// What lies before a good frame and is none.
+    /// Invalid byte ranges that precede a valid frame.
     pub gaps: Vec<Range<usize>>,
-    /// Where the good frames end.
+    /// End offset of the last valid frame.
     pub end: usize,
 }
 
@@ -57,18 +57,18 @@ impl Scanned {
         }
     }
 
-    /// What the first good frame follows.
+    /// The checksum of the frame that precedes the first valid frame.
     pub fn previous_crc(&self) -> Option<u32> {
         self.frames.first().map(|(_, header)| header.previous_crc)
     }
 
-    /// Whether bytes of this use lie behind the last good frame.
+    /// Whether a torn frame with this sequence number follows the last valid frame.
     pub fn is_torn(&self) -> bool {
         let behind = &self.bytes[self.end.min(self.bytes.len())..];
         FrameHeader::peek(behind).is_ok_and(|header| header.sequence == self.sequence)
     }
 
-    /// Keeps so many frames.
+    /// Keeps only the first `frames` frames.
     pub fn truncate(&mut self, frames: usize) {
         if let Some((offset, _)) = self.frames.get(frames) {
             self.end = *offset;
@@ -78,8 +78,8 @@ impl Scanned {
     }
 }
 
-/// The use of a segment that its frames tell of: the sequence of the first whole one, reached from frame to frame. A whole
-/// frame anywhere else proves nothing, for a value may be a copy of a log.
+/// Recovers a segment's sequence number from its first intact frame, following frame lengths from the start. An intact
+/// frame found any other way proves nothing, because a value may contain a copy of a log.
 pub fn sequence_of_frames(bytes: &[u8]) -> Option<u64> {
     let (mut offset, mut sequence) = (SEGMENT_HEADER_BYTES, None);
     for number in 0.. {
@@ -100,13 +100,13 @@ fn number_after(last: Option<FrameHeader>) -> u32 {
     last.map_or(0, |last| last.number + 1)
 }
 
-/// The frame that was written next.
+/// Whether `header` directly follows `last`.
 fn is_next(header: &FrameHeader, last: Option<FrameHeader>) -> bool {
     header.number == number_after(last) && last.is_none_or(|last| header.previous_crc == last.crc)
 }
 
-/// A frame that may have been written after `last` and one that is lost. What a core says of itself only grows, which tells its
-/// frames from those of an older log that somebody has stored as a value.
+/// Whether `header` may follow `last` with a lost frame in between. A core's ordinal, clock ceiling and log tail never
+/// decrease, which distinguishes its frames from those of an older log stored as a value.
 fn is_behind(header: &FrameHeader, last: Option<FrameHeader>) -> bool {
     header.number > number_after(last)
         && last.is_none_or(|last| {
@@ -115,7 +115,8 @@ fn is_behind(header: &FrameHeader, last: Option<FrameHeader>) -> bool {
         })
 }
 
-/// The length of a bad frame, if a good one follows where its header says that it ends: what lies inside is not looked at.
+/// The length of a damaged frame, if a valid frame follows at the end given by its header. Its contents are not
+/// searched.
 fn step_over(bytes: &[u8], sequence: u64, last: Option<FrameHeader>) -> Option<usize> {
     let bad = FrameHeader::peek(bytes).ok().filter(|bad| bad.sequence == sequence && is_next(bad, last))?;
     let follower = FrameRef::check_any(bytes.get(bad.total_bytes()..)?).ok()?;
