@@ -1,6 +1,6 @@
-//! What a coordinator costs: one put and one get of three copies, from the client's event to the last replica's answer,
-//! messages written and read, everything outside of the protocol left out. Also twenty gets that share a bundle, with the work of
-//! the owner that is asked.
+//! The CPU cost of a coordinator: one put and one get with three replicas, from the client event to the last reply. It
+//! includes encoding and decoding messages, and nothing outside the protocol. Also measures twenty gets in one batched
+//! digest read, including the work of the replica.
 //!
 //! `cargo bench -p benches --bench coordinate` measures; `cargo test -p benches --benches` runs each once.
 

@@ -1,11 +1,11 @@
-//! What the raw machine does, so that the node's figures can be set beside it: an echo server on a ring, appends that are
-//! durable one by one, and random reads; on the `io-uring` crate directly, with SINGLE_ISSUER and DEFER_TASKRUN.
+//! Hardware baselines for the node's figures: an echo server, synchronous appends and random reads. They use the
+//! `io-uring` crate directly, with SINGLE_ISSUER and DEFER_TASKRUN.
 //!
 //! `cargo bench -p benches --bench floor -- [echo|append|reads|all] [--seconds N] [--directory DIR] [--bytes N] [--json]`; without
 //! `--bench`, as under `cargo test`, every part runs for a few milliseconds on a file of 1 MiB.
 //!
-//! What it is not: no node, no protocol, no executor, and no criterion: one long run says more of a disk than many short
-//! ones. It listens on 127.0.0.1 only, and its files have no name any more while they are used.
+//! No node, protocol or executor is involved, and no criterion: one long run measures a disk better than many short
+//! ones. It listens on 127.0.0.1 only, and unlinks its files before using them.
 
 #[path = "support/random.rs"]
 mod random;
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
         }
         match run(&options, &mut report) {
             Ok(()) => {}
-            // A test of this program on a machine that cannot do it says so; a measurement fails.
+            // On a machine that lacks support, a trial run skips the part; a measurement fails.
             Err(error) if options.is_trial && error.is_refusal() => report.note(&format!("{part:?} skipped: {error}")),
             Err(error) => {
                 eprintln!("floor: {part:?}: {error}");

@@ -1,10 +1,10 @@
-//! What the hot path computes, one noun at a time: records, frames, the index, objects, the Redis protocol, the keyed hash.
+//! Microbenchmarks of the hot path: records, frames, the index, objects, RESP, the keyed hash.
 //!
 //! `cargo bench -p benches --bench hot_paths [-- FILTER]` measures; `cargo test -p benches --benches` runs every benchmark once
 //! on a small setup. Each benchmark prints a hash of what it computed, `result <name> <hash>`: a change of the hash is a change of behaviour, not
 //! of speed. Where the small setup is another input, the name of the benchmark is another too.
 //!
-//! What it is not: no sockets, no files, no executor; `floor` measures what the machine does, `annulus-load` the node.
+//! No sockets, files or executor are involved: `floor` measures the machine, and `annulus-load` the node.
 
 #[path = "support/random.rs"]
 mod random;

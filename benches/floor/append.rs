@@ -1,5 +1,5 @@
-//! Appends that are durable one by one: O_DIRECT|O_DSYNC writes at depth 1 into a file that was zeroed before. At the
-//! file's end they go on at its front, which costs the same.
+//! Synchronous appends: O_DIRECT|O_DSYNC writes at depth 1 into a pre-zeroed file. At the end of the file they wrap
+//! around, which costs the same.
 
 use super::direct_file;
 use super::error::FloorError;

@@ -1,5 +1,4 @@
-//! A file for direct I/O that nobody else can see: it has lost its name before it is used, so that it goes when it is
-//! closed, however the program ends.
+//! A temporary file for direct I/O. It is unlinked before use, so it disappears however the program ends.
 
 use super::error::FloorError;
 use crate::random::Random;
@@ -10,15 +9,14 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Bytes of a block: what is read at a time, and what every file consists of.
+/// The block size: the unit of reads and of file sizes.
 pub const BLOCK_BYTES: usize = 4096;
 /// Bytes that are written at a time when a file is filled.
 const PIECE_BYTES: usize = 1 << 20;
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// A new file of zeros whose every write is durable when it has ended: written in full, so that appends to it change
-/// nothing but its data.
+/// A new O_DSYNC file, filled with zeros so that later writes change no metadata.
 pub fn zeroed(directory: &Path, bytes: u64) -> Result<File, FloorError> {
     filled(create(directory, libc::O_DSYNC)?, bytes, |_, _| {})
 }
@@ -40,7 +38,7 @@ fn create(directory: &Path, more_flags: i32) -> Result<File, FloorError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true).custom_flags(libc::O_DIRECT | more_flags);
     let opened = options.open(&path);
-    // A file system that refuses the flag may have made the file before; a taken name is not ours to remove.
+    // A file system may create the file and then reject the flag. A file that already existed is not ours to remove.
     let is_taken = opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists);
     let removed = if is_taken { Ok(()) } else { fs::remove_file(&path) };
     match opened {

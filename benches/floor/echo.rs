@@ -1,5 +1,5 @@
-//! An echo over loopback: what a message costs a server that does nothing but receive and send it. Server and client are
-//! a thread with a ring each, on the first and the last processor that this process may use.
+//! An echo over loopback: the cost of a message to a server that only receives and sends it. Server and client are a
+//! thread with a ring each, on the first and the last processor that this process may use.
 
 use super::echo_side::{MESSAGE_BYTES, Measured, Side, Window};
 use super::error::FloorError;
@@ -11,7 +11,7 @@ use std::os::fd::OwnedFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Messages that each connection keeps under way.
+/// Messages in flight per connection.
 const PIPELINES: [usize; 2] = [1, 16];
 /// How long connecting and ending may take.
 const GRACE: Duration = Duration::from_secs(5);
@@ -60,7 +60,7 @@ fn of_pipeline(options: &Options, pipeline: usize) -> Result<(Measured, Measured
         });
         (server.join().expect("the server does not panic"), client.join().expect("the client does not panic"))
     });
-    // When one side fails the other one's error is that nothing comes any more.
+    // When one side fails, the other only times out: report the cause.
     match (server, client) {
         (Ok(server), Ok(client)) => Ok((server, client)),
         (Err(FloorError::Wrong(_)), Err(error)) | (Err(error), _) | (_, Err(error)) => Err(error),
@@ -85,7 +85,7 @@ fn processors() -> (Option<usize>, Option<usize>) {
     (first, allowed.next_back().or(first))
 }
 
-/// Keeps the calling thread on a processor. Not to be allowed to only makes the figures less steady.
+/// Pins the calling thread to a processor. Failure only makes the figures less steady.
 fn pin(cpu: Option<usize>) {
     if let Some(cpu) = cpu {
         let mut only = CpuSet::new();

@@ -1,8 +1,8 @@
-//! One side of the echo: whatever arrives on a connection is sent back on it. Server and client differ only in who
-//! connects, who sends first, and who ends it; the client also looks at every byte.
+//! One side of the echo: it sends back every byte that it receives. The client connects, sends first, closes first, and
+//! verifies every byte; otherwise both sides are the same.
 //!
-//! Invariant: at most one send of a connection is in flight; what arrives meanwhile waits in the connection's `out`, which
-//! holds no more than the messages that the client keeps under way.
+//! Invariant: a connection has at most one send in flight. Bytes that arrive meanwhile wait in its `out`, which holds
+//! no more than the client's pipeline.
 
 use super::error::FloorError;
 use super::meter::thread_cpu;
@@ -16,7 +16,7 @@ pub const MESSAGE_BYTES: usize = 100;
 /// Messages of one measurement at most.
 const MESSAGES_MAX: u64 = 1 << 40;
 
-/// When to measure, and when it has to be over.
+/// The schedule of a measurement.
 #[derive(Clone, Copy)]
 pub struct Window {
     /// The warm-up is over.
@@ -25,18 +25,18 @@ pub struct Window {
     pub until: Instant,
     /// The client sends no more.
     pub stop: Instant,
-    /// Who is not done by then has failed.
+    /// The timeout: a side that is still running then has failed.
     pub give_up: Instant,
 }
 
-/// What a side did in the window.
+/// One side's results within the window.
 #[derive(Clone, Copy, Debug)]
 pub struct Measured {
     /// Messages received.
     pub messages: f64,
-    /// In this time.
+    /// Elapsed time.
     pub elapsed: Duration,
-    /// With this much CPU time.
+    /// CPU time used.
     pub cpu: Duration,
 }
 
@@ -51,21 +51,21 @@ struct Peer {
     received: u64,
 }
 
-/// A side at work.
+/// The state of one side.
 pub struct Side {
     ring: Ring,
     window: Window,
     peers: Vec<Peer>,
-    /// Connections to come; the server listens for them.
+    /// The server's listening socket.
     listener: Option<TcpListener>,
     expected: usize,
     ended: usize,
     received: u64,
-    /// Messages over and over, of which any part of a stream is a part; the server does not look.
+    /// The message that every stream repeats; `None` on the server, which verifies nothing.
     pattern: Option<Vec<u8>>,
     /// The client has ended its streams.
     is_stopped: bool,
-    /// Time, CPU time and bytes received: at the start, behind the warm-up, and at the end of the measurement.
+    /// Time, CPU time and bytes received: at the start, after the warm-up, and at the end of the measurement.
     marks: Vec<Mark>,
 }
 
@@ -213,10 +213,10 @@ impl Side {
                 }
                 peer.is_ended = true;
                 self.ended += 1;
-                // The server ends its stream too, which tells the client; if it is gone already, so much the better.
+                // The server shuts down its side too, to signal the client, which may already be gone.
                 let _ = rustix::net::shutdown(&peer.socket, rustix::net::Shutdown::Write);
             }
-            // Every buffer was taken: those that came with this turn are given back by its end.
+            // No buffer was free; this iteration's buffers are returned by its end.
             Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {}
             Err(error) => return Err(FloorError::at("receiving")(error)),
         }
@@ -226,7 +226,7 @@ impl Side {
         Ok(())
     }
 
-    /// Attempts to send all that waits on connections without a send.
+    /// Attempts to send the pending bytes of every connection with no send in flight.
     fn send_out(&mut self) {
         for (slot, peer) in self.peers.iter_mut().enumerate() {
             if peer.out.is_empty() || peer.is_sending || peer.is_ended || self.is_stopped {
@@ -241,7 +241,7 @@ impl Side {
         }
     }
 
-    /// What the socket did not take at once is sent as it does.
+    /// After a short send, sends the rest.
     fn on_sent(&mut self, slot: usize, sent: usize) {
         let buffer = self.ring.buffer(slot);
         let rest = buffer.as_slice()[sent..].to_vec();
@@ -266,7 +266,7 @@ impl Side {
     }
 }
 
-/// A full socket has taken nothing.
+/// Treats `WouldBlock` as zero bytes sent.
 fn none_if_full(error: std::io::Error) -> std::io::Result<usize> {
     if error.kind() == std::io::ErrorKind::WouldBlock { Ok(0) } else { Err(error) }
 }

@@ -4,30 +4,30 @@ use annulus_net::probe::{self, ProbeError};
 use std::io;
 use std::path::PathBuf;
 
-/// What went wrong; nothing of a part that failed is reported.
+/// An error; a part that fails reports no figures.
 #[derive(Debug, thiserror::Error)]
 pub enum FloorError {
-    /// The kernel gives this process no ring.
+    /// The kernel refuses io_uring to this process.
     #[error("io_uring is refused: {0}")]
     Ring(ProbeError),
-    /// The file system knows no direct I/O.
+    /// The file system does not support direct I/O.
     #[error("the file system of {} refuses O_DIRECT: name another with --directory", .0.display())]
     NoDirect(PathBuf),
-    /// The system refused something else.
+    /// Another system call failed.
     #[error("{what}: {source}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// Its answer.
+        /// The system's error.
         source: io::Error,
     },
-    /// The machine did something else than it was asked for.
+    /// An operation had an unexpected result.
     #[error("{0}")]
     Wrong(&'static str),
 }
 
 impl FloorError {
-    /// For `map_err`: the system's error with what was tried.
+    /// For `map_err`: adds the name of the operation to a system error.
     pub fn at(what: &'static str) -> impl Fn(io::Error) -> FloorError {
         move |source| FloorError::System { what, source }
     }
@@ -40,7 +40,7 @@ impl FloorError {
         }
     }
 
-    /// Whether the machine cannot do it at all, rather than failed at it.
+    /// Whether the machine lacks support, as opposed to a failed operation.
     pub fn is_refusal(&self) -> bool {
         matches!(self, FloorError::Ring(_) | FloorError::NoDirect(_))
     }

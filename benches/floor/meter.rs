@@ -4,7 +4,7 @@ use super::options::Options;
 use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, Instant};
 
-/// Operations of one measurement at most: what bounds the memory for their latencies.
+/// The maximum number of operations per measurement; it bounds the memory for latencies.
 const OPERATIONS_MAX: usize = 50_000_000;
 
 /// CPU time that the calling thread has used.
@@ -14,11 +14,11 @@ pub fn thread_cpu() -> Duration {
     Duration::from_secs(seconds) + Duration::from_nanos(time.tv_nsec.unsigned_abs())
 }
 
-/// Collects the operations that one thread ends between the warm-up and the end.
+/// Collects the operations that one thread completes after the warm-up.
 pub struct Meter {
     from: Instant,
     until: Instant,
-    /// When the first operation behind the warm-up ended, and the CPU time then.
+    /// When the first operation after the warm-up ended, and the CPU time then.
     began: Option<(Instant, Duration)>,
     /// Nanoseconds of each operation after that one.
     latencies: Vec<u32>,
@@ -31,7 +31,7 @@ impl Meter {
         Meter { from, until: from + options.duration, began: None, latencies: Vec::with_capacity(1 << 20) }
     }
 
-    /// Takes one operation in that was started at `started` and ended at `now`; false when it was the last to be counted.
+    /// Records an operation that ran from `started` to `now`. Returns false when the measurement is over.
     pub fn ended(&mut self, started: Instant, now: Instant) -> bool {
         if self.began.is_some() {
             let ns = now.duration_since(started).as_nanos();

@@ -54,11 +54,11 @@ pub struct Arguments {
 /// The sizes of a run.
 #[derive(Debug)]
 pub struct Options {
-    /// Only to see whether it works.
+    /// Whether this is only a smoke test.
     pub is_trial: bool,
     /// How long each measurement takes.
     pub duration: Duration,
-    /// How long it runs before that unmeasured.
+    /// The unmeasured time before each measurement.
     pub warm_up: Duration,
     /// Where files are made.
     pub directory: PathBuf,
@@ -70,13 +70,13 @@ pub struct Options {
     pub connections: usize,
 }
 
-/// Appends begin again at the front of their file after so many bytes.
+/// Appends wrap around after this many bytes.
 const APPEND_BYTES_MAX: u64 = 256 << 20;
 /// File sizes are multiples of this: the largest write.
 const UNIT_BYTES: u64 = 1 << 20;
 
 impl Options {
-    /// What the arguments ask for.
+    /// Derives the sizes from the arguments.
     pub fn new(arguments: &Arguments) -> Options {
         let is_trial = !arguments.bench;
         let bytes = if is_trial { UNIT_BYTES } else { arguments.bytes.next_multiple_of(UNIT_BYTES) };

@@ -1,5 +1,5 @@
-//! Random reads, direct, with a fixed number in flight: one block of 4 KiB each, or the one or two blocks in which a record
-//! of 1 KiB lies that begins anywhere. Every block that comes back is looked at: it has to be the one that was asked for.
+//! Random direct reads at a fixed queue depth: either one 4 KiB block, or the one or two blocks that hold a 1 KiB
+//! record at a random offset. Every block read is verified.
 
 use super::direct_file::{self, BLOCK_BYTES};
 use super::error::FloorError;
@@ -13,18 +13,18 @@ use std::time::Instant;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 const DEPTHS: [usize; 5] = [1, 4, 8, 16, 32];
-/// Of a node's record with a value of 1 KiB, and what its place is a multiple of.
+/// The size and alignment of a node's record with a 1 KiB value.
 const RECORD_BYTES: u64 = 1104;
 const RECORD_ALIGN: u64 = 16;
 
-/// What is wanted of one read, and where it may begin; whole blocks are read.
+/// The size and alignment of the wanted bytes; whole blocks are read.
 #[derive(Clone, Copy)]
 struct Wanted {
     bytes: u64,
     align: u64,
 }
 
-/// Measures every depth, of both.
+/// Measures blocks and records at every depth.
 pub fn run(options: &Options, report: &mut Report) -> Result<(), FloorError> {
     let file = direct_file::numbered(&options.directory, options.read_bytes)?;
     let block = Wanted { bytes: BLOCK, align: BLOCK };
@@ -38,7 +38,7 @@ pub fn run(options: &Options, report: &mut Report) -> Result<(), FloorError> {
     Ok(())
 }
 
-/// What is in flight in one of the ring's slots.
+/// The read in flight in one of the ring's slots.
 #[derive(Clone, Copy)]
 struct Reading {
     block: u64,
@@ -47,7 +47,7 @@ struct Reading {
 }
 
 impl Reading {
-    /// Asks for the blocks around something wanted, wherever chance has it in a file of so many bytes.
+    /// Starts reading the blocks that cover `wanted` at a random offset in the file.
     fn start(
         ring: &mut Ring,
         slot: usize,
@@ -65,7 +65,7 @@ impl Reading {
         Reading { block, blocks, started: Instant::now() }
     }
 
-    /// Whether these are the blocks.
+    /// Whether `bytes` holds the requested blocks.
     fn is_in(&self, bytes: &[u8]) -> bool {
         bytes.chunks(BLOCK_BYTES).zip(self.block..).all(|(block, number)| block[..8] == number.to_le_bytes())
     }

@@ -4,7 +4,7 @@
 use serde_json::{Map, Value};
 use std::io::Write as _;
 
-/// What was measured so far.
+/// The measurements so far.
 pub struct Report {
     as_json: bool,
     rows: Vec<Value>,
@@ -12,7 +12,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// An empty one.
+    /// An empty report.
     pub fn new(as_json: bool) -> Report {
         Report { as_json, rows: Vec::new(), notes: Vec::new() }
     }
@@ -32,7 +32,7 @@ impl Report {
         }
     }
 
-    /// Adds something to know.
+    /// Adds a note.
     pub fn note(&mut self, text: &str) {
         if self.as_json { self.notes.push(Value::from(text)) } else { print(text) }
     }
@@ -49,7 +49,7 @@ fn print(line: &str) {
     writeln!(std::io::stdout().lock(), "{line}").expect("stdout takes a line");
 }
 
-/// Two digits behind the point where they say something.
+/// Rounds to two decimals below 1000, else to an integer.
 fn rounded(value: f64) -> f64 {
     if value.abs() < 1000.0 { (value * 100.0).round() / 100.0 } else { value.round() }
 }

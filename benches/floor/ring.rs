@@ -1,7 +1,7 @@
 //! A ring as small as it can be: file reads and writes, sends, multishot accepts and receives, with SINGLE_ISSUER and
 //! DEFER_TASKRUN. The only file here that names the `io-uring` crate's operations or has anything unsafe.
 //!
-//! What it is not: the node's ring. It has a slot for each operation that needs memory, no wake-ups, and no limits.
+//! Unlike the node's ring, it has a slot for each operation that needs memory, no wake-ups, and no limits.
 //!
 //! Invariants: memory that the kernel may touch belongs to the ring, is out of reach while it may, and is freed only when
 //! nothing is in flight any more; a provided buffer is either the kernel's or lent to the caller.
@@ -18,7 +18,7 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-/// How long a turn waits for a completion.
+/// How long [`Ring::turn`] waits for a completion.
 const TURN_TIME_MAX: Duration = Duration::from_secs(10);
 const SUBMISSION_ENTRIES: u32 = 256;
 const COMPLETION_ENTRIES: u32 = 8192;
@@ -27,14 +27,14 @@ const GROUP: u16 = 0;
 const PROVIDED: u16 = 256;
 const PROVIDED_BYTES: usize = 16 * 1024;
 
-// What an operation is, in the upper half of its user data; the slot is in the lower.
+// The kind of operation, in the upper half of its user data; the slot is in the lower.
 const ACCEPT: u32 = 1;
 const RECEIVE: u32 = 2;
 const SEND: u32 = 3;
 const FILE: u32 = 4;
 const CANCEL: u32 = 5;
 
-/// The end of an operation, or one result of an operation that goes on.
+/// The result of an operation, or one result of a multishot operation.
 #[derive(Debug)]
 pub enum Completion {
     /// A client connected, or accepting failed.
@@ -45,19 +45,19 @@ pub enum Completion {
         slot: usize,
         /// To be read with [`Ring::received`] and given back with [`Ring::give_back`].
         result: io::Result<Option<(u16, usize)>>,
-        /// The receive goes on by itself; else it has to be started again.
+        /// Whether the multishot receive continues; otherwise it must be restarted.
         more: bool,
     },
-    /// A send has ended after so many bytes.
+    /// A send has completed.
     Sent {
-        /// Whose buffer it was.
+        /// The slot of its buffer.
         slot: usize,
-        /// Bytes taken.
+        /// Bytes sent.
         result: io::Result<usize>,
     },
-    /// A read or write has ended after so many bytes.
+    /// A read or write has completed.
     File {
-        /// Whose buffer it was.
+        /// The slot of its buffer.
         slot: usize,
         /// Bytes moved.
         result: io::Result<usize>,
@@ -66,12 +66,12 @@ pub enum Completion {
 
 /// One thread's ring.
 pub struct Ring {
-    // The kernel's side goes before the memory it may write to.
+    // Declared first, so that the ring is dropped before the memory that the kernel may write to.
     io: IoUring,
     memory: Memory,
     /// Operations that will still give a completion.
     in_flight: usize,
-    /// Slots whose send is silent unless it falls short, and how many bytes each sends.
+    /// Slots whose send posts a completion only if it falls short, and how many bytes each sends.
     attempts: Vec<(usize, usize)>,
     raw: Vec<(u64, i32, u32)>,
     completions: VecDeque<Completion>,
@@ -156,7 +156,7 @@ impl Ring {
         self.push(entry, FILE, slot);
     }
 
-    /// Sends as much of the slot's buffer as the socket takes at once; success costs no completion of the kernel's.
+    /// Sends as much of the slot's buffer as the socket takes at once; on success the kernel posts no completion.
     pub fn attempt_send(&mut self, slot: usize, socket: impl AsFd) {
         let (pointer, bytes) = self.lend(slot);
         let entry = opcode::Send::new(Fd(socket.as_fd().as_raw_fd()), pointer, bytes)
@@ -177,13 +177,13 @@ impl Ring {
         self.push(entry, SEND, slot);
     }
 
-    /// Receives into provided buffers until something ends it; completions carry `slot`, which need not exist.
+    /// Starts a multishot receive into provided buffers; completions carry `slot`, which need not exist.
     pub fn receive(&mut self, slot: usize, socket: impl AsFd) {
         let entry = opcode::RecvMulti::new(Fd(socket.as_fd().as_raw_fd()), GROUP).build();
         self.push(entry, RECEIVE, slot);
     }
 
-    /// Accepts until something ends it.
+    /// Starts a multishot accept.
     pub fn accept(&mut self, listener: impl AsFd) {
         let accept = opcode::AcceptMulti::new(Fd(listener.as_fd().as_raw_fd()));
         self.push(accept.flags(libc::SOCK_CLOEXEC).build(), ACCEPT, 0);
@@ -201,7 +201,7 @@ impl Ring {
         self.memory.provided.as_mut().expect("received bytes lie in provided buffers").give_back(buffer);
     }
 
-    /// Submits what is queued, waits for a completion, for ten seconds at most, and collects what is there.
+    /// Submits the queue, waits up to ten seconds for a completion, and collects all completions.
     pub fn turn(&mut self) -> Result<(), FloorError> {
         let timespec = Timespec::from(TURN_TIME_MAX);
         let arguments = SubmitArgs::new().timespec(&timespec);
@@ -225,7 +225,7 @@ impl Ring {
             self.complete((user_data >> 32) as u32, user_data as u32 as usize, result, flags);
         }
         self.raw = raw;
-        // What was attempted, submitted and not complained of is done.
+        // A submitted send attempt that posted no completion has succeeded.
         while let Some((slot, bytes)) = self.attempts.pop() {
             self.memory.slots[slot].is_busy = false;
             self.completions.push_back(Completion::Sent { slot, result: Ok(bytes) });
@@ -272,7 +272,7 @@ impl Ring {
         assert!(!std::mem::replace(is_lent, true), "the buffer was the kernel's");
     }
 
-    /// Marks the slot busy; its buffer.
+    /// Marks the slot busy and returns its buffer.
     fn lend(&mut self, slot: usize) -> (*mut u8, u32) {
         let bytes = self.buffer(slot).as_mut_slice();
         assert!(!bytes.is_empty(), "an operation moves something");
@@ -295,7 +295,7 @@ impl Ring {
         }
     }
 
-    /// Ends everything that is in flight; false when something would not end.
+    /// Cancels all operations in flight; returns false if one does not end.
     fn settle(&mut self) -> bool {
         if self.in_flight + self.attempts.len() > 0 {
             self.push(opcode::AsyncCancel2::new(CancelBuilder::any()).build(), CANCEL, 0);
@@ -316,7 +316,7 @@ impl Ring {
 impl Drop for Ring {
     fn drop(&mut self) {
         if !self.settle() {
-            // The kernel may still write there: better lost than reused.
+            // The kernel may still write there: leak the memory rather than reuse it.
             std::mem::forget(std::mem::take(&mut self.memory));
         }
     }

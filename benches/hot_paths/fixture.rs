@@ -1,4 +1,4 @@
-//! What all benchmarks share: the size of the run, and the printed hash of a result.
+//! Shared by all benchmarks: the size of the run, and the printed hash of a result.
 //!
 //! Invariant: nothing here depends on time, address or machine, so that equal code prints equal hashes.
 
@@ -18,20 +18,20 @@ pub fn is_full() -> bool {
 pub struct Digest(SipHasher13);
 
 impl Digest {
-    /// Takes bytes in, with their length.
+    /// Hashes bytes, with their length.
     pub fn bytes(&mut self, bytes: &[u8]) -> &mut Digest {
         self.0.write_u64(bytes.len() as u64);
         self.0.write(bytes);
         self
     }
 
-    /// Takes a number in.
+    /// Hashes a number.
     pub fn number(&mut self, number: u64) -> &mut Digest {
         self.0.write_u64(number);
         self
     }
 
-    /// Takes in whatever shows itself completely in its debug form.
+    /// Hashes a value's `Debug` form, which must show all of it.
     pub fn shown(&mut self, value: &impl std::fmt::Debug) -> &mut Digest {
         self.bytes(format!("{value:?}").as_bytes())
     }

@@ -43,7 +43,7 @@ fn some(criterion: &mut Criterion, inputs: &[Input]) {
     group.finish();
 }
 
-/// Encodes the records into place and completes the frame around them; its checksum.
+/// Encodes the records in place and seals the frame; returns its checksum.
 fn build(inputs: &[Input], payload_bytes: usize, buffer: &mut [u8]) -> u32 {
     let mut rest = &mut buffer[FRAME_HEADER_BYTES..];
     for input in inputs {
@@ -65,7 +65,7 @@ fn build(inputs: &[Input], payload_bytes: usize, buffer: &mut [u8]) -> u32 {
     seal(buffer, &fields)
 }
 
-/// Checks the frame and walks its records; something of each, folded.
+/// Checks the frame and folds the hashes and clocks of its records.
 fn check(bytes: &[u8]) -> (u64, u64) {
     let expected = FrameExpected { sequence: SEQUENCE, number: NUMBER, previous_crc: Some(PREVIOUS_CRC) };
     let frame = FrameRef::check(bytes, &expected).expect("what was sealed is the expected frame");

@@ -1,4 +1,4 @@
-//! The keyed hash of a key, as a store computes it: through an engine without files, since the function is its own.
+//! The keyed hash of a key, computed through an in-memory engine because the function is private to it.
 
 use super::fixture::Digest;
 use super::record::NOW_UNIX_MS;

@@ -1,7 +1,7 @@
 //! The index: filling it, looking keys up, replacing entries, emptying it.
 //!
-//! Keys are visited in another order than they were inserted, so that at a million keys a look-up misses the caches as it
-//! does in a node (which asks for the memory some commands ahead; here nothing is asked for ahead).
+//! Keys are not visited in insertion order, so at a million keys a lookup misses the CPU caches as it does in a node. A
+//! node prefetches some commands ahead; this benchmark does not.
 
 use super::fixture::{Digest, is_full};
 use super::record::NOW_UNIX_MS;
@@ -44,7 +44,7 @@ fn of_size(group: &mut BenchmarkGroup<'_, WallTime>, count: usize, name: &str) {
     assert_eq!(index.len(), count, "replacing adds nothing");
     drop(index);
 
-    // A whole filling or emptying at a time: single steps change what is measured.
+    // Each iteration fills or empties the whole index, because single steps change the state being measured.
     group.throughput(Throughput::Elements(count as u64)).sampling_mode(SamplingMode::Flat).sample_size(10);
     group.warm_up_time(Duration::from_millis(500)).measurement_time(Duration::from_secs(3));
     group.bench_function(format!("insert/{name}"), |bencher| {
@@ -98,7 +98,7 @@ fn located(random: &mut Random) -> Located {
         size_class: 1,
         flags: Flags::NONE,
     };
-    // Of the bits that the index does not keep, as a partition is no part of an entry's identity.
+    // The partition comes from hash bits that the index drops, since it is not part of an entry's identity.
     ((hash as u16) % PARTITIONS, entry)
 }
 
@@ -110,7 +110,7 @@ fn filled(entries: &[Located]) -> Index {
     index
 }
 
-/// Removes the keys; the index, and the removed places added up.
+/// Removes the keys; returns the index and the sum of the removed places.
 fn emptied(mut index: Index, keys: &[Located]) -> (Index, u64) {
     let places = keys.iter().filter_map(|&(partition, entry)| index.remove(partition, entry.hash));
     let sum = places.map(|entry| entry.place.raw()).sum();

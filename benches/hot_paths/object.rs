@@ -1,7 +1,7 @@
 //! Objects: merging and comparing the states that replicas exchange, and their encoding.
 //!
-//! `single` is what nearly every key is: one version under a floor. `siblings` is what a conflict leaves: four versions and a
-//! context of four actors on either side, two of the versions in common.
+//! `single` is the common case: one version, and a context with a floor. `siblings` is the result of a conflict: each
+//! side has four versions and a context of four actors, and two versions are shared.
 
 use super::fixture::{Digest, print_bytes};
 use super::record::NOW_UNIX_MS;
@@ -57,7 +57,7 @@ fn pair(criterion: &mut Criterion, name: &str, ours: &Object, theirs: &Object) {
     group.finish();
 }
 
-/// A value, and the value that a writer wrote who had seen it.
+/// A value, and a later value that supersedes it.
 fn single(random: &mut Random) -> (Object, Object) {
     let floor = Clock::from_unix_ms(NOW_UNIX_MS - 1000, 0);
     let first = Dot::new(Clock::from_unix_ms(NOW_UNIX_MS, 0), Actor::new(1, 1));
@@ -81,7 +81,7 @@ fn siblings(random: &mut Random) -> (Object, Object) {
     (ours, theirs)
 }
 
-/// One write by each of the nodes, none of which has seen any other.
+/// One concurrent write by each of the nodes.
 fn write_blind(object: &mut Object, random: &mut Random, nodes: std::ops::RangeInclusive<u64>) {
     for node in nodes {
         let dot = Dot::new(Clock::from_unix_ms(NOW_UNIX_MS + node, 0), Actor::new(node, 1));

@@ -1,4 +1,4 @@
-//! The Redis protocol: finding commands in what a client sent, and writing replies.
+//! RESP: parsing commands and writing replies.
 
 use super::fixture::{Digest, is_full, print_bytes};
 use crate::random::Random;
@@ -48,7 +48,7 @@ fn parse(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Shows the arguments of all commands of `input`, which arrives in pieces.
+/// Passes the arguments of every command to `show`; `input` arrives in pieces.
 fn each_command(parser: &mut Parser, input: &[u8], piece_bytes: usize, mut show: impl FnMut(&[u8])) {
     let (mut start, mut arrived) = (0, piece_bytes.min(input.len()));
     while start < input.len() {

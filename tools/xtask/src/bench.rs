@@ -1,10 +1,10 @@
 //! `cargo xtask bench`: whole comparisons of Annulus beside Redis and Valkey, on one machine, by one command.
 //!
-//! Servers share one CPU, the load generator has another; all on 127.0.0.1. Rounds are interleaved, and what counts are
-//! ratios within a round: a machine that changes its mind between rounds changes both sides.
+//! Servers share one CPU, the load generator has another; all use 127.0.0.1. Rounds are interleaved and results are
+//! ratios within a round, so drift in the machine's speed affects both sides.
 //!
-//! Invariant: every process ends by its own id and every directory of data goes, whatever fails; what was measured before
-//! a failure is stored and says that it is not complete.
+//! Invariant: whatever fails, every process is ended by its id and every data directory is removed. Results from before
+//! a failure are stored and marked incomplete.
 
 mod aims;
 mod cluster;
@@ -50,14 +50,14 @@ use suite::{Options, Part, SUITES, Suite};
 
 const SECONDS: u32 = 4;
 const SECONDS_QUICK: u32 = 1;
-/// Of a turn with and of one without compaction.
+/// The length of a run with or without compaction.
 const TURN_SECONDS: u32 = 60;
 const TURN_SECONDS_QUICK: u32 = 5;
-/// Of a run with and of one without an outage.
+/// The length of a run with or without an outage.
 const OUTAGE_SECONDS: u32 = 24;
 const OUTAGE_SECONDS_QUICK: u32 = 12;
 
-/// Of a run in which members stay: about as long as they move.
+/// The length of a run with stable membership: about as long as a rebalance.
 const MOVING_SECONDS: u32 = 45;
 const MOVING_SECONDS_QUICK: u32 = 10;
 
@@ -122,7 +122,7 @@ impl Arguments {
         }
     }
 
-    /// What makes a suite again; where data and results go does not matter to it, and is somebody's own.
+    /// The command that reproduces a suite. It omits the data and result paths, which are private and irrelevant.
     fn shown(&self, suite: &str) -> String {
         let Options { rounds, seconds, turn_seconds, outage_seconds, moving_seconds, quick, gib, load } =
             self.options();
@@ -183,7 +183,7 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
     let context = Context { programs: &programs, options: &options, scratch: scratch.path() };
     let mut failures = Vec::new();
     for suite in SUITES.iter().filter(|suite| arguments.is_wanted(suite)) {
-        // What the build or the last suite has left to be written would hold up the servers' disk for seconds.
+        // Dirty pages from the build or the last suite would stall the servers' disk for seconds.
         shell::run(std::process::Command::new("sync").arg("--file-system").arg(&data))?;
         let results = run_suite(&context, suite, arguments);
         store(&results, &out)?;
@@ -199,7 +199,7 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
     if failures.is_empty() { Ok(()) } else { Err(format!("not complete: {}", failures.join(", "))) }
 }
 
-/// Lets a server that counts its branches do all kinds of work.
+/// Runs the PGO training workloads against an instrumented server.
 pub fn train(server: PathBuf) -> Result<(), String> {
     let scratch = Scratch::create(&absolute(shell::target())?, "bench-data")?;
     training::run(&programs(server)?, scratch.path())
@@ -213,12 +213,12 @@ fn existing(path: &Path) -> Result<PathBuf, String> {
     path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Cargo's directory may be relative, and the servers' is another.
+/// Cargo's target directory may be relative, and the servers have a different working directory.
 fn absolute(path: PathBuf) -> Result<PathBuf, String> {
     std::path::absolute(&path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// All parts of one; ends at the first that fails.
+/// Runs the parts of a suite, up to the first failure.
 fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results {
     println!("\n=== {} ===", suite.name);
     let options = context.options;

@@ -1,6 +1,6 @@
-//! The aims of speed and memory, each beside what a suite has measured.
+//! Speed and memory targets, compared with a suite's measurements.
 //!
-//! Invariant: an aim beside several others is judged by the one that is hardest to beat, and only where all of them have run.
+//! Invariant: a target relative to several contestants is judged against the best of them, and only if all of them ran.
 
 use super::results::Metric::{self, BytesPerKey, Compactions, CpuUs, Drains, P999Us, ResidentMib, Throughput};
 use super::results::{Results, Table};

@@ -58,7 +58,7 @@ fn clients() -> Block {
     }
 }
 
-/// What was promised of them, and ratios that are only stated.
+/// Judges the targets, and states the ratios that have none.
 pub fn verdict(results: &Results) -> Vec<String> {
     let of = |case: &str, pair: (&str, &str), metric| {
         let mut found = results.tables.iter().filter_map(|table| ratio(table, case, pair, metric));

@@ -1,4 +1,4 @@
-//! What expiry, locks and counters cost beside a plain SET: on one node, and in a cluster of three.
+//! The cost of expiry, locks and counters relative to a plain SET: on one node, and in a cluster of three.
 //!
 //! Invariant: SET NX always finds its key absent, so it is compared with a SET that also makes a new key.
 
@@ -20,12 +20,12 @@ const SET_NX: &str = "SET NX";
 const INCR: &str = "INCR";
 const THREE_NODES: &str = "Three nodes, cluster client";
 
-/// What is promised, in CPU time over that of SET.
+/// The targets, as CPU time relative to SET.
 const EXPIRY_MAX: f64 = 1.03;
 const CONDITION_MAX: f64 = 1.1;
 const CONDITION_IN_CLUSTER_MAX: f64 = 1.8;
 
-/// What the suite is made of.
+/// The parts of the suite.
 pub fn parts(_: &Options) -> Vec<Part> {
     let one = Setup::new(SET, Product::Annulus, &["--durability", "sync"]);
     let mut parts = Vec::new();
@@ -50,7 +50,7 @@ fn part(title: &str, set: &Setup, workload: &'static str, others: &[(&'static st
     })
 }
 
-/// What was promised.
+/// Judges the results against the targets.
 pub fn verdict(results: &Results) -> Vec<String> {
     let mut lines = Vec::new();
     for table in &results.tables {

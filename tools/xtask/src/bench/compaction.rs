@@ -1,7 +1,7 @@
-//! The compaction suite: what clients feel of drains and compactions, at a rate that the node could take twice.
+//! The compaction suite: the effect of log flushes and compactions on client latency, at half the node's capacity.
 //!
-//! One node under an open loop of half reads and half writes, in turns with compaction as it goes by itself and with
-//! compaction held back. What was put off while it was held back is caught up with before the next turn, without load.
+//! One node runs an open loop of half reads and half writes, alternately with compaction running and paused. The node
+//! works off the backlog of a pause before the next turn, without load.
 //!
 //! Invariant: a turn "compacting" in which nothing was compacted, or one "paused" that goes on compacting, is an error.
 
@@ -15,15 +15,15 @@ use std::time::Duration;
 /// The two sides, which are the same node.
 pub const COMPACTING: &str = "compacting";
 pub const PAUSED: &str = "paused";
-/// The case in which the node takes what it can, and that of the turns.
+/// The case that measures capacity, and the case of the turns.
 const CAPACITY: &str = "SET and GET, closed loop";
 pub const TURNS: &str = "SET and GET, open at half of it";
-/// The p99.9 beside compaction may be so many times that without.
+/// The maximum ratio of p99.9 with compaction to p99.9 without.
 pub const RATIO_MAX: f64 = 2.5;
 const CONNECTIONS: u32 = 50;
 /// The part of the capacity at which the turns run.
 const SHARE: f64 = 0.5;
-/// What is still under way when compaction is held back ends before this.
+/// The time for work in flight to finish after compaction is paused.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// One comparison.
@@ -123,7 +123,7 @@ fn turn(
     }
 }
 
-/// Holds compaction back, or lets it go on.
+/// Pauses or resumes compaction.
 fn switch(server: &Server, word: &str) -> Result<(), String> {
     server.ask(&["DYN.ADMIN", "COMPACTION", word]).map(|_| ())
 }

@@ -1,6 +1,6 @@
-//! What nodes say of the copies that they keep of the same data: hints that wait, roots of trees, and what comparing showed.
+//! Replica convergence as nodes report it: pending hints, Merkle roots, and anti-entropy results.
 //!
-//! Invariant: nodes are called equal by the roots of all their partitions, never because one of them did not answer.
+//! Invariant: nodes count as equal by the roots of all their partitions, never because one of them did not reply.
 
 use super::node::{ANSWER, Node};
 use super::process::pinned;
@@ -10,28 +10,28 @@ use crate::shell;
 use serde::Deserialize;
 use std::time::{Duration, Instant};
 
-/// Between two looks at nodes that shall become equal.
+/// The polling interval while waiting for convergence.
 const LOOK: Duration = Duration::from_millis(100);
-/// Until they have to be, while nobody writes: several rounds of comparing everything.
+/// The timeout for convergence without writes: several full anti-entropy rounds.
 pub const SETTLE: Duration = Duration::from_secs(300);
 
-/// A pair of owners of one partition, as one of them sees it; of the words of `DYN.ADMIN SYNC`.
+/// A pair of replicas of one partition, as one of them reports it in `DYN.ADMIN SYNC`.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct Pair {
-    /// what was written up to then is on both; `None` = they were never seen to be equal
+    /// Both have all writes up to this time; `None` if they were never seen to be equal.
     pub in_sync_unix_ms: Option<u64>,
     pub objects_received: u64,
-    /// of these objects
+    /// The size of those objects.
     pub bytes_received: u64,
 }
 
-/// A figure of INFO's section about copies.
+/// A field of `INFO replication`.
 pub fn figure(node: &Node, name: &str) -> Result<u64, String> {
     let info = node.ask(&["INFO", "replication"], ANSWER)?;
     wire::field(&info, name).ok_or_else(|| format!("INFO replication has no {name}"))
 }
 
-/// Hints that all of those keep that run, for whomever.
+/// The total number of hints on all running nodes.
 pub fn hints(server: &Server) -> Result<u64, String> {
     let kept = |node: &Node| {
         let reply = node.ask(&["DYN.ADMIN", "HINTS"], ANSWER)?;
@@ -41,7 +41,7 @@ pub fn hints(server: &Server) -> Result<u64, String> {
     server.nodes().iter().filter(|node| node.is_running()).map(kept).sum()
 }
 
-/// What stands behind a name in a reply of names and values, one a line; lists of names may stand between them.
+/// The values of `name` in a reply of names and values, one per line; lists of names may come between them.
 pub fn values<'a>(reply: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
     reply.split('\n').zip(reply.split('\n').skip(1)).filter(move |pair| pair.0 == name).map(|pair| pair.1)
 }
@@ -49,7 +49,7 @@ pub fn values<'a>(reply: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
 /// Roots of all partitions of a node, in their order.
 pub fn roots(node: &Node) -> Result<Vec<String>, String> {
     let reply = node.ask(&["DYN.ADMIN", "MERKLE"], ANSWER)?;
-    // A tree may have other leaves than its equal.
+    // Equal trees may differ in their leaves.
     let roots: Vec<String> = values(&reply, "root").map(str::to_string).collect();
     if roots.is_empty() { Err(node.failure("shows no roots")) } else { Ok(roots) }
 }
@@ -63,12 +63,12 @@ pub fn are_equal(server: &Server) -> Result<bool, String> {
     Ok(all.windows(2).all(|pair| pair[0] == pair[1]))
 }
 
-/// Waits until they are; nobody writes meanwhile. The time that took.
+/// Waits, without writes, until the replicas are equal; returns the time taken.
 pub fn wait_equal(server: &mut Server) -> Result<Duration, String> {
     let started = Instant::now();
     loop {
         server.check_alive()?;
-        // One that still loads answers with an error.
+        // A node that is still loading replies with an error.
         let now = are_equal(server);
         if now == Ok(true) {
             return Ok(started.elapsed());
@@ -83,7 +83,7 @@ pub fn wait_equal(server: &mut Server) -> Result<Duration, String> {
     }
 }
 
-/// All pairs of which a node is one.
+/// All replica pairs that include the node.
 pub fn pairs(programs: &Programs, node: &Node) -> Result<Vec<Pair>, String> {
     let endpoint = format!("127.0.0.1:{}", node.port());
     let mut command = pinned(&[programs.client_cpu], &programs.annulus);
@@ -95,7 +95,7 @@ fn parse_pairs(text: &str) -> Result<Vec<Pair>, String> {
     serde_json::from_str(text).map_err(|error| format!("what admin sync says is not understood: {error}"))
 }
 
-/// Whether comparing has shown each pair to be equal in what was written up to `unix_ms`.
+/// Whether anti-entropy has shown each pair to be equal for writes up to `unix_ms`.
 pub fn are_shown_equal(pairs: &[Pair], unix_ms: u64) -> bool {
     !pairs.is_empty() && pairs.iter().all(|pair| pair.in_sync_unix_ms.is_some_and(|shown| shown >= unix_ms))
 }

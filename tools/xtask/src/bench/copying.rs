@@ -1,4 +1,4 @@
-//! The copying suite: how fast partitions move while no client waits, beside `cp` of the same files.
+//! The copying suite: the speed of rebalancing without client load, compared with `cp` of the same files.
 //!
 //! Invariant: both sides read from the device and end when their copy is on it.
 
@@ -20,10 +20,10 @@ const CP: &str = "cp";
 const VALUE_BYTES: u64 = 1_000;
 const KEYS: u64 = 2_000_000;
 const KEYS_QUICK: u64 = 200_000;
-/// Between two looks at the node that is filled, and until it is.
+/// The polling interval and the timeout for the new node's bootstrap.
 const LOOK: Duration = Duration::from_millis(50);
 const FILLED: Duration = Duration::from_secs(600);
-/// What is promised, as a share of the rate of `cp`.
+/// The target, as a fraction of the rate of `cp`.
 const RATE_MIN: f64 = 0.7;
 
 /// Runs it.
@@ -68,7 +68,7 @@ fn copy(from: &Path, to: &Path) -> Result<Values, String> {
     Ok(Values::from([(Metric::CopyRate, counters::disk_usage(to) as f64 / 1e6 / took.as_secs_f64())]))
 }
 
-/// Lets the second node join, and watches what it takes.
+/// Joins the second node and measures its bootstrap.
 fn fill(server: &mut Server) -> Result<Values, String> {
     let (ordered, port) = (Instant::now(), server.nodes()[1].port());
     let reply = server.ask(&["DYN.ADMIN", "JOIN", &format!("127.0.0.1:{port}")])?;
@@ -89,7 +89,7 @@ fn fill(server: &mut Server) -> Result<Values, String> {
     Ok(Values::from([(Metric::CopyRate, rate), (Metric::MovedS, ordered.elapsed().as_secs_f64())]))
 }
 
-/// What was promised.
+/// Judges the results against the target.
 pub fn verdict(results: &Results) -> Vec<String> {
     let share = results.tables.first().and_then(|table| ratio(table, CASE, (NODE, CP), Metric::CopyRate));
     vec![at_least("rate over that of cp, median of the rounds", share.map(|spread| spread.median), RATE_MIN)]

@@ -1,22 +1,22 @@
-//! What the kernel counts: CPU time of a process, of the kernel's own threads and of the machine, what a block device did,
-//! and what a process wrote.
+//! Kernel counters: CPU time of a process, of kernel threads and of the machine, block device activity, and the bytes
+//! that a process wrote.
 //!
-//! Reading `/proc` and making sense of it are separate; the latter is pure.
+//! Reading `/proc` and parsing it are separate; parsing is pure.
 //!
-//! Invariant: CPU time is never guessed: a thread that ended in between is found again in the time of its process.
+//! Invariant: CPU time is never estimated: a thread that ended between samples still counts in its process's total.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// `/proc/PID/stat` counts in these; fixed for user space.
+/// The unit of `/proc/PID/stat`; fixed for user space.
 const TICK_NS: u64 = 10_000_000;
 /// User and system time are each cut to a whole tick.
 const TICKS_UNSURE: u64 = 2;
 /// Fields of `schedstat`.
 const RAN: usize = 0;
 const WAITED: usize = 1;
-/// The kernel's threads are its children.
+/// The parent of all kernel threads.
 const KTHREADD: u32 = 2;
 
 /// CPU time of threads, in nanoseconds, by their ids.
@@ -26,9 +26,9 @@ type Times = BTreeMap<u32, u64>;
 #[derive(Debug, Clone, Default)]
 pub struct Cpu {
     tasks: Times,
-    /// while it could run and something else did
+    /// Time spent runnable but waiting for a CPU.
     waits: Times,
-    /// of the process with all threads that have ended, as ticks
+    /// The process's total in ticks, including threads that have ended.
     ticks: u64,
 }
 
@@ -45,13 +45,13 @@ impl Cpu {
         Ok(Cpu { tasks, waits, ticks: stat.ticks })
     }
 
-    /// Nanoseconds since an earlier look at the same process.
+    /// Nanoseconds since an earlier sample of the same process.
     pub fn since(&self, earlier: &Cpu) -> u64 {
         let whole = self.ticks.saturating_sub(earlier.ticks);
         grown(&earlier.tasks, &self.tasks).max(whole.saturating_sub(TICKS_UNSURE) * TICK_NS)
     }
 
-    /// Nanoseconds since then that its busiest-waiting thread waited for a CPU that something else used.
+    /// The longest run-queue wait of any thread since an earlier sample, in nanoseconds.
     pub fn waited_since(&self, earlier: &Cpu) -> u64 {
         let of = |(id, now): (&u32, &u64)| now.saturating_sub(earlier.waits.get(id).copied().unwrap_or(0));
         self.waits.iter().map(of).max().unwrap_or(0)
@@ -75,7 +75,7 @@ impl Kernel {
         Kernel { threads: times(ours, RAN, |id| format!("/proc/{id}/schedstat")) }
     }
 
-    /// Nanoseconds since an earlier look. A worker that ended in between takes its time with it.
+    /// Nanoseconds since an earlier sample. The time of a worker that ended in between is lost.
     pub fn since(&self, earlier: &Kernel) -> u64 {
         grown(&earlier.threads, &self.threads)
     }
@@ -85,7 +85,7 @@ impl Kernel {
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Machine {
     all: u64,
-    /// which the host gave to somebody else although there was work
+    /// Steal time.
     stolen: u64,
 }
 
@@ -94,7 +94,7 @@ impl Machine {
         fs::read_to_string("/proc/stat").ok().and_then(|text| parse_cpu(&text)).unwrap_or_default()
     }
 
-    /// Share of the time since an earlier look that was stolen, in percent.
+    /// Steal time since an earlier sample, in percent.
     pub fn stolen_since(&self, earlier: &Machine) -> f64 {
         let all = self.all.saturating_sub(earlier.all).max(1);
         self.stolen.saturating_sub(earlier.stolen) as f64 * 100.0 / all as f64
@@ -124,7 +124,7 @@ pub fn resident_bytes(id: u32) -> Result<u64, String> {
     kib.map(|kib| kib << 10).ok_or_else(|| format!("{path} has no VmRSS"))
 }
 
-/// Bytes that files below a directory take of the disk. Those that go meanwhile are left out.
+/// Disk usage of the files below a directory. Files deleted meanwhile are skipped.
 pub fn disk_usage(directory: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let Ok(entries) = fs::read_dir(directory) else { return 0 };
@@ -145,7 +145,7 @@ fn parse_schedstat(text: &str, which: usize) -> Option<u64> {
     text.split_whitespace().nth(which)?.parse().ok()
 }
 
-/// How much was added; an id whose time went back was given to a new thread.
+/// The total increase; an id whose time decreased was reused by a new thread.
 fn grown(before: &Times, after: &Times) -> u64 {
     let added = |(id, &now): (&u32, &u64)| match before.get(id) {
         Some(&then) if then <= now => now - then,
@@ -154,7 +154,7 @@ fn grown(before: &Times, after: &Times) -> u64 {
     after.iter().map(added).sum()
 }
 
-/// Of `/proc/PID/stat`.
+/// Fields of `/proc/PID/stat`.
 #[derive(Debug, PartialEq)]
 struct Stat {
     parent: u32,
@@ -170,16 +170,16 @@ fn parse_stat(text: &str) -> Option<Stat> {
     Some(Stat { parent: u32::try_from(number(1)?).ok()?, ticks: number(11)? + number(12)? })
 }
 
-/// What a block device has done so far.
+/// A block device's counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Disk {
     reads: u64,
-    /// milliseconds, once for every request that was under way
+    /// Milliseconds, weighted by the number of requests in flight.
     weighted_ms: u64,
 }
 
 impl Disk {
-    /// Of the device that holds a path; `None` where the kernel does not count it, as for an overlay.
+    /// The counters of the device that holds a path; `None` if the kernel has none, as for an overlay.
     pub fn of(path: &Path) -> Option<Disk> {
         use std::os::unix::fs::MetadataExt;
         let (major, minor) = split_device(fs::metadata(path).ok()?.dev());
@@ -193,23 +193,23 @@ impl Disk {
         parse_diskstats(&fs::read_to_string("/proc/diskstats").ok()?, major, minor).map(|(name, _)| name)
     }
 
-    /// Requests that read.
+    /// Read requests since an earlier sample.
     pub fn reads_since(&self, earlier: &Disk) -> f64 {
         self.reads.saturating_sub(earlier.reads) as f64
     }
 
-    /// Requests under way on average, over `seconds`.
+    /// The mean queue depth over `seconds`.
     pub fn depth_since(&self, earlier: &Disk, seconds: f64) -> f64 {
         self.weighted_ms.saturating_sub(earlier.weighted_ms) as f64 / 1000.0 / seconds
     }
 }
 
-/// As the C library packs them.
+/// Splits a device number into major and minor, as the C library does.
 fn split_device(device: u64) -> (u64, u64) {
     ((device >> 8 & 0xfff) | (device >> 32 & 0xffff_f000), (device & 0xff) | (device >> 12 & 0xffff_ff00))
 }
 
-/// One line per device: major, minor, name, then reads, merged, sectors, ms; writes, merged, sectors, ms; under way, ms
+/// One line per device: major, minor, name, then reads, merged, sectors, ms; writes, merged, sectors, ms; in flight, ms
 /// busy, weighted ms.
 fn parse_diskstats(text: &str, major: u64, minor: u64) -> Option<(String, Disk)> {
     text.lines().find_map(|line| {

@@ -1,11 +1,11 @@
-//! The exchange suite: what it costs owners to find and mend so many differences among the keys that they keep copies of.
+//! The exchange suite: the cost for anti-entropy to find and repair a given number of differences.
 //!
-//! Three nodes keep the same keys. One is stopped and its directory copied; some keys are written anew, which reaches all
-//! three; then that node's directory is replaced by the copy. Nobody keeps hints of what it lacks now, and nobody writes or
-//! reads: only comparing can find it. What that costs is told from what goes on all the time in `price`; and each object that is
-//! lacking has to travel once, so its bytes are no part of the price either.
+//! Three nodes replicate the same keys. One is stopped and its directory copied; some keys are overwritten on all
+//! three; then that node's directory is replaced by the copy. There are no hints, reads or writes, so only anti-entropy
+//! can find the stale keys. `price` separates that cost from background traffic. Each missing object has to be sent
+//! once, so its bytes are excluded too.
 //!
-//! Invariant: a run counts only if all roots of that node became those of the others, by objects that exchanges brought.
+//! Invariant: a run counts only if anti-entropy exchanges made all of that node's roots equal to the others'.
 
 mod price;
 
@@ -27,32 +27,32 @@ use std::time::{Duration, Instant};
 const KEYS: u64 = 1_000_000;
 const KEYS_QUICK: u64 = 100_000;
 const VALUE_BYTES: u64 = 100;
-/// Of so many keys the returned node has an older version.
+/// The numbers of stale keys on the returning node.
 const DIFFERENCES: [u64; 3] = [1, 100, 10_000];
 /// Bytes of the design's table, for `KEYS` and each of `DIFFERENCES`, and how many times as much is allowed.
 const DESIGN_BYTES: [f64; 3] = [2.5 * 1024.0, 118.0 * 1024.0, 3_700_000.0];
 const TIMES_MAX: f64 = 2.0;
-/// Every pair of owners is compared once in so many seconds.
+/// The anti-entropy period: every pair of replicas is compared once in this many seconds.
 const ROUND_S: f64 = 60.0;
-/// How long comparing what is equal is watched; it is spread evenly over a round.
+/// How long idle anti-entropy traffic is measured; it is spread evenly over a round.
 const REST: Duration = Duration::from_secs(60);
 const REST_QUICK: Duration = Duration::from_secs(15);
-/// How long a node that returned with all it had is watched: its first round begins after 16 s and is a short one.
+/// How long an up-to-date node is measured after a restart: its first round begins after 16 s and is short.
 const RETURN: Duration = Duration::from_secs(30);
-/// The one that returns with an older directory.
+/// The node that returns with an older directory.
 const RETURNING: usize = 2;
-/// Between two looks at what nodes have counted.
+/// The polling interval for the counters.
 const LOOK: Duration = Duration::from_millis(20);
-/// So many of them for one at whether the returned node has everything, which costs more.
+/// The returning node's roots, which cost more to read, are checked once in this many polls.
 const LOOKS_OF_ROOTS: usize = 5;
-/// Nothing is mended any more when nothing was for so long.
+/// Repair counts as finished after this long without any.
 const QUIET: Duration = Duration::from_secs(3);
 
 /// One comparison.
 pub struct Exchange {
     pub setup: Setup,
     pub keys: u64,
-    /// of comparing what is equal
+    /// How long idle traffic is measured.
     pub rest: Duration,
     pub rounds: u32,
 }
@@ -63,7 +63,7 @@ impl Exchange {
     }
 }
 
-/// What the suite is made of.
+/// The parts of the suite.
 pub fn parts(options: &Options) -> Vec<Part> {
     let setup = Setup::new("annulus ×3", Product::Annulus, &["--durability", "sync"]).replicated().with_metrics();
     let (keys, rest) = if options.quick { (KEYS_QUICK, REST_QUICK) } else { (KEYS, REST) };
@@ -112,7 +112,7 @@ fn measure(context: &Context, plan: &Exchange, table: &mut Table) -> Result<(), 
     table.notes.push(note);
     for round in 1..=plan.rounds {
         if round > 1 {
-            // What the round before wrote anew must not be lacking again.
+            // The keys that the previous round overwrote must not be stale again.
             older.renew(&mut server)?;
             copies::wait_equal(&mut server)?;
         }
@@ -128,7 +128,7 @@ fn measure(context: &Context, plan: &Exchange, table: &mut Table) -> Result<(), 
     server.stop()
 }
 
-/// Watches the nodes at rest, and then one that goes and returns with all it had; leaves a copy of what it had.
+/// Measures idle traffic, then the restart of an up-to-date node; leaves a copy of that node's directory.
 fn rest(server: &mut Server, length: Duration, older: &Older) -> Result<Rest, String> {
     let usual = watch_rest(server, length)?;
     println!("  at rest: {:.1} comparisons a second", usual.rate());
@@ -155,7 +155,7 @@ struct Older {
 }
 
 impl Older {
-    /// Copies what the node has now; it is away meanwhile.
+    /// Stops the node, copies its directory, and restarts it.
     fn renew(&self, server: &mut Server) -> Result<(), String> {
         if self.directory.exists() {
             remove_directory(&self.directory)?;
@@ -165,7 +165,7 @@ impl Older {
         start(server)
     }
 
-    /// Puts it in the place of what the node has.
+    /// Replaces the node's directory with the copy.
     fn replace(&self, data: &Path) -> Result<(), String> {
         remove_directory(data)?;
         copy(&self.directory, data)
@@ -181,13 +181,13 @@ fn copy(from: &Path, to: &Path) -> Result<(), String> {
     shell::output(&mut shell::command("cp", &["-a", &from, &to])).map(|_| ())
 }
 
-/// What it took to bring a node with an older directory up to date.
+/// The cost of bringing a node with an older directory up to date.
 #[derive(Debug, Clone, Copy)]
 struct Mended {
     counts: Counts,
     span: Span,
     took: Duration,
-    /// of the objects that were lacking, each once
+    /// The size of the missing objects, each counted once.
     object_bytes: f64,
 }
 
@@ -206,13 +206,13 @@ impl Mended {
     }
 }
 
-/// Writes keys anew, lets a node forget that, and watches it being told.
+/// Overwrites keys, rolls one node back, and measures its repair.
 fn mend(context: &Context, server: &mut Server, differences: u64, older: &Older) -> Result<Mended, String> {
     load::preload(context.programs, server, differences, VALUE_BYTES, context.scratch)?;
     copies::wait_equal(server)?;
     server.node(RETURNING).stop()?;
     older.replace(server.node(RETURNING).data())?;
-    // Nobody writes any more, so this is what the returning one shall come to.
+    // There are no more writes, so the returning node must reach these roots.
     let (wanted, before) = (copies::roots(&server.nodes()[0])?, Counts::of(server)?);
     let started = Instant::now();
     start(server)?;
@@ -224,7 +224,7 @@ fn mend(context: &Context, server: &mut Server, differences: u64, older: &Older)
     let pairs = copies::pairs(context.programs, &server.nodes()[RETURNING])?;
     let received: u64 = pairs.iter().map(|pair| pair.objects_received).sum();
     let bytes: u64 = pairs.iter().map(|pair| pair.bytes_received).sum();
-    // Either of the other owners may have sent each of them.
+    // Either or both of the other replicas may have sent each object.
     if !(differences..=2 * differences).contains(&received) {
         return Err(format!("{received} objects came by exchanges, and {differences} were lacking: {counts:?}"));
     }
@@ -232,7 +232,8 @@ fn mend(context: &Context, server: &mut Server, differences: u64, older: &Older)
     Ok(Mended { counts, span: Span::of_mending(&looks), took, object_bytes })
 }
 
-/// Looks at the counters until the returned node has everything and nothing is mended any more; the looks, and when it had.
+/// Polls the counters until the returning node is up to date and repairs have stopped. Returns the samples and the time
+/// to converge.
 fn watch_mending(
     server: &mut Server,
     started: Instant,
@@ -265,7 +266,7 @@ fn watch_mending(
     }
 }
 
-/// Starts the one that returns, and waits until it serves.
+/// Starts the returning node, and waits until it serves.
 fn start(server: &mut Server) -> Result<(), String> {
     let node = server.node(RETURNING);
     node.start()?;
@@ -273,7 +274,7 @@ fn start(server: &mut Server) -> Result<(), String> {
     Ok(())
 }
 
-/// What was promised for so many keys as the design's table is about.
+/// Judges the results against the targets, which apply to the key count of the design's table.
 pub fn verdict(results: &Results) -> Vec<String> {
     results.tables.first().map_or_else(|| vec!["nothing was measured".into()], judged)
 }

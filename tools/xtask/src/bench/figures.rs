@@ -1,4 +1,4 @@
-//! What a node says of its log and its partition files, and waiting until nothing goes on in them.
+//! A node's figures for its log and partition files, and waiting until they are idle.
 //!
 //! Invariant: a figure that INFO does not have is an error, never zero.
 
@@ -6,14 +6,14 @@ use super::server::Server;
 use super::wire;
 use std::time::{Duration, Instant};
 
-/// Between two looks at a node that shall come to rest: drains and compactions begin with ticks of 20 ms.
+/// The polling interval while waiting for a node to go idle; log flushes and compactions start on 20 ms ticks.
 const LOOK: Duration = Duration::from_millis(500);
-/// Looks that must agree.
+/// Consecutive samples that must agree.
 const LOOKS: u32 = 3;
-/// Until it has to be at rest; it may have gigabytes to compact.
+/// The timeout for going idle; the node may have gigabytes to compact.
 const REST: Duration = Duration::from_secs(900);
 
-/// Counted since the node started, and how it stands.
+/// Counters since the node started, and current sizes.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Figures {
     pub log_written: u64,
@@ -33,7 +33,7 @@ impl Figures {
         Figures::parse(&server.ask(&["INFO", "annulus"])?)
     }
 
-    /// Out of INFO's section `annulus`.
+    /// Parses INFO's section `annulus`.
     pub fn parse(info: &str) -> Result<Figures, String> {
         let field = |name: &str| wire::field(info, name).ok_or_else(|| format!("INFO annulus has no {name}"));
         Ok(Figures {

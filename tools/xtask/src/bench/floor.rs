@@ -1,8 +1,8 @@
-//! The floor bench: what the raw machine can do, run and read.
+//! Runs the floor bench (the hardware baseline) and parses its output.
 //!
 //! Its output is read leniently: every JSON object in it that has numbers becomes a row, named by its texts.
 //!
-//! Invariant: where there is no such bench, or it fails, that is said; nothing is made up.
+//! Invariant: a missing or failed bench is reported; no figure is invented.
 
 use super::process::{Process, pinned};
 use super::results::FloorRow;
@@ -26,7 +26,7 @@ fn exists() -> bool {
     shell::root().join("benches/floor.rs").exists()
 }
 
-/// Runs a part of it on the disk of the data, on a file of so many bytes; the rows, or why there are none.
+/// Runs one part on the data disk, with a file of `bytes` bytes; returns its rows.
 pub fn run(context: &Context, part: &str, bytes: u64) -> Result<Vec<FloorRow>, String> {
     if !exists() {
         return Err("there is no floor bench".into());
@@ -51,7 +51,7 @@ pub fn run(context: &Context, part: &str, bytes: u64) -> Result<Vec<FloorRow>, S
     if rows.is_empty() { Err(process.failure("printed no figures")) } else { Ok(rows) }
 }
 
-/// The program that cargo built last: its own process can be waited for and ended.
+/// The program that cargo built last. Running it directly gives a process that can be awaited and ended.
 fn newest() -> Option<PathBuf> {
     let built = std::fs::read_dir(shell::target().join("release/deps")).ok()?.flatten().filter_map(|entry| {
         let name = entry.file_name().into_string().ok()?;
@@ -62,7 +62,7 @@ fn newest() -> Option<PathBuf> {
     built.max().map(|(_, path)| path)
 }
 
-/// Of the text as a whole if it is JSON, else of every line that is.
+/// Parses the whole text if it is JSON, else every line that is.
 fn rows(text: &str) -> Vec<FloorRow> {
     let values = match serde_json::from_str::<Value>(text) {
         Ok(value) => vec![value],

@@ -10,24 +10,24 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// Of an open loop.
+/// The connections of an open loop.
 const CONNECTIONS: u32 = 50;
-/// Before a run is measured.
+/// The warm-up before a run is measured.
 pub const WARM_UP_MS: u32 = 300;
-/// Beyond the time that a run takes by itself.
+/// Added to a run's expected length to give its timeout.
 const GRACE: Duration = Duration::from_secs(60);
-/// For storing all keys once: at least, and at so many bytes a second.
+/// The preload's minimum timeout, and the rate assumed for longer ones.
 const PRELOAD: Duration = Duration::from_secs(600);
 const PRELOAD_BYTES_PER_SECOND: u64 = 8 << 20;
-/// About what a key and its header take beside the value.
+/// The approximate size of a key and its record header.
 const RECORD_BYTES: u64 = 96;
-/// Requests that are counted come at least so fast.
+/// The lowest expected rate, for the timeout of a run with a request count.
 const REQUESTS_PER_SECOND: u64 = 1_000;
-/// What is outstanding at once while storing them.
+/// Bytes in flight during the preload.
 const PRELOAD_BYTES: u64 = 4 << 20;
 const PRELOAD_CONNECTIONS: u32 = 16;
 
-/// How requests leave, with every number known.
+/// The pacing of requests, with all parameters resolved.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Paced {
     Closed { connections: u32, pipeline: u32 },
@@ -37,9 +37,9 @@ pub enum Paced {
 /// How long a run is.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Length {
-    /// behind a warm-up
+    /// Seconds after a warm-up.
     Seconds(u32),
-    /// so many requests, all of which count
+    /// A number of requests, all measured.
     Requests(u64),
 }
 
@@ -53,9 +53,9 @@ pub struct Load {
     pub value_bytes: u64,
     pub length: Length,
     pub seed: u32,
-    /// Requests before those that are counted; of servers that cannot count theirs there are none.
+    /// The warm-up before the measurement; zero for servers that cannot count their requests.
     pub warm_up_ms: u32,
-    /// options that the contestant brings
+    /// The contestant's additional options.
     pub extra: Vec<&'static str>,
 }
 
@@ -138,7 +138,7 @@ fn start(
     let words = arguments(&report.to_string_lossy());
     command.args(&words);
     let mut process = Process::start(command, "annulus-load", &log)?;
-    // A server that died is the better message than what the client sees of it.
+    // A server's death is a better error message than the client's symptoms.
     let status = process.wait_beside(deadline, || server.check_alive())?;
     if !status.success() {
         return Err(process.failure(&format!("ended with {status} ({})", words.join(" "))));
@@ -166,7 +166,7 @@ fn number(value: u32) -> String {
     value.to_string()
 }
 
-/// What is used of the report that `annulus-load` writes.
+/// The fields that we use of the `annulus-load` report.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Report {
     pub replies: u64,
@@ -205,7 +205,7 @@ impl Report {
         Ok(report)
     }
 
-    /// What it says about the server.
+    /// The report's metrics.
     pub fn values(&self) -> Values {
         Values::from([
             (Metric::Throughput, self.throughput),
@@ -217,7 +217,7 @@ impl Report {
         ])
     }
 
-    /// What makes the values doubtful.
+    /// Reasons to doubt the values.
     pub fn remarks(&self) -> Vec<String> {
         let limited = self.generator.limited.iter().map(|why| format!("load generator limited: {why}"));
         let errors = self.errors.iter().filter(|(_, count)| **count > 0);

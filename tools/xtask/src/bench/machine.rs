@@ -1,8 +1,8 @@
-//! On what, with what and when a comparison was made, so that it can be told from another one.
+//! The machine, versions and date of a benchmark run.
 //!
-//! Not in it: names of machines, users and directories.
+//! Host, user and directory names are omitted.
 //!
-//! Invariant: what could not be found out is said to be unknown.
+//! Invariant: a fact that cannot be determined is reported as unknown.
 
 use super::counters::Disk;
 use super::server::Programs;
@@ -14,7 +14,7 @@ use std::process::Command;
 
 const UNKNOWN: &str = "unknown";
 
-/// Where, with what, when.
+/// The environment of a run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Machine {
     pub cpu: String,
@@ -23,10 +23,10 @@ pub struct Machine {
     pub client_cpu: usize,
     pub memory_mib: u64,
     pub kernel: String,
-    /// of the data directories
+    /// The file system of the data directories.
     pub file_system: String,
     pub device: String,
-    /// of Annulus, Redis, Valkey and `redis-benchmark`, in this order
+    /// The versions of Annulus, Redis, Valkey and `redis-benchmark`, in this order.
     pub versions: Vec<String>,
     pub commit: String,
     /// UTC
@@ -34,7 +34,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// This one, with data below a directory.
+    /// Describes this machine and the disk that holds `data`.
     pub fn here(programs: &Programs, data: &Path) -> Machine {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         Machine {
@@ -52,7 +52,7 @@ impl Machine {
         }
     }
 
-    /// One line for each matter.
+    /// One line each for hardware, system and versions.
     pub fn lines(&self) -> Vec<String> {
         let cpus = if self.server_cpu == self.client_cpu {
             format!("server AND load generator share CPU {}: their figures disturb each other", self.server_cpu)
@@ -85,7 +85,7 @@ fn parse_list(list: &str) -> Vec<usize> {
     cpus
 }
 
-/// What stands behind `name:` on the first line that has it.
+/// The value after `name:` on the first line that has it.
 fn field(text: &str, name: &str) -> Option<String> {
     let of = |line: &str| {
         let (key, value) = line.split_once(':')?;

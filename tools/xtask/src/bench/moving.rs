@@ -1,9 +1,10 @@
-//! The moving suite: what clients feel while three nodes become six and three again, under load, and how much is copied for it.
+//! The moving suite: client latency and bytes copied while a cluster rebalances from three nodes to six and back, under
+//! load.
 //!
-//! Load is an open loop at a part of the capacity, through all nodes. A round has four runs: three members stay, three more join, the six
-//! stay, and three leave. A run in which members move lasts until the status says that all is safe.
+//! The load is an open loop at a fraction of capacity, through all nodes. A round has four runs: three stable members,
+//! three more join, six stable members, three leave. A rebalancing run lasts until the status reports SAFE.
 //!
-//! Invariant: a run in which nothing was copied, or whose members still move at its end, is an error.
+//! Invariant: a rebalancing run that copied nothing, or that ends before the rebalance does, is an error.
 
 use super::copies;
 use super::figures;
@@ -19,37 +20,37 @@ use super::torture::{CASE, QUIET, Report, Torture};
 use super::verdict::at_most;
 use std::time::{Duration, Instant};
 
-/// The sides on which members move, and that on which six stay.
+/// The two rebalancing sides, and the side with six stable members.
 const JOINING: &str = "joining";
 const LEAVING: &str = "leaving";
 const SIX: &str = "quiet, six members";
-/// Stored before: what has to move.
+/// The preloaded data to rebalance.
 const KEYS: u64 = 200_000;
 const VALUE_BYTES: u64 = 1_000;
 /// Capacity is found by two short runs: one at this rate, and one without a limit.
 const KNOWN_RATE: u32 = 1_000;
 const CAPACITY_SECONDS: u32 = 5;
-/// Of the load: clients with one request outstanding each, and keys of each workload in use at a time. With few clients the
-/// capacity would be theirs and not the nodes', and requests would queue in the load generator.
+/// The load's clients, with one request in flight each, and the keys that each workload uses at a time. With few
+/// clients the capacity would be theirs and not the nodes', and requests would queue in the load generator.
 const CLIENTS: u32 = 48;
 const TORTURED_KEYS: u32 = 2_000;
-/// Between two looks at how far they are, and until they are back.
+/// The polling interval and the timeout of a rebalance.
 const LOOK: Duration = Duration::from_millis(500);
 const MOVED: Duration = Duration::from_secs(600);
-/// What is promised: how many times the p99.9 may be that of the quiet run, and the bytes copied those that had to be.
+/// The targets: p99.9 relative to the quiet run, and bytes copied relative to the minimum.
 const P999_RATIO_MAX: f64 = 2.0;
 const COPIED_MAX: f64 = 1.3;
 
 /// One comparison.
 pub struct Moving {
     pub setup: Setup,
-    /// of one run in which members stay
+    /// The length of a run with stable membership.
     pub seconds: u32,
-    /// of four runs each
+    /// Rounds of four runs each.
     pub rounds: u32,
 }
 
-/// What the suite is made of.
+/// The parts of the suite.
 pub fn parts(options: &Options) -> Vec<Part> {
     let setup = Setup::new("annulus ×3, ×6, ×3", Product::Annulus, &["--durability", "sync"]);
     let setup = setup.replicated().with_spares(COPIES).with_metrics();
@@ -121,12 +122,12 @@ fn measure(context: &Context, plan: &Moving, table: &mut Table) -> Result<(), St
     let share = (f64::from(six) / f64::from(three)).min(1.0) * f64::from(context.options.load) / 100.0;
     load::preload(context.programs, &mut server, KEYS, VALUE_BYTES, context.scratch)?;
     for round in 1..=plan.rounds {
-        // A machine that is shared has another speed after some minutes.
+        // The speed of a shared machine drifts within minutes.
         let rate = (f64::from(capacity(context, &mut server)?) * share) as u32;
         println!("  round {round}: {rate} attempts a second");
         table.notes.push(format!("Round {round}: {rate} attempts a second."));
         for (quiet, word, side) in [(QUIET, "JOIN", JOINING), (SIX, "LEAVE", LEAVING)] {
-            // What the run before has left to drain would count for this one.
+            // Log flushes left over from the previous run would count against this one.
             figures::rest(&mut server)?;
             let load = torture(plan.seconds, Some(rate), round);
             let report = load.run(context.programs, &mut server, context.scratch, |_, _| Ok(()))?;
@@ -138,7 +139,7 @@ fn measure(context: &Context, plan: &Moving, table: &mut Table) -> Result<(), St
     server.stop()
 }
 
-/// Lets the spare nodes join or leave under a load that lasts as long as that does; also tells what it took.
+/// Joins or removes the spare nodes under a load that lasts until the rebalance ends; also returns its time and cost.
 fn move_under(context: &Context, server: &mut Server, word: &str, load: Torture) -> Result<(Report, Values), String> {
     let (began, sent_before) = (Instant::now(), sent(server)?);
     let wanted = change(server, word)?;
@@ -165,7 +166,7 @@ fn spares(server: &Server) -> impl Iterator<Item = &Node> {
     server.nodes().iter().skip(usize::from(COPIES))
 }
 
-/// Lets the spare nodes join or leave; the bytes of copies that have to move for that.
+/// Joins or removes the spare nodes; returns the bytes that must move.
 pub fn change(server: &Server, word: &str) -> Result<u64, String> {
     let names: Vec<String> = spares(server).map(|node| format!("127.0.0.1:{}", node.port())).collect();
     let words: Vec<&str> = ["DYN.ADMIN", "PLAN", word].into_iter().chain(names.iter().map(String::as_str)).collect();
@@ -192,7 +193,7 @@ pub fn is_safe(server: &Server) -> Result<bool, String> {
     Ok(status(server)?.starts_with("SAFE."))
 }
 
-/// Waits for what members do, for as long as that may take.
+/// Polls `is_so` until it holds, up to the rebalance timeout.
 pub fn wait_until(
     server: &mut Server,
     mut is_so: impl FnMut(&mut Server) -> Result<bool, String>,
@@ -217,7 +218,7 @@ fn sent(server: &Server) -> Result<u64, String> {
     server.nodes().iter().map(of).sum()
 }
 
-/// What was promised.
+/// Judges the results against the targets.
 pub fn verdict(results: &Results) -> Vec<String> {
     results.tables.first().map_or_else(|| vec!["nothing was measured".into()], judged)
 }

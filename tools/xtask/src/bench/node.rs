@@ -1,38 +1,38 @@
-//! One server process: how it is started, and starting it again over the same data and at the same ports after it was ended.
+//! One server process: starting it, and restarting it with the same data and ports.
 //!
-//! Invariant: one that was ended on purpose is not missed by anybody; one that ended by itself is an error.
+//! Invariant: a process that was stopped on purpose is no error; one that exited by itself is.
 
 use super::process::{Process, pinned};
 use super::wire;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Between two attempts at one that starts.
+/// The polling interval for a starting node.
 pub const LOOK: Duration = Duration::from_millis(5);
-/// For one answer to a question.
+/// The timeout of one request.
 pub const ANSWER: Duration = Duration::from_secs(5);
-/// Until one has ended that was asked to.
+/// The timeout of a shutdown.
 const STOP: Duration = Duration::from_secs(60);
 
-/// Everything that starting it takes.
+/// The parameters for starting a node.
 pub struct Launch {
     pub program: PathBuf,
     pub arguments: Vec<String>,
     pub cpus: Vec<usize>,
-    /// of the contestant, for messages
+    /// The contestant's name, for messages.
     pub name: &'static str,
     pub data: PathBuf,
     pub port: u16,
 }
 
-/// One that runs, or was ended.
+/// A running or stopped node.
 pub struct Node {
     launch: Launch,
     process: Option<Process>,
 }
 
 impl Node {
-    /// Only starts it.
+    /// Starts the process without waiting for it to serve.
     pub fn spawn(launch: Launch) -> Result<Node, String> {
         let mut node = Node { launch, process: None };
         node.start()?;
@@ -64,12 +64,12 @@ impl Node {
         self.process.is_some()
     }
 
-    /// Of its process; `None` of one that was ended.
+    /// The process id; `None` if the node is stopped.
     pub fn id(&self) -> Option<u32> {
         self.process.as_ref().map(Process::id)
     }
 
-    /// For clients.
+    /// The client port.
     pub fn port(&self) -> u16 {
         self.launch.port
     }
@@ -79,12 +79,12 @@ impl Node {
         &self.launch.data
     }
 
-    /// One question.
+    /// Sends one command and returns the reply.
     pub fn ask(&self, words: &[&str], deadline: Duration) -> Result<String, String> {
         wire::ask(self.launch.port, words, deadline).map_err(|error| self.failure(&error))
     }
 
-    /// Waits until it is as wanted; the time that took.
+    /// Waits until `wanted` holds; returns the time taken.
     pub fn wait_until(&mut self, deadline: Duration, wanted: impl Fn(&Node) -> bool) -> Result<Duration, String> {
         let started = Instant::now();
         while !wanted(self) {

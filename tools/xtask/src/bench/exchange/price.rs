@@ -1,25 +1,25 @@
-//! What of the bytes on the links is the price of mending: looks at counters, close to each other, and what they cost at rest.
+//! Separates the link bytes of anti-entropy repair from idle traffic, by sampling counters at short intervals.
 //!
-//! Comparing what is equal goes on all the time, and is most of what links carry. So only the time around each look that shows
-//! something mended is counted, and from it is taken what equal comparisons cost. Those come in two kinds: at the usual rate,
-//! one by one, and all at once in the first round of a node that has returned, many in a frame. Bytes by comparison and bytes by
-//! second, found by watching both, tell them together.
+//! Comparisons of equal replicas run all the time and make up most link traffic. So only the time around samples that
+//! show a repair is counted, minus the cost of equal comparisons. Those come singly at the usual rate, or many per
+//! frame in a restarted node's first round. Measuring both cases yields a linear model: bytes per comparison plus bytes
+//! per second.
 //!
-//! Pure but for asking nodes.
+//! Pure, except for querying the nodes.
 //!
-//! Invariant: whatever is not known to be the cost of rest is a part of the price.
+//! Invariant: bytes not known to be idle traffic count as repair cost.
 
 use super::super::node::ANSWER;
 use super::super::scrape::Page;
 use super::super::server::{METRICS_OFFSET, Server};
 use std::time::Duration;
 
-/// What belongs to something that was mended is sent no further from the look that shows it.
+/// A repair's traffic lies within this time of the sample that shows it.
 const NEAR: Duration = Duration::from_millis(100);
-/// With less than so many times the rate of the other, two times at rest are of one kind.
+/// Two idle periods count as the same case if their comparison rates differ by less than this factor.
 const RATES_APART: f64 = 1.2;
 
-/// What nodes have counted.
+/// The nodes' counters.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Counts {
     pub link_bytes: u64,
@@ -32,7 +32,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Of all that run, together: one that starts counts from zero.
+    /// The sum over all running nodes; a restarted node counts from zero.
     pub fn of(server: &Server) -> Result<Counts, String> {
         let mut sum = Counts::default();
         for node in server.nodes().iter().filter(|node| node.is_running()) {
@@ -59,20 +59,20 @@ impl Counts {
         }
     }
 
-    /// Whether anything was found or mended.
+    /// Whether any difference was found or repaired.
     pub fn has_mended(&self) -> bool {
         self.differing + self.keys + self.objects_sent + self.objects_received > 0
     }
 }
 
-/// The nodes at a time.
+/// One sample of the counters.
 #[derive(Debug, Clone, Copy)]
 pub struct Look {
     pub at: Duration,
     pub counts: Counts,
 }
 
-/// Bytes and comparisons of some time.
+/// Bytes and comparisons in a period.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Span {
     pub bytes: u64,
@@ -81,14 +81,14 @@ pub struct Span {
 }
 
 impl Span {
-    /// Between two looks.
+    /// The period between two samples.
     pub fn between(earlier: &Look, later: &Look) -> Span {
         let grown = later.counts.since(&earlier.counts);
         let seconds = later.at.saturating_sub(earlier.at).as_secs_f64();
         Span { bytes: grown.link_bytes, equal: grown.equal, seconds }
     }
 
-    /// All the time near which something was mended.
+    /// The sum of all periods near a repair.
     pub fn of_mending(looks: &[Look]) -> Span {
         let has_mended = |pair: &&[Look]| pair[1].counts.since(&pair[0].counts).has_mended();
         let mended: Vec<&[Look]> = looks.windows(2).filter(has_mended).collect();
@@ -101,23 +101,23 @@ impl Span {
         })
     }
 
-    /// Comparisons that found nothing, a second.
+    /// Comparisons per second that found no difference.
     pub fn rate(&self) -> f64 {
         self.equal as f64 / self.seconds
     }
 }
 
-/// What links carry while nothing differs.
+/// The model of idle link traffic.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Rest {
-    /// by comparison
+    /// Bytes per comparison.
     pub comparison_bytes: f64,
-    /// by second
+    /// Bytes per second.
     pub second_bytes: f64,
 }
 
 impl Rest {
-    /// Out of two times in which nothing was mended, and in which comparisons came at different rates.
+    /// Fits the model to two periods without repairs and with different comparison rates.
     pub fn of(usual: &Span, returned: &Span) -> Result<Rest, String> {
         if usual.equal == 0 || usual.seconds <= 0.0 {
             return Err("nothing was compared at rest".into());
@@ -137,7 +137,7 @@ impl Rest {
         Ok(Rest { comparison_bytes, second_bytes })
     }
 
-    /// What it was in some time.
+    /// The estimated idle bytes in a period.
     pub fn bytes(&self, span: &Span) -> f64 {
         self.comparison_bytes * span.equal as f64 + self.second_bytes * span.seconds
     }
