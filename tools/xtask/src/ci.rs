@@ -1,4 +1,4 @@
-//! `cargo xtask ci`: what the server runs on every change, in a clean clone, without asking anything.
+//! `cargo xtask ci`: the checks that the CI server runs on every change, in a clean clone, non-interactively.
 //!
 //! Every step runs even when an earlier one failed, so that one run shows all that is wrong; the last lines are the
 //! test runners' own results, and the status is 0 only when every step's is.
@@ -22,7 +22,7 @@ struct Step {
     run: fn() -> Outcome,
 }
 
-/// In this order, so that the quick ones speak first. All of them share one build of every crate: the tests'.
+/// The quick checks come first. All share one build of every crate: the tests'.
 const CHECKS: &[Step] = &[
     Step { name: "format", run: format },
     Step { name: "tidy", run: || tidy::run().map(|()| Vec::new()) },
@@ -32,14 +32,14 @@ const CHECKS: &[Step] = &[
     Step { name: "tests' build", run: || shell::run(&mut shell::cargo(&["test", "--workspace", "--no-run"])) },
 ];
 
-/// Real nodes, which wait for most of the time: the simulator runs beside them.
+/// These run real nodes, which mostly wait, so the simulator runs in parallel.
 const TESTS: &[Step] = &[
     Step { name: "tests", run: tests },
     Step { name: "kill rounds", run: kills },
     Step { name: "clients", run: || clients::run_for_results(&clients::Arguments::of_tests()) },
 ];
 
-/// What the steps have said so far.
+/// The steps' results so far.
 #[derive(Default)]
 struct Report {
     times: Vec<(&'static str, Duration, bool)>,
@@ -83,7 +83,7 @@ impl Report {
     }
 }
 
-/// Runs every step. The time of the simulator is what it needs after the others.
+/// Runs every step. The simulator's reported time is only the wait for it after the other steps.
 pub fn run() -> Result<(), String> {
     let mut report = Report::default();
     CHECKS.iter().for_each(|check| report.step(check.name, check.run));
@@ -103,7 +103,7 @@ fn format() -> Outcome {
     shell::run(&mut shell::cargo(&["fmt", "--all", "--check"]))
 }
 
-/// With the deliberate bugs compiled in, as whatever is built together with the simulator.
+/// Lints with the deliberate bugs compiled in, as in any build that includes the simulator.
 fn clippy() -> Outcome {
     shell::run(&mut shell::cargo(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]))
 }
@@ -127,15 +127,15 @@ fn fuzz() -> Outcome {
     shell::run(check.env("CARGO_TARGET_DIR", shell::target()))
 }
 
-/// The README's test command; one program that fails does not hide what the others would say.
+/// The README's test command; one failing test program does not hide the others' results.
 fn tests() -> Outcome {
     shell::run(&mut shell::cargo(&["test", "--workspace", "--no-fail-fast"]))
 }
 
-/// Seeds that must keep every promise. The tests show that each deliberate bug breaks one: within its known seed, or in a narrow
-/// test. It only computes, and takes the processor when nobody else wants it.
+/// Seeds that must keep every guarantee. The tests show that each deliberate bug breaks one, in its known seed or in a
+/// narrow test. The simulator is CPU-bound and runs at idle priority.
 fn simulator() -> Command {
-    // Of the whole workspace, as the tests: by itself the simulator's packages would be built once more.
+    // Uses `--workspace` like the tests; otherwise the simulator's packages would be rebuilt.
     let cargo = shell::cargo(&["test", "--workspace", "--lib", "--", "--nocapture", "--exact", SEEDS_TEST]);
     let mut idle = shell::command("chrt", &["--idle", "0"]);
     idle.arg(cargo.get_program()).args(cargo.get_args()).env("ANNULUS_SEEDS", SEEDS);
@@ -143,7 +143,7 @@ fn simulator() -> Command {
 }
 
 fn kills() -> Outcome {
-    // Of the whole workspace, as the tests' step was: by itself the package would be built once more, with other features.
+    // Uses `--workspace` like the tests; otherwise the package would be rebuilt with different features.
     let test = ["test", "--workspace", "--test", "node", "--", "--nocapture", "acknowledged_writes"];
     shell::run(shell::cargo(&test).env("ANNULUS_KILL_ROUNDS", KILL_ROUNDS))
 }

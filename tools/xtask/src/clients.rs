@@ -1,12 +1,12 @@
-//! `cargo xtask clients`: clients of other languages, unmodified, against nodes with two cores: first a node alone, then
-//! a cluster of three, of which one is killed and comes back. On request `frameworks` does the same with web frameworks,
-//! and `exact` counts and locks on five nodes that are killed at random.
+//! `cargo xtask clients`: unmodified clients of other languages against nodes with two cores: first a standalone node,
+//! then a cluster of three, one of which is killed and restarted. On request `frameworks` does the same with web
+//! frameworks, and `exact` tests counters and locks on five nodes that are killed at random.
 //!
-//! [`install`] brings a client onto this machine, [`server`] runs what it talks to, and the scripts of `tools/clients` compare
-//! and count. A client that cannot be installed is a failure if it was asked for, or in an automatic run (`ANNULUS_CI`).
+//! [`install`] installs a client, [`server`] runs the nodes, and the scripts of `tools/clients` run and count the
+//! checks. A client that cannot be installed is a failure if it was asked for, or in an automatic run (`ANNULUS_CI`).
 //! Otherwise it is skipped with a message.
 //!
-//! Invariant: a run in which nothing was compared fails, of one script as of all.
+//! Invariant: a script, or a whole run, that made no check fails.
 
 mod install;
 mod server;
@@ -148,7 +148,7 @@ fn with_node(binary: &Path, data: &Path, mut script: Command) -> Result<String, 
     checked(data, || Server::node(binary, data, port), script)
 }
 
-/// Runs a script against a fresh cluster, which the script may hurt.
+/// Runs a script against a fresh cluster, in which the script may inject faults.
 fn with_cluster(binary: &Path, data: &Path, nodes: u16, mut script: Command) -> Result<String, String> {
     let ports = server::free_ports_of_cluster(nodes)?;
     script.env("ANNULUS_PORTS", ports.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
@@ -157,7 +157,7 @@ fn with_cluster(binary: &Path, data: &Path, nodes: u16, mut script: Command) -> 
     checked(data, || Server::cluster(binary, data, &ports), script)
 }
 
-/// Starts a server on an empty directory, runs a script, ends the server; the script's line of counts.
+/// Starts a server on an empty directory, runs a script and stops the server; returns the script's line of counts.
 fn checked(data: &Path, start: impl FnOnce() -> Result<Server, String>, mut script: Command) -> Result<String, String> {
     let _ = std::fs::remove_dir_all(data);
     let mut server = start()?;

@@ -1,4 +1,4 @@
-//! `cargo xtask pgo`: the server, optimised by a profile of its own work.
+//! `cargo xtask pgo`: builds the server with profile-guided optimisation (PGO).
 //!
 //! ```text
 //! a build that counts its branches ──▶ training (`bench::training`) ──▶ one profile ──▶ a build by that profile
@@ -7,7 +7,7 @@
 //! A request passes through many short functions, and no single one costs much. The compiler lays these out and inlines them better
 //! when it knows which run. No profile is kept in the repository, because it fits only one state of the code and one compiler.
 //!
-//! Invariant: the profile is made from the code that is built by it.
+//! Invariant: the profile comes from the same code that it optimises.
 
 use crate::{bench, shell};
 use std::fs;
@@ -42,7 +42,7 @@ pub fn run() -> Result<(), String> {
     Ok(())
 }
 
-/// The program that makes one profile of many: the toolchain's, or one on the path. That of another LLVM may not read them.
+/// Finds `llvm-profdata`, in the toolchain or on the path. One from another LLVM version may not read the profiles.
 pub fn merger() -> Result<PathBuf, String> {
     let rustc = |arguments| shell::output(&mut shell::command("rustc", arguments));
     let own = Path::new(rustc(&["--print", "target-libdir"])?.trim()).with_file_name("bin").join(MERGER);
@@ -56,7 +56,7 @@ pub fn merger() -> Result<PathBuf, String> {
     found.ok_or_else(|| format!("{MERGER} of LLVM {wanted}: `rustup component add llvm-tools` installs it"))
 }
 
-/// The major version of LLVM in what a program says of itself.
+/// The major LLVM version in a program's version output.
 fn llvm_release(said: &str) -> Option<&str> {
     said.split_once("LLVM version")?.1.trim_start_matches([':', ' ']).split('.').next()
 }
@@ -74,7 +74,7 @@ fn host() -> Result<String, String> {
 fn build(step: &str, path: &Path) -> Result<(), String> {
     let mut build = shell::cargo(&["build", "--release", "--locked", "--package", "annulus", "--target", &host()?]);
     build.arg("--target-dir").arg(directory());
-    // This variable takes the place of both that a user may have set.
+    // This variable overrides both that a user may have set, so it includes their flags.
     let plain =
         || std::env::var("RUSTFLAGS").unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(SEPARATOR);
     let inherited = std::env::var(FLAGS).unwrap_or_else(|_| plain());

@@ -1,11 +1,11 @@
 //! `cargo xtask placement`: how evenly partitions are placed and how little moves, as tables, and as the Dynamo paper's Figure 8.
 //!
-//! The paper's section 6.2 compares strategies by load-balancing efficiency (mean load over the load of the busiest node) at S = 30
-//! nodes and N = 3 copies, against what each node has to keep to know the ring. Its three strategies are computed beside ours from
-//! the same definitions; `strategies` says what is counted.
+//! The paper's section 6.2 compares strategies by load-balancing efficiency (mean load over the load of the busiest
+//! node) at S = 30 nodes and N = 3 replicas, against the size of the ring metadata on each node. Its three strategies
+//! are computed beside ours from the same definitions; `strategies` says what is counted.
 //!
-//! Invariant: everything that is promised of placement is checked here, and the chore fails when it does not hold. Only the
-//! times differ between two runs.
+//! Invariant: every placement guarantee is checked here, and the task fails if one does not hold. Only the times differ
+//! between two runs.
 
 mod changes;
 mod figure;
@@ -27,10 +27,10 @@ pub struct Arguments {
     seeds: u64,
 }
 
-/// Nodes and copies in the paper's figure.
+/// Nodes and replicas in the paper's figure.
 const NODES: u64 = 30;
 const COPIES: u8 = 3;
-/// What is promised.
+/// The guarantees.
 const EFFICIENCY_MIN: f64 = 0.95;
 const MOVES_MAX: f64 = 1.3;
 
@@ -48,7 +48,7 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
     if broken.is_empty() { Ok(()) } else { Err(broken.join("; ")) }
 }
 
-/// The figure as a table: efficiency over what each node keeps.
+/// The figure as a table: efficiency against metadata size per node.
 fn balance(seeds: u64, broken: &mut Vec<String>) -> Vec<(String, Vec<Point>)> {
     println!("Efficiency (mean load / greatest load) with S = {NODES}, N = {COPIES}; mean and worst of {seeds}.");
     println!("Units: a token, or the place of a partition; of our map, 8 bytes.\n");
@@ -73,7 +73,7 @@ fn balance(seeds: u64, broken: &mut Vec<String>) -> Vec<(String, Vec<Point>)> {
     curves
 }
 
-/// What each node keeps grows with the nodes, not with the partitions.
+/// The metadata per node grows with the nodes, not with the partitions.
 fn growth(seeds: u64, broken: &mut Vec<String>) {
     println!("\nOurs with 4096 partitions, N = {COPIES}, three zones, over the number of nodes:\n");
     println!("| S | bytes of the map | a node | fair share | mean | worst |\n|--:|--:|--:|--:|--:|--:|");
@@ -83,7 +83,7 @@ fn growth(seeds: u64, broken: &mut Vec<String>) {
         let share = 4096.0 * f64::from(COPIES) / nodes as f64;
         let (each, mean, worst) = (bytes / nodes as f64, point.mean, point.worst);
         println!("| {nodes} | {bytes:.0} | {each:.0} | {share:.0} | {mean:.3} | {worst:.3} |");
-        // With a share of a few copies one copy more is more than 5 %.
+        // With a fair share of only a few replicas, one more exceeds 5 %.
         if share >= 20.0 && worst < EFFICIENCY_MIN {
             broken.push(format!("S = {nodes}, 4096 partitions: efficiency {worst:.3}"));
         }

@@ -1,4 +1,4 @@
-//! Running other programs: shown before they run, their output shown as it comes, their result lines kept.
+//! Runs other programs: prints the command, streams its output, and keeps its result lines.
 //!
 //! Invariant: a program that could not be started, or ended with a status other than 0, is an error that names it.
 
@@ -30,7 +30,7 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command(&program, arguments)
 }
 
-/// What would be typed to run it.
+/// The command as a shell line.
 pub fn shown(command: &Command) -> String {
     let mut words: Vec<String> = Vec::new();
     for (name, value) in command.get_envs() {
@@ -44,7 +44,7 @@ pub fn shown(command: &Command) -> String {
     words.join(" ")
 }
 
-/// Runs it; the lines in which a test runner says how many passed are returned.
+/// Runs the command; returns the test runners' result lines.
 pub fn run(command: &mut Command) -> Result<Vec<String>, String> {
     let text = shown(command);
     println!("$ {text}");

@@ -2,7 +2,7 @@
 //!
 //! Stops at the first failure and prints the seed; the failing directory is kept under `target/tmp`.
 //!
-//! Invariant: a run is whole; the time is looked at only between two.
+//! Invariant: a run is never cut short; the time is checked only between runs.
 
 use crate::shell;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ pub struct Arguments {
     seed: Option<u64>,
 }
 
-/// What kill rounds need: the node, and the tool that reads its files.
+/// Builds the programs for kill rounds: the node, and the tool that reads its files.
 pub const RELEASE: [&str; 7] =
     ["build", "--release", "--locked", "--package", "annulus", "--package", "annulus-inspect"];
 

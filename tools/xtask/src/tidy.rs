@@ -11,7 +11,7 @@ mod tests;
 use crate::shell;
 use std::path::Path;
 
-/// What the project is made of can be read from one listing: beside these only a licence and dot files.
+/// The allowed top-level names, besides a licence and dot files: one listing shows the project's parts.
 const TOP_LEVEL: &[&str] =
     &["Cargo.toml", "Cargo.lock", "src", "engine", "net", "benches", "tests", "tools", "README.md"];
 
@@ -26,7 +26,7 @@ const UNSAFE: &[&str] = &[
     "tools/inspect/src/map.rs",
 ];
 
-/// Paths of somebody's machine. Written in halves, so that this file passes its own rule.
+/// Machine-specific paths. Written in halves, so that this file passes its own rule.
 const FOREIGN: &[&str] = &[
     concat!("/wo", "rk/"),
     concat!("/fa", "rm/"),
@@ -35,7 +35,7 @@ const FOREIGN: &[&str] = &[
     concat!("/Us", "ers/"),
 ];
 
-/// One thing that is wrong: where, and what.
+/// One violation, with its location.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     /// path relative to the workspace
@@ -76,7 +76,7 @@ pub fn run() -> Result<(), String> {
     if findings.is_empty() { Ok(()) } else { Err(format!("tidy: {} findings", findings.len())) }
 }
 
-/// Where the file is, who may be unsafe, and what no file may say.
+/// Checks the file's location, its use of `unsafe`, and machine-specific paths.
 fn check_source(source: &Source) -> Vec<Finding> {
     let Source { path, text } = source;
     let mut findings = Vec::new();

@@ -1,9 +1,9 @@
-//! The outage suite: what clients of three nodes feel when one is ended with `kill -9` under load, and what is missing after
-//! it has come back.
+//! The outage suite: client latency when one of three nodes gets `kill -9` under load, and convergence after its
+//! restart.
 //!
-//! Load is an open loop at a fixed rate, through all three nodes. A run without harm and one with it take turns. In the
-//! latter one node is killed after a quarter of the time, and started again over its directory after two thirds. Then hints
-//! are counted until there are none, and, once the load is over, roots of all trees are compared until they are the same.
+//! The load is an open loop at a fixed rate, through all three nodes. Runs with and without an outage alternate. In an
+//! outage one node is killed after a quarter of the time, and restarted with its data after two thirds. The suite then
+//! waits for hinted handoff to finish and, after the load, for all Merkle roots to agree.
 //!
 //! Invariant: a run that acknowledged nothing, killed nothing, or left no hint behind is an error.
 
@@ -20,24 +20,24 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The side on which a node is killed.
 const OUTAGE: &str = "outage";
-/// Stored before, so that the nodes hold more than what is written.
+/// Preloaded, so that the nodes hold more keys than the load writes.
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: u64 = 100;
-/// Of the load: attempts a second, clients with one request outstanding each, keys of each workload in use at a time.
+/// The load: attempts a second, clients with one request in flight each, and keys that each workload uses at a time.
 const RATE: u32 = 3_000;
 const CLIENTS: u32 = 12;
 const TORTURED_KEYS: u32 = 2_000;
-/// Which one is hurt, and in which parts of the time it goes and returns.
+/// The node to kill, and the fractions of the run at which it is killed and restarted.
 const VICTIM: usize = 2;
 const KILL_SHARE: f64 = 0.25;
 const RETURN_SHARE: f64 = 2.0 / 3.0;
-/// Between two looks at hints while the load runs: asking costs the nodes little.
+/// The polling interval for hints under load; the query is cheap.
 const LOOK: Duration = Duration::from_millis(250);
-/// Between two looks at what all owners have compared, and until they have compared everything.
+/// The polling interval and the timeout for anti-entropy to cover all replica pairs.
 const SHOWN_LOOK: Duration = Duration::from_secs(1);
 const SHOWN: Duration = Duration::from_secs(240);
-/// What is promised: the longest gap of any client, how many times the p99.9 may be that of the quiet run, and seconds until
-/// nothing is missing on any node.
+/// The targets: the longest gap of any client, p99.9 relative to the quiet run, and seconds until all replicas
+/// converge.
 const GAP_MS_MAX: f64 = 250.0;
 const P999_RATIO_MAX: f64 = 3.0;
 const SETTLED_S_MAX: f64 = 60.0;
@@ -45,13 +45,13 @@ const SETTLED_S_MAX: f64 = 60.0;
 /// One comparison.
 pub struct Outage {
     pub setup: Setup,
-    /// of one run
+    /// The length of one run.
     pub seconds: u32,
     /// pairs of runs
     pub rounds: u32,
 }
 
-/// What the suite is made of.
+/// The parts of the suite.
 pub fn parts(options: &Options) -> Vec<Part> {
     let setup = Setup::new("annulus ×3", Product::Annulus, &["--durability", "sync"]).replicated();
     vec![Part::Outage(Outage { setup, seconds: options.outage_seconds, rounds: options.rounds })]
@@ -121,13 +121,13 @@ fn measure(context: &Context, plan: &Outage, table: &mut Table) -> Result<(), St
     server.stop()
 }
 
-/// Objects that exchanges of these nodes have sent. The one that is killed counts from its return: before, it is left out.
+/// Objects that the selected nodes have sent in anti-entropy. The victim's counter resets, so the baseline omits it.
 fn objects_sent(server: &Server, of: impl Fn(usize) -> bool) -> Result<u64, String> {
     let nodes = server.nodes().iter().enumerate().filter(|(number, _)| of(*number));
     nodes.map(|(_, node)| copies::figure(node, "exchange_objects_sent")).sum()
 }
 
-/// What is done to the node while the load runs.
+/// The schedule of the victim's kill and restart.
 struct Harm {
     kill_at: Duration,
     return_at: Duration,
@@ -142,7 +142,7 @@ impl Harm {
         Harm { kill_at, return_at, returned: None, looked: Instant::now() }
     }
 
-    /// Kills and starts it when the time has come; looks at hints from then on.
+    /// Kills and restarts the victim on schedule, then polls the hints.
     fn step(&mut self, server: &mut Server, elapsed: Duration) -> Result<(), String> {
         match &mut self.returned {
             None if elapsed >= self.return_at => self.returned = Some(Returned::now(server)?),
@@ -157,17 +157,17 @@ impl Harm {
     }
 }
 
-/// A node that was started again, and what was seen since.
+/// A restarted node, and the observations since.
 struct Returned {
     at: Instant,
     unix_ms: u64,
-    /// hints that the others kept
+    /// The hints that the other nodes held at the restart.
     kept: u64,
     hints_gone: Option<Duration>,
 }
 
 impl Returned {
-    /// Starts it.
+    /// Restarts the victim.
     fn now(server: &mut Server) -> Result<Returned, String> {
         if server.node(VICTIM).is_running() {
             return Err("the node was not killed before it should return".into());
@@ -184,14 +184,14 @@ impl Returned {
         Ok(Returned { at, unix_ms, kept, hints_gone: None })
     }
 
-    /// Whether no hint is left; one that still starts does not say so.
+    /// Records when the last hint is gone; a node that is still starting gives no count.
     fn look(&mut self, server: &Server) {
         if self.hints_gone.is_none() && copies::hints(server) == Ok(0) {
             self.hints_gone = Some(self.at.elapsed());
         }
     }
 
-    /// Waits until nothing is missing anywhere.
+    /// Waits until all replicas have converged.
     fn settled(&self, server: &mut Server) -> Result<Values, String> {
         copies::wait_equal(server)?;
         let equal = self.at.elapsed();
@@ -199,7 +199,7 @@ impl Returned {
         Ok(Values::from([(Metric::HintsGoneS, gone.as_secs_f64()), (Metric::EqualS, equal.as_secs_f64())]))
     }
 
-    /// Waits until exchanges have shown the same, on every node for every pair.
+    /// Waits until anti-entropy has confirmed convergence, on every node for every pair.
     fn shown(&self, context: &Context, server: &mut Server) -> Result<Duration, String> {
         loop {
             server.check_alive()?;
@@ -218,7 +218,7 @@ impl Returned {
     }
 }
 
-/// What was promised.
+/// Judges the results against the targets.
 pub fn verdict(results: &Results) -> Vec<String> {
     results.tables.first().map_or_else(|| vec!["nothing was measured".into()], judged)
 }

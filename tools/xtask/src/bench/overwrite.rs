@@ -1,11 +1,12 @@
-//! The overwrite suite: what a data set that is written over and over costs on the disk, in bytes written and in space.
+//! The overwrite suite: write amplification and space amplification of a data set that is overwritten repeatedly.
 //!
-//! All keys are stored once, and then as many writes as there are keys follow in each of several passes. Written bytes are
-//! what the node counts (log and partition files, headers and padding included), and beside it what the kernel counts for
-//! the process, over the bytes of the records that clients wrote. Space is what the files take over what is live, looked
-//! at every second from the second pass on: the first one only makes the garbage that there always is afterwards.
+//! All keys are stored once; then each pass makes as many writes as there are keys. Write amplification is bytes
+//! written over the bytes of the clients' records, both as the node counts them (log and partition files, with headers
+//! and padding) and as the kernel does. Space amplification is disk usage over live bytes, sampled every second from
+//! the second pass on: the first only builds up the steady-state garbage.
 //!
-//! Invariant: the figures of all passes together begin and end at rest, so that no compaction is left to others.
+//! Invariant: the total over all passes begins and ends with an idle node, so it includes all compaction that they
+//! cause.
 
 use super::counters::disk_usage;
 use super::figures::{self, Figures};
@@ -19,20 +20,20 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Of the load generator's keys.
+/// The size of the load generator's keys.
 const KEY_BYTES: u64 = 16;
 const RECORD_HEADER_BYTES: u64 = 64;
 const RECORD_ALIGNMENT: u64 = 16;
-/// Enough at once to fill frames.
+/// Enough requests in flight to fill frames.
 const CONNECTIONS: u32 = 50;
 const PIPELINE: u32 = 16;
-/// Between two looks at the space.
+/// The sampling interval for disk usage.
 const LOOK: Duration = Duration::from_secs(1);
 const ANSWER: Duration = Duration::from_secs(5);
-/// As many bytes live for one of space.
+/// The target: bytes of disk per live byte.
 pub const SPACE_MAX: f64 = 1.55;
 
-/// One data set, written over in one way.
+/// One data set, overwritten with one key distribution.
 pub struct Overwrite {
     pub setup: Setup,
     pub distribution: &'static str,
@@ -42,7 +43,7 @@ pub struct Overwrite {
 }
 
 impl Overwrite {
-    /// The case in which all passes are one.
+    /// The name of the case that totals all passes.
     pub fn all_passes(distribution: &str) -> String {
         format!("{distribution}, all passes until at rest")
     }
@@ -52,7 +53,7 @@ impl Overwrite {
     }
 }
 
-/// What has been written so far.
+/// Bytes written so far.
 struct Written {
     counted: u64,
     by_process: u64,
@@ -63,7 +64,7 @@ impl Written {
         Ok(Written { counted: Figures::of(server)?.written(), by_process: server.written_bytes()? })
     }
 
-    /// Over the bytes of so many records.
+    /// Bytes written since `earlier`, divided by `client_bytes`.
     fn per_byte_since(&self, earlier: &Written, client_bytes: f64) -> Values {
         let over = |now: u64, before: u64| now.saturating_sub(before) as f64 / client_bytes;
         Values::from([
@@ -133,7 +134,7 @@ fn measure(context: &Context, plan: &Overwrite, data: &Path, table: &mut Table) 
         }
         push(table, plan.distribution.into(), pass, values, report.remarks());
     }
-    // What the passes have put off is theirs all the same.
+    // Deferred compaction counts towards the passes.
     figures::rest(&mut server)?;
     let mut values = Written::until_now(&server)?.per_byte_since(&begin, (replies * plan.record_bytes()) as f64);
     values.extend(summary(&spaces));
@@ -153,14 +154,14 @@ fn summary(space: &[f64]) -> Values {
     Values::from([(Metric::SpaceMean, mean), (Metric::SpaceMax, largest)])
 }
 
-/// Where to look for space, and whom to ask what is live.
+/// The directory to measure, and the port of the node that reports its live bytes.
 pub struct Space<'a> {
     pub port: u16,
     pub data: &'a Path,
 }
 
 impl Space<'_> {
-    /// Bytes of disk for each that is live; `None` while the node does not say.
+    /// Bytes of disk per live byte; `None` if the node reports no live bytes.
     fn now(&self) -> Option<f64> {
         let info = wire::ask(self.port, &["INFO", "annulus"], ANSWER).ok()?;
         let live = Figures::parse(&info).ok()?.live;
@@ -168,7 +169,7 @@ impl Space<'_> {
     }
 }
 
-/// Does something, and looks at the space every second meanwhile.
+/// Runs `work`, and samples space amplification every second meanwhile.
 fn watched<T>(space: &Space, work: impl FnOnce() -> T) -> (T, Vec<f64>) {
     let (over, seen) = (AtomicBool::new(false), Mutex::new(Vec::new()));
     let done = std::thread::scope(|scope| {

@@ -1,7 +1,6 @@
-//! A process that this tool started: pinned to a CPU, its output in a log, its end certain.
+//! A child process: pinned to CPUs, logging to a file, and killed on drop.
 //!
-//! Invariant: whatever happens, the process ends no later than its guard, by its own id; and every wait for it has a
-//! deadline.
+//! Invariant: the process is ended, by its id, no later than its guard is dropped; every wait for it has a timeout.
 
 use crate::shell;
 use std::fs::File;
@@ -14,7 +13,7 @@ use std::time::{Duration, Instant};
 /// How much of a log an error shows.
 const TAIL_BYTES: u64 = 2_000;
 const TAIL_LINES: usize = 12;
-/// Between two looks at a process that is waited for.
+/// The polling interval while waiting for a process.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// A command that runs on some CPUs. It is killed with this tool where `setpriv` can arrange that; both programs replace
@@ -31,8 +30,8 @@ pub fn pinned(cpus: &[usize], program: &Path) -> Command {
     command
 }
 
-/// The same for a load generator that shares its CPU with nodes: it goes before them where that is allowed. Else its own waiting would
-/// count as theirs.
+/// The same for a load generator that shares its CPU with nodes. It gets a higher priority if permitted; otherwise its
+/// scheduling delay would count as their latency.
 pub fn pinned_first(cpu: usize, program: &Path) -> Command {
     static MAY: OnceLock<bool> = OnceLock::new();
     let nice = |program: &Path| {
@@ -40,13 +39,13 @@ pub fn pinned_first(cpu: usize, program: &Path) -> Command {
         command.args(["-n", "-10"]).arg(program);
         command
     };
-    // Where it is not allowed, that is said, and the program runs all the same.
+    // Without permission, `nice` prints a warning and still runs the program.
     let may =
         || nice(Path::new("true")).output().is_ok_and(|output| output.status.success() && output.stderr.is_empty());
     if *MAY.get_or_init(may) { nice(program) } else { pinned(&[cpu], program) }
 }
 
-/// One that runs, or ran.
+/// A running or finished process.
 pub struct Process {
     child: Child,
     name: String,
@@ -54,7 +53,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it; what it prints goes to the end of `log`.
+    /// Starts the process, appending its output to `log`.
     pub fn start(mut command: Command, name: &str, log: &Path) -> Result<Process, String> {
         let open = || File::options().create(true).append(true).open(log);
         let (out, err) =
@@ -68,7 +67,7 @@ impl Process {
         self.child.id()
     }
 
-    /// An error with the end of its log when it has ended although it should serve.
+    /// Returns an error with the tail of the log if the process has exited.
     pub fn check_alive(&mut self) -> Result<(), String> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
@@ -82,7 +81,7 @@ impl Process {
         self.wait_beside(deadline, || Ok(()))
     }
 
-    /// The same, as long as nothing that it depends on has failed.
+    /// The same, but fails as soon as `check` does.
     pub fn wait_beside(
         &mut self,
         deadline: Duration,
@@ -134,7 +133,7 @@ impl Drop for Process {
     }
 }
 
-/// Asks a process to end that was started here and not waited for yet.
+/// Sends SIGTERM to a child that has not been reaped yet.
 pub fn terminate(id: u32) -> Result<(), String> {
     // The shell's own `kill`: a small Debian has no program of that name.
     shell::output(&mut shell::command("sh", &["-c", &format!("kill -TERM {id}")])).map(drop)
@@ -153,13 +152,13 @@ fn tail(path: &Path) -> Option<String> {
     (!last.is_empty()).then(|| last.iter().map(|line| format!("    {line}")).collect::<Vec<_>>().join("\n"))
 }
 
-/// A directory that is gone with its guard.
+/// A temporary directory, removed on drop.
 pub struct Scratch {
     path: PathBuf,
 }
 
 impl Scratch {
-    /// Creates one below `parent`, named by this process; those of processes that were killed go.
+    /// Creates a directory below `parent`, named after this process, and removes those of dead processes.
     pub fn create(parent: &Path, name: &str) -> Result<Scratch, String> {
         let fail = |error: std::io::Error| format!("{}: {error}", parent.display());
         std::fs::create_dir_all(parent).map_err(fail)?;

@@ -19,7 +19,7 @@ const COLUMNS: [(Metric, &str); 3] = [(Throughput, "requests/s"), (CpuUs, "CPU Â
 /// A smaller difference counts as a tie: rounds differ by more than this.
 const TIE_PERCENT: f64 = 5.0;
 
-/// Finds what would keep the results from being written, before anything is measured.
+/// Checks that the results can be written, before anything is measured.
 pub fn check(programs: &Programs, root: &Path) -> Result<(), String> {
     if [&programs.redis, &programs.valkey, &programs.benchmark].iter().any(|program| program.is_none()) {
         let needed = "valkey-server, redis-server and redis-benchmark on the path";

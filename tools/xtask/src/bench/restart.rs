@@ -1,8 +1,9 @@
-//! The restart suite: how long after its start a server with data answers, after a clean stop and after `kill -9`.
+//! The restart suite: the time from start to first reply for a server with data, after a clean stop and after `kill
+//! -9`.
 //!
-//! The kill comes right behind a burst of writes over what is stored, so that what a clean stop would have finished, drains
-//! and compactions among it, is under way. The time runs from the start of the process to the answer to a GET of a key that was stored before. Data files leave
-//! the page cache before every start, for everybody, as far as `dd` can do it.
+//! The kill directly follows a burst of overwrites, so that log flushes, compactions and other work that a clean stop
+//! would finish are in flight. The time runs from the start of the process to the reply to a GET of a stored key.
+//! Before every start of any contestant, its data files are dropped from the page cache, as far as `dd` can do that.
 //!
 //! Invariant: a start counts only if the stored value came back, and nothing else runs meanwhile.
 
@@ -20,11 +21,11 @@ use std::time::{Duration, Instant};
 const VALUE_BYTES: u64 = 100;
 const KEY: &str = "bench:stored-before";
 const VALUE: &str = "still here";
-/// Of the keys one in so many is written over just before `kill -9`, so that there is an end that no clean stop has seen.
+/// One key in this many is overwritten just before `kill -9`, to leave a log tail that no clean stop has seen.
 const LAST_WRITES_SHARE: u64 = 20;
 const LAST_CONNECTIONS: u32 = 16;
 const LAST_PIPELINE: u32 = 16;
-/// For one answer while it starts: one that is loading may answer late.
+/// The timeout of one reply during startup; a loading server may reply late.
 const ANSWER: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -46,7 +47,7 @@ impl End {
     }
 }
 
-/// One that is down, with its data.
+/// A stopped server, with its data.
 struct Stopped<'a> {
     setup: &'a Setup,
     data: PathBuf,
@@ -109,7 +110,7 @@ fn measure_all(
     Ok(())
 }
 
-/// Which end precedes each start; the first ones follow the clean stop after loading.
+/// The kind of stop that precedes each start; the first start follows the clean stop after loading.
 fn plan(rounds: u32) -> Vec<(End, u32)> {
     [End::Clean, End::Kill].into_iter().flat_map(|end| (1..=rounds).map(move |round| (end, round))).collect()
 }
@@ -141,7 +142,7 @@ fn start(context: &Context, one: &Stopped) -> Result<(Server, Duration), String>
     Ok((server, started.elapsed()))
 }
 
-/// Ends it as the next start shall find it.
+/// Stops the server in the way that the next start is to measure.
 fn finish(
     context: &Context,
     mut server: Server,
@@ -173,7 +174,7 @@ fn finish(
             log_files >> 20,
             partition_files >> 20
         );
-        // The rounds differ little; one line for each end says enough.
+        // The rounds differ little; one note for each kind of stop is enough.
         let is_new =
             !table.notes.iter().any(|other| other.starts_with(&format!("{} before {}", one.setup.name, end.name())));
         table.notes.extend(is_new.then_some(note));
@@ -184,7 +185,7 @@ fn finish(
     }
 }
 
-/// Drops files from the page cache; with no effect on what is written past it.
+/// Drops files from the page cache; this has no effect on files written with direct I/O.
 fn forget(directory: &Path) {
     let Ok(entries) = std::fs::read_dir(directory) else { return };
     for path in entries.flatten().map(|entry| entry.path()) {

@@ -1,4 +1,4 @@
-//! What a suite found out: plain data, stored as JSON and printed by `table`.
+//! A suite's results: plain data, stored as JSON and printed by `table`.
 //!
 //! Invariant: a value is only ever compared with one of the same case, metric and round; names and units stay as they
 //! are once stored.
@@ -7,10 +7,10 @@ use super::machine::Machine;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Of the stored form.
+/// The version of the stored format.
 pub const FORMAT: u32 = 1;
 
-/// What is measured of one run; columns are in this order.
+/// A quantity measured in a run; columns are in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Metric {
@@ -56,7 +56,7 @@ pub enum Metric {
 }
 
 impl Metric {
-    /// Head of its column.
+    /// The column heading.
     pub fn title(self) -> &'static str {
         match self {
             Metric::Throughput => "throughput",
@@ -101,7 +101,7 @@ impl Metric {
         }
     }
 
-    /// Of its absolute values.
+    /// The unit of its absolute values.
     pub fn unit(self) -> &'static str {
         match self {
             Metric::Throughput => "1/s",
@@ -146,15 +146,15 @@ pub struct Run {
     /// from 1
     pub round: u32,
     pub values: Values,
-    /// what makes the values say something else than they seem to: a client at its limit, errors
+    /// Reasons to doubt the values, such as a saturated client or errors.
     pub remarks: Vec<String>,
 }
 
-/// One of those that are compared.
+/// One of the compared servers.
 #[derive(Debug, Clone, Serialize)]
 pub struct Contestant {
     pub name: String,
-    /// what would be typed, with `DIR` and `PORT` for what differs from run to run
+    /// The command line, with the placeholders `DIR` and `PORT`.
     pub command: String,
 }
 
@@ -163,7 +163,7 @@ pub struct Contestant {
 pub struct Table {
     pub title: String,
     pub contestants: Vec<Contestant>,
-    /// whose values are divided by whose
+    /// The numerator and denominator of each ratio.
     pub pairs: Vec<(String, String)>,
     pub columns: Vec<Metric>,
     pub runs: Vec<Run>,
@@ -208,19 +208,19 @@ pub struct Results {
     pub format: u32,
     pub suite: String,
     pub about: String,
-    /// what made it
+    /// The command that reproduces the results.
     pub command: String,
     pub rounds: u32,
-    /// of one run; 0 where runs end by what they have done
+    /// The length of one run; 0 if runs end when their work is done.
     pub seconds: u32,
     pub machine: Machine,
     pub tables: Vec<Table>,
-    /// of the raw machine
+    /// The hardware baselines.
     pub floor: Vec<FloorRow>,
     pub notes: Vec<String>,
-    /// what was promised, and whether it is kept
+    /// Each target, and whether it was met.
     pub verdict: Vec<String>,
-    /// why it is not complete
+    /// The error that left the results incomplete.
     pub failure: Option<String>,
 }
 

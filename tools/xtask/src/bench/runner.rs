@@ -1,4 +1,4 @@
-//! Runs a block of cases: rounds interleaved, every run between two looks at the counters.
+//! Runs a block of cases in interleaved rounds, sampling the counters before and after every run.
 //!
 //! Invariant: within a round all contestants run the same case together or directly after each other, at the same rate.
 
@@ -14,19 +14,19 @@ use super::wire;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Before a run: what the one before set off comes to an end.
+/// The pause before a run, for the previous run's work to finish.
 const SETTLE: Duration = Duration::from_millis(200);
-/// Of a look at an idle server; shorter with `--quick`.
+/// How long an idle server is measured; shorter with `--quick`.
 const IDLE: Duration = Duration::from_secs(5);
 const IDLE_QUICK: Duration = Duration::from_secs(1);
 
-/// Most rounds that can be asked for, and one more.
+/// One more than the maximum number of rounds.
 const ROUNDS_MAX: u32 = 100;
-/// A server that waits longer for its CPU, as a share of the time, shared it with somebody.
+/// A server that waits for its CPU longer than this fraction of the time shared it with another process.
 const WAITED_MAX: f64 = 0.1;
 const DISTURBED: &str = "disturbed";
 
-/// What every part needs.
+/// The context shared by all parts.
 pub struct Context<'a> {
     pub programs: &'a Programs,
     pub options: &'a Options,
@@ -34,7 +34,7 @@ pub struct Context<'a> {
     pub scratch: &'a Path,
 }
 
-/// Runs a block. What was found before a failure is in the table all the same.
+/// Runs a block. The table keeps the results from before a failure.
 pub fn run(context: &Context, block: &Block) -> (Table, Result<(), String>) {
     let present = |setup: &&Setup| context.programs.of(setup.product).is_some();
     let setups: Vec<&Setup> = block.contestants.iter().filter(present).collect();
@@ -57,7 +57,7 @@ pub fn run(context: &Context, block: &Block) -> (Table, Result<(), String>) {
     (runner.table, result.and(removed))
 }
 
-/// What is said about one.
+/// A setup's description in the results.
 pub fn contestant(setup: &Setup) -> Contestant {
     Contestant { name: setup.name.into(), command: setup.shown() }
 }
@@ -145,7 +145,7 @@ impl Runner<'_> {
         Ok(server)
     }
 
-    /// How the case's requests leave, now that the cases before it have run; `None` when there are none.
+    /// The case's pacing, resolved from earlier cases' results; `None` if it does not use `annulus-load`.
     fn pace(&self, case: &Case) -> Result<Option<Paced>, String> {
         let Work::Load { pace, .. } = &case.work else { return Ok(None) };
         match pace {
@@ -168,7 +168,7 @@ impl Runner<'_> {
         round: u32,
         pace: Option<Paced>,
     ) -> Result<Run, String> {
-        // One that died while it was idle is found before it is measured again.
+        // Detects a server that died while idle.
         server.check_alive()?;
         std::thread::sleep(SETTLE);
         let is_counted = setup.product == Product::Annulus && self.block.columns.contains(&Metric::Drains);
@@ -181,7 +181,7 @@ impl Runner<'_> {
             }
             (Work::Load { workload, options, .. }, Some(paced)) => {
                 let (length, distribution) = (Length::Seconds(self.context.options.seconds), "uniform");
-                // Other keys in every case, or the next one would find what this one has read in the cache.
+                // Each case uses different keys, or it would hit the cache that the previous case filled.
                 let number = self.block.cases.iter().position(|other| other.name == case.name).unwrap_or(0);
                 let seed = round + ROUNDS_MAX * u32::try_from(number).expect("few cases");
                 let warm_up_ms = if setup.copies == 1 { WARM_UP_MS } else { 0 };
@@ -226,7 +226,7 @@ fn best(table: &Table, case: &str, whose: Whose) -> Option<f64> {
     }
 }
 
-/// The load, between two looks at the server, the kernel and the device.
+/// Runs the load, sampling the server, the kernel and the device before and after.
 pub fn under_load(context: &Context, server: &mut Server, load: &Load) -> Result<(Values, Vec<String>), String> {
     let (commands, reads, machine) = (server.commands()?, server.record_reads()?, Machine::now());
     let (disk, kernel, cpu) = (Disk::of(context.scratch), Kernel::now(), server.cpu()?);
@@ -257,19 +257,19 @@ pub fn under_load(context: &Context, server: &mut Server, load: &Load) -> Result
 
 /// A warning if another process took the server's CPU during a run.
 pub fn disturbance(before: &[Cpu], after: &[Cpu], seconds: f64) -> Option<String> {
-    // Servers that keep the same data share their CPU on purpose.
+    // Replicas share their CPU on purpose.
     let ([before], [after]) = (before, after) else { return None };
     let waited = after.waited_since(before) as f64 / 1e9 / seconds;
     (waited > WAITED_MAX)
         .then(|| format!("{DISTURBED}: the server waited {:.0} % of the time for its CPU", waited * 100.0))
 }
 
-/// CPU time of all processes between two looks, nanoseconds.
+/// CPU time of all processes between two samples, in nanoseconds.
 pub fn spent(before: &[Cpu], after: &[Cpu]) -> u64 {
     after.iter().zip(before).map(|(after, before)| after.since(before)).sum()
 }
 
-/// CPU time while nobody asks.
+/// CPU time without load.
 fn idle(server: &Server, length: Duration) -> Result<Values, String> {
     let (before, started) = (server.cpu()?, Instant::now());
     std::thread::sleep(length);
@@ -277,7 +277,7 @@ fn idle(server: &Server, length: Duration) -> Result<Values, String> {
     Ok(Values::from([(Metric::IdleCpuMs, spent / started.elapsed().as_secs_f64())]))
 }
 
-/// One line to watch.
+/// A one-line progress summary.
 pub fn summary(values: &Values) -> String {
     let shown = [Metric::Throughput, Metric::CpuUs, Metric::P50Us, Metric::P99Us, Metric::P999Us, Metric::IdleCpuMs];
     let of = |metric: &Metric| {

@@ -1,4 +1,4 @@
-//! What a node counts, as its page of metrics tells it.
+//! A node's counters, scraped from its metrics page.
 //!
 //! Invariant: every read has a deadline; a counter that the page lacks is an error, never zero.
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Longest page that is read.
 const PAGE_BYTES_MAX: u64 = 4 << 20;
-/// What all names begin with.
+/// The prefix of all metric names.
 const PREFIX: &str = "annulus_";
 
 /// All values, each summed over the cores, by their names without prefix and without `_total`.
@@ -17,7 +17,7 @@ const PREFIX: &str = "annulus_";
 pub struct Page(BTreeMap<String, f64>);
 
 impl Page {
-    /// Asks the node that tells its metrics at this port.
+    /// Scrapes the metrics on `port`.
     pub fn of(port: u16, deadline: Duration) -> Result<Page, String> {
         let text = fetch(port, deadline).map_err(|error| format!("metrics on port {port}: {error}"))?;
         let (head, body) = text.split_once("\r\n\r\n").ok_or("the page of metrics has no end of its head")?;
@@ -41,7 +41,7 @@ impl Page {
         Page(values)
     }
 
-    /// One that is a whole number.
+    /// The value of an integer metric.
     pub fn count(&self, name: &str) -> Result<u64, String> {
         self.0.get(name).map(|value| *value as u64).ok_or_else(|| format!("the page of metrics has no {name}"))
     }

@@ -1,7 +1,6 @@
-//! A server under measurement, or several that keep copies of the same data: which product, with which flags, started and
-//! ended.
+//! A server under measurement, or a replicated group of them: product, flags, start and stop.
 //!
-//! Invariant: a `Server` has answered PING, its copies are connected, and its processes end with it.
+//! Invariant: a `Server` has replied to PING, its replicas are connected, and its processes end with it.
 
 use super::copies;
 use super::counters::{self, Cpu};
@@ -12,24 +11,24 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// For saving everything on demand.
+/// The timeout of SAVE.
 const SAVE: Duration = Duration::from_secs(180);
-/// Until a server that holds data answers.
+/// The startup timeout of a server with data.
 pub const START: Duration = Duration::from_secs(300);
 /// Between two base ports: a node also listens on the ports next to its own.
 const PORT_STEP: u16 = 100;
-/// Between two servers that keep the same data.
+/// The port distance between two replicas.
 const COPY_STEP: u16 = 10;
-/// Servers that keep the same data, where there is more than one.
+/// The number of servers in a replicated setup.
 pub const COPIES: u16 = 3;
 /// From a node's port for clients to that of its metrics.
 pub const METRICS_OFFSET: u16 = 2_000;
-/// Of the nodes of one cluster; it guards nothing that outlives the run.
+/// The cluster secret; it guards nothing that outlives the run.
 const SECRET: &str = "known to every node of this bench";
-/// Below the range from which the kernel takes the ports of clients.
+/// Below the kernel's ephemeral port range.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
-/// What is compared.
+/// A product under comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Product {
     Annulus,
@@ -43,15 +42,15 @@ pub struct Setup {
     pub name: &'static str,
     pub product: Product,
     pub flags: Vec<&'static str>,
-    /// Of a node; with more than one it also gets the second CPU.
+    /// A node's cores; with more than one it also gets the second CPU.
     pub cores: &'static str,
-    /// Servers that keep the same data: 1, or `COPIES`.
+    /// The number of replicas: 1, or `COPIES`.
     pub copies: u16,
-    /// Nodes beside these, which own nothing at first.
+    /// Additional nodes that own no partitions at first.
     pub spares: u16,
-    /// What the load generator is told besides.
+    /// Additional options for the load generator.
     pub load: Vec<&'static str>,
-    /// A node tells its metrics over HTTP, too: where INFO lacks some that are wanted.
+    /// Whether a node also serves metrics over HTTP, for counters that INFO lacks.
     pub tells_metrics: bool,
 }
 
@@ -69,12 +68,12 @@ impl Setup {
         }
     }
 
-    /// Three that keep the same data: nodes of a cluster, or a primary and its replicas.
+    /// Three replicas: nodes of a cluster, or a primary and its replicas.
     pub fn replicated(self) -> Setup {
         Setup { copies: COPIES, ..self }
     }
 
-    /// The same beside so many nodes that can join.
+    /// Adds spare nodes that can join.
     pub fn with_spares(self, spares: u16) -> Setup {
         Setup { spares, ..self }
     }
@@ -94,7 +93,7 @@ impl Setup {
         Setup { cores, ..self }
     }
 
-    /// Everything after the program's name, of one of the servers.
+    /// The arguments of server `number`.
     fn arguments(&self, data: &str, ports: &[String], number: usize) -> Vec<String> {
         let listen = format!("127.0.0.1:{}", ports[number]);
         let own: &[&str] = match self.product {
@@ -109,7 +108,7 @@ impl Setup {
         words.chain(self.companions(data, ports, number)).collect()
     }
 
-    /// What tells one of several servers of the others.
+    /// The arguments that connect one server to the others.
     fn companions(&self, data: &str, ports: &[String], number: usize) -> Vec<String> {
         let (first, all) = (&ports[0], ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>());
         let words: &[&str] = match (self.product, number) {
@@ -127,7 +126,7 @@ impl Setup {
         words.iter().map(|word| (*word).to_string()).collect()
     }
 
-    /// What would be typed, without what differs from run to run.
+    /// The command line, with placeholders for the directory and ports.
     pub fn shown(&self) -> String {
         let program = match self.product {
             Product::Annulus => "annulus",
@@ -215,20 +214,20 @@ impl Programs {
     }
 }
 
-/// One that answers, with those that keep the same data.
+/// A running server, with its replicas.
 pub struct Server {
-    /// The first is the one that is asked.
+    /// Commands go to the first node.
     nodes: Vec<Node>,
 }
 
 impl Server {
-    /// Starts it over a data directory, and waits until it answers PING and every write reaches all copies.
+    /// Starts the server on a data directory, and waits until it replies to PING and writes reach all replicas.
     pub fn start(programs: &Programs, setup: &Setup, data: &Path) -> Result<Server, String> {
         let mut server = Server::spawn(programs, setup, data)?;
         let is_ok = |port, words: &[&str], wanted| wire::ask(port, words, ANSWER).is_ok_and(|reply| reply == wanted);
         server.wait_until(START, |port| is_ok(port, &["PING"], "PONG"))?;
         if setup.copies > 1 {
-            // A node answers before it knows all owners, and would send a cluster client elsewhere.
+            // A node replies before it knows all replicas, and would redirect a cluster client.
             let says_safe = |status: String| copies::values(&status, "text").any(|text| text.starts_with("SAFE."));
             let is_safe = |port| wire::ask(port, &["DYN.ADMIN", "STATUS"], ANSWER).is_ok_and(says_safe);
             let others = (setup.copies - 1).to_string();
@@ -240,7 +239,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Only starts it.
+    /// Starts the processes without waiting for them to serve.
     pub fn spawn(programs: &Programs, setup: &Setup, data: &Path) -> Result<Server, String> {
         let program = programs.of(setup.product).ok_or_else(|| format!("{} is not there", setup.name))?;
         let port = free_port(programs.first_port)?;
@@ -268,7 +267,7 @@ impl Server {
         Ok(Server { nodes })
     }
 
-    /// Waits until it is as wanted; the time that took.
+    /// Waits until `wanted` holds; returns the time taken.
     pub fn wait_until(&mut self, deadline: Duration, wanted: impl Fn(u16) -> bool) -> Result<Duration, String> {
         let started = Instant::now();
         while !wanted(self.port()) {
@@ -289,12 +288,12 @@ impl Server {
         self.first().port()
     }
 
-    /// All that keep the same data, those that were ended among them.
+    /// All nodes, including stopped ones.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
-    /// One of them, counted from 0, to be ended or started.
+    /// Node `number`, counted from 0, for stopping or starting it.
     pub fn node(&mut self, number: usize) -> &mut Node {
         &mut self.nodes[number]
     }
@@ -319,12 +318,12 @@ impl Server {
         self.ids().map(counters::resident_bytes).sum()
     }
 
-    /// Records that it has read from its disk so far; `None` of one that does not count them.
+    /// Records read from disk so far; `None` if the server does not count them.
     pub fn record_reads(&self) -> Result<Option<u64>, String> {
         Ok(wire::field(&self.ask(&["INFO", "stats"])?, "record_reads"))
     }
 
-    /// Commands that it has served so far, as it says itself; `None` of several, where each counts what the others hand on.
+    /// The server's count of commands so far; `None` for several nodes, which also count forwarded commands.
     pub fn commands(&self) -> Result<Option<u64>, String> {
         if self.nodes.len() > 1 {
             return Ok(None);
@@ -333,13 +332,13 @@ impl Server {
         wire::field(&info, "total_commands_processed").map(Some).ok_or_else(|| "INFO stats counts no commands".into())
     }
 
-    /// One question.
+    /// Sends one command to the first node and returns the reply.
     pub fn ask(&self, words: &[&str]) -> Result<String, String> {
         let deadline = if words == ["SAVE"] { SAVE } else { ANSWER };
         self.first().ask(words, deadline)
     }
 
-    /// An error when one has ended that nobody has ended.
+    /// Returns an error if a node has exited unexpectedly.
     pub fn check_alive(&mut self) -> Result<(), String> {
         self.nodes.iter_mut().try_for_each(Node::check_alive)
     }
@@ -355,12 +354,12 @@ impl Server {
     }
 }
 
-/// The ports of servers that keep the same data.
+/// The ports of the replicas.
 fn ports(first: u16, copies: u16) -> impl Iterator<Item = u16> {
     (0..copies).map(move |number| first + number * COPY_STEP)
 }
 
-/// As a node wants it: nobody else may read it.
+/// Writes the secret with mode 0600, as a node requires.
 fn write_secret(path: &Path) -> Result<(), String> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
@@ -369,7 +368,7 @@ fn write_secret(path: &Path) -> Result<(), String> {
     file.and_then(|mut file| file.write_all(SECRET.as_bytes())).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// A base port with room for a core beside it, and for its copies.
+/// A base port with free ports for its cores and its replicas.
 fn free_port(first: u16) -> Result<u16, String> {
     let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let mut bases = (first..PORTS.end).step_by(usize::from(PORT_STEP));

@@ -1,6 +1,6 @@
-//! The suites as data: who is compared with whom, under which loads, in which columns.
+//! The suites as data: contestants, loads and columns.
 //!
-//! Invariant: those that are compared within a part promise the same durability, or the part says that they do not.
+//! Invariant: the contestants of a part guarantee the same durability, or the part says that they do not.
 
 use super::aims;
 use super::cluster;
@@ -20,16 +20,17 @@ use super::results::Results;
 use super::server::{Product, Setup};
 use super::verdict;
 
-/// Of the machine's usual requests.
+/// The default workload.
 pub const VALUE_BYTES: u64 = 100;
 pub const KEYS: u64 = 100_000;
 pub const CONNECTIONS: u32 = 50;
-/// Values of one contestant together, in the suite of their sizes.
+/// The maximum total size of one contestant's values in the suite `values`.
 const VALUES_BYTES_MAX: u64 = 256 << 20;
-/// What the suite beyond memory stores, and with `--quick`.
+/// The data size of the suite `larger-than-memory`, without and with `--quick`.
 const LARGE_BYTES: u64 = 1 << 30;
 const LARGE_BYTES_QUICK: u64 = 256 << 20;
-/// What is written over: 8 times the log's budget and the cache, and with `--quick`, where both are as small as they can be.
+/// The size of the overwritten data: 8 times the log's budget and the cache, which have their minimum size with
+/// `--quick`.
 const OVERWRITTEN_BYTES: u64 = 1 << 30;
 const OVERWRITTEN_BYTES_QUICK: u64 = 128 << 20;
 const PASSES: u32 = 5;
@@ -42,16 +43,16 @@ pub const TAILS: &str = "SET open at 40 % of Redis' best P1";
 pub struct Options {
     pub rounds: u32,
     pub seconds: u32,
-    /// of one turn with or without compaction
+    /// The length of one turn with or without compaction.
     pub turn_seconds: u32,
-    /// of one run with or without an outage
+    /// The length of one run with or without an outage.
     pub outage_seconds: u32,
-    /// of one run in which members stay
+    /// The length of one run with stable membership.
     pub moving_seconds: u32,
     pub quick: bool,
-    /// of the data that is read cold
+    /// The data size of `cold-reads`.
     pub gib: u32,
-    /// while members move, in per cent of the capacity
+    /// The load during a rebalance, in percent of capacity.
     pub load: u32,
 }
 
@@ -60,11 +61,11 @@ pub struct Suite {
     pub name: &'static str,
     pub about: &'static str,
     pub parts: fn(&Options) -> Vec<Part>,
-    /// what was promised, and whether it is kept; one line each
+    /// One line for each target, saying whether it was met.
     pub verdict: fn(&Results) -> Vec<String>,
 }
 
-/// What a suite is made of.
+/// One part of a suite.
 pub enum Part {
     Loads(Block),
     /// time to the first answer with that many keys
@@ -86,7 +87,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// Whether it is run in rounds, and how many seconds each of its runs takes; `None` where runs end by what they have done.
+    /// Whether the part runs in rounds, and the seconds per run; `None` if runs end when their work is done.
     pub fn pace(&self, options: &Options) -> (bool, Option<u32>) {
         match self {
             Part::Loads(_) | Part::Restart { .. } | Part::Floor { .. } => (true, Some(options.seconds)),
@@ -103,26 +104,26 @@ impl Part {
 pub struct Block {
     pub title: String,
     pub contestants: Vec<Setup>,
-    /// whose values are divided by whose
+    /// The numerator and denominator of each ratio.
     pub pairs: Vec<(&'static str, &'static str)>,
     pub columns: Vec<Metric>,
     pub keys: u64,
     pub value_bytes: u64,
     pub cases: Vec<Case>,
     pub company: Company,
-    /// what storing the keys or a run has set off in the background is over before the next run
+    /// Whether each run waits for the background work of the preload or the previous run.
     pub rests: bool,
     pub notes: Vec<String>,
 }
 
-/// What the others do while one is measured.
+/// The state of the other contestants while one is measured.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Company {
     /// They do not run.
     None,
     Idle,
-    /// They are measured too, on the same CPU. A machine whose speed changes by a third from one second to the next then changes it for
-    /// all. This compares CPU time within a few per cent, and says nothing of throughput and latency.
+    /// They are measured at the same time on the same CPU, so all see the same swings in machine speed (up to a third
+    /// between seconds). This compares CPU time within a few percent, but says nothing about throughput or latency.
     Loaded,
 }
 
@@ -148,7 +149,7 @@ pub enum Work {
     Idle,
 }
 
-/// How requests leave.
+/// The pacing of requests.
 pub enum Pace {
     Closed {
         connections: u32,
@@ -168,7 +169,7 @@ pub enum Pace {
 
 #[derive(Clone, Copy)]
 pub enum Whose {
-    /// of this contestant; of the slowest where it is missing
+    /// This contestant's throughput, or the slowest's if it is missing.
     One(&'static str),
     Slowest,
 }
@@ -395,7 +396,7 @@ fn restart(options: &Options) -> Vec<Part> {
     parts
 }
 
-/// How the restart suite starts those that it compares, and what makes the data complete on disk.
+/// The restart suite's contestants, each with the command that saves its data, if it needs one.
 pub fn restart_contestants() -> Vec<(Setup, Option<&'static str>)> {
     let aof = ["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"];
     vec![
@@ -463,7 +464,7 @@ fn compaction(options: &Options) -> Vec<Part> {
 
 fn cold_reads(options: &Options) -> Vec<Part> {
     let bytes = if options.quick { LARGE_BYTES_QUICK } else { u64::from(options.gib) << 30 };
-    // Of each there are about eight under way at the device, or fewer, or more.
+    // These give device queue depths at, below and above eight.
     let loops = [(8, 1), (12, 1), (7, 2), (3, 5), (4, 4), (4, 8)];
     let cases = loops
         .map(|(connections, pipeline)| closed(&format!("GET {connections}×P{pipeline}"), "get", connections, pipeline));
@@ -476,7 +477,7 @@ fn cold_reads(options: &Options) -> Vec<Part> {
         notes: vec!["Everything that storing the keys had set off was drained and compacted before.".into()],
         ..in_memory(&title, 1024, bytes / 1024, cases.into())
     };
-    // Before and after: the device is another one at another time.
+    // Measured before and after, because the device's speed drifts.
     let raw = || Part::Floor { part: "reads", bytes };
     vec![raw(), Part::Loads(block), raw()]
 }
@@ -510,13 +511,13 @@ pub fn in_memory(title: &str, value_bytes: u64, keys: u64, cases: Vec<Case>) -> 
     }
 }
 
-/// As many requests under way as connections and pipeline allow.
+/// A closed loop: as many requests in flight as connections and pipeline allow.
 pub fn closed(name: &str, workload: &'static str, connections: u32, pipeline: u32) -> Case {
     let work = Work::Load { workload, options: &[], pace: Pace::Closed { connections, pipeline } };
     Case { name: name.into(), work, only: None }
 }
 
-/// At a share of a rate that was found before.
+/// An open loop at a fraction of an earlier case's rate.
 pub fn open(name: &str, workload: &'static str, share: f64, of: &str, whose: Whose) -> Case {
     let work = Work::Load { workload, options: &[], pace: Pace::Open { share, of: of.into(), whose } };
     Case { name: name.into(), work, only: None }

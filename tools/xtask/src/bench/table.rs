@@ -16,7 +16,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// Of any number of values above none.
+    /// The spread of the values; `None` if there are none.
     pub fn of(mut values: Vec<f64>) -> Option<Spread> {
         values.sort_by(f64::total_cmp);
         let (min, max) = (*values.first()?, *values.last()?);
@@ -30,7 +30,7 @@ impl Spread {
     }
 }
 
-/// Everything of a suite.
+/// Renders a suite's results.
 pub fn markdown(results: &Results) -> String {
     let mut lines = vec![format!("## {}", results.suite), String::new(), format!("{}.", results.about), String::new()];
     lines.extend([format!("    {}", results.command), String::new()]);
@@ -129,7 +129,7 @@ fn cell(spread: Option<Spread>, number: fn(f64) -> String) -> String {
     spread.map_or_else(|| NONE.into(), |spread| spread.shown(number))
 }
 
-/// One contestant's values by another's, round by round.
+/// One contestant's values divided by another's, round by round.
 pub fn ratio(table: &Table, case: &str, (left, right): (&str, &str), metric: Metric) -> Option<Spread> {
     let below = table.values(case, right, metric);
     let of = |(round, value): (u32, f64)| {
@@ -139,7 +139,7 @@ pub fn ratio(table: &Table, case: &str, (left, right): (&str, &str), metric: Met
     Spread::of(table.values(case, left, metric).into_iter().filter_map(of).collect())
 }
 
-/// What was remarked of runs, once for each case and contestant.
+/// The runs' remarks, once for each case and contestant.
 fn remarks(table: &Table) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for case in table.cases() {
@@ -176,7 +176,7 @@ fn floor(rows: &[FloorRow]) -> Vec<String> {
     lines
 }
 
-/// Parameters are whole.
+/// Integers, such as parameters, are printed without decimals.
 fn figure(value: f64) -> String {
     if value.fract() == 0.0 { grouped(value) } else { absolute(value) }
 }
@@ -185,7 +185,7 @@ fn hundredths(value: f64) -> String {
     format!("{value:.2}")
 }
 
-/// Three digits or more, and no more than are worth reading.
+/// Formats a value with about three significant digits, or all its integer digits.
 pub fn absolute(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => grouped(value),

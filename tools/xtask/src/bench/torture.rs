@@ -1,4 +1,4 @@
-//! Runs `annulus-load torture` once: clients that write at a rate, and then look for everything that was acknowledged.
+//! Runs `annulus-load torture` once: clients write at a given rate, then verify every acknowledged write.
 //!
 //! Invariant: a run in which nothing was acknowledged, or whose report cannot be read, is an error and never a row of zeros.
 
@@ -12,22 +12,22 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Beyond the time of the load: looking for everything, which waits for nodes to agree.
+/// Extra time for the verification, which waits for the nodes to converge.
 const GRACE: Duration = Duration::from_secs(240);
-/// Writes that replace what they have not seen, and such as say what they have seen.
+/// Blind writes, and writes with a context.
 const WORKLOADS: &str = "register,siblings";
 
-/// What both sides of a comparison do, and the side on which nothing happens to the nodes meanwhile.
+/// The case that both sides run, and the name of the undisturbed side.
 pub const CASE: &str = "reads and writes, open loop";
 pub const QUIET: &str = "quiet";
 
 /// One run.
 pub struct Torture {
     pub seconds: u32,
-    /// attempts a second, over all clients; without, as many as the nodes answer
+    /// Attempts a second over all clients; `None` for no limit.
     pub rate: Option<u32>,
     pub clients: u32,
-    /// in use at a time, of each workload
+    /// The keys that each workload uses at a time.
     pub keys: u32,
     pub seed: u32,
 }
@@ -44,7 +44,7 @@ impl Torture {
         words.iter().chain(&rest).map(|word| (*word).to_string()).chain(rate).collect()
     }
 
-    /// An empty table of runs in which something happens to the nodes, beside others in which nothing does.
+    /// An empty table that compares disturbed runs with quiet ones.
     pub fn table(&self, setup: &Setup, side: &str, rounds: u32, (columns, note): (Vec<Metric>, String)) -> Table {
         let Torture { seconds, rate, clients, .. } = self;
         let load = rate.map_or("Reads and writes".into(), |rate| format!("{rate} reads and writes a second"));
@@ -59,7 +59,7 @@ impl Torture {
         }
     }
 
-    /// Runs it against all nodes; `beside` is called all the while with the time since it began.
+    /// Runs against all nodes, calling `beside` repeatedly with the elapsed time.
     pub fn run(
         &self,
         programs: &Programs,
@@ -103,7 +103,7 @@ impl Torture {
     }
 }
 
-/// What is used of the report that it writes.
+/// The fields that we use of the torture report.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Report {
     verdicts: BTreeMap<String, Verdict>,
@@ -112,7 +112,7 @@ pub struct Report {
     #[serde(default)]
     errors: BTreeMap<String, u64>,
     agreed_after_s: Option<f64>,
-    /// why it failed in the end, with its own words: something was lost, invented, or never agreed on
+    /// The tool's failure message: a value was lost or invented, or the nodes never converged.
     #[serde(skip)]
     pub failure: Option<String>,
 }
@@ -149,7 +149,7 @@ impl Report {
         self.verdicts.values().map(|verdict| verdict.acknowledged).sum()
     }
 
-    /// What it says about the nodes.
+    /// The report's metrics.
     fn values(&self) -> Values {
         let mut gaps = self.longest_gap_ms.clone();
         gaps.sort_by(f64::total_cmp);
@@ -165,7 +165,7 @@ impl Report {
         ])
     }
 
-    /// Enters the run into a table with what else was found. One that failed is there all the same.
+    /// Adds the run to a table, with the values in `found`. A failed run is added too.
     pub fn enter(&self, table: &mut Table, side: &str, round: u32, found: Values) -> Result<(), String> {
         let (mut values, remarks) = (self.values(), self.remarks());
         values.extend(found);
@@ -175,7 +175,7 @@ impl Report {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    /// What clients met, and what came of the nodes.
+    /// The clients' errors, and whether the nodes failed to converge.
     fn remarks(&self) -> Vec<String> {
         let errors = self.errors.iter().filter(|(_, count)| **count > 0);
         let errors = errors.map(|(kind, count)| format!("{count} errors of kind {kind}"));
@@ -184,7 +184,7 @@ impl Report {
     }
 }
 
-/// A side, a round and what was found.
+/// A side, a round and its values.
 #[cfg(test)]
 type Found<'a> = (&'a str, u32, &'a [(Metric, f64)]);
 

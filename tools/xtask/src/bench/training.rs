@@ -1,9 +1,10 @@
-//! The work by which `cargo xtask pgo` tells the compiler what runs often.
+//! The training workload for profile-guided optimisation (`cargo xtask pgo`).
 //!
-//! What does not run here is compiled to be small and not to be fast. So the training has all that users wait for: requests of each
-//! kind and size, drains and compactions, a start with data, reads from the disk, several cores, copies, and a node that joins.
+//! Code that does not run here is optimised for size, not speed. So the training covers everything that users wait for:
+//! requests of each kind and size, log flushes and compactions, a start with data, disk reads, several cores,
+//! replication, and a joining node.
 //!
-//! Invariant: every node is stopped in order, since only then does it write what it has counted.
+//! Invariant: every node is shut down cleanly, since only then does it write its profile.
 
 use super::load::{self, Length, Load, Paced};
 use super::moving;
@@ -26,11 +27,11 @@ const WORK: [(&str, &[&str]); 6] = [
     ("insert", &["--write", "nx"]),
 ];
 
-/// All of it, with data below `scratch`.
+/// Runs the whole training, with data below `scratch`.
 pub fn run(programs: &Programs, scratch: &Path) -> Result<(), String> {
     let node = |name, flags| Setup::new(name, Product::Annulus, flags);
     let memory = ["--durability", "memory"];
-    // A short log and a small cache, so that drains, compactions and reads of the disk come soon.
+    // A short log and a small cache, so that log flushes, compactions and disk reads come soon.
     let disk = ["--durability", "sync", "--hot-log-bytes", "64mb", "--cache", "16mb"];
     let one_copy = ["--durability", "sync", "--read-quorum", "1"];
     let setups = [

@@ -1,26 +1,26 @@
-//! What the project promises of its own figures, beside what was measured: one line for each promise.
+//! Compares the project's performance targets with the measurements: one line for each target.
 //!
-//! Pure: it only looks at results. What could not be measured is said to be so.
+//! Pure: it only reads results. A missing measurement is reported as such.
 //!
-//! Invariant: a promise is never called kept without the figure that it is about.
+//! Invariant: a target is never reported as met without its measured value.
 
 use super::compaction::{self, COMPACTING, PAUSED, TURNS};
 use super::overwrite::{Overwrite, SPACE_MAX};
 use super::results::{FloorRow, Metric, Results, Table};
 use super::table::{Spread, ratio};
 
-/// Bytes written to log and files for each that clients wrote, where every key is as likely, and where few are hot.
+/// The maximum write amplification, for uniform and for skewed keys.
 const WRITTEN_MAX: [(&str, f64); 2] = [("uniform", 3.0), ("zipf", 2.0)];
 /// Reads of the disk for a GET.
 const READS_MAX: f64 = 1.0;
-/// Device requests under way, of the node and of the raw machine, when their rates are compared.
+/// The queue depth at which the node's rate is compared with the raw device's.
 const DEPTH: f64 = 8.0;
-/// What the raw machine reads whole blocks around: the node's record of a value of 1 KiB (`benches/floor/reads.rs`).
+/// The record size in the raw reads: a node's record with a 1 KiB value (`benches/floor/reads.rs`).
 const RECORD_BYTES: f64 = 1104.0;
-/// Of the raw machine's rate.
+/// The target, as a fraction of the raw device's rate.
 const RATE_MIN: f64 = 0.8;
 
-/// Of the suite that writes over and over.
+/// The verdict of the suite `overwrite`.
 pub fn overwrite(results: &Results) -> Vec<String> {
     let mut lines = Vec::new();
     for (distribution, most) in WRITTEN_MAX {
@@ -42,7 +42,7 @@ pub fn overwrite(results: &Results) -> Vec<String> {
     lines
 }
 
-/// Of the suite that holds compaction back.
+/// The verdict of the suite `compaction`.
 pub fn compaction(results: &Results) -> Vec<String> {
     let ratio = results.tables.first().and_then(|table| ratio(table, TURNS, (COMPACTING, PAUSED), Metric::P999Us));
     let what = format!("p99.9 {COMPACTING} over p99.9 {PAUSED}, median of the rounds");
@@ -53,7 +53,7 @@ pub fn compaction(results: &Results) -> Vec<String> {
     lines
 }
 
-/// Of the suite that reads what is not cached.
+/// The verdict of the suite `cold-reads`.
 pub fn cold_reads(results: &Results) -> Vec<String> {
     let raw = raw_rate(&results.floor);
     let Some(table) = results.tables.first() else { return vec!["nothing was measured".into()] };
@@ -82,18 +82,18 @@ fn raw_rate(rows: &[FloorRow]) -> Option<f64> {
     (!rates.is_empty()).then(|| rates.iter().sum::<f64>() / rates.len() as f64)
 }
 
-/// Of one contestant's rounds.
+/// The median of one contestant's rounds.
 pub fn median(tables: &[Table], case: &str, contestant: &str, metric: Metric) -> Option<f64> {
     let values = tables.iter().flat_map(|table| table.values(case, contestant, metric));
     Spread::of(values.map(|(_, value)| value).collect()).map(|spread| spread.median)
 }
 
-/// A promise of a ceiling, and whether it is kept.
+/// Judges a value against an upper bound.
 pub fn at_most(what: &str, value: Option<f64>, most: f64) -> String {
     judged(what, value, "at most", most, |value| value <= most)
 }
 
-/// A promise of a floor, and whether it is kept.
+/// Judges a value against a lower bound.
 pub fn at_least(what: &str, value: Option<f64>, least: f64) -> String {
     judged(what, value, "at least", least, |value| value >= least)
 }

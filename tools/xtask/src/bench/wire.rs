@@ -1,4 +1,4 @@
-//! One command and its reply over a connection of its own, for asking a server how it is. Not a client for load.
+//! Sends one command over its own connection, for status queries. It is not a load client.
 //!
 //! Invariant: every read and write has a deadline; an error reply is an error.
 
@@ -9,8 +9,8 @@ use std::time::Duration;
 /// Longest reply that is read: INFO is the longest that is asked for.
 const REPLY_BYTES_MAX: u64 = 1 << 20;
 
-/// Sends words, returns the reply's text: a simple or bulk string, a number, or all that are in an array, one a line; what is
-/// not known is an empty line there.
+/// Sends a command and returns the reply's text: a simple or bulk string, a number, or an array's items, one per line.
+/// A null item is an empty line.
 pub fn ask(port: u16, words: &[&str], deadline: Duration) -> Result<String, String> {
     let what = || words.first().copied().unwrap_or_default();
     exchange(port, words, deadline).map_err(|error| format!("{} on port {port}: {error}", what()))

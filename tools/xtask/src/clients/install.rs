@@ -1,13 +1,13 @@
 //! Clients of Python and JavaScript come from their registries, in pinned versions, into `target/clients`. `redis-cli` and
 //! the clients of PHP and Ruby are Debian's packages: root installs them, any other user is told the command.
 //!
-//! Invariant: what is returned can be run; it ends by itself, or is ended.
+//! Invariant: a returned interpreter can be run, and its scripts have a timeout.
 
 use crate::shell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A script that takes longer hangs.
+/// A script that takes longer counts as hung.
 const SCRIPT_SECONDS: &str = "300";
 /// The same for a campaign of a million commands.
 const CAMPAIGN_SECONDS: &str = "3600";

@@ -1,5 +1,5 @@
-//! What the clients talk to: a node alone, or the nodes of `annulus dev`, on free ports, with as many cores as can be had up to
-//! two.
+//! The server for the client tests: a standalone node or the nodes of `annulus dev`, on free ports, with up to two
+//! cores.
 //!
 //! Invariant: every process that was started has ended when its [`Server`] is dropped.
 
@@ -12,10 +12,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// For getting ready, and for ending.
+/// The timeout for startup and for shutdown.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Of a cluster's commands. A machine that is busy otherwise may take more than the usual second over a write, which its client is
-/// then told is in doubt: right, and not what is looked at here.
+/// A cluster's command timeout. On a busy machine a write may exceed the default second and get INDOUBT, which is
+/// correct but not under test here.
 const DEADLINE: &str = "5s";
 /// From a node's base port to the next node's, as `annulus dev` places them.
 const NODE_STEP: u16 = 100;
@@ -40,7 +40,7 @@ pub fn free_port() -> Result<u16, String> {
         .ok_or_else(|| "no free block of ports on 127.0.0.1".into())
 }
 
-/// The base ports of a cluster's nodes, all of whose ports are free and below those that the system gives to connections.
+/// The base ports of a cluster's nodes. All their ports are free and below the ephemeral range.
 pub fn free_ports_of_cluster(nodes: u16) -> Result<Vec<u16>, String> {
     const PLACES: u16 = 36;
     let blocks = PLACES / nodes;
@@ -64,7 +64,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// A node alone; it serves when this returns.
+    /// Starts a standalone node; it serves when this returns.
     pub fn node(binary: &Path, data: &Path, port: u16) -> Result<Server, String> {
         let (listen, cores) = (format!("127.0.0.1:{port}"), cores().to_string());
         let data = data.as_os_str();
@@ -101,7 +101,7 @@ impl Server {
         Ok(server)
     }
 
-    /// SIGTERM, and the process ends as it should.
+    /// Sends SIGTERM and expects a clean exit.
     pub fn stop(&mut self) -> Result<(), String> {
         let id = self.child.id().to_string();
         shell::output(&mut shell::command("kill", &["-TERM", &id]))?;
@@ -118,7 +118,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Killed, it could not end the nodes that it has started.
+        // SIGTERM first: after SIGKILL the process could not stop the nodes that it started.
         if matches!(self.child.try_wait(), Ok(None)) && self.stop().is_err() {
             let _ = self.child.kill();
             let _ = self.child.wait();

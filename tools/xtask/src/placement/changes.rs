@@ -1,4 +1,4 @@
-//! What moves when a node joins or leaves.
+//! Data movement when a node joins or leaves.
 //!
 //! Invariant: the ideal is the fair share of the node that comes or goes, by weight and zones.
 
@@ -18,8 +18,8 @@ pub enum Weights {
     Mixed,
 }
 
-/// Partitions, nodes, zones, weights; and whether moves are promised to stay within bounds: they are for equal nodes, as many in each
-/// zone, with about a hundred partitions for each and 4096 for clusters of more than 24 nodes.
+/// Partitions, nodes, zones, weights, and whether the bound on moves is guaranteed. It is for equal nodes, spread
+/// evenly over zones, with about a hundred partitions each and 4096 for clusters of more than 24 nodes.
 pub const CASES: [(u16, u64, u64, Weights, bool); 15] = [
     (1024, 5, 1, Weights::Equal, true),
     (1024, 6, 3, Weights::Equal, true),
@@ -38,7 +38,7 @@ pub const CASES: [(u16, u64, u64, Weights, bool); 15] = [
     (4096, 30, 1, Weights::Mixed, false),
 ];
 
-/// Over several clusters.
+/// The mean and the worst ratio over several clusters.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Ratio {
     pub mean: f64,
@@ -50,9 +50,9 @@ pub struct Ratio {
 pub struct Changes {
     pub join: Ratio,
     pub leave: Ratio,
-    /// Of any node in any of the rings.
+    /// The greatest load, relative to its fair share, of any node in any of the rings.
     pub load: f64,
-    /// Partitions with copies in fewer zones than there could be.
+    /// Partitions whose replicas span fewer zones than they could.
     pub violations: usize,
 }
 
@@ -77,7 +77,7 @@ impl Ratio {
 }
 
 impl Changes {
-    /// In each of `seeds` clusters one node joins, and then another one of those before leaves instead.
+    /// For each of `seeds` clusters, measures one node joining and, separately, one original node leaving.
     pub fn measure(partitions: u16, nodes: u64, zones: u64, weights: Weights, copies: u8, seeds: u64) -> Changes {
         let (mut joins, mut leaves, mut load, mut violations) = (Vec::new(), Vec::new(), 0.0, 0);
         for seed in 0..seeds {

@@ -1,4 +1,4 @@
-//! The figure: efficiency over what each node keeps.
+//! The figure: efficiency against metadata size per node.
 //!
 //! Invariant: the same points give the same file.
 

@@ -10,7 +10,7 @@ use annulus_object::Clock;
 
 use super::strategies::Point;
 
-/// Ids as nodes draw them.
+/// A pseudo-random node id, like those that nodes draw.
 fn id(seed: u64, at: u64) -> NodeId {
     let number = (seed << 20 | at).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let number = (number ^ number >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -23,7 +23,7 @@ pub fn member(seed: u64, at: u64, zones: u64, weight: u16) -> Member {
     Member { node: id(seed, at), weight: Weight::new(weight).expect("a weight in range"), zone }
 }
 
-/// Nodes over the zones in turn.
+/// Nodes assigned to zones round-robin.
 pub fn members(seed: u64, nodes: u64, zones: u64, weight: impl Fn(u64) -> u16) -> Vec<Member> {
     (0..nodes).map(|at| member(seed, at, zones, weight(at))).collect()
 }
@@ -32,7 +32,7 @@ pub fn ring(members: &[Member], partitions: u16, copies: u8) -> Ring {
     Ring::new(Clock::ZERO, members, partitions, copies)
 }
 
-/// Mean load over the greatest of clusters of equal nodes, beside the bytes of a map that says all there is to say of each.
+/// The load-balancing efficiency of clusters of equal nodes, with the size of their full membership map.
 pub fn efficiency(nodes: u64, zones: u64, partitions: u16, copies: u8, seeds: u64) -> Point {
     let one = |seed| {
         let members = members(seed, nodes, zones, |_| 100);

@@ -26,13 +26,13 @@ const PARTITIONS_PER_TOKEN: u64 = 8;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Point {
     pub parameter: String,
-    /// What each node keeps.
+    /// The metadata size per node.
     pub units: f64,
     pub mean: f64,
     pub worst: f64,
 }
 
-/// A part of the ring: where it ends (64 bits), and the place that it begins at.
+/// A range of the ring, as 64-bit positions: (end, start).
 type Range = (u64, u64);
 
 impl Strategy {
@@ -118,7 +118,7 @@ fn by_equal_tokens(nodes: u64, tokens: u64, copies: u8, random: &mut Random) -> 
     walk(&ring, &ranges, nodes, copies)
 }
 
-/// Each range goes to the first nodes met from its token on. What each node holds, in parts of the key space.
+/// Assigns each range to the first distinct nodes from its token on. Returns each node's fraction of the key space.
 fn walk(ring: &[(u64, usize)], ranges: &[(usize, Range)], nodes: u64, copies: u8) -> Vec<f64> {
     let mut loads = vec![0.0; nodes as usize];
     let mut met: Vec<usize> = Vec::new();

@@ -1,4 +1,4 @@
-//! Documents point at what exists: links, and paths written as code.
+//! Checks that links, and paths written as code, point to existing files.
 
 use super::{Finding, Source};
 use std::path::{Component, Path, PathBuf};

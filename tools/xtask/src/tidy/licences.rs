@@ -1,4 +1,4 @@
-//! Under which licences the rest of the world's crates come.
+//! Checks the licences of third-party crates.
 
 use super::Finding;
 use crate::shell;
