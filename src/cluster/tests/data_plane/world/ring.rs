@@ -18,7 +18,7 @@ pub struct Ring {
     pub lacking: BTreeSet<NodeId>,
     pub is_part: bool,
     pub is_handed_over: bool,
-    /// The target replicas, all complete; if empty, the serving replicas.
+    /// The target replicas, complete unless in `lacking`; if empty, the serving replicas.
     pub heirs: Vec<NodeId>,
     /// Nodes without a seat that have some of it, and how many of them, the first ones, have all.
     pub guests: Vec<NodeId>,
