@@ -1,6 +1,6 @@
-//! The command line, and the settings that it means.
+//! Parses the command line into settings.
 //!
-//! Invariant: whatever cannot be is refused here, by the name of the option, before anything is sent.
+//! Invariant: an invalid option is rejected here, by name, before anything is sent.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::settings::{Mode, Settings};
 use crate::torture::options::Options;
 use crate::workload::{Named, Sizes, Spread, Workload, Write};
 
-/// Most connections, requests under way on one, and threads.
+/// Limits on connections, requests in flight per connection, and threads.
 const CONNECTIONS_MAX: u32 = 20_000;
 const PIPELINE_MAX: u32 = 100_000;
 const THREADS_MAX: u32 = 256;
@@ -21,7 +21,7 @@ const THREADS_MAX: u32 = 256;
 const WAIT_MAX: u32 = 100;
 /// Keys have twelve digits.
 const KEYS_MAX: u64 = 100_000_000_000;
-/// Runs that only insert have keys above all others: so many for each of so many seeds.
+/// Insert-only runs use keys above all others: this many keys per seed, for this many seeds.
 const INSERTED_KEYS: u64 = 500_000_000;
 const INSERTING_SEEDS: u64 = 1_000;
 /// Counters have the keys above those.
@@ -29,12 +29,12 @@ const FIRST_COUNTER: u64 = 8 * KEYS_MAX;
 /// Bytes of a key or a value.
 const KEY_BYTES_MAX: usize = 60_000;
 const VALUE_BYTES_MAX: usize = 32 << 20;
-/// Under way on one connection in an open loop unless told.
+/// Default limit on requests in flight per connection in an open loop.
 const OPEN_PIPELINE: u32 = 1024;
-/// What is counted unless told, and at most.
+/// Default and maximum measured duration.
 const DURATION: Duration = Duration::from_secs(8);
 const DURATION_MAX: Duration = Duration::from_secs(100 * 3600);
-/// Requests a second at which a search begins unless told.
+/// Default starting rate of a search, in requests per second.
 const FIRST_RATE: f64 = 1000.0;
 
 /// Load generator over the Redis protocol
@@ -148,7 +148,7 @@ pub struct RunArguments {
     pub quiet: bool,
 }
 
-/// An option that cannot be.
+/// An invalid option.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("--{option}: {why}")]
 pub struct BadOption {
@@ -176,7 +176,7 @@ fn within_times(option: &'static str, time: Duration) -> Result<Duration, BadOpt
 }
 
 impl RunArguments {
-    /// What the options mean together.
+    /// Validates the options and builds the settings.
     pub fn settings(&self) -> Result<Settings, BadOption> {
         let mode = match (self.closed, self.rate, self.slo) {
             (true, ..) => Mode::Closed,
@@ -221,7 +221,7 @@ impl RunArguments {
         })
     }
 
-    /// Where a search begins.
+    /// The starting rate of a search.
     pub fn first_rate(&self) -> f64 {
         self.rate.unwrap_or(FIRST_RATE)
     }
@@ -232,7 +232,7 @@ impl RunArguments {
         Settings { mode, preload: settings.verify || (settings.preload && first), ..settings.clone() }
     }
 
-    /// As reports name it.
+    /// The workload's name in reports.
     pub fn workload_name(&self) -> String {
         let name = |value: &dyn std::fmt::Debug| format!("{value:?}").to_lowercase();
         let mix = match self.workload {

@@ -1,7 +1,7 @@
 //! Two stored reports side by side, as ratios B/A.
 //!
-//! Not a judgement of which is better: noise and settings decide what a ratio is worth. Invariant: whatever makes the
-//! ratios doubtful (settings that differ, a limited generator, failed checks) is printed before them.
+//! It does not judge which is better, since that depends on noise and settings. Invariant: every caveat (different
+//! settings, a limited generator, failed checks) is printed before the ratios.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -34,20 +34,20 @@ const SAME_LENGTH: f64 = 0.05;
 /// Why two reports were not compared.
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
-    /// A file is absent or closed to us.
+    /// A file is missing or unreadable.
     #[error("{}: cannot be read: {error}", path.display())]
     Unreadable {
         /// Which file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         error: io::Error,
     },
-    /// A file holds something else, or was cut.
+    /// A file is not a report, or is truncated.
     #[error("{}: not a report of annulus-load: {error}", path.display())]
     Malformed {
         /// Which file.
         path: PathBuf,
-        /// What was expected, and where.
+        /// The parse error.
         error: serde_json::Error,
     },
     /// A file comes from a newer version of this program: compare with that one.
@@ -55,7 +55,7 @@ pub enum CompareError {
     Newer {
         /// Which file.
         path: PathBuf,
-        /// What it says of itself.
+        /// The file's format version.
         found: u32,
     },
     /// The result could not be printed.
@@ -100,7 +100,7 @@ struct Head {
 fn read(path: &Path) -> Result<Report, CompareError> {
     let bytes = std::fs::read(path).map_err(|error| CompareError::Unreadable { path: path.into(), error })?;
     let malformed = |error| CompareError::Malformed { path: path.into(), error };
-    // The format comes first: a newer one may lack what ours must have.
+    // Check the version first: a newer format may lack fields that this one requires.
     let Head { format } = serde_json::from_slice(&bytes).map_err(malformed)?;
     if format > FORMAT {
         return Err(CompareError::Newer { path: path.into(), found: format });
@@ -108,7 +108,7 @@ fn read(path: &Path) -> Result<Report, CompareError> {
     serde_json::from_slice(&bytes).map_err(malformed)
 }
 
-/// Why one report does not say what its numbers seem to say.
+/// Caveats about one report's numbers.
 fn doubts(side: &str, report: &Report) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(reason) = &report.generator.limited {
@@ -123,7 +123,7 @@ fn doubts(side: &str, report: &Report) -> Vec<String> {
     lines
 }
 
-/// Settings that are not the same: name, of A, of B.
+/// Settings that differ: name, value in A, value in B.
 fn differing(a: &Report, b: &Report) -> Vec<(String, String, String)> {
     let optional = |value: Option<f64>, write: fn(f64) -> String| value.map_or_else(|| "none".to_owned(), write);
     let checks = |report: &Report| if report.verification.is_some() { "checked" } else { "not checked" }.to_owned();
@@ -233,7 +233,7 @@ fn row(name: &str, a: f64, b: f64, write: impl Fn(f64) -> String) -> Vec<String>
     vec![name.to_owned(), write(a), write(b), ratio(a, b)]
 }
 
-/// B/A; without a ratio where A is nothing.
+/// B/A, or a placeholder if A is zero.
 fn ratio(a: f64, b: f64) -> String {
     if a > 0.0 && b.is_finite() { format!("{:.3}", b / a) } else { NOTHING.to_owned() }
 }

@@ -1,6 +1,6 @@
-//! One connection of a thread: what is to be sent, what waits for its reply, what has arrived in part.
+//! One connection's state: output buffer, requests in flight, and partial input.
 //!
-//! Invariant: replies come in the order of the requests, so the reply at hand is of the oldest request that waits.
+//! Invariant: replies arrive in request order, so each reply belongs to the oldest request in flight.
 
 use std::collections::VecDeque;
 
@@ -12,11 +12,11 @@ use crate::workload::Operation;
 /// A request that was sent.
 #[derive(Debug, Clone, Copy)]
 pub struct Outstanding {
-    /// When it was due, steady clock.
+    /// When it was due, on the monotonic clock.
     pub due_ns: u64,
     /// Its key, within the thread.
     pub local: u64,
-    /// What it is a part of.
+    /// The operation that it belongs to.
     pub operation: Operation,
     /// Which part.
     pub step: Step,
@@ -24,22 +24,22 @@ pub struct Outstanding {
     pub measured: bool,
 }
 
-/// What was sent for an operation last.
+/// The last command sent for an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// A GET, which must find at least this write.
     Get {
-        /// 0 for anything.
+        /// 0 accepts any result.
         at_least: u32,
     },
     /// A SET.
     Set {
-        /// Which write of the key.
+        /// The write's sequence number for its key.
         sequence: u32,
     },
-    /// The WAIT behind a SET that was taken.
+    /// The WAIT after an accepted SET.
     Wait,
-    /// The WAIT behind a SET that was refused: the operation is over, only its reply is to come.
+    /// The WAIT after a refused SET. The operation has already failed, and the reply is discarded.
     Refused,
 }
 
@@ -52,17 +52,17 @@ pub struct Connection {
     pub endpoint: usize,
     /// To be sent.
     pub out: Vec<u8>,
-    /// A buffer is with the kernel.
+    /// The kernel holds a send buffer.
     pub sending: bool,
     /// It is in the list of those that have something to send.
     pub dirty: bool,
-    /// What waits for a reply, the oldest first.
+    /// Requests in flight, oldest first.
     pub outstanding: VecDeque<Outstanding>,
     input: Vec<u8>,
 }
 
 impl Connection {
-    /// One that is not there yet.
+    /// Creates an unconnected entry.
     pub fn new(endpoint: usize) -> Self {
         Self {
             id: None,
@@ -75,7 +75,7 @@ impl Connection {
         }
     }
 
-    /// Forgets what was under way, and gives it out.
+    /// Marks the connection as lost and returns its requests in flight.
     pub fn lose(&mut self) -> VecDeque<Outstanding> {
         self.id = None;
         self.out.clear();
@@ -84,7 +84,8 @@ impl Connection {
         std::mem::take(&mut self.outstanding)
     }
 
-    /// Takes bytes that arrived; calls `on_reply` for every whole reply. Parsed where they lie unless a part is kept.
+    /// Calls `on_reply` for every complete reply in the received bytes. Parses in place unless a partial reply is
+    /// buffered.
     pub fn receive(
         &mut self,
         bytes: &[u8],

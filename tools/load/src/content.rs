@@ -1,24 +1,24 @@
-//! Keys and values as bytes. A value says which key it belongs to and which write it was, under a checksum, when it is to be
-//! checked.
+//! Encodes keys and values. A verifiable value carries its key number and write sequence number, protected by a
+//! checksum.
 //!
 //! ```text
 //! key    "key:" number in 12 digits, then "-" and filling up to the size
 //! value  key number (8, LE) | sequence (4, LE) | length (4, LE) | CRC-32 of those and the filling (4, LE) | filling
 //! ```
 //!
-//! Invariant: a value that was changed in any byte, cut, or put under another key is recognised.
+//! Invariant: a value that is corrupted, truncated or stored under another key is detected.
 
 use crate::workload::{Sizes, mix};
 
-/// Bytes of a value before its filling.
+/// Size of a value's header.
 pub const VALUE_HEADER_BYTES: usize = 20;
 /// Shortest key.
 pub const KEY_BYTES_MIN: usize = 16;
 
-/// What a value is filled with, so that a size costs one copy.
+/// Size of the precomputed filler, so that padding costs only a copy.
 const FILLING_BYTES: usize = 4096;
 
-/// Makes keys and values.
+/// Generates keys and values.
 #[derive(Debug)]
 pub struct Content {
     key_sizes: Sizes,
@@ -41,7 +41,7 @@ pub enum Wrong {
 }
 
 impl Content {
-    /// Of these sizes.
+    /// Creates a generator for these size ranges.
     pub fn new(key_sizes: Sizes, value_sizes: Sizes) -> Self {
         let filling =
             (0..FILLING_BYTES as u64).map(|at| b'a' + u8::try_from(mix(at) % 26).expect("a letter")).collect();
@@ -67,7 +67,7 @@ impl Content {
         out.extend_from_slice(b"\r\n");
     }
 
-    /// Appends a value, as an argument of a command; `checked` ones can be checked.
+    /// Appends a value as a command argument, with a verifiable header if `checked`.
     pub fn value(&self, key: u64, sequence: u32, draw: u64, checked: bool, out: &mut Vec<u8>) {
         let size = self.value_sizes.pick(draw);
         head(b'$', size, out);
@@ -96,7 +96,7 @@ impl Content {
     }
 }
 
-/// The sequence of a value that was read under `key`.
+/// Verifies a value read from `key`, and returns its sequence number.
 pub fn check(key: u64, value: &[u8]) -> Result<u32, Wrong> {
     let Some((header, _)) = value.split_at_checked(VALUE_HEADER_BYTES) else { return Err(Wrong::Short(value.len())) };
     let word = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));

@@ -1,4 +1,4 @@
-//! Where requests go: one address, or every node that a cluster announces, by slot.
+//! Routes requests: to one address, or by hash slot to the nodes of a cluster.
 //!
 //! Invariant: every slot has an endpoint.
 
@@ -11,40 +11,40 @@ use crc::{CRC_16_XMODEM, Crc, Table};
 use crate::reply::{self, Reply};
 
 const SLOTS: usize = 16_384;
-/// For connecting and for the answer to what is asked before a run.
+/// Timeout for connecting, and for replies before a run.
 pub const PATIENCE: Duration = Duration::from_secs(5);
-/// Of a reply to CLUSTER SLOTS.
+/// Maximum size of a CLUSTER SLOTS reply.
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
 static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
 
-/// Why no load can be made.
+/// A failure to reach the server.
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
-    /// The name is none.
+    /// The name does not resolve.
     #[error("{endpoint:?} is no HOST:PORT that can be resolved: {error}")]
     Unresolved {
         /// As given.
         endpoint: String,
-        /// The system's.
+        /// The resolver's error.
         error: io::Error,
     },
-    /// Nobody answers there.
+    /// No server replies at the address.
     #[error("no server answers at {address}: {error}")]
     Absent {
-        /// Where.
+        /// The address.
         address: SocketAddr,
-        /// The system's.
+        /// The I/O error.
         error: io::Error,
     },
-    /// It answers, but not with slots.
+    /// The server's reply is not a slot map.
     #[error(
         "{address} is no cluster: CLUSTER SLOTS answered {answer:?}; leave --cluster away, or ask a node of a cluster"
     )]
     NoCluster {
-        /// Where.
+        /// The address.
         address: SocketAddr,
-        /// What it said, shortened.
+        /// The reply, truncated.
         answer: String,
     },
 }
@@ -107,7 +107,7 @@ impl Endpoints {
         &self.addresses
     }
 
-    /// True when keys belong to endpoints.
+    /// True if keys are routed by slot.
     pub fn is_cluster(&self) -> bool {
         !self.of_slot.is_empty()
     }
@@ -128,12 +128,12 @@ pub fn resolve(endpoint: &str) -> Result<SocketAddr, EndpointError> {
     addresses.next().ok_or_else(|| unresolved(io::Error::other("the name has no address")))
 }
 
-/// Connects, with the options of a client that waits for every reply.
+/// Connects with `TCP_NODELAY` and the default timeout.
 pub fn connect(address: SocketAddr) -> Result<TcpStream, EndpointError> {
     connect_within(address, PATIENCE).map_err(|error| EndpointError::Absent { address, error })
 }
 
-/// As [`connect`], within a time.
+/// Like [`connect`], with the given timeout.
 pub fn connect_within(address: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&address, patience)?;
     stream.set_nodelay(true)?;

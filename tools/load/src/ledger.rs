@@ -1,9 +1,9 @@
-//! What a thread knows of the keys it writes: which write was acknowledged, which was sent.
+//! Tracks the last sent and last acknowledged write of each of a thread's keys, to verify reads.
 //!
-//! A key's requests all go over one connection, so its writes take effect in the order of their sequences; only a connection
-//! that was lost leaves a doubt, because what was under way on it may take effect later, or never.
+//! All requests for a key use one connection, so its writes apply in sequence order. Only a lost connection leaves
+//! writes in doubt: those in flight may apply later or never.
 //!
-//! Invariant: a finding is a fault of the store. Where a doubt is possible nothing is found.
+//! Invariant: every finding is a fault of the store. A result that a write in doubt could explain is not reported.
 
 use crate::content::{self, Wrong};
 
@@ -16,7 +16,7 @@ struct KeyState {
     sent: u32,
     /// The last write that was acknowledged.
     acknowledged: u32,
-    /// The first write whose end is unknown; 0 without one.
+    /// The first write with an unknown outcome; 0 if there is none.
     doubtful: u32,
 }
 
@@ -28,7 +28,7 @@ pub struct Ledger {
     pub checked: u64,
     /// Values that were never written there.
     pub mismatches: u64,
-    /// Reads that found less than was acknowledged.
+    /// Reads that missed an acknowledged write.
     pub lost: u64,
     /// The first findings.
     pub examples: Vec<String>,
@@ -57,7 +57,7 @@ impl Ledger {
         state.acknowledged = state.acknowledged.max(sequence);
     }
 
-    /// A write ended without an answer.
+    /// Records a write that got no reply.
     pub fn doubt_write(&mut self, local: u64, sequence: u32) {
         let state = self.state(local);
         if state.doubtful == 0 || sequence < state.doubtful {
@@ -65,7 +65,7 @@ impl Ledger {
         }
     }
 
-    /// The write that a read sent now must find at least.
+    /// The lowest sequence number that a read sent now may return.
     pub fn start_read(&mut self, local: u64) -> u32 {
         let state = self.state(local);
         match state.doubtful {
@@ -74,7 +74,7 @@ impl Ledger {
         }
     }
 
-    /// Checks what a read found that had to find `at_least`; `key` is the key's number for everybody.
+    /// Checks a read that had to return at least write `at_least`. `key` is the global key number.
     pub fn finish_read(&mut self, local: u64, key: u64, at_least: u32, found: Option<&[u8]>) {
         self.checked += 1;
         let sent = self.state(local).sent;

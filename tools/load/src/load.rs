@@ -1,9 +1,9 @@
-//! The load of one thread, apart from sockets: bytes and time in, bytes out.
+//! One thread's load, without I/O: bytes and time in, bytes out.
 //!
-//! A request is wanted when it is due, and placed on a connection as soon as one has room. Its latency counts from the
-//! instant at which it was due, so a server that stalls is seen at its full length.
+//! A request is generated when it is due, and sent as soon as a connection has room. Its latency is measured from its
+//! due time, so a server's stall shows at its full length (no coordinated omission).
 //!
-//! Invariant: `outstanding` is what all connections wait for; with the backlog it is bounded.
+//! Invariant: `outstanding` is the number of requests in flight on all connections. It and the backlog are bounded.
 
 use std::collections::VecDeque;
 
@@ -21,7 +21,7 @@ use crate::settings::{Mode, Settings};
 use crate::tally::Tally;
 use crate::workload::{KeyChoice, Operation, Write, mix};
 
-/// Requests that may wait for room on a connection; what is due beyond is an error.
+/// Maximum requests waiting for room on a connection. Further due requests count as errors.
 const BACKLOG_MAX: usize = 1 << 20;
 
 #[derive(Debug, Clone, Copy)]
@@ -35,13 +35,13 @@ struct Wanted {
 /// Where a request can go.
 enum Place {
     Connection(usize),
-    /// All that it may use are full.
+    /// All eligible connections are full.
     Full,
-    /// None is there.
+    /// No eligible connection is open.
     Absent,
 }
 
-/// What became of a request.
+/// The result of placing a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Placed {
     Sent,
@@ -57,12 +57,12 @@ pub struct Load {
     threads: u64,
     endpoints: Endpoints,
     connections: Vec<Connection>,
-    /// Connections by the ring's number.
+    /// Connection indices by the ring's connection id.
     by_id: Vec<usize>,
     of_endpoint: Vec<Vec<usize>>,
     /// Where the search for room begins, by endpoint.
     cursors: Vec<usize>,
-    /// Connections that just got a reply, and so have room; used where every connection shall have as many under way.
+    /// Connections that just got a reply and so have room. Used to keep the same number in flight on each connection.
     hungry: Vec<usize>,
     prefers_hungry: bool,
     room: usize,
@@ -75,17 +75,17 @@ pub struct Load {
     backlog: VecDeque<Wanted>,
     outstanding: usize,
     key: Vec<u8>,
-    /// What follows every SET: nothing, or a WAIT.
+    /// The bytes sent after every SET: nothing, or a WAIT.
     wait: Vec<u8>,
     /// Requests that may still be made.
     remaining: u64,
-    /// Requests due from here to there are counted.
+    /// Requests due in this time range are measured.
     measured: std::ops::Range<u64>,
-    /// Of requests that are not counted.
+    /// Errors of unmeasured requests.
     pub setup_errors: Tally,
-    /// Of those that are.
+    /// Counters of measured requests.
     pub tally: Tally,
-    /// What is known of the keys, when values are checked.
+    /// Per-key write state, if values are verified.
     pub ledger: Option<Ledger>,
     /// Connections that have something to send.
     pub dirty: Vec<usize>,
@@ -132,12 +132,12 @@ impl Load {
         }
     }
 
-    /// Counts what is due in this time from now on.
+    /// Sets the time range in which due requests are measured.
     pub fn measure(&mut self, measured: std::ops::Range<u64>) {
         self.measured = measured;
     }
 
-    /// The workload from an instant on, for the mode.
+    /// The request source for the configured mode, starting at `start_ns`.
     pub fn source(&mut self, start_ns: u64) -> Source {
         match self.settings.mode {
             Mode::Open { rate, arrivals } => {
@@ -153,7 +153,7 @@ impl Load {
         self.settings.part(self.settings.keys, u32::try_from(self.thread).expect("made from a u32"))
     }
 
-    /// Requests under way or waiting for room.
+    /// Requests in flight or waiting for room.
     pub fn pending(&self) -> usize {
         self.outstanding + self.backlog.len()
     }
@@ -168,7 +168,7 @@ impl Load {
         &mut self.connections
     }
 
-    /// A lost or new connection is there.
+    /// Registers a new or re-established connection.
     pub fn on_connected(&mut self, index: usize, id: ConnectionId) {
         self.connections[index].id = Some(id);
         if self.by_id.len() <= id.index() {
@@ -184,18 +184,18 @@ impl Load {
         }
     }
 
-    /// The connection with the ring's number, unless it was lost.
+    /// The index of the connection with this ring id, unless it was lost.
     pub fn of_id(&self, id: ConnectionId) -> Option<usize> {
         let index = *self.by_id.get(id.index())?;
         (self.connections.get(index)?.id == Some(id)).then_some(index)
     }
 
-    /// A connection is gone: what it waited for is an error of this kind.
+    /// Handles a lost connection: its requests in flight count as errors of this kind.
     pub fn on_lost(&mut self, index: usize, kind: &str) {
         let lost = self.connections[index].lose();
         self.outstanding -= lost.len();
         for one in lost.into_iter().filter(|one| one.step != Step::Refused) {
-            // Only here the end of a write is unknown; one that was refused comes before whatever is acknowledged later.
+            // Only here is a write's outcome unknown. A refused write is ordered before any write acknowledged later.
             if let (Step::Set { sequence }, Some(ledger)) = (one.step, &mut self.ledger) {
                 ledger.doubt_write(one.local, sequence);
             }
@@ -203,7 +203,7 @@ impl Load {
         }
     }
 
-    /// Ends what is still under way as an error of this kind.
+    /// Fails all pending requests with an error of this kind.
     pub fn abandon(&mut self, kind: &str) {
         for index in 0..self.connections.len() {
             self.on_lost(index, kind);
@@ -215,7 +215,7 @@ impl Load {
 
     /// Bytes came for a connection.
     pub fn on_received(&mut self, index: usize, bytes: &[u8], now_ns: u64) -> Result<(), Malformed> {
-        // Taken out, so that its replies may touch everything else.
+        // Take the connection out, so that the reply handler can borrow the rest of `self`.
         let endpoint = self.connections[index].endpoint;
         let mut connection = std::mem::replace(&mut self.connections[index], Connection::new(endpoint));
         let result = connection.receive(bytes, |connection, oldest, reply| {
@@ -252,7 +252,7 @@ impl Load {
                     ledger.finish_write(one.local, sequence);
                 }
                 if self.settings.wait > 0 {
-                    // It left with the SET, so the next reply is its own.
+                    // The WAIT was sent with the SET, so the next reply belongs to it.
                     connection.outstanding.push_front(Outstanding { step: Step::Wait, ..one });
                     self.outstanding += 1;
                     return;
@@ -308,7 +308,7 @@ impl Load {
             }
             let placed = self.want(due_ns, now_ns);
             if placed == Placed::Nowhere && matches!(source, Source::Windowed(_)) {
-                // No reply will make room; the next turn tries again.
+                // No reply will make room; the next event-loop iteration retries.
                 return;
             }
         }
@@ -396,7 +396,7 @@ impl Load {
         }
     }
 
-    /// The number by which everybody knows a key of this thread.
+    /// The global number of one of this thread's keys.
     fn global(&self, local: u64) -> u64 {
         self.settings.first_key + local * self.threads + self.thread
     }

@@ -1,11 +1,13 @@
-//! `annulus-load`: makes load over the Redis protocol, and says what came of it.
+//! `annulus-load`: a load generator for the Redis protocol.
 //!
-//! By default requests leave when they are due, whatever the replies do (open loop), and latency counts from then: a server
-//! that stalls cannot hide it. `--closed` sends the next request when a reply has come, which finds the highest throughput.
+//! By default it is open-loop: requests are sent on a schedule regardless of replies, and latency is measured from the
+//! scheduled time. This avoids coordinated omission, so a server cannot hide a stall. `--closed` sends the next request
+//! when a reply arrives, which finds the maximum throughput.
 //!
-//! `torture` is about what is kept rather than about speed: see [`torture`].
+//! `torture` tests durability and consistency rather than speed: see [`torture`].
 //!
-//! [`mod@run`] owns the threads, [`worker`] one of them with its sockets, [`load`] what it sends and what it makes of replies.
+//! [`mod@run`] owns the threads, [`worker`] is one thread with its sockets, and [`load`] generates requests and handles
+//! replies.
 
 #![allow(clippy::cast_precision_loss, reason = "counts become figures to read")]
 
@@ -36,9 +38,9 @@ use arguments::{Arguments, Chore, RunArguments};
 use endpoints::Endpoints;
 use report::Report;
 
-/// The values were not what was written.
+/// Verification found wrong or lost values.
 const EXIT_VERIFICATION: u8 = 3;
-/// No request was answered, or the load could not be made at all.
+/// No request was answered, or the run could not start.
 const EXIT_FAILED: u8 = 1;
 
 fn main() -> ExitCode {
@@ -50,7 +52,7 @@ fn main() -> ExitCode {
         }
     };
     result.unwrap_or_else(|error| {
-        // Nobody may be reading.
+        // Stderr may be closed.
         let _ = writeln!(std::io::stderr(), "annulus-load: {error}");
         ExitCode::from(EXIT_FAILED)
     })

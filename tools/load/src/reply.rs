@@ -1,14 +1,14 @@
-//! Replies of the Redis protocol, version 2: where one ends, and what it is. Pure.
+//! A RESP2 reply parser, without I/O.
 //!
-//! Invariant: nothing behind the reply is looked at, and an incomplete reply is never mistaken for a whole one, however the
-//! bytes were split.
+//! Invariant: the parser never reads past the reply, and never mistakes an incomplete reply for a complete one, however
+//! the bytes were split.
 
-/// Nested arrays deeper than this are refused: no reply to what we send has any.
+/// Maximum array nesting. No reply to this tool's commands is deeper.
 const DEPTH_MAX: usize = 8;
-/// A line of a reply, its type and end included.
+/// Maximum length of a reply line, including its type byte and terminator.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// What a reply is.
+/// A parsed reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reply<'a> {
     /// `+…`.
@@ -25,15 +25,15 @@ pub enum Reply<'a> {
     Array(usize, &'a [u8]),
 }
 
-/// Bytes that are no reply.
+/// A protocol error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the server sent bytes that are no reply: {0}")]
 pub struct Malformed(&'static str);
 
-/// A reply that nobody waits for.
+/// A reply without a request in flight.
 pub const UNASKED: Malformed = Malformed("a reply that was not asked for");
 
-/// The first reply in `bytes` and its length; `None` when it is not there whole.
+/// Parses the first reply in `bytes` and returns it with its length; `None` if it is incomplete.
 pub fn parse(bytes: &[u8]) -> Result<Option<(Reply<'_>, usize)>, Malformed> {
     parse_nested(bytes, 0)
 }

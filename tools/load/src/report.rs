@@ -1,4 +1,4 @@
-//! What a run found out, as it is stored and compared: numbers only, all latencies in microseconds.
+//! A run's results in their stored form: numbers only, with all latencies in microseconds.
 //!
 //! Invariant: a field that was stored once keeps its name and its unit; new ones have a default, so that older files still
 //! compare.
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// Of the stored form.
+/// Version of the stored format.
 pub const FORMAT: u32 = 1;
 
 /// One run.
@@ -43,13 +43,13 @@ pub struct Report {
     pub elapsed_s: f64,
     /// Requests that were due in the measured time.
     pub due: u64,
-    /// Of them, answered without an error.
+    /// The due requests that were answered without an error.
     pub replies: u64,
     /// `replies` a second.
     pub throughput: f64,
     /// How often each kind of error happened.
     pub errors: BTreeMap<String, u64>,
-    /// Of all operations.
+    /// Latency over all operations.
     pub latency: Latency,
     /// By operation.
     pub operations: BTreeMap<String, Latency>,
@@ -57,7 +57,7 @@ pub struct Report {
     pub seconds: Vec<Second>,
     /// Whether the client itself kept up.
     pub generator: Generator,
-    /// What was checked, if values were.
+    /// Verification results, if values were checked.
     pub verification: Option<Verification>,
     /// Steps of the search for the highest rate that meets `slo_us`; empty without one.
     #[serde(default)]
@@ -109,25 +109,25 @@ pub struct Second {
     pub max: f64,
 }
 
-/// How the client itself did.
+/// The load generator's own performance.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Generator {
     /// CPU time of its busiest thread over the elapsed time, 0 to 1.
     pub cpu_share: f64,
-    /// How late requests left although nothing but the client kept them, 99th percentile.
+    /// 99th percentile of the send delay caused by the generator itself.
     pub lateness_p99: f64,
-    /// Why the figures say more of the client than of the server, if they do.
+    /// Why the generator rather than the server limited the results, if it did.
     pub limited: Option<String>,
 }
 
-/// What the checks of values found.
+/// The results of value verification.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Verification {
     /// Reads whose value was checked.
     pub checked: u64,
-    /// Values that were nothing that was ever written there.
+    /// Values that were never written to their key.
     pub mismatches: u64,
-    /// Acknowledged writes of which a read found nothing, or an older value.
+    /// Reads that missed an acknowledged write, returning nothing or an older value.
     pub lost: u64,
     /// Keys read once more at the end.
     pub keys_at_end: u64,
@@ -157,7 +157,7 @@ pub struct Step {
 }
 
 impl Latency {
-    /// Of a histogram of nanoseconds.
+    /// Summarises a histogram of nanoseconds.
     pub fn of(histogram: &Histogram<u64>) -> Self {
         if histogram.is_empty() {
             return Self::default();

@@ -16,13 +16,13 @@ use crate::settings::{Mode, Settings};
 use crate::tally::{SecondTally, Tally};
 use crate::worker::{Shared, Worker, WorkerError};
 
-/// Above this the client itself is what is measured.
+/// Above this CPU share the generator is the bottleneck.
 const CPU_SHARE_MAX: f64 = 0.95;
-/// The 99th percentile of how late requests may leave, as a part of their median latency and at least so much.
+/// Limit on the p99 send delay: this fraction of the median latency, but at least this many microseconds.
 const LATENESS_PART: f64 = 0.5;
 const LATENESS_LEAST_US: f64 = 200.0;
 
-/// Runs, and says every second how it goes unless `quiet`.
+/// Runs the load, printing progress every second unless `quiet`.
 pub fn run(settings: &Settings, endpoints: &Endpoints, quiet: bool) -> Result<Report, WorkerError> {
     let started_unix_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let (sender, seconds) = channel();
@@ -62,7 +62,7 @@ fn watch(ended: &Receiver<SecondTally>, threads: u32, quiet: bool) -> Vec<Second
                 "{:>4} s {replies:>9}/s  errors {errors}  p50 {p50:.0} µs  p99 {p99:.0} µs  max {max:.0} µs",
                 at + 1
             );
-            // Whoever started it may have closed its error output.
+            // Stderr may be closed.
             let _ = writeln!(std::io::stderr(), "{line}");
         }
         seconds.push(second);

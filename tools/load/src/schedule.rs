@@ -1,7 +1,7 @@
-//! When requests are due, whatever the replies do.
+//! The open-loop schedule: due times that do not depend on replies.
 //!
-//! Invariant: the instants are a function of seed, rate and kind; they never go back, and a late caller finds all that it has
-//! missed.
+//! Invariant: due times depend only on seed, rate and arrival kind. They never decrease, and a late caller gets every
+//! one that it missed.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -18,7 +18,7 @@ pub enum Arrivals {
     Poisson,
 }
 
-/// The instants, nanoseconds on the steady clock.
+/// Due times, in nanoseconds on the monotonic clock.
 #[derive(Debug)]
 pub struct Schedule {
     arrivals: Arrivals,
@@ -27,8 +27,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// `rate` requests a second from `start_ns` on; the first at a random part of a gap, so that threads do not march in
-    /// step.
+    /// `rate` requests per second from `start_ns`. The first is offset by a random fraction of a gap, to desynchronise
+    /// threads.
     pub fn new(arrivals: Arrivals, rate: f64, start_ns: u64, random: &mut StdRng) -> Self {
         assert!(rate > 0.0 && rate.is_finite(), "a rate is positive");
         let gap_ns = 1e9 / rate;
@@ -41,7 +41,7 @@ impl Schedule {
         self.next_ns as u64
     }
 
-    /// Goes on to the one behind.
+    /// Advances to the next request.
     pub fn advance(&mut self, random: &mut StdRng) {
         let factor: f64 = match self.arrivals {
             Arrivals::Constant => 1.0,
@@ -54,22 +54,22 @@ impl Schedule {
 /// Where requests come from.
 #[derive(Debug)]
 pub enum Source {
-    /// Nothing new; what is under way ends.
+    /// No new requests; those in flight complete.
     Nothing,
-    /// Every key once, from `next` on, with so many under way.
+    /// Every key once, starting at `next`, with `window` requests in flight.
     Each {
         /// The next key within the thread.
         next: u64,
-        /// Behind the last.
+        /// One past the last key.
         end: u64,
-        /// What is done.
+        /// The operation for each key.
         operation: Operation,
-        /// Under way at a time.
+        /// Maximum requests in flight.
         window: usize,
     },
-    /// The workload, when time says so.
+    /// The workload in an open loop.
     Scheduled(Schedule),
-    /// The workload, with so many under way.
+    /// The workload in a closed loop, with this many requests in flight.
     Windowed(usize),
 }
 

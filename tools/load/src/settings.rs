@@ -1,28 +1,28 @@
-//! What a run shall do, once the arguments were checked.
+//! The validated settings of a run.
 
 use std::time::Duration;
 
 use crate::schedule::Arrivals;
 use crate::workload::{Sizes, Workload, Write};
 
-/// What makes the next request leave.
+/// The trigger for the next request.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Mode {
-    /// Time: `rate` requests a second over all threads, whatever the replies do.
+    /// Open loop: `rate` requests per second over all threads, regardless of replies.
     Open {
         /// Requests a second.
         rate: f64,
         /// How they are spread.
         arrivals: Arrivals,
     },
-    /// A reply to one before.
+    /// Closed loop: each reply triggers the next request.
     Closed,
 }
 
 /// One run.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// What makes requests leave.
+    /// Open or closed loop.
     pub mode: Mode,
     /// Connections over all threads.
     pub connections: u32,
@@ -30,7 +30,7 @@ pub struct Settings {
     pub pipeline: u32,
     /// Threads.
     pub threads: u32,
-    /// What is asked.
+    /// The operation mix and key distribution.
     pub workload: Workload,
     /// The command that writes.
     pub write: Write,
@@ -44,7 +44,7 @@ pub struct Settings {
     pub value_sizes: Sizes,
     /// Write every key before the run.
     pub preload: bool,
-    /// Copies beside the primary's that a WAIT behind every SET asks for; 0 without one.
+    /// Replicas, besides the primary, that a WAIT after every SET requires; 0 for no WAIT.
     pub wait: u32,
     /// Check every value.
     pub verify: bool,
@@ -54,14 +54,14 @@ pub struct Settings {
     pub duration: Duration,
     /// End earlier, after so many requests over all threads.
     pub count: Option<u64>,
-    /// Of everything random.
+    /// Random seed.
     pub seed: u64,
     /// How long the last replies are waited for.
     pub patience: Duration,
 }
 
 impl Settings {
-    /// This thread's part of a number that is spread over all.
+    /// This thread's share of a total that is split over all threads.
     pub fn part(&self, whole: u64, thread: u32) -> u64 {
         let threads = u64::from(self.threads);
         whole / threads + u64::from(u64::from(thread) < whole % threads)

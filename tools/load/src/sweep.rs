@@ -1,19 +1,19 @@
-//! The search for the highest rate that still meets a target of latency.
+//! Searches for the highest rate that meets a latency target.
 //!
-//! The rate doubles until a step misses the target, then the gap is halved. A step misses when its p99.9 is above the target,
-//! when there were errors, when fewer requests were answered than were due, or when the client could not make the rate.
+//! The rate doubles until a step misses the target, then the search bisects. A step misses if its p99.9 is above the
+//! target, if there were errors, if too few due requests were answered, or if the generator could not sustain the rate.
 //!
 //! Invariant: the answer is a rate that was really run and met the target.
 
 use crate::report::{Report, Step};
 
-/// Times that the rate is doubled at most, and then the gap halved.
+/// Maximum number of doublings, and number of bisection steps.
 const DOUBLINGS_MAX: u32 = 24;
 const HALVINGS: u32 = 5;
-/// Part of the requests due that must be answered; how many are due in a short step is left to chance.
+/// Fraction of the due requests that must be answered. The number due in a short step is random.
 const ANSWERED_PART: f64 = 0.99;
 
-/// Tries rates from `first` on; gives the steps, and the report of the best that met the target or else of the first.
+/// Searches from the rate `first`. Returns the steps, and the report of the best passing step or else of the first.
 pub fn search<E>(
     first: f64,
     slo_us: f64,

@@ -1,7 +1,7 @@
-//! What one thread counted, and how threads are added up.
+//! Per-thread counters and latency histograms, and their aggregation.
 //!
-//! Invariant: every request that was due in the measured time ends in exactly one place: a reply with its latency, or an
-//! error of some kind.
+//! Invariant: every request due in the measured period is counted exactly once, as a reply with its latency or as an
+//! error.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,9 @@ use hdrhistogram::Histogram;
 use crate::report::{Latency, Second};
 use crate::workload::Operation;
 
-/// Kinds of errors that are told apart; what comes after is counted as "other".
+/// Maximum number of distinct error kinds. Further kinds count as "other".
 const ERROR_KINDS_MAX: usize = 32;
-/// Least difference and largest value of a latency, nanoseconds.
+/// Resolution and maximum of the latency histograms, in nanoseconds.
 const LEAST_NS: u64 = 100;
 const MOST_NS: u64 = 600_000_000_000;
 
@@ -24,7 +24,7 @@ pub fn histogram(digits: u8) -> Histogram<u64> {
 /// One second of one thread.
 #[derive(Debug)]
 pub struct SecondTally {
-    /// Which.
+    /// Index of the second.
     pub at: u64,
     replies: u64,
     errors: u64,
@@ -45,7 +45,7 @@ impl SecondTally {
         self.latency.add(&other.latency).expect("the same bounds");
     }
 
-    /// As it is reported.
+    /// Converts it for the report.
     pub fn report(&self) -> Second {
         let latency = Latency::of(&self.latency);
         Second {
@@ -60,7 +60,7 @@ impl SecondTally {
     }
 }
 
-/// What a thread counted.
+/// One thread's counters.
 #[derive(Debug)]
 pub struct Tally {
     /// Requests due.
@@ -69,9 +69,9 @@ pub struct Tally {
     pub errors: BTreeMap<String, u64>,
     /// Latencies by operation, in the order of [`Operation::ALL`].
     pub latencies: [Histogram<u64>; 4],
-    /// How late requests left that nothing but this thread kept.
+    /// Send delay caused by the generator itself.
     pub lateness: Histogram<u64>,
-    /// CPU time, less what was spent looking at an empty ring.
+    /// CPU time, excluding time spent polling an empty ring.
     pub busy_ns: u64,
     /// Measured time.
     pub elapsed_ns: u64,
@@ -101,7 +101,7 @@ impl Tally {
         self.second.latency.saturating_record(latency_ns);
     }
 
-    /// A request ended otherwise; `kind` is a word.
+    /// Counts a failed request. `kind` is one word.
     pub fn error(&mut self, kind: &str) {
         self.second.errors += 1;
         let known = self.errors.len() < ERROR_KINDS_MAX || self.errors.contains_key(kind);
@@ -113,12 +113,12 @@ impl Tally {
         self.latencies.iter().map(Histogram::len).sum()
     }
 
-    /// Requests that ended otherwise.
+    /// Requests that failed.
     pub fn error_count(&self) -> u64 {
         self.errors.values().sum()
     }
 
-    /// Ends a second when `at` lies behind it: gives it out, and those that were empty between.
+    /// Passes every second before `at` to `ended`, including empty ones.
     pub fn roll(&mut self, at: u64, mut ended: impl FnMut(SecondTally)) {
         while self.second.at < at {
             let next = SecondTally::new(self.second.at + 1);
@@ -126,7 +126,7 @@ impl Tally {
         }
     }
 
-    /// Adds another thread's; the shares are the busiest thread's.
+    /// Adds another thread's tally. Busy and elapsed time take the maximum.
     pub fn add(&mut self, other: &Self) {
         self.due += other.due;
         other.errors.iter().for_each(|(kind, count)| *self.errors.entry(kind.clone()).or_default() += count);
@@ -138,7 +138,7 @@ impl Tally {
         self.elapsed_ns = self.elapsed_ns.max(other.elapsed_ns);
     }
 
-    /// Latencies by operation, of those that happened.
+    /// Latencies of each operation that occurred.
     pub fn operations(&self) -> BTreeMap<String, Latency> {
         let each = Operation::ALL.iter().zip(&self.latencies).filter(|(_, latencies)| !latencies.is_empty());
         each.map(|(operation, latencies)| (operation.name().to_owned(), Latency::of(latencies))).collect()

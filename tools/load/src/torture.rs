@@ -1,7 +1,8 @@
-//! `annulus-load torture`: clients write while nodes are hurt; afterwards everything that was acknowledged must be there.
+//! `annulus-load torture`: clients write under fault injection, and afterwards every acknowledged write must be
+//! present.
 //!
-//! [`workload`] does the writes, [`client`] keeps a connection, [`faults`] hurts nodes by way of [`hook`] and notes in [`reach`]
-//! who could reach whom, [`verify`] reads what is left, [`verdict`] judges it.
+//! [`workload`] makes the writes, [`client`] manages a connection, [`faults`] injects faults through [`hook`] and
+//! records connectivity in [`reach`], [`verify`] reads the final state, and [`verdict`] checks it.
 //!
 //! [`consistency`] is a workload with clients and a verdict of its own. It shares the faults.
 
@@ -36,12 +37,12 @@ use workload::{Attempt, Keys};
 
 /// How long the nodes may take to found their cluster.
 const FOUNDED_PATIENCE: Duration = Duration::from_secs(60);
-/// Between two lines that say how far the run is.
+/// Interval between progress lines.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
-/// How long nodes that are there may take to answer at all.
+/// How long a running node may take to answer PING.
 const PRESENT_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Runs, prints, and says by the exit code whether anything was lost.
+/// Runs the test and prints the report. The exit code shows whether it passed.
 pub fn run(options: &Options) -> Result<ExitCode, Box<dyn std::error::Error>> {
     let unix_ns = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos());
     let unix_ns = u64::try_from(unix_ns)?;
@@ -71,7 +72,7 @@ fn write_json(options: &Options, report: &impl serde::Serialize) -> Result<(), B
     Ok(())
 }
 
-/// Set by SIGINT and SIGTERM: the load ends, and what it did is verified. The second one ends the process.
+/// A flag set by SIGINT or SIGTERM, which ends the load and starts verification. A second signal ends the process.
 fn ended_by_signals() -> Result<Arc<AtomicBool>, String> {
     let ended = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
@@ -127,7 +128,7 @@ fn under_faults<T>(settings: &Settings, shared: &Arc<Shared>, load: impl FnOnce(
         std::thread::spawn(move || driver.run())
     });
     let told = Arc::clone(shared);
-    // It is not waited for: it ends with the run.
+    // The thread is detached; it ends with the run.
     std::thread::spawn(move || tell_progress(&told));
     let result = load();
     let elapsed = shared.epoch.elapsed();
@@ -150,7 +151,7 @@ fn run_clients(settings: &Settings, shared: &Arc<Shared>) -> Vec<Log> {
     logs
 }
 
-/// Says every few seconds how far the load is.
+/// Prints progress every few seconds.
 fn tell_progress(shared: &Shared) {
     let whole_s = shared.end.saturating_duration_since(shared.epoch).as_secs();
     loop {
@@ -163,7 +164,7 @@ fn tell_progress(shared: &Shared) {
     }
 }
 
-/// Verifies, and puts everything together.
+/// Verifies the history and builds the report.
 fn assess(
     settings: &Settings,
     shared: &Shared,
@@ -215,7 +216,7 @@ fn nanoseconds(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).expect("a run is shorter than 500 years")
 }
 
-/// Reads on the way that showed what nobody had sent there, or what was refused.
+/// Counts reads during the run that returned a value that was never sent to their key, or was refused.
 fn invented_reads(logs: &[Log], history: &History) -> u64 {
     let mut known: BTreeMap<Key, BTreeSet<_>> = BTreeMap::new();
     let mut invented = 0;

@@ -1,9 +1,9 @@
-//! One thread: drives its load over a ring of sockets, through the phases of a run.
+//! One thread: drives its load over io_uring through the phases of a run.
 //!
 //! Phases: connect → preload → (all threads wait for each other) → warm-up → measured → last replies → check of all keys.
 //!
-//! Invariant: the ring is never waited for beyond the instant at which the next request is due; close to it the thread looks
-//! instead of sleeping, because the kernel wakes late.
+//! Invariant: the thread never blocks on the ring past the next request's due time. Shortly before that time it
+//! busy-polls, because the kernel wakes it late.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,18 +25,18 @@ use crate::workload::Operation;
 const WAKE_EARLY: Duration = Duration::from_micros(60);
 /// Longest sleep.
 const NAP: Duration = Duration::from_millis(50);
-/// Between two attempts to connect again, and for each.
+/// Interval between reconnection attempts, and the timeout of each.
 const RECONNECT: Duration = Duration::from_millis(100);
 const RECONNECT_PATIENCE: Duration = Duration::from_millis(50);
-/// Requests under way on a connection while every key is written or read once.
+/// Requests in flight per connection during the preload and the final check.
 const SETUP_PIPELINE: usize = 32;
-/// Without any reply for so long, writing or reading every key once is given up.
+/// The preload or final check fails after this long without a reply.
 const SETUP_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Why a thread could not make its load.
+/// A failure of a worker thread.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
-    /// Nobody there.
+    /// The server is unreachable.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
     /// The ring failed.
@@ -55,12 +55,12 @@ pub enum WorkerError {
     Silent,
 }
 
-/// What all threads share.
+/// State shared by all threads.
 #[derive(Clone)]
 pub struct Shared {
-    /// Zero of the steady clock.
+    /// Origin of the monotonic clock.
     pub origin: Instant,
-    /// All threads begin together behind the preload.
+    /// Starts all threads together after the preload.
     pub barrier: Arc<Barrier>,
     /// Seconds that have ended.
     pub seconds: Sender<SecondTally>,
@@ -73,7 +73,7 @@ pub struct Worker {
     endpoints: Endpoints,
     settings: Settings,
     shared: Shared,
-    /// Spent looking at an empty ring.
+    /// Time spent polling an empty ring.
     spun: Duration,
     reconnect_at: Instant,
 }
@@ -86,7 +86,7 @@ impl Worker {
         thread: u32,
         shared: Shared,
     ) -> Result<Self, WorkerError> {
-        // Without it the kernel may wake 50 µs late, which looking instead of sleeping makes up for.
+        // The default timer slack may delay a wake-up by 50 µs. If this call fails, busy-polling compensates.
         let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1));
         let mut worker = Self {
             ring: Ring::new(&RingLimits::PRODUCTION)?,
@@ -106,7 +106,7 @@ impl Worker {
         Ok(worker)
     }
 
-    /// Runs all phases, and gives the load with what it counted.
+    /// Runs all phases and returns the load with its counters.
     pub fn run(mut self) -> Result<Load, WorkerError> {
         let preloaded = if self.settings.preload { self.preload() } else { Ok(()) };
         // The others wait for this thread even if it failed.
@@ -202,7 +202,7 @@ impl Worker {
             self.turn(&mut Source::Nothing, None)?;
         }
         if self.load.pending() > 0 {
-            // Their replies must not be taken for later ones'.
+            // Close the connections, so that late replies are not matched to later requests.
             let there: Vec<_> = self.load.connections().iter().filter_map(|one| one.id).collect();
             there.into_iter().for_each(|id| self.ring.close(id));
             self.load.abandon("unanswered");
@@ -213,11 +213,12 @@ impl Worker {
 
     fn roll(&mut self, at: u64) {
         let seconds = &self.shared.seconds;
-        // Nobody listens once the run was given up.
+        // The receiver is gone if the run was aborted.
         self.load.tally.roll(at, |ended| drop(seconds.send(ended)));
     }
 
-    /// Makes what is due, sends it, and takes what came; waits for that until the next request is due or `until_ns`.
+    /// One event-loop iteration: sends due requests and handles replies, waiting at most until the next due time or
+    /// `until_ns`.
     fn turn(&mut self, source: &mut Source, until_ns: Option<u64>) -> Result<(), WorkerError> {
         self.reconnect();
         let now_ns = self.now_ns();
@@ -261,7 +262,7 @@ impl Worker {
                     let out = std::mem::take(&mut one.out);
                     self.ring.send(id, out);
                 }
-                // What it sends now gives the buffer back, and with it the occasion.
+                // If a send is in flight, its completion schedules the next one.
                 Some(_) | None => {}
             }
         }
@@ -320,7 +321,7 @@ impl Worker {
                 continue;
             }
             let address = self.endpoints.addresses()[one.endpoint];
-            // Where one is refused the others would be too.
+            // If one connection is refused, the others would be too.
             let Ok(socket) = endpoints::connect_within(address, RECONNECT_PATIENCE) else { return };
             let id = self.ring.adopt(socket.into());
             self.load.on_connected(index, id);

@@ -1,7 +1,7 @@
-//! What is asked of the server: the mix of operations, which keys, and how large.
+//! The workload: operation mix, key distribution and sizes.
 //!
-//! The named mixes are those of YCSB where they make sense for a store without scans: a (half updates), b (5 % updates),
-//! c (reads), d (reads of what was inserted last), f (half read-then-write).
+//! The named mixes are the YCSB core workloads (Cooper et al. 2010) that need no scans: a (half updates), b (5 %
+//! updates), c (reads), d (reads of recent inserts), f (half read-modify-write).
 //!
 //! Invariant: with one seed and one thread the sequence of operations and keys is always the same.
 
@@ -9,13 +9,13 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand_distr::{Distribution, Zipf};
 
-/// Of the skewed choices; YCSB's.
+/// YCSB's Zipf exponent.
 const ZIPF_EXPONENT: f64 = 0.99;
-/// Part of the keys that is hot, and part of the operations that go there.
+/// Fraction of the keys that are hot, and fraction of the operations directed at them.
 const HOT_KEYS: f64 = 0.1;
 const HOT_OPERATIONS: f64 = 0.9;
 
-/// What one request does.
+/// The kind of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     /// GET.
@@ -29,10 +29,10 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Every one.
+    /// All operations.
     pub const ALL: [Self; 4] = [Self::Read, Self::Update, Self::Insert, Self::ReadThenWrite];
 
-    /// As reports name it.
+    /// The name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -92,12 +92,12 @@ pub enum Spread {
     Hot,
 }
 
-/// Sizes, both ends included.
+/// An inclusive range of sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sizes {
-    /// Least.
+    /// Minimum.
     pub least: usize,
-    /// Most.
+    /// Maximum.
     pub most: usize,
 }
 
@@ -113,7 +113,7 @@ impl std::str::FromStr for Sizes {
 }
 
 impl Sizes {
-    /// One of them, by a number that may be anything.
+    /// Maps an arbitrary number to a size in the range.
     pub fn pick(self, number: u64) -> usize {
         let span = (self.most - self.least) as u64 + 1;
         self.least + usize::try_from(number % span).expect("no larger than a size")
@@ -130,7 +130,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// A named mix; `gets` is of [`Named::Mixed`], and `spread` overrides the mix' own.
+    /// A named mix. `gets` is the read percentage of [`Named::Mixed`]; `spread` overrides the mix's key distribution.
     pub fn new(named: Named, gets: u32, spread: Option<Spread>) -> Self {
         assert!(gets <= 100, "a share is a percentage");
         let (reads, inserts, read_then_writes, own) = match named {
@@ -171,7 +171,7 @@ pub struct KeyChoice {
 }
 
 impl KeyChoice {
-    /// Among `keys` keys to begin with.
+    /// Starts with `keys` keys.
     pub fn new(workload: &Workload, keys: u64) -> Self {
         assert!(keys > 0, "there is a key");
         let zipf = Zipf::new(keys as f64, ZIPF_EXPONENT).expect("at least one key, and a positive exponent");
@@ -182,7 +182,7 @@ impl KeyChoice {
     pub fn existing(&self, random: &mut StdRng) -> u64 {
         match self.spread {
             Spread::Uniform => random.random_range(0..self.keys),
-            // Spread over all keys, or neighbours in the key space would be hot together.
+            // Scramble the rank, or adjacent keys would be hot together.
             Spread::Zipf => mix(self.rank(random)) % self.keys,
             Spread::Latest => self.keys - 1 - self.rank(random).min(self.keys - 1),
             Spread::Hot => {
@@ -202,13 +202,13 @@ impl KeyChoice {
         self.keys - 1
     }
 
-    /// From 0, the most frequent first.
+    /// Draws a Zipf rank; 0 is the most frequent.
     fn rank(&self, random: &mut StdRng) -> u64 {
         self.zipf.sample(random) as u64 - 1
     }
 }
 
-/// A number that looks random, for each number another (SplitMix64).
+/// A bijective pseudo-random mix (SplitMix64).
 pub fn mix(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(0x9E37_79B9_7F4A_7C15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

@@ -1,7 +1,7 @@
-//! A report as one page of HTML that needs nothing else: no network, no scripts; readable in light and in dark.
+//! Renders a report as one self-contained HTML page, without network access or scripts, for light and dark themes.
 //!
-//! Not a second source of figures: every number is also in the tables, in the words of the text report. Invariant: what
-//! comes from the report is escaped before it enters the page, and a figure without points says so instead of failing.
+//! Every number in a chart is also in the tables, worded as in the text report. Invariant: report text is escaped
+//! before it enters the page, and a chart without points shows a note instead of failing.
 
 use std::fmt::Write;
 
@@ -15,11 +15,11 @@ use super::{Latency, Report, Second};
 
 /// Width and height of a chart, in its own units; the page scales it.
 const SIZE: (u32, u32) = (960, 320);
-/// Of axes and their labels; the style sheet gives it the colour of the page's text.
+/// Colour of axes and labels. The style sheet replaces it with the page's text colour.
 const INK: RGBColor = RGBColor(0x11, 0x11, 0x11);
-/// Of the lines behind a chart.
+/// Colour of grid lines.
 const GRID: RGBColor = RGBColor(0xDD, 0xDD, 0xDC);
-/// Of the lines: on a light page, and what replaces it on a dark one. Further lines begin again.
+/// Line colours for the light and dark themes, reused cyclically.
 const PALETTE: [(RGBColor, RGBColor); 8] = [
     (RGBColor(0x2A, 0x78, 0xD6), RGBColor(0x39, 0x87, 0xE5)),
     (RGBColor(0x1B, 0xAF, 0x7A), RGBColor(0x19, 0x9E, 0x70)),
@@ -30,18 +30,18 @@ const PALETTE: [(RGBColor, RGBColor); 8] = [
     (RGBColor(0x00, 0x83, 0x00), RGBColor(0x2F, 0xA8, 0x2F)),
     (RGBColor(0xE8, 0x7B, 0xA4), RGBColor(0xD5, 0x51, 0x81)),
 ];
-/// Place of red in the palette.
+/// Index of red in the palette.
 const RED: usize = 3;
-/// Points are marked on lines of no more than these: a line of one point would not be seen.
+/// Lines with at most this many points get markers. A line of one point would otherwise be invisible.
 const MARKED_POINTS_MAX: usize = 60;
-/// Rows of the table of seconds; a longer run is whole in its chart and its stored report.
+/// Maximum rows in the per-second table. Charts and the JSON report always cover the whole run.
 const SECONDS_MAX: usize = 3600;
 
-/// Least and most that an axis reaches to: the library searches its labels for ever near the limits of numbers.
+/// Axis limits. Near the limits of `f64` the plotting library loops forever choosing labels.
 const LEAST: f64 = 1e-3;
 const MOST: f64 = 1e12;
 
-/// Why there is no page.
+/// A failure to render the page.
 #[derive(Debug, thiserror::Error)]
 pub enum PageError {
     /// The drawing library refused: a fault of this program.
@@ -49,7 +49,7 @@ pub enum PageError {
     Drawing {
         /// Title of the chart.
         chart: &'static str,
-        /// What the library said.
+        /// The library's error.
         error: DrawingAreaErrorKind<std::io::Error>,
     },
 }
@@ -77,7 +77,7 @@ pub fn render(report: &Report) -> Result<String, PageError> {
     ))
 }
 
-/// What makes the figures doubtful, before them.
+/// Warnings that cast doubt on the figures, shown above them.
 fn warnings(report: &Report) -> String {
     let mut html = String::new();
     if let Some(reason) = &report.generator.limited {
@@ -108,7 +108,7 @@ fn sweep(report: &Report) -> String {
     format!("<h2>Search for the highest rate</h2>\n{}{result}", table(&rows))
 }
 
-/// The figures of both charts over time.
+/// The per-second table behind the two time charts.
 fn seconds(seconds: &[Second]) -> String {
     if seconds.is_empty() {
         return String::new();
@@ -143,14 +143,14 @@ struct Line {
     name: String,
     /// Index into [`PALETTE`].
     color: usize,
-    /// Points in pieces: a line does not lead over seconds without a figure.
+    /// Points in segments. The line breaks at seconds without data.
     pieces: Vec<Vec<(f64, f64)>>,
 }
 
 /// A chart without its lines.
 struct Frame<'a> {
     title: &'static str,
-    /// Below the horizontal axis, which every chart has explained.
+    /// Title of the horizontal axis.
     x_title: &'static str,
     x_label: &'a dyn Fn(&f64) -> String,
     y_label: &'a dyn Fn(&f64) -> String,
@@ -158,7 +158,7 @@ struct Frame<'a> {
 
 fn latency_over_time(seconds: &[Second]) -> Result<String, PageError> {
     let line = |name: &str, color, figure: fn(&Second) -> f64| {
-        // No answers, no latency: zero has no place on a logarithmic axis.
+        // A second without replies has latency zero, which a logarithmic axis cannot show.
         let points = seconds.iter().map(|second| (second.at, figure(second))).filter(|(_, us)| is_drawable(*us));
         Line { name: name.to_owned(), color, pieces: pieces(points) }
     };
@@ -176,7 +176,7 @@ fn latency_over_time(seconds: &[Second]) -> Result<String, PageError> {
 
 fn percentile_curve(report: &Report) -> Result<String, PageError> {
     let line = |(color, (name, latency)): (usize, (&str, &Latency))| {
-        // The slowest of n is one in n: the last point of a curve, at 100 %, stands there instead of at infinity.
+        // Plot the 100th percentile of n samples at "one in n" rather than at infinity.
         let one_in = |percentile: f64| (1.0 / (1.0 - percentile / 100.0)).clamp(1.0, (latency.count as f64).max(1.0));
         let points = latency.curve.iter().map(|(percentile, us)| (one_in(*percentile), *us));
         let points: Vec<_> = points.filter(|(x, us)| is_drawable(*x) && is_drawable(*us)).collect();
@@ -215,7 +215,7 @@ where
     Y::CoordDescType: Ranged<ValueType = f64> + ValueFormatter<f64>,
 {
     let svg = draw(frame, x, y, lines).map_err(|error| PageError::Drawing { chart: frame.title, error })?;
-    // Inside HTML the name space is implied; without it the page names no address at all.
+    // HTML implies the SVG namespace. Removing it leaves the page without any URL.
     let svg = svg.replacen(
         " xmlns=\"http://www.w3.org/2000/svg\"",
         &format!(" role=\"img\" aria-label=\"{}\"", frame.title),
@@ -262,12 +262,12 @@ fn without_points(title: &str) -> String {
     format!("<h2>{title}</h2>\n<p>Nothing was measured.</p>\n")
 }
 
-/// Whether a logarithmic axis has a place for it: above zero, and no nonsense of a damaged file.
+/// Whether a logarithmic axis can show the value: positive, and not an absurd number from a damaged file.
 fn is_drawable(value: f64) -> bool {
     (LEAST..=MOST).contains(&value)
 }
 
-/// Cut where a second is missing.
+/// Splits the points wherever a second is missing.
 fn pieces(points: impl Iterator<Item = (u64, f64)>) -> Vec<Vec<(f64, f64)>> {
     let mut pieces: Vec<Vec<(f64, f64)>> = Vec::new();
     let mut next = None;
@@ -309,7 +309,7 @@ fn seconds_at(at: u64) -> f64 {
     (at as f64).min(MOST)
 }
 
-/// A number without digits that say nothing.
+/// Formats a number with at most three decimals.
 fn short(number: &f64) -> String {
     format!("{}", (number * 1000.0).round() / 1000.0)
 }
@@ -369,12 +369,12 @@ fn style() -> String {
     )
 }
 
-/// As the library writes it.
+/// Formats a colour as the plotting library does.
 fn hex(color: RGBColor) -> String {
     format!("#{:02X}{:02X}{:02X}", color.0, color.1, color.2)
 }
 
-/// What of the style sheet does not depend on the palette.
+/// The part of the style sheet that does not depend on the palette.
 const STYLE: &str = "\
 body{background:var(--page);color:var(--ink);font:15px/1.5 system-ui,sans-serif;max-width:1000px;margin:2rem auto;padding:0 1rem}
 h1{font-size:1.4rem;overflow-wrap:anywhere} h2{font-size:1.1rem;margin:2rem 0 .25rem}

@@ -1,20 +1,20 @@
-//! A report for a terminal, and the words and figures that the page and the comparison share with it.
+//! The terminal report, and the formatting that it shares with the HTML page and the comparison.
 //!
-//! Not the stored form. Invariant: whatever came from a server or from a file is printed without control characters, and
-//! nothing that makes the figures doubtful (a limited generator, failed checks, errors) is left out.
+//! This is not the stored format. Invariant: text from a server or a file is printed without control characters, and
+//! every caveat (a limited generator, failed checks, errors) is printed.
 
 use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::{Latency, Report, Step, Verification};
 
-/// Stands where there is nothing to say.
+/// Placeholder for a missing value.
 pub const NOTHING: &str = "–";
 /// Heads of the columns of [`latency_cells`].
 pub const LATENCY_HEADS: [&str; 7] = ["count", "p50", "p90", "p99", "p99.9", "p99.99", "max"];
 /// Heads of the columns of [`step_cells`].
 pub const STEP_HEADS: [&str; 7] = ["rate", "throughput", "p50", "p99", "p99.9", "errors", "result"];
-/// Where an operation has no name of its own: the row of all of them.
+/// Label of the row that covers all operations.
 pub const ALL: &str = "all";
 /// Columns before a value: the longest label and two spaces.
 const LABEL_WIDTH: usize = 14;
@@ -42,7 +42,7 @@ pub fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
     sweep_result(report).map_or(Ok(()), |line| writeln!(out, "{line}"))
 }
 
-/// What was run: label and value.
+/// The run's settings, as labels and values.
 pub fn settings(report: &Report) -> Vec<(&'static str, String)> {
     let rate = report.rate.map(|rate| format!(" at {}", per_second(rate))).unwrap_or_default();
     let load = format!(
@@ -62,7 +62,7 @@ pub fn settings(report: &Report) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// What came of it: label and value. The latencies have their own table.
+/// The run's results, as labels and values. Latencies have their own table.
 pub fn results(report: &Report) -> Vec<(&'static str, String)> {
     let answered = match report.due {
         0 => String::new(),
@@ -95,7 +95,7 @@ fn errors(report: &Report) -> String {
     if kinds.is_empty() { total } else { format!("{total}: {}", kinds.join(", ")) }
 }
 
-/// Whether the store broke a promise.
+/// Whether verification found mismatches or lost writes.
 pub fn failed(found: &Verification) -> bool {
     found.mismatches > 0 || found.lost > 0
 }
@@ -150,13 +150,13 @@ pub fn step_cells(step: &Step) -> Vec<String> {
     ]
 }
 
-/// The step with the highest rate that met the target; a rate that the client could not make is none.
+/// The step with the highest rate that met the target, excluding generator-limited steps.
 pub fn highest_met(report: &Report) -> Option<&Step> {
     let met = report.sweep.iter().filter(|step| step.met && !step.generator_limited);
     met.max_by(|a, b| a.rate.total_cmp(&b.rate))
 }
 
-/// What the sweep found, if there was one with a target.
+/// The result of the sweep, if there was one with a target.
 pub fn sweep_result(report: &Report) -> Option<String> {
     let slo = latency(report.slo_us.filter(|_| !report.sweep.is_empty())?);
     Some(match highest_met(report) {
@@ -165,7 +165,7 @@ pub fn sweep_result(report: &Report) -> Option<String> {
     })
 }
 
-/// Writes rows whose first column stands left and whose other columns stand right.
+/// Writes a table with the first column left-aligned and the others right-aligned.
 pub fn write_table(out: &mut impl Write, rows: &[Vec<String>]) -> io::Result<()> {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
@@ -180,7 +180,7 @@ pub fn write_table(out: &mut impl Write, rows: &[Vec<String>]) -> io::Result<()>
     Ok(())
 }
 
-/// A latency of so many microseconds with its unit: µs below 10 ms, ms from there.
+/// Formats a latency given in microseconds: as µs below 10 ms, else as ms.
 pub fn latency(us: f64) -> String {
     match us {
         _ if !us.is_finite() => NOTHING.to_owned(),
@@ -191,7 +191,7 @@ pub fn latency(us: f64) -> String {
     }
 }
 
-/// A number with its thousands apart.
+/// Formats a number with thousands separators.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -204,7 +204,7 @@ pub fn count(number: u64) -> String {
     text
 }
 
-/// A number and what it counts.
+/// A number followed by a singular or plural noun.
 fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
@@ -219,12 +219,12 @@ pub fn per_second(rate: f64) -> String {
     }
 }
 
-/// A share of 1.
+/// Formats a fraction as a percentage.
 pub fn percent(share: f64) -> String {
     format!("{:.0} %", share * 100.0)
 }
 
-/// The text without control characters: a server's words must not steer the terminal.
+/// Escapes control characters, so that a server's text cannot control the terminal.
 pub fn printable(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -233,7 +233,7 @@ pub fn printable(text: &str) -> String {
     clean
 }
 
-/// Date and time in UTC, to the second. A time after the year 9999, which only a damaged report has, is shown as its end.
+/// Formats a UTC time to the second. Times after the year 9999, which only damaged reports have, are clamped.
 pub fn utc(unix_ms: u64) -> String {
     const LAST_SECOND: u64 = 253_402_300_799;
     let time = UNIX_EPOCH + Duration::from_secs((unix_ms / 1000).min(LAST_SECOND));

@@ -1,6 +1,6 @@
-//! One client: a thread with one connection at a time, tied to one node while that answers.
+//! One client: a thread with one connection, which stays on its node while that node replies.
 //!
-//! Invariant: one request is under way at a time, and every request that was due is counted once.
+//! Invariant: one request is in flight at a time, and every due request is counted once.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,20 +16,20 @@ use super::history::{History, Kind};
 use super::workload::{Attempt, Keys, Own, Turn};
 use crate::schedule::{Arrivals, Schedule};
 
-/// How long a connection may take; nodes are near.
+/// Connect timeout. It is short because the nodes are nearby.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(250);
-/// A node that did not answer is not tried again for so long, unless all are like that.
+/// A node that timed out is tried last for this long.
 const AVOIDED: Duration = Duration::from_secs(2);
-/// Waits between rounds of connecting, doubled from the least to the most.
+/// Bounds of the exponential back-off between rounds of connecting.
 const BACK_OFF_LEAST: Duration = Duration::from_millis(20);
 const BACK_OFF_MOST: Duration = Duration::from_secs(1);
 
-/// What all clients share.
+/// State shared by all clients.
 #[derive(Debug)]
 pub struct Shared {
     /// The nodes.
     pub endpoints: Vec<SocketAddr>,
-    /// What is tried.
+    /// The workloads to run.
     pub kinds: Vec<Kind>,
     /// Keys in use.
     pub keys: Keys,
@@ -37,19 +37,19 @@ pub struct Shared {
     pub epoch: Instant,
     /// When it ends.
     pub end: Instant,
-    /// How long a client waits for an answer.
+    /// Reply timeout.
     pub patience: Duration,
-    /// Attempts a second of each client; `None` = as fast as answers come.
+    /// Attempts per second per client; `None` for a closed loop.
     pub rate: Option<f64>,
-    /// Clients never go to another node than their own.
+    /// Clients never fail over to another node.
     pub stays: bool,
     /// Set when the run is over early, by a signal too.
     pub stopped: Arc<AtomicBool>,
-    /// Attempts made so far, and at most.
+    /// Attempts made so far.
     pub attempts: AtomicU64,
-    /// See `attempts`.
+    /// Maximum number of attempts.
     pub attempts_max: u64,
-    /// Of everything random.
+    /// Random seed.
     pub seed: u64,
 }
 
@@ -65,37 +65,37 @@ impl Shared {
 /// One request, in nanoseconds since the run began.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Made {
-    /// Of what.
+    /// Its workload.
     pub kind: Kind,
     /// Read or write.
     pub attempt: Attempt,
     /// When it was due.
     pub due_ns: u64,
-    /// When its client, which may have had to wait for an answer before, took it up.
+    /// When the client started it, possibly after waiting for an earlier reply.
     pub begun_ns: u64,
     /// When it ended.
     pub done_ns: u64,
-    /// Why it was not done; `None` when it was.
+    /// Why it failed; `None` on success.
     pub failure: Option<Failure>,
 }
 
 impl Made {
-    /// Whether it was done.
+    /// Whether it succeeded.
     pub fn is_done(&self) -> bool {
         self.failure.is_none()
     }
 }
 
-/// What one client did and met.
+/// One client's record of the run.
 #[derive(Debug, Default)]
 pub struct Log {
     /// Writes by key.
     pub history: History,
     /// Its own keys, and what it read.
     pub own: Own,
-    /// Every read and write, and every attempt that found no node as a write.
+    /// Every read and write. An attempt that found no node counts as a write.
     pub made: Vec<Made>,
-    /// The node that it was tied to, from each instant on.
+    /// Each time at which the client changed node, and the new node.
     pub nodes: Vec<(u64, usize)>,
     /// Failed attempts by kind.
     pub errors: BTreeMap<String, u64>,
@@ -162,7 +162,7 @@ impl Client {
         }
     }
 
-    /// False when the run is over before.
+    /// Sleeps until `due_ns`. Returns false if the run ends first.
     fn sleep_until(&self, due_ns: u64) -> bool {
         let due = self.shared.epoch + Duration::from_nanos(due_ns);
         if due >= self.shared.end {
@@ -194,8 +194,8 @@ impl Client {
         }
     }
 
-    /// Makes an attempt over the connection that there is. A write that follows from a read is due when that is done, which
-    /// then counts for itself.
+    /// Makes an attempt on the current connection. A read-modify-write counts as two requests, and its write is due
+    /// when its read completes.
     fn converse(&mut self, made: &mut Made) -> Result<(), Failure> {
         let mut turn = Turn {
             conversation: self.conversation.as_mut().expect("it is connected"),
@@ -220,7 +220,7 @@ impl Client {
         result
     }
 
-    /// Makes sure of a connection: the home node first, then the others in their order.
+    /// Connects if necessary: to the home node first, then to the others in order.
     fn connect(&mut self) -> Result<(), Failure> {
         if self.conversation.is_some() {
             return Ok(());
@@ -247,7 +247,7 @@ impl Client {
         Err(Failure::NotConnected)
     }
 
-    /// The node that it is tied to.
+    /// The client's current node.
     fn node(&self) -> usize {
         self.log.nodes.last().expect("it begins with its home").1
     }

@@ -1,7 +1,6 @@
-//! One blocking connection to a node: a command out, its answer in, within a time.
+//! A blocking request-reply connection to a node, with deadlines.
 //!
-//! Invariant: a conversation that has failed is not used again, because an answer that comes late would be taken for that of
-//! the next command.
+//! Invariant: a failed connection is not reused, because a late reply would be mistaken for that of the next command.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,9 +10,9 @@ use crate::content::head;
 use crate::endpoints::connect_within;
 use crate::reply::{self, Reply};
 
-/// Bytes of one answer at most.
+/// Maximum size of a reply.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Errors that say that nothing was done. Whatever else a node answers leaves a doubt.
+/// Error codes that guarantee that the command had no effect. Any other error leaves it in doubt.
 const REFUSALS: [&str; 12] = [
     "BUSY",
     "CLUSTERDOWN",
@@ -36,7 +35,7 @@ pub struct Conversation {
     received: Vec<u8>,
 }
 
-/// What a node said.
+/// A successful reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// `+OK` and its like.
@@ -47,40 +46,40 @@ pub enum Answer {
     Bulk(Vec<u8>),
     /// No value.
     Null,
-    /// An array of values; what is no value in it is left out.
+    /// An array of strings. Other elements are omitted.
     Values(Vec<Vec<u8>>),
 }
 
-/// Why there is no answer that says "done".
+/// The ways in which a command can fail.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// Nothing was done; the first word says why.
+    /// The command had no effect. Holds the error code.
     #[error("{0}")]
     Refused(String),
-    /// It may have been done; the first word says why.
+    /// The command may have taken effect. Holds the error code.
     #[error("{0}")]
     InDoubt(String),
-    /// No answer in time. The conversation is over.
+    /// The reply timed out. The connection is unusable.
     #[error("timeout")]
     Timeout,
-    /// The connection broke. The conversation is over.
+    /// The connection broke.
     #[error("disconnected")]
     Disconnected,
-    /// No node takes a connection.
+    /// No node accepts a connection.
     #[error("not-connected")]
     NotConnected,
-    /// Bytes that are no answer. The conversation is over.
+    /// The reply is malformed. The connection is unusable.
     #[error("malformed")]
     Malformed,
 }
 
 impl Failure {
-    /// True when the connection must be left.
+    /// True if the connection must be closed.
     pub fn ends_conversation(&self) -> bool {
         !matches!(self, Self::Refused(_) | Self::InDoubt(_))
     }
 
-    /// True when nothing can have been done.
+    /// True if the command certainly had no effect.
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::NotConnected)
     }
@@ -100,7 +99,7 @@ impl Failure {
 }
 
 impl Conversation {
-    /// Connects within a time.
+    /// Connects with a timeout.
     pub fn open(address: SocketAddr, patience: Duration) -> io::Result<Self> {
         Ok(Self { stream: connect_within(address, patience)?, received: Vec::new() })
     }
@@ -132,7 +131,7 @@ impl Conversation {
             return Err(Failure::Malformed);
         }
         let left = Self::left(deadline)?;
-        // Cleared for every read, and nearly all answers are short.
+        // The buffer is small because it is zeroed for every read, and nearly all replies are short.
         let mut part = [0; 4 << 10];
         let read = self.stream.set_read_timeout(Some(left)).and_then(|()| self.stream.read(&mut part));
         match read {

@@ -1,6 +1,6 @@
-//! The fault driver: kills, pauses, cuts and slows nodes of a local cluster at random, and says when.
+//! The fault driver: randomly kills, pauses, partitions and slows nodes of a local cluster, and records when.
 //!
-//! Invariant: [`Reach`] has a fault before the fault begins, and loses it after it has ended and its node answers again.
+//! Invariant: [`Reach`] records a fault from before it begins until it has ended and its node replies again.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,10 +18,10 @@ use super::reach::Reach;
 
 /// How long a node may take to answer after its fault has ended.
 const RETURN_PATIENCE: Duration = Duration::from_secs(60);
-/// How late a slow node's bytes are.
+/// Range of the delay added to a slow node's links.
 const SLOW_MS: std::ops::Range<u64> = 20..200;
 
-/// What can go wrong with a node.
+/// A fault that can be injected into a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     Kill,
@@ -58,10 +58,10 @@ impl Fault {
     }
 }
 
-/// What was done.
+/// The fault driver's result.
 #[derive(Debug, Default)]
 pub struct Done {
-    /// How often each fault.
+    /// How often each fault was injected.
     pub counts: BTreeMap<&'static str, u64>,
     /// Why it ended early, if it did.
     pub failure: Option<String>,
@@ -81,13 +81,13 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// At most `at_once` nodes are hurt at a time.
+    /// At most `at_once` nodes are faulty at a time.
     pub fn new(hook: Hook, shared: Arc<Shared>, reach: Arc<Mutex<Reach>>, interval: Duration, at_once: usize) -> Self {
         let random = StdRng::seed_from_u64(shared.seed.rotate_left(17) ^ 0xFA);
         Self { hook, shared, reach, interval, at_once, random, active: Vec::new(), done: Done::default() }
     }
 
-    /// Hurts and heals until the run is over, then heals all that is left.
+    /// Injects and heals faults until the run is over, then heals the remaining ones.
     pub fn run(mut self) -> Done {
         let result = self.drive();
         let healed = self.heal_all();
@@ -133,7 +133,7 @@ impl Driver {
         answers(self.shared.endpoints[node], RETURN_PATIENCE);
         self.active.remove(index);
         self.note(node, fault, false);
-        // A cut of a node also cuts others from it: what is still in force is said again.
+        // Healing a node restores links that another active cut may share, so record the active faults again.
         for (node, fault) in self.active.clone() {
             self.note(node, fault, true);
         }

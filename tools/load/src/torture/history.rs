@@ -1,6 +1,6 @@
-//! What clients did to the keys: every write, what it had seen, when it was under way, and how it ended.
+//! The history of all writes: each write's causal context, time interval and outcome.
 //!
-//! Invariant: an identifier is given out once, so a value that is read names the one write that made it.
+//! Invariant: identifiers are unique, so a value that is read identifies the write that produced it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,10 +23,10 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Every one.
+    /// All kinds.
     pub const ALL: [Self; 4] = [Self::Set, Self::Siblings, Self::Register, Self::Delete];
 
-    /// As reports and keys name it.
+    /// The name in reports and keys.
     pub fn name(self) -> &'static str {
         match self {
             Self::Set => "set",
@@ -37,12 +37,12 @@ impl Kind {
     }
 }
 
-/// One key. After some writes the next generation takes its place: only the end of a key is compared.
+/// One key. Only a key's final state is checked, so the next generation replaces it after a few writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    /// Which promise is tried at it.
+    /// The workload that uses it.
     pub kind: Kind,
-    /// Which of the keys that are in use at a time.
+    /// Index among the keys in use at one time.
     pub slot: u32,
     /// How many keys had this slot before.
     pub generation: u32,
@@ -55,7 +55,7 @@ impl Key {
     }
 }
 
-/// Which write of which client.
+/// Identifies a write by its client and number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id {
     /// The client's number.
@@ -79,12 +79,12 @@ impl FromStr for Id {
     }
 }
 
-/// One sibling as it was read: the identifiers in it, or bytes that none of us wrote.
+/// A sibling as read: the identifiers in it, or bytes that no client wrote.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sibling {
-    /// In the order in which they stand.
+    /// The identifiers, in stored order.
     Ids(Vec<Id>),
-    /// Cut, damaged, or somebody else's.
+    /// A truncated, corrupted or foreign value.
     Foreign(Vec<u8>),
 }
 
@@ -107,7 +107,7 @@ impl Sibling {
     }
 }
 
-/// The value that holds `ids`; it names its key, so that it is recognised under another one.
+/// Encodes a value that holds `ids`. It names its key, so that a misplaced value is detected.
 pub fn value<'a>(key: Key, ids: impl IntoIterator<Item = &'a Id>) -> Vec<u8> {
     let mut text = prefix(key);
     ids.into_iter().for_each(|id| text.push_str(&format!(" {id}")));
@@ -121,26 +121,26 @@ fn prefix(key: Key) -> String {
 /// How a write ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// The store promised to keep it.
+    /// The store acknowledged it.
     Acknowledged,
-    /// The store said that nothing was done.
+    /// The store reported that it had no effect.
     Refused,
-    /// Nobody knows: no answer came, or one that says so.
+    /// The outcome is unknown: there was no reply, or an indeterminate error.
     InDoubt,
 }
 
 /// One write or delete of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
-    /// What it put there; `None` for a delete.
+    /// The identifier written; `None` for a delete.
     pub id: Option<Id>,
-    /// What it is bound to replace: what its context had seen, or the write before it on the same connection.
+    /// The writes that it must supersede: those in its context, or the previous write on the same connection.
     pub seen: Vec<Id>,
-    /// Without a context: it may replace whatever its coordinator held, beside `seen`.
+    /// It has no context, so besides `seen` it may supersede any version that its coordinator held.
     pub is_blind: bool,
-    /// Its connection, which no other client has and none had before.
+    /// Its connection's id, unique within the run.
     pub connection: u64,
-    /// When it left, nanoseconds since the run began.
+    /// Send time, in nanoseconds since the run began.
     pub began_ns: u64,
     /// When its answer came; [`NEVER`] for a write in doubt.
     pub ended_ns: u64,
@@ -161,7 +161,7 @@ impl History {
         self.writes.entry(key).or_default().push(write);
     }
 
-    /// Adds what another client did.
+    /// Merges another client's history.
     pub fn absorb(&mut self, other: Self) {
         for (key, writes) in other.writes {
             self.writes.entry(key).or_default().extend(writes);
@@ -173,7 +173,7 @@ impl History {
         self.writes.keys().copied()
     }
 
-    /// The writes of a key, those of a client in their order.
+    /// The writes of a key. Each client's writes are in order.
     pub fn of(&self, key: Key) -> &[Write] {
         self.writes.get(&key).map_or(&[], Vec::as_slice)
     }

@@ -1,4 +1,4 @@
-//! The control of `annulus dev`: one line asks for a fault or its end, one line answers.
+//! A client of the control port of `annulus dev`. One line injects or heals a fault, and one line replies.
 //!
 //! Invariant: a fault that is answered with `ok` is in force.
 
@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-/// Restarting a node takes longest.
+/// Timeout, long enough for the slowest command: restarting a node.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What `dev.json` says; the rest of it is for others.
+/// The fields of `dev.json` that this tool needs.
 #[derive(Debug, Clone, Deserialize)]
 struct State {
     control: SocketAddr,
@@ -25,13 +25,13 @@ struct Node {
     listen: SocketAddr,
 }
 
-/// A local cluster that can be hurt.
+/// A local cluster that accepts fault injection.
 #[derive(Debug, Clone)]
 pub struct Hook {
     state: State,
 }
 
-/// Why nothing can be hurt.
+/// A failure to control the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum HookError {
     /// No such directory, or no cluster in it.
@@ -39,23 +39,23 @@ pub enum HookError {
     State {
         /// Which file.
         path: PathBuf,
-        /// What the system or the parser says.
+        /// The I/O or parse error.
         error: io::Error,
     },
-    /// Nobody listens, or nothing came back.
+    /// The control port refused the connection or did not reply.
     #[error("`annulus dev` at {control} does not answer: {error}")]
     Silent {
-        /// Where.
+        /// The control address.
         control: SocketAddr,
-        /// What the system says.
+        /// The I/O error.
         error: io::Error,
     },
     /// It refused.
     #[error("`annulus dev` refuses `{command}`: {answer}")]
     Refused {
-        /// What was asked.
+        /// The command.
         command: String,
-        /// Its words.
+        /// The reply.
         answer: String,
     },
 }
@@ -73,7 +73,7 @@ impl Hook {
         self.state.nodes.iter().map(|node| node.listen).collect()
     }
 
-    /// Asks for one thing, such as `kill 2`, and waits until it is done.
+    /// Sends one command, such as `kill 2`, and waits until it is done.
     pub fn ask(&self, command: &str) -> Result<(), HookError> {
         let control = self.state.control;
         let answer = self.exchange(command).map_err(|error| HookError::Silent { control, error })?;

@@ -1,6 +1,6 @@
-//! The command line of `annulus-load torture`, and the settings that it means.
+//! Parses the command line of `annulus-load torture` into settings.
 //!
-//! Invariant: whatever cannot be is refused here, by the name of the option, before anything is sent.
+//! Invariant: an invalid option is rejected here, by name, before anything is sent.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use super::history::Kind;
 use super::hook::Hook;
 use crate::endpoints::resolve;
 
-/// Most of each.
+/// Upper limits of the options.
 const CLIENTS_MAX: u32 = 1000;
 const KEYS_MAX: u32 = 100_000;
 const ATTEMPTS_MAX: u64 = 5_000_000;
@@ -134,40 +134,40 @@ pub struct Options {
     pub json: Option<PathBuf>,
 }
 
-/// What the options mean together.
+/// The validated options.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// Every node.
     pub endpoints: Vec<SocketAddr>,
-    /// What can hurt them, the mean time between two changes, and how many at a time.
+    /// The fault injection hook, the mean time between changes, and the maximum number of concurrent faults.
     pub faults: Option<(Hook, Duration, usize)>,
-    /// What is tried, each once.
+    /// The workloads to run, without duplicates.
     pub kinds: Vec<Kind>,
     /// The consistency workload, which runs instead of `kinds`.
     pub consistency: Option<consistency::Settings>,
-    /// Of load.
+    /// Duration of the load.
     pub length: Duration,
-    /// Threads.
+    /// Number of client threads.
     pub clients: u32,
-    /// In use at a time, of each kind.
+    /// Keys in use at a time, per workload.
     pub keys: u32,
-    /// Of one client, a second.
+    /// Attempts per second per client.
     pub rate: Option<f64>,
     /// Attempts at most.
     pub attempts_max: u64,
-    /// For one answer.
+    /// Reply timeout.
     pub patience: Duration,
     /// Clients stay with their node.
     pub stays: bool,
     /// W.
     pub write_quorum: usize,
-    /// Between clocks.
+    /// Maximum clock skew.
     pub skew: Duration,
-    /// After a node could not reach enough others.
+    /// Time after a node regains a write quorum during which its failures are counted separately.
     pub grace: Duration,
-    /// For the nodes to agree.
+    /// Time allowed for the nodes to converge.
     pub settle: Duration,
-    /// Of everything random.
+    /// Random seed.
     pub seed: u64,
 }
 
@@ -179,7 +179,7 @@ fn within<T: PartialOrd + std::fmt::Display>(option: &str, value: T, least: T, m
 }
 
 impl Options {
-    /// Checks them, and finds the nodes.
+    /// Validates the options and resolves the nodes.
     pub fn settings(&self, unix_ns: u64) -> Result<Settings, Box<dyn std::error::Error>> {
         let hook = self.dev.as_deref().map(Hook::read).transpose()?;
         let mut endpoints = Vec::new();

@@ -1,9 +1,9 @@
-//! Which nodes could reach enough others, and when: what the fault driver did, as a function of time.
+//! A timeline of the injected faults, and of which nodes could reach a write quorum.
 //!
-//! Invariant: a node counts as cut off from the instant before a fault begins until the instant after it ended, so that an
-//! attempt which met the fault is never taken for one that did not.
+//! Invariant: a fault's recorded interval contains its true interval, so an attempt that the fault affected is never
+//! counted as unaffected.
 
-/// What is told of an instant at which all is well.
+/// The description of a time without faults.
 const NOBODY_HURT: &str = "no node is hurt";
 
 /// How each node is connected at one instant.
@@ -20,12 +20,12 @@ impl Links {
         Self { up: vec![true; nodes], cut: vec![vec![false; nodes]; nodes] }
     }
 
-    /// A node runs, or does not.
+    /// Marks a node as up or down.
     pub fn set_up(&mut self, node: usize, is_up: bool) {
         self.up[node] = is_up;
     }
 
-    /// Cuts, or mends, what goes from this node to all others, or what comes from them.
+    /// Cuts or restores a node's outbound links, inbound links, or both.
     pub fn set_cut(&mut self, node: usize, outwards: bool, inwards: bool, is_cut: bool) {
         for other in (0..self.up.len()).filter(|other| *other != node) {
             if outwards {
@@ -37,7 +37,7 @@ impl Links {
         }
     }
 
-    /// Whether `node` runs and has `wanted` running nodes that it can talk with both ways, itself among them.
+    /// Whether `node` is up and has two-way links to `wanted` running nodes, including itself.
     pub fn reaches(&self, node: usize, wanted: usize) -> bool {
         let talks = |other: usize| self.up[other] && !self.cut[node][other] && !self.cut[other][node];
         self.up[node] && (0..self.up.len()).filter(|other| *other == node || talks(*other)).count() >= wanted
@@ -47,15 +47,15 @@ impl Links {
 /// The links over time.
 #[derive(Debug, Clone)]
 pub struct Reach {
-    /// From each instant on, nanoseconds since the run began; ascending.
+    /// Each change of the links with its time, in nanoseconds since the run began; ascending.
     spans: Vec<(u64, Links)>,
-    /// The same for what was done to nodes, in words.
+    /// A similar timeline of fault descriptions.
     hurt: Vec<(u64, String)>,
     wanted: usize,
 }
 
 impl Reach {
-    /// Sound from the beginning; a write needs `wanted` nodes.
+    /// Starts without faults. A write needs `wanted` nodes.
     pub fn new(nodes: usize, wanted: usize) -> Self {
         Self { spans: vec![(0, Links::sound(nodes))], hurt: vec![(0, NOBODY_HURT.to_owned())], wanted }
     }
@@ -71,19 +71,19 @@ impl Reach {
         self.spans.push((at_ns, links));
     }
 
-    /// From `at_ns` on this is what nodes suffer from, each in words.
+    /// Records the descriptions of the faults active from `at_ns` on.
     pub fn tell(&mut self, at_ns: u64, hurt: &[String]) {
         self.hurt.push((at_ns, if hurt.is_empty() { NOBODY_HURT.to_owned() } else { hurt.join(", ") }));
     }
 
-    /// What nodes suffered from at an instant, and since when, in nanoseconds since the run began.
+    /// The faults active at `at_ns`, and since when, in nanoseconds since the run began.
     pub fn hurt_at(&self, at_ns: u64) -> (u64, &str) {
         let (since, hurt) = &self.hurt[self.hurt.partition_point(|(since, _)| *since <= at_ns).max(1) - 1];
         (*since, hurt)
     }
 
-    /// Whether every node that a client was tied to within `from..=to` reached enough others all the time. `nodes` says from
-    /// which instant on it was tied to which.
+    /// Whether a client's node could reach a write quorum throughout `from..=to`. `nodes` lists when the client moved
+    /// to which node.
     pub fn holds(&self, nodes: &[(u64, usize)], from: u64, to: u64) -> bool {
         let node_at = |at: u64| nodes[nodes.partition_point(|(since, _)| *since <= at).saturating_sub(1)].1;
         let links_at = |at: u64| &self.spans[self.spans.partition_point(|(since, _)| *since <= at).max(1) - 1].1;
@@ -93,7 +93,7 @@ impl Reach {
         instants.all(|at| links_at(at).reaches(node_at(at), self.wanted))
     }
 
-    /// The share of the time, over all nodes, in which a node reached enough others.
+    /// The fraction of the time in which a node could reach a write quorum, averaged over all nodes.
     pub fn share(&self, until_ns: u64) -> f64 {
         let nodes = self.last().up.len();
         let mut covered = 0;

@@ -1,6 +1,6 @@
-//! What a torture found out, for people and as JSON.
+//! The result of a torture run, as text and as JSON.
 //!
-//! Invariant: whatever makes a run worth nothing (nothing acknowledged, nothing compared) fails it as loudly as a loss.
+//! Invariant: a vacuous run (nothing acknowledged or nothing compared) fails, like one that lost data.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -18,11 +18,11 @@ use crate::report::text::write_table;
 
 /// A write is available when it is answered within this.
 const AVAILABLE_NS: u64 = 1_000_000_000;
-/// A client that takes an attempt up so late was held up by an earlier one; less is the scheduler's.
+/// An attempt that starts later than this was blocked by an earlier one. A shorter delay is scheduling noise.
 const PUNCTUAL_NS: u64 = 5_000_000;
-/// Attempts that were not done in time and are told one by one.
+/// Maximum number of late or failed attempts that are listed.
 const EXAMPLES_MAX: usize = 100;
-/// What the authors of the design report, in percent, of requests answered in time over two years.
+/// The percentage of requests answered in time over two years, as the Dynamo paper reports it (DeCandia et al. 2007).
 const PAPER_PERCENT: f64 = 99.9995;
 
 /// One run.
@@ -30,7 +30,7 @@ const PAPER_PERCENT: f64 = 99.9995;
 pub struct Report {
     /// Name in the keys of this run.
     pub run: String,
-    /// Everything random followed from it.
+    /// Random seed.
     pub seed: u64,
     /// Seconds of load.
     pub elapsed_s: f64,
@@ -38,13 +38,13 @@ pub struct Report {
     pub clients: u32,
     /// Nodes.
     pub nodes: usize,
-    /// How often each fault was made.
+    /// How often each fault was injected.
     pub faults: BTreeMap<&'static str, u64>,
     /// Why the fault driver gave up, if it did.
     pub fault_driver: Option<String>,
     /// By workload.
     pub verdicts: BTreeMap<&'static str, Verdict>,
-    /// Reads during the run that showed something which was never written there.
+    /// Reads during the run that returned a value never written to their key.
     pub invented_reads: u64,
     /// Reads during the run that were checked.
     pub reads_checked: u64,
@@ -52,41 +52,41 @@ pub struct Report {
     pub answers_compared: u64,
     /// Seconds until all nodes agreed; `None` = they never did.
     pub agreed_after_s: Option<f64>,
-    /// Of writes.
+    /// Write availability.
     pub availability: Availability,
-    /// Of reads, those from which a write follows among them.
+    /// Read availability, including the reads of read-modify-writes.
     pub read_availability: Availability,
     /// Failed attempts by kind.
     pub errors: BTreeMap<String, u64>,
     /// Connections that were made anew.
     pub reconnects: u64,
-    /// Longest time between two writes that were done, by client, milliseconds.
+    /// Each client's longest gap between successful writes, in milliseconds.
     pub longest_gap_ms: Vec<f64>,
-    /// Microseconds from when a write was due; of those that were done.
+    /// Latency of successful writes in microseconds, from their due time.
     pub writes: Latency,
-    /// Of reads.
+    /// The same for reads.
     pub reads: Latency,
 }
 
 /// How often a write, or a read, was answered in time.
 #[derive(Debug, Default, Serialize)]
 pub struct Availability {
-    /// Of them, while the client's node could reach enough others.
+    /// Attempts made while the client's node could reach a write quorum.
     pub attempts: u64,
-    /// Of them, done within a second.
+    /// The attempts that succeeded within a second.
     pub in_time: u64,
-    /// Of them, in percent; 0 when there were none.
+    /// `in_time` as a percentage of `attempts`; 0 without attempts.
     pub percent: f64,
-    /// What became of the others, by kind: `late` was done after more than a second, `behind` within one after its client, which
-    /// still waited for an earlier answer, took it up.
+    /// The other attempts, by kind. `late` took more than a second. `behind` took at most a second once started, but
+    /// had to wait for its client's earlier request.
     pub missed: BTreeMap<String, u64>,
-    /// The first of those, told: when, where, and which nodes were hurt then.
+    /// The first missed attempts: time, node and active faults.
     pub examples: Vec<String>,
-    /// Such as met a time in which the client's node was down or could not reach enough others.
+    /// Attempts that overlapped a time when the client's node was down or could not reach a write quorum.
     pub apart: u64,
-    /// Of those, done within a second.
+    /// The attempts in `apart` that succeeded within a second.
     pub apart_in_time: u64,
-    /// The share of the time in which a node could reach enough others, over all nodes, percent.
+    /// Percentage of the time in which a node could reach a write quorum, averaged over all nodes.
     pub reaching_percent: f64,
 }
 
@@ -117,7 +117,7 @@ impl Report {
         failures
     }
 
-    /// For people.
+    /// Writes the text report.
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
         writeln!(
             out,
@@ -203,15 +203,15 @@ fn listed(counts: &BTreeMap<impl std::fmt::Display, u64>) -> String {
     if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
 }
 
-/// How available writes, or reads, were.
+/// Computes the availability of writes or reads.
 ///
-/// A client's node needs `grace_ns` after it could not reach enough others until its failures count.
+/// Failures count only from `grace_ns` after the client's node has regained a write quorum.
 pub fn availability(wanted: Attempt, logs: &[Log], reach: &Reach, (until_ns, grace_ns): (u64, u64)) -> Availability {
     let mut sum = Availability { reaching_percent: 100.0 * reach.share(until_ns), ..Availability::default() };
     for log in logs {
         let mut busy_since_ns = 0;
         for made in &log.made {
-            // What had to wait for earlier answers has met what those have met.
+            // An attempt queued behind earlier ones is affected by the faults that delayed them.
             busy_since_ns = if made.begun_ns > made.due_ns + PUNCTUAL_NS { busy_since_ns } else { made.due_ns };
             if made.attempt != wanted {
                 continue;
@@ -240,7 +240,7 @@ pub fn availability(wanted: Attempt, logs: &[Log], reach: &Reach, (until_ns, gra
     sum
 }
 
-/// One attempt that was not done in time.
+/// Describes an attempt that did not succeed in time.
 fn told(made: &Made, kind: &str, log: &Log, reach: &Reach) -> String {
     let seconds = |ns: u64| ns as f64 / 1e9;
     let node = log.nodes[log.nodes.partition_point(|(since, _)| *since <= made.due_ns).max(1) - 1].1;
@@ -253,7 +253,7 @@ fn told(made: &Made, kind: &str, log: &Log, reach: &Reach) -> String {
     )
 }
 
-/// Longest time without a write that was done, beginning and end of the run included, milliseconds.
+/// The longest time without a successful write, in milliseconds, including the run's start and end.
 pub fn longest_gap_ms(log: &Log, until_ns: u64) -> f64 {
     let mut last = 0;
     let mut longest = 0;
@@ -266,7 +266,7 @@ pub fn longest_gap_ms(log: &Log, until_ns: u64) -> f64 {
     longest as f64 / 1e6
 }
 
-/// Latencies of one kind of attempt, of those that were done.
+/// Latencies of the successful attempts of one kind.
 pub fn latency(logs: &[Log], wanted: Attempt) -> Latency {
     let mut histogram = Histogram::<u64>::new_with_bounds(1, 3_600_000_000_000, 3).expect("sound bounds");
     for made in logs.iter().flat_map(|log| &log.made).filter(|made| made.attempt == wanted && made.is_done()) {
@@ -275,7 +275,7 @@ pub fn latency(logs: &[Log], wanted: Attempt) -> Latency {
     Latency::of(&histogram)
 }
 
-/// By name, with every workload that was tried, even if nothing came of it.
+/// Verdicts by workload name, including workloads without results.
 pub fn verdicts(kinds: &[Kind], mut found: BTreeMap<Kind, Verdict>) -> BTreeMap<&'static str, Verdict> {
     kinds.iter().map(|kind| (kind.name(), found.remove(kind).unwrap_or_default())).collect()
 }

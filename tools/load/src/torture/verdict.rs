@@ -1,8 +1,8 @@
-//! What became of the writes of one key: a function of what clients did and of what is there in the end.
+//! Checks one key: a pure function of its write history and its final state.
 //!
-//! [`set`] judges by elements, [`versions`] by what each write had seen (siblings and deletes), [`register`] by time.
+//! [`set`] checks elements, [`versions`] causal contexts (siblings and deletes), and [`register`] real-time order.
 //!
-//! Invariant: a finding is a fault of the store. Where a write in doubt could explain what is there, nothing is found.
+//! Invariant: every finding is a fault of the store. A state that a write in doubt could explain is not reported.
 
 mod register;
 mod set;
@@ -19,31 +19,31 @@ use super::history::{Id, Key, Kind, Outcome, Sibling, Write};
 /// Findings that are kept as text.
 const EXAMPLES_MAX: usize = 20;
 
-/// Counts of writes, and of what should not be.
+/// Counts of writes and anomalies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Verdict {
     /// Keys that were compared.
     pub keys: u64,
-    /// Writes and deletes that the store promised to keep.
+    /// Acknowledged writes and deletes.
     pub acknowledged: u64,
-    /// Those of them that are in force, or were rightly replaced.
+    /// Acknowledged writes that remain or were legitimately superseded.
     pub survived: u64,
-    /// Those that are gone although nothing replaced them, or replaced by something older.
+    /// Acknowledged writes that vanished without being superseded, or were replaced by an older write.
     pub lost: u64,
-    /// Values that are there although a later write, acknowledged, had seen them or came behind them.
+    /// Values that remain although an acknowledged write superseded them.
     pub resurrected: u64,
-    /// Values that stand there twice.
+    /// Values that appear twice.
     pub duplicated: u64,
-    /// Values that nobody wrote there, or that the store had refused.
+    /// Values that no client wrote to the key, or that the store refused.
     pub invented: u64,
-    /// Keys of which nodes still say different things, or nothing.
+    /// Keys on which nodes still disagree, or that a node could not read.
     pub diverged: u64,
     /// The first findings.
     pub examples: Vec<String>,
 }
 
 impl Verdict {
-    /// Whether the store kept its promises, as far as was compared.
+    /// Whether no anomaly was found.
     pub fn is_clean(&self) -> bool {
         self.lost + self.resurrected + self.duplicated + self.invented + self.diverged == 0
     }
@@ -62,7 +62,7 @@ impl Verdict {
         self.examples.truncate(EXAMPLES_MAX);
     }
 
-    /// Of a key that nodes do not agree on.
+    /// The verdict for a key on which nodes disagree.
     pub fn of_diverged(key: Key, writes: &[Write], why: &str) -> Self {
         let acknowledged = acknowledged(writes).count() as u64;
         let examples = vec![format!("{}/{}/{}: {why}", key.kind.name(), key.slot, key.generation)];
@@ -83,8 +83,7 @@ impl Verdict {
     }
 }
 
-/// Judges a key by all its writes and by the siblings that every node shows in the end. `skew_ns` is by how much the nodes'
-/// clocks may be apart.
+/// Checks a key's writes against the final siblings on which all nodes agree. `skew_ns` is the maximum clock skew.
 pub fn judge(key: Key, writes: &[Write], found: &[Sibling], skew_ns: u64) -> Verdict {
     let mut verdict = Verdict { keys: 1, acknowledged: acknowledged(writes).count() as u64, ..Verdict::default() };
     match key.kind {
@@ -100,7 +99,7 @@ fn acknowledged(writes: &[Write]) -> impl Iterator<Item = &Write> {
     writes.iter().filter(|write| write.outcome == Outcome::Acknowledged)
 }
 
-/// Finds bytes of nobody, and values that were refused or never sent; gives how often each other value is there.
+/// Reports foreign bytes and values that were refused or never sent. Returns how often each other value occurs.
 fn present(key: Key, writes: &[Write], found: &[Sibling], verdict: &mut Verdict) -> BTreeMap<Id, u64> {
     let mut counts = BTreeMap::new();
     for sibling in found {

@@ -1,10 +1,10 @@
-//! Afterwards: every key is read from every node, until all nodes say the same and nothing is missing, or time is up; then all
-//! of them once more, and that is what counts.
+//! The final check. Every key is read through every node until all nodes agree and nothing is missing, or until a
+//! timeout. One more pass then gives the verdict.
 //!
-//! A read mends what it finds to differ, so it says nothing about hints and anti-entropy; it does say whether a value is left
-//! anywhere that reads reach.
+//! These reads trigger read repair, so they do not test hinted handoff or anti-entropy. They do show whether a value
+//! survives on any replica that reads reach.
 //!
-//! Invariant: a key is judged by an answer of every node, or counted as one on which nodes disagree.
+//! Invariant: a key is either judged on replies from all nodes, or counted as diverged.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,11 +15,11 @@ use super::history::{History, Key, Kind, Sibling};
 use super::verdict::{Verdict, judge};
 use super::workload::{shown, versions};
 
-/// For one answer, and for a connection.
+/// Timeout for a reply or a connection.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
-/// Between two rounds.
+/// Pause between rounds.
 const PAUSE: Duration = Duration::from_millis(500);
-/// A node that fails so often in a row gives no more answers in this round.
+/// After this many consecutive failures a node is skipped for the rest of the round.
 const FAILURES_MAX: u32 = 3;
 
 /// How to verify.
@@ -27,15 +27,15 @@ const FAILURES_MAX: u32 = 3;
 pub struct Plan<'a> {
     /// Every node.
     pub endpoints: &'a [SocketAddr],
-    /// Keeps runs apart.
+    /// The run's name, which is part of every key.
     pub run: &'a str,
-    /// How long the cluster may take to agree.
+    /// How long the cluster may take to converge.
     pub patience: Duration,
-    /// By how much clocks may be apart.
+    /// Maximum clock skew.
     pub skew_ns: u64,
 }
 
-/// What was found.
+/// The result of the final check.
 #[derive(Debug, Default)]
 pub struct Found {
     /// By workload.
@@ -46,7 +46,7 @@ pub struct Found {
     pub answers: u64,
 }
 
-/// What one node shows of the keys that were asked for, in their order.
+/// One node's replies, in the order of the requested keys.
 type Shown = Vec<Result<Vec<Sibling>, Failure>>;
 
 /// Verifies all keys of a history.
@@ -76,7 +76,7 @@ pub fn run(plan: Plan<'_>, history: &History) -> Found {
     found
 }
 
-/// Those of `keys` on which nodes disagree, or that are not as they should be.
+/// The keys on which nodes disagree or that fail their check.
 fn unsettled(plan: Plan<'_>, history: &History, keys: &[Key]) -> Vec<Key> {
     let shown = read_all(plan, keys);
     let is_unsettled =
@@ -92,7 +92,7 @@ fn judge_one(plan: Plan<'_>, history: &History, key: Key, shown: &[Shown], index
     }
 }
 
-/// What all nodes show, in one order; an error says which of them does not.
+/// The sorted siblings on which all nodes agree, or an error that names a dissenting node.
 fn agreed<'a>(shown: impl Iterator<Item = &'a Result<Vec<Sibling>, Failure>>) -> Result<Vec<Sibling>, String> {
     let mut first: Option<Vec<Sibling>> = None;
     for (node, answer) in shown.enumerate() {
@@ -107,7 +107,7 @@ fn agreed<'a>(shown: impl Iterator<Item = &'a Result<Vec<Sibling>, Failure>>) ->
     Ok(first.expect("there is a node"))
 }
 
-/// Every node's answers, asked side by side.
+/// Reads the keys through all nodes in parallel.
 fn read_all(plan: Plan<'_>, keys: &[Key]) -> Vec<Shown> {
     std::thread::scope(|scope| {
         let ask = |endpoint: &SocketAddr| {

@@ -1,6 +1,6 @@
-//! What one attempt of each workload does, over one connection.
+//! One attempt of each workload, on one connection.
 //!
-//! Invariant: every write that left is in the history, however it ended.
+//! Invariant: every write that was sent is in the history, whatever its outcome.
 
 mod delete;
 mod register;
@@ -18,8 +18,8 @@ use super::history::{History, Id, Key, Kind, NEVER, Outcome, Sibling, Write};
 
 pub use delete::Own;
 
-/// Writes of a key before the next generation takes its place. A set grows with every write; a register shows only its last
-/// value, and the fewer come before it the more ends are compared.
+/// Writes per key before the next generation replaces it. A set grows with every write. A register shows only its last
+/// value, so fewer writes per key mean more final states to check.
 fn writes_per_key(kind: Kind) -> u64 {
     match kind {
         Kind::Set => 100,
@@ -34,7 +34,7 @@ fn writes_per_key(kind: Kind) -> u64 {
 pub struct Keys {
     /// Attempts so far, by kind and slot.
     counts: Vec<Vec<AtomicU64>>,
-    /// Keeps runs apart.
+    /// The run's name, which keeps its keys apart from those of other runs.
     pub run: String,
 }
 
@@ -60,7 +60,7 @@ impl Keys {
     }
 }
 
-/// What an attempt was, or how far it came: what is written from what was read is a read first.
+/// The kind of an attempt, or its current phase: a read-modify-write begins as a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attempt {
     /// A read.
@@ -69,35 +69,35 @@ pub enum Attempt {
     Write,
 }
 
-/// One attempt's surroundings.
+/// The context of one attempt.
 pub struct Turn<'a> {
     /// The connection.
     pub conversation: &'a mut Conversation,
-    /// Its number, unlike any other's.
+    /// The connection's unique id.
     pub connection: u64,
-    /// How long the client waits for an answer.
+    /// Reply timeout.
     pub patience: Duration,
     /// When the run began.
     pub epoch: Instant,
-    /// The client's.
+    /// The client's random number generator.
     pub random: &'a mut StdRng,
     /// The client's number.
     pub client: u32,
     /// The number of the client's last write.
     pub number: &'a mut u32,
-    /// The keys of everybody.
+    /// The keys shared by all clients.
     pub keys: &'a Keys,
-    /// What this client did.
+    /// This client's history.
     pub history: &'a mut History,
-    /// What this client knows of its own keys.
+    /// This client's private keys and recorded reads.
     pub own: &'a mut Own,
-    /// What is being done.
+    /// The current phase.
     pub doing: Attempt,
-    /// When the read of a read and a write had its answer, in nanoseconds since the run began.
+    /// When the read of a read-modify-write completed, in nanoseconds since the run began.
     pub read_done_ns: Option<u64>,
 }
 
-/// What is to be written.
+/// A write that is about to be sent.
 struct Draft {
     key: Key,
     id: Option<Id>,
@@ -106,7 +106,7 @@ struct Draft {
 }
 
 impl Turn<'_> {
-    /// Makes one attempt; `doing` says what it was, or in what it failed.
+    /// Makes one attempt. Afterwards `doing` holds its last phase.
     pub fn attempt(&mut self, kind: Kind) -> Result<(), Failure> {
         match kind {
             Kind::Set => set::attempt(self),
@@ -131,7 +131,7 @@ impl Turn<'_> {
         self.read(key, &[])
     }
 
-    /// The same for whoever can do with less: where fewer than R owners answer, what one has.
+    /// Like `versions`, but falls back to `R 1` if fewer than R replicas reply.
     fn versions_of_any(&mut self, key: Key) -> Result<(Vec<u8>, Vec<Sibling>), Failure> {
         match self.read(key, &[]) {
             Err(Failure::Refused(code)) if code == "NOQUORUM" || code == "TRYAGAIN" => self.read(key, &[b"R", b"1"]),
@@ -147,7 +147,7 @@ impl Turn<'_> {
         Ok(versions)
     }
 
-    /// Sends a write, and notes it and its end.
+    /// Sends a write and records it with its outcome.
     fn write(&mut self, draft: Draft, arguments: &[&[u8]]) -> Result<Answer, Failure> {
         self.doing = Attempt::Write;
         let began_ns = self.now_ns();
@@ -169,7 +169,7 @@ impl Turn<'_> {
     }
 }
 
-/// Asks for all siblings of a key, with these options: the context first, then the values.
+/// Sends DYN.GET with these options. Returns the context and the siblings.
 pub fn versions(
     conversation: &mut Conversation,
     (key, options): (Key, &[&[u8]]),
@@ -186,7 +186,7 @@ pub fn versions(
     Ok((context, values.map(|value| Sibling::read(key, &value)).collect()))
 }
 
-/// What a GET shows.
+/// Reads a key with GET.
 pub fn shown(conversation: &mut Conversation, key: Key, run: &str, deadline: Instant) -> Result<Vec<Sibling>, Failure> {
     match conversation.ask(&[b"GET", &key.name(run)], deadline)? {
         Answer::Bulk(value) => Ok(vec![Sibling::read(key, &value)]),

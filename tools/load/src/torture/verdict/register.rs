@@ -1,14 +1,14 @@
-//! A register: the newest value is there in the end.
+//! Checks a last-write-wins register: the newest value must remain at the end.
 //!
-//! A write that began after another was acknowledged is newer: on the same connection always, else when more time lies
-//! between them than clocks are apart.
+//! A write that began after another was acknowledged is newer: always on the same connection, and otherwise if the gap
+//! is at least the clock skew.
 //!
-//! Invariant: a write in doubt may take effect at any time, so finding it excuses everything.
+//! Invariant: a write in doubt may apply at any time, so no loss is reported if its value remains.
 
 use super::{Verdict, acknowledged, present};
 use crate::torture::history::{Key, Outcome, Sibling, Write};
 
-/// Judges one key; `found` is what a GET shows, so one value at most.
+/// Checks one key. `found` is the result of a GET, so at most one value.
 pub fn judge(key: Key, writes: &[Write], found: &[Sibling], skew_ns: u64, verdict: &mut Verdict) {
     let there = present(key, writes, found, verdict);
     let shown = there.keys().next().and_then(|id| writes.iter().find(|write| write.id == Some(*id)));

@@ -1,6 +1,6 @@
 //! Riak's set test: every element whose addition was acknowledged is in the union of the siblings.
 //!
-//! Invariant: nothing ever takes an element out, so nothing excuses one that is not there.
+//! Invariant: elements are never removed, so every missing acknowledged element is a loss.
 
 use super::{Verdict, acknowledged, present};
 use crate::torture::history::{Key, Sibling, Write};

@@ -1,9 +1,9 @@
-//! Siblings and deletes, by what each write had seen.
+//! Checks siblings and deletes against each write's causal context.
 //!
-//! A value may go only when a write that took effect, or may have, had seen it; a write without a context may have seen
-//! whatever was there before it ended. A value must go when a write that was acknowledged had seen it.
+//! A value may disappear only if a write that applied, or may have applied, had seen it. A blind write may have seen
+//! any write that began before it ended. A value must disappear if an acknowledged write had seen it.
 //!
-//! Invariant: a write that was refused took no effect, and so excuses nothing.
+//! Invariant: a refused write had no effect, so it cannot explain a missing value.
 
 use super::{Verdict, acknowledged, present};
 use crate::torture::history::{Id, Key, Outcome, Sibling, Write};
@@ -31,7 +31,7 @@ pub fn judge(key: Key, writes: &[Write], found: &[Sibling], verdict: &mut Verdic
     }
 }
 
-/// Whether `other` can be why `write` is not there.
+/// Whether `other` may have superseded `write`.
 fn may_replace(other: &Write, id: Id, write: &Write) -> bool {
     other.outcome != Outcome::Refused
         && other.id != Some(id)

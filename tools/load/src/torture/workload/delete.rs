@@ -1,7 +1,7 @@
-//! Deletes, with a context and without, and values that come after.
+//! Deletes with and without a context, followed by new values.
 //!
-//! Each client has keys of its own, so that what a command without a context replaces follows from the connection alone: the
-//! write before it. A key with a write in doubt is left behind, because the doubt would excuse whatever came after.
+//! Each client has private keys, so a blind command must supersede the previous write on its connection. A key with a
+//! write in doubt is abandoned, because that write could explain any later state.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,16 @@ use crate::torture::history::{Id, Key, Sibling, union, value};
 /// Reads that are kept for the verdict.
 const READS_MAX: usize = 2_000_000;
 
-/// What one client knows.
+/// One client's private keys and recorded reads.
 #[derive(Debug, Default)]
 pub struct Own {
     /// By slot: the generation, its writes, and the last one with its connection.
     keys: BTreeMap<u32, State>,
-    /// What reads of registers showed, for the check that nobody invented it.
+    /// Values returned by register reads, checked later against the writes.
     pub reads: Vec<(Key, Id)>,
-    /// Reads that showed bytes which none of us wrote there.
+    /// Reads that returned bytes that no client wrote to the key.
     pub foreign_reads: Vec<(Key, Vec<u8>)>,
-    /// Reads that showed nothing or something.
+    /// Number of reads, including those that found nothing.
     pub reads_made: u64,
 }
 
@@ -34,7 +34,7 @@ struct State {
 }
 
 impl Own {
-    /// Notes what a read showed.
+    /// Records the result of a read.
     pub fn note_read(&mut self, key: Key, found: Vec<Sibling>) {
         self.reads_made += 1;
         for sibling in found {

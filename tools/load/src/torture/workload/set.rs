@@ -1,6 +1,6 @@
-//! Riak's set test: read all siblings, add one element to their union, write that with the context that was read. An element that
-//! is added twice is there once, so these writes are repeatable; and what a read does not show stays beside what is written, so
-//! that one owner's answer will do where fewer than R can be had.
+//! Riak's set test: read all siblings, add an element to their union, and write it with the context that was read.
+//! Adding is idempotent, so these writes are repeatable. Versions that the read missed remain as siblings, so one
+//! replica's reply suffices if fewer than R are available.
 
 use super::{Draft, Failure, Kind, Turn};
 use crate::torture::history::{union, value};

@@ -1,4 +1,4 @@
-//! Several clients write to few keys without having seen each other; now and then one replaces what it has read by one value.
+//! Clients write concurrently to a few keys. Occasionally one replaces the siblings that it read with a single value.
 
 use rand::Rng;
 
