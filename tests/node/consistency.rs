@@ -13,15 +13,22 @@ use support::wait_until;
 const LOAD: &str = "--workload consistency --flush --level strict --clock-skew 0 --seconds 120";
 /// The first node serves this many commands before the kill, with the third one down, and after its restart.
 const PHASE_COMMANDS: u64 = 1_500;
+/// A kill may leave a FLUSHALL in doubt. The load then only repeats it, on a new connection each time, until the node
+/// is back. So a phase also ends after this many connections, several times as many as its rounds open.
+const PHASE_CONNECTIONS: u64 = 100;
 
 fn await_phase(port: u16) {
     let mut client = Client::connect(port);
-    let mut served = || Figures::of_section(&mut client, "stats").get("total_commands_processed");
+    let mut served = || {
+        let stats = Figures::of_section(&mut client, "stats");
+        (stats.get("total_commands_processed"), stats.get("total_connections_received"))
+    };
     // Each look is a command too.
-    let (before, mut looks) = (served(), 0);
+    let ((commands_before, connections_before), mut looks) = (served(), 0);
     wait_until("the load goes on", || {
         looks += 1;
-        served() >= before + looks + PHASE_COMMANDS
+        let (commands, connections) = served();
+        commands >= commands_before + looks + PHASE_COMMANDS || connections >= connections_before + PHASE_CONNECTIONS
     });
 }
 
