@@ -445,7 +445,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let client = &self.requester.client;
         if wish.manner != AdminMode::Plan {
             let (id, peer) = (client.id, &client.peer);
-            tracing::info!(client = id, %peer, changes = ?wish.changes, manner = ?wish.manner, "a membership change was requested");
+            tracing::info!(client = id, %peer, changes = ?wish.changes, manner = ?wish.manner, "a cluster-wide change was requested");
         }
         let (to, protocol) = (self.requester.reserve(), self.requester.client.protocol);
         let token = self.routing.begin_operation(to, protocol);
