@@ -57,7 +57,7 @@ pub(crate) struct Replica {
     held: LocalVersions,
     stored: Versions,
     encoded: Vec<u8>,
-    tellings: Vec<u8>,
+    digest_replies: Vec<u8>,
 }
 
 impl Replica {
@@ -68,7 +68,7 @@ impl Replica {
             held: LocalVersions::default(),
             stored: Versions::default(),
             encoded: Vec::new(),
-            tellings: Vec::new(),
+            digest_replies: Vec::new(),
         }
     }
 
@@ -254,11 +254,11 @@ impl Replica {
         asked: &Header,
         questions: DigestRequests<'_>,
     ) {
-        let mut tellings = std::mem::take(&mut self.tellings);
-        tellings.clear();
-        questions.iter().for_each(|question| self.tell(turn, question).write(&mut tellings));
-        turn.reply(from, asked, &Message::BundleReply(DigestReplies::written(&tellings)));
-        self.tellings = tellings;
+        let mut digest_replies = std::mem::take(&mut self.digest_replies);
+        digest_replies.clear();
+        questions.iter().for_each(|question| self.tell(turn, question).write(&mut digest_replies));
+        turn.reply(from, asked, &Message::BundleReply(DigestReplies::written(&digest_replies)));
+        self.digest_replies = digest_replies;
     }
 
     fn tell(

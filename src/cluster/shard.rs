@@ -471,8 +471,8 @@ impl Parts {
             (Kind::Get | Kind::Claim, Message::ObjectReply { is_owner, object }) => {
                 self.requests.on_object(turn, id, from, (is_owner, object));
             }
-            (Kind::DigestBatch, Message::BundleReply(tellings)) => {
-                self.requests.on_digest_reply(turn, id, from, tellings)
+            (Kind::DigestBatch, Message::BundleReply(digest_replies)) => {
+                self.requests.on_digest_reply(turn, id, from, digest_replies)
             }
             (Kind::Claim, Message::Ahead { clock }) => self.requests.on_ahead(turn, id, from, clock),
             (Kind::Exchange, Message::Exchange(answer)) => self.exchanges.on_answer(turn, id, from, &answer),

@@ -248,14 +248,14 @@ impl Get {
     }
 
     /// Handles the digest reply about the `own` object. Returns true if the read's timer should fire now.
-    pub(crate) fn on_telling(
+    pub(crate) fn on_digest_reply(
         &mut self,
         turn: &mut EventContext<'_>,
         id: Handle,
-        (from, telling): (NodeId, DigestReply<'_>),
+        (from, digest_reply): (NodeId, DigestReply<'_>),
         own: &[u8],
     ) -> bool {
-        match telling {
+        match digest_reply {
             DigestReply::Unknown => return self.on_unreachable(from),
             DigestReply::Versions { is_owner, mark, versions } => {
                 self.on_versions(turn, id, (from, mark), (is_owner, versions));

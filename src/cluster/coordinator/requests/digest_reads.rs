@@ -253,18 +253,18 @@ impl Requests {
         turn: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
-        tellings: DigestReplies<'_>,
+        digest_replies: DigestReplies<'_>,
     ) {
         let is_open = self.bundles.open.iter().any(|open| open.2 == id);
         let Some(batch) = self.bundles.all.get(id).filter(|batch| batch.peer == Some(from) && !is_open) else {
             turn.common.counters.late_replies += 1;
             return;
         };
-        if tellings.iter().count() != batch.reads.len() {
+        if digest_replies.iter().count() != batch.reads.len() {
             turn.common.counters.bad_messages += 1;
             return;
         }
-        self.end_digest_batch(turn, id, tellings.iter());
+        self.end_digest_batch(turn, id, digest_replies.iter());
     }
 
     /// Moves the reads of a lost or unsent batch to the slow path.
@@ -289,19 +289,19 @@ impl Requests {
         &mut self,
         turn: &mut EventContext<'_>,
         id: Handle,
-        tellings: impl Iterator<Item = DigestReply<'a>>,
+        digest_replies: impl Iterator<Item = DigestReply<'a>>,
     ) {
         let batch = std::mem::take(self.bundles.all.get(id).expect("it is in flight"));
         let peer = batch.peer.expect("a batch is for a node");
-        for (read, telling) in batch.reads.iter().zip(tellings) {
-            if !batch.is_late && telling == DigestReply::Same {
+        for (read, digest_reply) in batch.reads.iter().zip(digest_replies) {
+            if !batch.is_late && digest_reply == DigestReply::Same {
                 self.bundles.reads -= 1;
                 answer(turn, (read.origin, read.partition), &batch.bytes[read.object.clone()]);
                 continue;
             }
             let get = if batch.is_late { read.get } else { self.make_get(turn, (read, peer), &batch.bytes) };
             let Some((get_id, get)) = get.and_then(|id| Some((id, self.gets.get(id)?))) else { continue };
-            let is_due = get.on_telling(turn, get_id, (peer, telling), &batch.bytes[read.object.clone()]);
+            let is_due = get.on_digest_reply(turn, get_id, (peer, digest_reply), &batch.bytes[read.object.clone()]);
             self.after_get(turn, get_id);
             if is_due {
                 self.get_timers.set(get_id.slot(), 0);

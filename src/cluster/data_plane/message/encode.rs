@@ -134,7 +134,7 @@ impl Message<'_> {
             | Message::Release { .. } => (&[], &[]),
             Message::VersionReply { versions, .. } => (&[], versions),
             Message::BundleRead(questions) => (&[], questions.0),
-            Message::BundleReply(tellings) => (&[], tellings.0),
+            Message::BundleReply(digest_replies) => (&[], digest_replies.0),
             Message::ObjectReply { object, .. } => (&[], object.unwrap_or_default()),
             Message::ForwardPut(put) => (put.key, put.write.value.unwrap_or_default()),
             Message::ForwardReply(
