@@ -136,7 +136,7 @@ impl<D: Disk> Shard<D> {
     }
 
     /// Splits the borrow into the core state, execution, and the reply path.
-    fn rooms(&mut self) -> (&mut Core, &mut Execution<D>, WayBack<'_>) {
+    fn layers(&mut self) -> (&mut Core, &mut Execution<D>, WayBack<'_>) {
         let Self { core, clients, routing, execution, links, .. } = self;
         (core, execution, WayBack { clients, routing, links })
     }
@@ -217,7 +217,7 @@ impl<D: Disk> Shard<D> {
             self.core.counts.add(Metric::ReceivedBytes, bytes.len() as u64);
             self.run_input(self.clients.of(connection), bytes);
         }
-        let (core, execution, mut way) = self.rooms();
+        let (core, execution, mut way) = self.layers();
         execution.maybe_carry_out(core, &mut way);
     }
 
@@ -285,7 +285,7 @@ impl<D: Disk> Shard<D> {
         if must_wait || !is_on_keys && self.execution.is_stalled() {
             assert_eq!(self.execution.stall(request.park(to)), Reply::Later, "it runs when there is room");
         } else if is_on_keys {
-            let (core, execution, mut way) = self.rooms();
+            let (core, execution, mut way) = self.layers();
             way.answer(core, to, |core, out| execution.run(core, request, to, out));
         } else {
             self.run_core_part(request, to);
@@ -310,9 +310,9 @@ impl<D: Disk> Shard<D> {
 
     /// Begins the FLUSHDBs whose clients' earlier commands have all completed.
     fn begin_flushdbs(&mut self) {
-        for emptying in std::mem::take(&mut self.core.emptyings) {
-            let (core, _, mut way) = self.rooms();
-            way.reply(core, ReplyTo::Emptying { emptying }, b"");
+        for number in std::mem::take(&mut self.core.emptyings) {
+            let (core, _, mut way) = self.layers();
+            way.reply(core, ReplyTo::Emptying { emptying: number }, b"");
         }
     }
 
@@ -324,7 +324,7 @@ impl<D: Disk> Shard<D> {
             let requester = &mut clients.session(session).requester;
             if let Some((to, reply)) = (Dispatch { core, routing, execution, links, requester }).go_on(number, replies)
             {
-                let (core, _, mut way) = self.rooms();
+                let (core, _, mut way) = self.layers();
                 way.reply(core, to, &reply);
             }
             self.run_due();
@@ -372,7 +372,7 @@ impl<D: Disk> Shard<D> {
 
     fn take_replies(&mut self, batch: &Batch) {
         let mut offset = 0;
-        let (core, _, mut way) = self.rooms();
+        let (core, _, mut way) = self.layers();
         while let Some((token, reply, next)) = batch.reply(offset) {
             let to = ReplyTo::from_token(token);
             assert_ne!(to, ReplyTo::Nobody, "the request expects a reply");
@@ -434,13 +434,13 @@ impl<D: Disk> Shard<D> {
 
     /// Handles the completion of one of the engine's file operations.
     pub fn on_disk(&mut self, completion: Completion) {
-        let (core, execution, mut way) = self.rooms();
+        let (core, execution, mut way) = self.layers();
         execution.on_disk(core, &mut way, completion);
     }
 
     /// Handles the completion of the engine's background work.
     pub fn on_work_done(&mut self, done: WorkDone<D>) {
-        let (core, execution, mut way) = self.rooms();
+        let (core, execution, mut way) = self.layers();
         execution.on_work_done(core, &mut way, done);
     }
 
@@ -452,14 +452,14 @@ impl<D: Disk> Shard<D> {
     /// Handles the completion of a snapshot task that ran outside the event loop.
     pub fn on_snapshot(&mut self, done: Done) {
         let is_draining = self.drain != Drain::No;
-        let (core, execution, mut way) = self.rooms();
+        let (core, execution, mut way) = self.layers();
         execution.on_snapshot(core, &mut way, is_draining, done);
     }
 
     /// Handles the result of an admin request from the outbox.
     pub fn on_operated(&mut self, token: u64, result: Result<Fulfilled, NotDone>) {
         let (to, protocol) = self.routing.end_operation(token);
-        let (core, _, mut way) = self.rooms();
+        let (core, _, mut way) = self.layers();
         way.answer(core, to, |core, out| {
             match result {
                 Ok(Fulfilled::Made) => writer::simple(out, "OK"),
@@ -546,7 +546,7 @@ impl<D: Disk> Shard<D> {
     /// Handles another node's reply to a part of a command.
     fn on_peer_reply(&mut self, peer: PeerCore, message: &[u8]) {
         let Some((to, reply)) = self.routing.parts.end(peer, message) else { return };
-        let (core, _, mut way) = self.rooms();
+        let (core, _, mut way) = self.layers();
         match reply {
             Ok(reply) => way.reply(core, to, reply),
             Err(text) => way.fail(core, to, &text),
@@ -557,7 +557,7 @@ impl<D: Disk> Shard<D> {
     fn lose_asked(&mut self, node: NodeId) {
         self.routing.parts.windows.on_lost(node);
         while let Some((to, text)) = self.routing.parts.next_lost(node) {
-            let (core, _, mut way) = self.rooms();
+            let (core, _, mut way) = self.layers();
             way.fail(core, to, &text);
         }
     }
@@ -565,7 +565,7 @@ impl<D: Disk> Shard<D> {
     /// Fails the command parts that have timed out on other nodes.
     fn expire_asked(&mut self) {
         while let Some((to, text)) = self.routing.parts.next_late(self.core.now_us()) {
-            let (core, _, mut way) = self.rooms();
+            let (core, _, mut way) = self.layers();
             way.fail(core, to, &text);
         }
     }
@@ -587,20 +587,20 @@ impl<D: Disk> Shard<D> {
     /// Sends the protocol's pending messages and replies, and reports unreachable nodes to it.
     fn settle_protocol(&mut self) {
         for _ in 0..LOST_ROUNDS_MAX {
-            let (core, execution, mut way) = self.rooms();
+            let (core, execution, mut way) = self.layers();
             execution.carry_out(core, &mut way);
             let Some(node) = self.links.peers.next_lost() else { return };
             self.execution.tell(&self.core, Event::Unreachable { peer: node });
             self.core.tell_control(ToControl::Unreachable { peer: node });
             self.lose_asked(node);
         }
-        let (core, execution, mut way) = self.rooms();
+        let (core, execution, mut way) = self.layers();
         execution.carry_out(core, &mut way);
     }
 
     /// Handles the store's completed operations.
     fn take_ended(&mut self) {
-        let (core, execution, mut way) = self.rooms();
+        let (core, execution, mut way) = self.layers();
         execution.take_ended(core, &mut way);
     }
 

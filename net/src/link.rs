@@ -173,7 +173,7 @@ impl Link {
         if let Some(number) = self.heartbeat.take_answer() {
             write(Label { channel: CHANNEL_ANSWER, flags: 0, stream: number }, [&[], &[]], &mut buffer);
         }
-        if let Some(number) = self.heartbeat.take_question() {
+        if let Some(number) = self.heartbeat.take_ping() {
             write(Label { channel: CHANNEL_QUESTION, flags: 0, stream: number }, [&[], &[]], &mut buffer);
         }
         self.heartbeat.on_sending(now_us, has_messages);
@@ -216,7 +216,7 @@ impl Link {
                         deliver(channel, &message);
                     }
                 }
-                CHANNEL_QUESTION if flags == 0 && payload.is_empty() => heartbeat.on_question(stream),
+                CHANNEL_QUESTION if flags == 0 && payload.is_empty() => heartbeat.on_ping(stream),
                 CHANNEL_ANSWER if flags == 0 && payload.is_empty() => {}
                 _ => return Err(LinkError::Misplaced(channel)),
             }

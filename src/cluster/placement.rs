@@ -161,8 +161,8 @@ impl Placement {
         let spreads = share::spreads(&counts, copies);
         let shares = share::shares(&nodes, &spreads, partitions, copies);
         let caps: Vec<u32> = shares.iter().map(|share| share.cap(partitions)).collect();
-        let rooms: u64 = caps.iter().map(|cap| u64::from(*cap)).sum();
-        assert!(rooms >= u64::from(partitions) * u64::from(copies), "there is a place for every copy");
+        let free_slots: u64 = caps.iter().map(|cap| u64::from(*cap)).sum();
+        assert!(free_slots >= u64::from(partitions) * u64::from(copies), "there is a place for every copy");
         let scores: Vec<Score> =
             self.members.iter().map(|m| Score::new(m.node, m.weight.get(), self.partitions)).collect();
         let mut assignment = Assignment::new(zone_of, &spreads, &caps, copies);

@@ -169,7 +169,7 @@ impl Replica {
         if mutated(Mutation::SiblingCapOnMerge) && self.is_above_cap(turn, key, object) {
             refusal = Some(Refusal::Busy);
         }
-        let handle = if refusal.is_none() && self.has_room(turn) { self.operations.claim() } else { None };
+        let handle = if refusal.is_none() && self.has_room(turn) { self.operations.reserve() } else { None };
         let Some(handle) = handle else {
             let refusal = refusal.unwrap_or(Refusal::Busy);
             turn.reply(from, asked, &Message::WriteReply(WriteOutcome::Refused(refusal)));
@@ -252,16 +252,16 @@ impl Replica {
         turn: &mut EventContext<'_>,
         from: NodeId,
         asked: &Header,
-        questions: DigestRequests<'_>,
+        digest_requests: DigestRequests<'_>,
     ) {
         let mut digest_replies = std::mem::take(&mut self.digest_replies);
         digest_replies.clear();
-        questions.iter().for_each(|question| self.tell(turn, question).write(&mut digest_replies));
+        digest_requests.iter().for_each(|request| self.digest_of(turn, request).write(&mut digest_replies));
         turn.reply(from, asked, &Message::BundleReply(DigestReplies::written(&digest_replies)));
         self.digest_replies = digest_replies;
     }
 
-    fn tell(
+    fn digest_of(
         &mut self,
         turn: &mut EventContext<'_>,
         DigestRequest { partition, hash, dot }: DigestRequest,
@@ -299,7 +299,7 @@ impl Replica {
         ballot: Dot,
     ) {
         let is_acceptor = is_acceptor(turn, key.partition, asked.fingerprint);
-        if is_acceptor && let Err(clock) = turn.common.promises.give((&*turn.store, turn.now.unix_ms), key.hash, ballot)
+        if is_acceptor && let Err(clock) = turn.common.acceptor.give((&*turn.store, turn.now.unix_ms), key.hash, ballot)
         {
             turn.reply(from, asked, &Message::Ahead { clock });
             return;
@@ -339,7 +339,7 @@ impl Replica {
     pub(crate) fn on_object_read(&mut self, turn: &mut EventContext<'_>, from: NodeId, asked: &Header, key: &Key<'_>) {
         self.held.look_up(&*turn.store, key);
         let homes: SmallVec<[Home; 2]> = self.held.homes.clone();
-        let handle = if homes.is_empty() || !self.has_room(turn) { None } else { self.operations.claim() };
+        let handle = if homes.is_empty() || !self.has_room(turn) { None } else { self.operations.reserve() };
         let Some(handle) = handle else {
             // Either the key is absent (an empty object), or the replica is overloaded (`None`).
             let object = homes.is_empty().then_some(&[][..]);
@@ -394,7 +394,7 @@ impl Replica {
 fn is_promised(turn: &mut EventContext<'_>, asked: &Header, key: &Key<'_>, object: &[u8]) -> bool {
     let Some(newest) = ObjectView::checked_before(object).latest() else { return false };
     is_acceptor(turn, key.partition, asked.fingerprint)
-        && turn.common.promises.give((&*turn.store, turn.now.unix_ms), key.hash, newest.dot).is_ok()
+        && turn.common.acceptor.give((&*turn.store, turn.now.unix_ms), key.hash, newest.dot).is_ok()
 }
 
 /// Whether a hint is new enough to be stored: it must be above the hint watermark that peers may have been sent.

@@ -98,7 +98,7 @@ impl Shard {
             session: start.session,
             counters: Counters::default(),
             dots: DotAssigner::new(start.node, start.earlier_actor),
-            promises: Acceptor::default(),
+            acceptor: Acceptor::default(),
             awaits_clocks: false,
             silent_acceptors: Nodes::new(),
             repairs: Budget::new(limits.read_repairs_per_second),
@@ -135,8 +135,12 @@ impl Shard {
             Event::Get(get) => self.parts.on_get(turn, &get),
             Event::Claim(get) => self.parts.on_prepare(turn, &get, false),
             Event::PrepareToDelete(get) => self.parts.on_prepare(turn, &get, true),
-            Event::ClaimedPut { claim, put } => self.parts.on_accept(turn, Origin::Client(claim), &command_of(&put)),
-            Event::Release { claim, hash } => self.parts.requests.on_release(turn, Origin::Client(claim), hash),
+            Event::ClaimedPut { claim: proposer, put } => {
+                self.parts.on_accept(turn, Origin::Client(proposer), &command_of(&put))
+            }
+            Event::Release { claim: proposer, hash } => {
+                self.parts.requests.on_release(turn, Origin::Client(proposer), hash)
+            }
             Event::Message { from, bytes } => is_release = self.parts.on_message(turn, from, bytes),
             Event::Unreachable { peer } => self.parts.on_unreachable(turn, peer),
             Event::Unsent { to, message } => self.parts.on_unsent(turn, to, message),
@@ -151,7 +155,7 @@ impl Shard {
             Event::ClockKept => self.parts.resume_promises(turn),
             Event::TurnEnds => self.parts.requests.send_digest_batches(turn),
             Event::Tick => {
-                turn.common.promises.begin(&*turn.store, now.unix_ms);
+                turn.common.acceptor.begin(&*turn.store, now.unix_ms);
                 self.parts.requests.send_digest_batches(turn);
                 // The log write that was to persist the clock may have failed.
                 self.parts.resume_promises(turn);
@@ -159,7 +163,7 @@ impl Shard {
                 self.parts.hints.on_tick(turn);
                 self.parts.exchanges.on_tick(turn);
                 self.parts.horizons.on_tick(turn);
-                turn.with_custody(Rebalancer::on_tick);
+                turn.with_rebalancer(Rebalancer::on_tick);
             }
             Event::Liveness { node, up: true } => {
                 turn.common.silent.remove(node);
@@ -221,7 +225,7 @@ impl Shard {
 
     /// Prefetches the acceptor state of keys whose Paxos messages or rounds follow. Affects only CPU caches.
     pub fn prefetch_promises(&self, hashes: impl Iterator<Item = u128>) {
-        self.common.promises.prefetch(hashes);
+        self.common.acceptor.prefetch(hashes);
     }
 
     /// Whether batched digest reads are waiting for [`Event::TurnEnds`] to be sent.
@@ -247,7 +251,7 @@ impl Shard {
         effects: &mut Effects,
     ) {
         let turn = &mut EventContext { now, store, routes, effects, common: &mut self.common };
-        turn.with_custody(|rebalancer, turn| rebalancer.follow(turn, decided));
+        turn.with_rebalancer(|rebalancer, turn| rebalancer.follow(turn, decided));
         turn.common.pair_facts.follow(routes);
         self.parts.requests.hurry();
     }
@@ -398,7 +402,7 @@ impl Parts {
         let partition = header.partition;
         let is_foreign = turn.store.partition_from(partition) != Some(partition);
         match message {
-            Message::BundleRead(questions) => self.replica.on_digest_read(turn, from, &header, questions),
+            Message::BundleRead(digest_requests) => self.replica.on_digest_read(turn, from, &header, digest_requests),
             _ if is_foreign => refuse_foreign(turn, from, &header, &message),
             Message::Write { target, hash, key, object, is_claimed, .. } => {
                 let key = Key { bytes: key, partition, hash };
@@ -407,8 +411,8 @@ impl Parts {
             Message::Claim { ballot, hash, key } => {
                 self.replica.on_prepare(turn, from, &header, &Key { bytes: key, partition, hash }, ballot);
             }
-            Message::Exchange(question) if question.is_question() => {
-                self.exchanges.on_question(turn, (from, &header), &question);
+            Message::Exchange(request) if request.is_request() => {
+                self.exchanges.on_request(turn, (from, &header), &request);
             }
             Message::Repair { hash, key, object } => {
                 if header.request != RequestId::NONE {

@@ -188,10 +188,10 @@ fn statistics(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("evicted_clients", 0);
     lines.add("keyspace_hits", sum(Metric::KeyHits));
     lines.add("keyspace_misses", sum(Metric::KeyMisses));
-    let audience = &context.node.audience;
-    lines.add("pubsub_channels", audience.len(Kind::Channel));
-    lines.add("pubsub_patterns", audience.len(Kind::Pattern));
-    lines.add("pubsubshard_channels", audience.len(Kind::Shard));
+    let subscriptions = &context.node.audience;
+    lines.add("pubsub_channels", subscriptions.len(Kind::Channel));
+    lines.add("pubsub_patterns", subscriptions.len(Kind::Pattern));
+    lines.add("pubsubshard_channels", subscriptions.len(Kind::Shard));
     lines.add("latest_fork_usec", 0);
     lines.add("total_error_replies", sum(Metric::CommandErrors));
     lines.add("client_query_buffer_limit_disconnections", sum(Metric::ProtocolErrors));

@@ -22,7 +22,7 @@ pub(super) struct Outgoing {
     unreachable: Vec<NodeId>,
     is_map_stored: bool,
     /// The replica states may differ from the persisted ones.
-    are_holdings_new: bool,
+    are_replica_states_new: bool,
     /// The replica states as last persisted.
     holdings: Vec<u8>,
     is_view_old: bool,
@@ -41,7 +41,7 @@ impl Outgoing {
             told: VecDeque::new(),
             unreachable: Vec::new(),
             is_map_stored: true,
-            are_holdings_new: true,
+            are_replica_states_new: true,
             holdings: Vec::new(),
             is_view_old: true,
             has_others,
@@ -67,8 +67,8 @@ impl Outgoing {
     }
 
     /// The replica states have changed: they must be persisted, and the view published again.
-    pub(super) fn holdings_changed(&mut self) {
-        (self.are_holdings_new, self.is_view_old) = (true, true);
+    pub(super) fn replica_states_changed(&mut self) {
+        (self.are_replica_states_new, self.is_view_old) = (true, true);
     }
 
     pub(super) fn view_is_old(&mut self) {
@@ -98,7 +98,7 @@ impl Outgoing {
     /// When the pending output needs another iteration.
     pub(super) fn next_due_us(&self, now_us: u64) -> Option<u64> {
         let retry_us = |wait: std::time::Duration| u64::try_from(wait.as_micros()).expect("a short while");
-        let store_us = (!self.is_map_stored || self.are_holdings_new).then_some(self.store_from_us);
+        let store_us = (!self.is_map_stored || self.are_replica_states_new).then_some(self.store_from_us);
         let tell_us = (!self.told.is_empty()).then_some(now_us + retry_us(TELL_RETRY));
         let unreachable_us = (!self.unreachable.is_empty()).then_some(now_us);
         [store_us, tell_us, unreachable_us].into_iter().flatten().min()
@@ -125,16 +125,16 @@ impl<H: Host> Control<H> {
 
     /// Persists the map and the replica states if they have changed. Returns false while that fails.
     fn store(&mut self) -> bool {
-        if self.outgoing.is_map_stored && !self.outgoing.are_holdings_new {
+        if self.outgoing.is_map_stored && !self.outgoing.are_replica_states_new {
             return true;
         }
         let now_us = self.now().steady_us;
         if now_us < self.outgoing.store_from_us {
             return false;
         }
-        let result = self.store_map().and_then(|()| self.store_holdings());
+        let result = self.store_map().and_then(|()| self.store_replica_states());
         match result {
-            Ok(()) => (self.outgoing.is_map_stored, self.outgoing.are_holdings_new) = (true, false),
+            Ok(()) => (self.outgoing.is_map_stored, self.outgoing.are_replica_states_new) = (true, false),
             Err(error) => {
                 self.counts.failed_stores += 1;
                 self.outgoing.store_from_us = now_us + u64::try_from(STORE_RETRY.as_micros()).expect("a short while");
@@ -144,7 +144,7 @@ impl<H: Host> Control<H> {
                 );
             }
         }
-        self.outgoing.is_map_stored && !self.outgoing.are_holdings_new
+        self.outgoing.is_map_stored && !self.outgoing.are_replica_states_new
     }
 
     fn store_map(&mut self) -> Result<(), String> {
@@ -156,7 +156,7 @@ impl<H: Host> Control<H> {
     }
 
     /// Persists the replica states if they have changed.
-    fn store_holdings(&mut self) -> Result<(), String> {
+    fn store_replica_states(&mut self) -> Result<(), String> {
         let mut bytes = Vec::new();
         self.control.holdings().encode(&mut bytes);
         if bytes != self.outgoing.holdings {
@@ -164,7 +164,7 @@ impl<H: Host> Control<H> {
             self.outgoing.holdings = bytes;
         }
         self.relieve_meta().map_err(|error| error.to_string())?;
-        self.tell_holdings();
+        self.publish_replica_states();
         Ok(())
     }
 

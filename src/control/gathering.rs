@@ -85,8 +85,8 @@ mod tests {
         assert!(gathering.keep(news()).is_none());
         assert_eq!(gathering.take(7).len(), 1, "the first do not wait");
         assert!(gathering.keep(news()).is_none() && gathering.keep(news()).is_none());
-        let question = message(|out| write_ask_holdings(out, NodeId::new(1), (Clock::ZERO, Clock::ZERO)));
-        assert!(gathering.keep(question).is_some() && gathering.keep(ToControl::Leave).is_some());
+        let request = message(|out| write_ask_holdings(out, NodeId::new(1), (Clock::ZERO, Clock::ZERO)));
+        assert!(gathering.keep(request).is_some() && gathering.keep(ToControl::Leave).is_some());
         assert_eq!((gathering.take(6 + GATHER_US).len(), gathering.due_us()), (0, Some(7 + GATHER_US)));
         assert_eq!((gathering.take(7 + GATHER_US).len(), gathering.due_us()), (2, None));
     }

@@ -133,7 +133,7 @@ impl Joiner {
 
 impl<H: Host> Control<H> {
     /// Performs the steps that are due: own address, seeds, zone, recovery of a former id, and founding.
-    pub(super) fn wish(&mut self) {
+    pub(super) fn advance_join(&mut self) {
         let now_us = self.now().steady_us;
         self.follow_own_name(now_us);
         self.follow_members();

@@ -33,7 +33,7 @@ pub enum Wanted {
 
 /// A lookup request.
 #[derive(Debug)]
-struct Question {
+struct Query {
     wanted: Wanted,
     host: String,
     port: u16,
@@ -90,7 +90,7 @@ impl Lookup {
 /// The resolver thread. It ends when this is dropped and the last request is answered.
 #[derive(Debug)]
 pub(super) struct Names {
-    asks: SyncSender<Question>,
+    asks: SyncSender<Query>,
     answers: Receiver<Answer>,
     /// The lookups in flight, so that a name whose lookups time out cannot fill the queue.
     pending: Vec<Wanted>,
@@ -99,10 +99,10 @@ pub(super) struct Names {
 impl Names {
     /// Starts the thread, which wakes `control` after every result. Only addresses of the socket's family are returned.
     pub(super) fn start(control: ControlSender, is_ipv4: bool) -> io::Result<Self> {
-        let (asks, questions) = sync_channel::<Question>(ASKED_MAX);
+        let (asks, queries) = sync_channel::<Query>(ASKED_MAX);
         let (answer, answers) = sync_channel(ASKED_MAX);
         std::thread::Builder::new().name("names".to_owned()).spawn(move || {
-            for Question { wanted, host, port } in questions {
+            for Query { wanted, host, port } in queries {
                 if answer.send((wanted, resolve_all(&host, port, is_ipv4))).is_err() {
                     return;
                 }
@@ -114,8 +114,7 @@ impl Names {
 
     /// Queues a lookup, unless the same one is in flight or the queue is full.
     pub(super) fn ask(&mut self, wanted: Wanted, host: &str, port: u16) {
-        if !self.pending.contains(&wanted)
-            && self.asks.try_send(Question { wanted, host: host.to_owned(), port }).is_ok()
+        if !self.pending.contains(&wanted) && self.asks.try_send(Query { wanted, host: host.to_owned(), port }).is_ok()
         {
             self.pending.push(wanted);
         }

@@ -66,23 +66,23 @@ impl Operations {
 
 impl<H: Host> Control<H> {
     /// Handles an admin request.
-    pub(super) fn operate(&mut self, asker: Asker, wish: AdminRequest) {
+    pub(super) fn operate(&mut self, asker: Asker, request: AdminRequest) {
         let has_seeds = self.node.config.cluster.as_ref().is_some_and(|cluster| !cluster.seeds.is_empty());
         let knows_others = self.control.map().stamps().any(|(other, _)| other != self.own);
         if (has_seeds || knows_others) && !self.control.is_introduced() {
-            self.operations.early.push((asker, wish, self.now().steady_us + TIMEOUT_US));
+            self.operations.early.push((asker, request, self.now().steady_us + TIMEOUT_US));
         } else {
-            self.judge(asker, &wish);
+            self.judge(asker, &request);
         }
     }
 
-    fn judge(&mut self, asker: Asker, wish: &AdminRequest) {
-        if let AdminMode::Flush | AdminMode::FlushAlone = wish.manner {
-            return self.flushing.want(asker, wish.manner == AdminMode::FlushAlone);
+    fn judge(&mut self, asker: Asker, request: &AdminRequest) {
+        if let AdminMode::Flush | AdminMode::FlushAlone = request.manner {
+            return self.flushing.want(asker, request.manner == AdminMode::FlushAlone);
         }
-        let done = self.may_operate(wish).and_then(|()| match wish.manner {
-            AdminMode::Plan => Ok(Some(Fulfilled::Planned(Box::new(self.plan(&wish.changes)?)))),
-            _ => self.make(asker, wish).map(|()| None),
+        let done = self.may_operate(request).and_then(|()| match request.manner {
+            AdminMode::Plan => Ok(Some(Fulfilled::Planned(Box::new(self.plan(&request.changes)?)))),
+            _ => self.make(asker, request).map(|()| None),
         });
         if let Some(answer) = done.transpose() {
             self.answer(asker, answer);
@@ -90,29 +90,29 @@ impl<H: Host> Control<H> {
     }
 
     /// Runs the safety checks on the whole request.
-    fn may_operate(&self, wish: &AdminRequest) -> Result<(), Refusal> {
+    fn may_operate(&self, request: &AdminRequest) -> Result<(), Refusal> {
         let copies = usize::from(self.node.config.quorums.copies);
-        if let AdminMode::AsPlanned(planned) = wish.manner
+        if let AdminMode::AsPlanned(planned) = request.manner
             && planned != plan::mark(self.control.map())
         {
             return Err(Refusal::PlanIsOld);
         }
-        for (node, change) in &wish.changes {
+        for (node, change) in &request.changes {
             self.control.may_change(*node, *change, copies)?;
             if *change == MapChange::Forget {
-                self.control.may_forget(*node, wish.manner == AdminMode::GivesUp)?;
+                self.control.may_forget(*node, request.manner == AdminMode::GivesUp)?;
             }
         }
-        self.control.may_change_all(self.now().steady_us, &wish.changes)
+        self.control.may_change_all(self.now().steady_us, &request.changes)
     }
 
     /// Applies the changes. An operator who learns that a node has left may stop it, and this node too, so the reply
     /// waits until other members know.
-    fn make(&mut self, asker: Asker, wish: &AdminRequest) -> Result<(), Refusal> {
-        let mut changes = wish.changes.clone();
+    fn make(&mut self, asker: Asker, request: &AdminRequest) -> Result<(), Refusal> {
+        let mut changes = request.changes.clone();
         // Apply leaves and removals last, so that the replacements are Active by then.
         changes.sort_by_key(|(_, change)| matches!(change, MapChange::Leave | MapChange::Remove));
-        let waits = matches!(wish.manner, AdminMode::Waits | AdminMode::AsPlanned(_));
+        let waits = matches!(request.manner, AdminMode::Waits | AdminMode::AsPlanned(_));
         let mut until = VecDeque::from([Until::Heard { until_us: self.now().steady_us + TIMEOUT_US }]);
         for (node, change) in changes {
             self.operations.last = None;
@@ -135,11 +135,11 @@ impl<H: Host> Control<H> {
         }
         // A node that is shutting down hears no more from its peers, so all deadlines expire.
         let now_us = if self.is_leaving { u64::MAX } else { self.now().steady_us };
-        for (asker, wish, until_us) in std::mem::take(&mut self.operations.early) {
+        for (asker, request, until_us) in std::mem::take(&mut self.operations.early) {
             if self.control.is_introduced() || now_us >= until_us {
-                self.judge(asker, &wish);
+                self.judge(asker, &request);
             } else {
-                self.operations.early.push((asker, wish, until_us));
+                self.operations.early.push((asker, request, until_us));
             }
         }
         for (asker, mut until) in std::mem::take(&mut self.operations.made) {

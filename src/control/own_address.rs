@@ -251,12 +251,12 @@ mod tests {
     #[test]
     fn the_address_of_a_join_probe_replaces_one_that_has_worked_only_after_a_long_time() {
         let (wrong, right) = (at("10.0.0.99"), at("192.0.2.7"));
-        let knocked = Arrivals { last_us: None, knock: Some((right, SECOND)) };
+        let probed = Arrivals { last_us: None, knock: Some((right, SECOND)) };
         let mut own = named("10.0.0.3", &["10.0.0.99"]);
-        assert_eq!([2, 5].map(|second| own.choose(second * SECOND, wrong, knocked, false)), [wrong, right]);
+        assert_eq!([2, 5].map(|second| own.choose(second * SECOND, wrong, probed, false)), [wrong, right]);
         assert_eq!(own.choose(60 * SECOND, right, SILENT, false), right);
-        let (mut own, knocked) = (named("10.0.0.3", &["10.0.0.99"]), Arrivals { last_us: Some(0), ..knocked });
-        assert_eq!([2, 30, 31].map(|second| own.choose(second * SECOND, wrong, knocked, false)), [wrong, wrong, right]);
+        let (mut own, probed) = (named("10.0.0.3", &["10.0.0.99"]), Arrivals { last_us: Some(0), ..probed });
+        assert_eq!([2, 30, 31].map(|second| own.choose(second * SECOND, wrong, probed, false)), [wrong, wrong, right]);
     }
 
     #[test]

@@ -103,7 +103,7 @@ impl<H: Host> Control<H> {
     }
 
     /// Logs when this node's bootstrap or handoff starts and when it completes.
-    pub(super) fn tell_holdings(&mut self) {
+    pub(super) fn publish_replica_states(&mut self) {
         let now = self.control.holdings().summary();
         let before = std::mem::replace(&mut self.summary, now);
         self.node.refilling.note(now.pending > 0);

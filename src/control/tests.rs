@@ -55,7 +55,10 @@ fn three_founders_become_a_cluster_and_a_fourth_joins_when_told() {
         fingerprints.iter().all(|fingerprint| *fingerprint == fingerprints[0])
     });
     assert!((0..3).all(|at| world.meta(at).cluster.founding == 0));
-    assert!((0..3).all(|at| world.meta(at).cluster.ring == 0), "from now on the holdings say what may be lacking");
+    assert!(
+        (0..3).all(|at| world.meta(at).cluster.ring == 0),
+        "from now on the replica states say what may be lacking"
+    );
     assert!((0..3).all(|at| !world.node(at).refilling.is_under_way()), "nobody has anything that others lack");
     // One that would found, too, is late.
     world.start(3, &FOUNDERS);
@@ -123,7 +126,7 @@ fn a_node_that_returns_finds_the_others_by_its_stored_map() {
 /// A process that is killed refuses connections seconds before the failure detector misses it. Routes change only with
 /// the first.
 #[test]
-fn a_node_that_was_avoided_before_it_fell_silent_is_no_whole_copy() {
+fn a_node_that_was_avoided_before_it_fell_silent_is_no_complete_replica() {
     let mut world = founded();
     let (id, view) = (world.id(2), |world: &World| world.node(0).view.get());
     world.until("nothing else changes", |world| !view(world).is_settling && view(world).safety.fewest == 3);
@@ -226,7 +229,7 @@ fn what_cannot_be_stored_is_told_to_nobody() {
     world.hide_directory(0);
     let number = world.node(0).view.get().number;
     let weight = Weight::new(200).unwrap();
-    world.wish(0, 0, MapChange::Weight(weight));
+    world.request_change(0, 0, MapChange::Weight(weight));
     world.until("storing has failed", |world| world.counts(0).failed_stores > 0);
     assert_eq!((world.node(0).view.get().number, world.answer(0)), (number, None));
     world.bring_directory_back(0);
@@ -243,7 +246,7 @@ fn everything_is_deleted_once_all_have_heard_of_it_and_stamp_above() {
     let ahead = Clock::from_unix_ms(driver::now().unix_ms + 30_000, 7);
     world.flush(0);
     world.flush(0);
-    world.until("two have heard the question", |world| {
+    world.until("two have heard the proposal", |world| {
         (0..2).for_each(|at| world.flush_cores(at, Clock::ZERO));
         (0..2).all(|at| world.meta(at).clock > 0)
     });
@@ -350,7 +353,7 @@ fn a_node_that_restarts_knowing_only_its_own_role_serves_nothing() {
 
 /// Only the node itself knew what it held, and what it has stamped for partitions that it gave up.
 #[test]
-fn who_has_lost_its_holdings_is_compared_again_as_a_new_actor() {
+fn who_has_lost_its_replica_states_is_compared_again_as_a_new_actor() {
     let mut world = founded();
     for damage in [None, Some(&b"no holdings"[..])] {
         let before = world.meta(1).incarnation;
@@ -381,7 +384,7 @@ fn a_full_inbox_loses_no_answer() {
         filled += 1;
     }
     assert!(filled > 1000);
-    world.wish(0, 0, MapChange::Weight(Weight::new(200).unwrap()));
+    world.request_change(0, 0, MapChange::Weight(Weight::new(200).unwrap()));
     std::thread::sleep(Duration::from_millis(50));
     world.resume_cores();
     world.until("the answer has come", |world| world.answer(0) == Some(Ok(())));

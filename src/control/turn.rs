@@ -64,7 +64,7 @@ impl<H: Host> Control<H> {
             self.take_generation(identity.generation());
         }
         if !self.is_leaving {
-            self.wish();
+            self.advance_join();
         }
         self.go_on_reporting();
         self.deliver();
@@ -156,8 +156,8 @@ impl<H: Host> Control<H> {
             },
             ToControl::Unreachable { peer } => self.event(NodeEvent::Unreachable { peer }),
             ToControl::Observed { peer, outcome } => self.event(NodeEvent::Observed { peer, outcome }),
-            ToControl::Operate { core, operation: Operation { token, wish } } => {
-                self.operate(Asker { core, token }, wish);
+            ToControl::Operate { core, operation: Operation { token, wish: request } } => {
+                self.operate(Asker { core, token }, request);
             }
             ToControl::Incarnation(incarnation) => {
                 self.announce(|announced| announced.incarnation = incarnation.max(announced.incarnation));
@@ -217,7 +217,7 @@ impl<H: Host> Control<H> {
             NodeEffect::MapChanged => self.outgoing.map_changed(),
             NodeEffect::HoldingsChanged => {
                 self.routing.note_holdings();
-                self.outgoing.holdings_changed();
+                self.outgoing.replica_states_changed();
             }
             // Founders become Active one by one, and no partition is assigned until all are: see `joiner`.
             NodeEffect::RingChanged if self.joiner.announced().founding > 0 => {}

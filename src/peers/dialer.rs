@@ -148,8 +148,8 @@ fn connect(
     request: DialRequest,
 ) -> Result<(OwnedFd, Established), HandshakeFailed> {
     let PeerCore { node, core: to_core } = request.peer;
-    let wish = Wish::Link { node: node.raw(), from_core: core, to_core };
-    let (stream, dialled) = shake_hands(context, request.address, wish)?;
+    let intent = Wish::Link { node: node.raw(), from_core: core, to_core };
+    let (stream, dialled) = shake_hands(context, request.address, intent)?;
     match dialled {
         Dialled::Link(established) => Ok((hand_over(stream)?, established)),
         Dialled::Introduced(_) => unreachable!("a link request yields a link or an error"),
@@ -174,11 +174,11 @@ pub fn introduce(context: &HandshakeContext, address: SocketAddr) -> Result<Intr
 fn shake_hands(
     context: &HandshakeContext,
     address: SocketAddr,
-    wish: Wish,
+    intent: Wish,
 ) -> Result<(TcpStream, Dialled), HandshakeFailed> {
     let stream = connect_from(context.source, address).map_err(HandshakeFailed::Unreachable)?;
     let mut wire = Wire::new(&stream, limits::HANDSHAKE_WITHIN)?;
-    let result = speak(context, wish, &mut wire);
+    let result = speak(context, intent, &mut wire);
     if let Err(failed) = &result {
         wire.tell(failed);
     }
@@ -209,9 +209,9 @@ fn connect_from(source: IpAddr, address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-fn speak(context: &HandshakeContext, wish: Wish, wire: &mut Wire<'_>) -> Result<Dialled, HandshakeFailed> {
+fn speak(context: &HandshakeContext, intent: Wish, wire: &mut Wire<'_>) -> Result<Dialled, HandshakeFailed> {
     let clock_ms = &context.clock_ms;
-    let (dialler, hello) = Dialler::hello(&context.identity, &context.keys, wish, nonce()?, clock_ms());
+    let (dialler, hello) = Dialler::hello(&context.identity, &context.keys, intent, nonce()?, clock_ms());
     wire.send(&hello)?;
     let (proven, proof) = dialler.prove(&wire.receive()?, clock_ms())?;
     wire.send(&proof)?;

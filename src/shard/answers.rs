@@ -57,24 +57,24 @@ impl WayBack<'_> {
         match to {
             ReplyTo::Nobody => {}
             ReplyTo::Gather { gather, part } => {
-                let Some(whole) = self.routing.fill(gather, part, reply) else { return };
-                if let ReplyTo::Rounds { number } = whole.to() {
-                    return self.routing.end_round(number, whole.into_parts());
+                let Some(merged) = self.routing.fill(gather, part, reply) else { return };
+                if let ReplyTo::Rounds { number } = merged.to() {
+                    return self.routing.end_round(number, merged.into_parts());
                 }
-                self.answer(core, whole.to(), |_, out| {
-                    whole.finish(out);
+                self.answer(core, merged.to(), |_, out| {
+                    merged.finish(out);
                     Reply::Ready
                 });
             }
             ReplyTo::Rounds { .. } => unreachable!("the units of a round answer through a gather"),
             ReplyTo::Walk { walk } => {
-                if let Some((to, whole)) = self.routing.on_walk_answer(core, self.links, walk, reply) {
-                    self.reply(core, to, &whole);
+                if let Some((to, merged)) = self.routing.on_walk_answer(core, self.links, walk, reply) {
+                    self.reply(core, to, &merged);
                 }
             }
-            ReplyTo::Emptying { emptying } => {
-                if let Some((to, whole)) = self.routing.on_flushdb_answer(core, self.links, emptying, reply) {
-                    self.reply(core, to, &whole);
+            ReplyTo::Emptying { emptying: number } => {
+                if let Some((to, merged)) = self.routing.on_flushdb_answer(core, self.links, number, reply) {
+                    self.reply(core, to, &merged);
                 }
             }
             ReplyTo::Peer { part } => self.routing.parts.answer(core, self.links, part, reply),

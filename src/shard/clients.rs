@@ -153,10 +153,10 @@ impl Clients {
         write: impl FnOnce(&mut Core, &mut Vec<u8>) -> Reply,
     ) {
         let session = self.sessions.get_mut(index);
-        let Requester { replies, promises, .. } = &mut session.requester;
+        let Requester { replies, promises: pending_acks, .. } = &mut session.requester;
         let Some(says) = replies.fill(slot, |out| write(core, out)) else { return };
         core.counts.add(Metric::CommandErrors, u64::from(says != Says::Done));
-        promises.on_reply(replies, says);
+        pending_acks.on_reply(replies, says);
         core.begin(session.requester.begin_alone());
         if session.connection.is_none() {
             return self.maybe_forget(core, index);

@@ -61,7 +61,7 @@ impl<D: Disk> Shard<D> {
         }
         match outcome {
             Outcome::Done(None) => {
-                let (core, _, mut way) = self.rooms();
+                let (core, _, mut way) = self.layers();
                 way.reply(core, to, &reply);
             }
             Outcome::Done(Some(commit)) => execution.wait_for_commit(commit, to, &reply),

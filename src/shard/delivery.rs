@@ -77,7 +77,7 @@ impl<D: Disk> Shard<D> {
     }
 
     fn answer_count(&mut self, to: ReplyTo, count: i64) {
-        let (core, _, mut way) = self.rooms();
+        let (core, _, mut way) = self.layers();
         way.answer(core, to, |_, out| {
             writer::integer(out, count);
             Reply::Ready

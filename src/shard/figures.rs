@@ -13,7 +13,7 @@ use crate::node::view::health::CoreCondition;
 pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links) {
     core.unpublished = false;
     let engine = execution.engine();
-    let (filling, draining) = execution.custody();
+    let (bootstrapping, draining) = execution.custody();
     let statistics = engine.statistics();
     let counts = &statistics.counts;
     let view = core.node.view.get();
@@ -61,7 +61,7 @@ pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links
         (Metric::PendingBytes, statistics.pending_bytes),
         (Metric::WritesRefused, counts.refused_memory + counts.refused_disk),
         (Metric::HintsKept, engine.hint_targets().map(|(_, kept)| kept).sum()),
-        (Metric::PartitionsFilling, filling as u64),
+        (Metric::PartitionsFilling, bootstrapping as u64),
         (Metric::PartitionsDraining, draining as u64),
         (Metric::PartitionsEndangered, view.safety.thin as u64),
         (Metric::MembersDown, view.members_down() as u64),

@@ -41,7 +41,7 @@ impl<D: Disk> Shard<D> {
             return;
         }
         self.last_tick_ns = now;
-        let (core, execution, mut way) = self.rooms();
+        let (core, execution, mut way) = self.layers();
         execution.tick(core, &mut way);
         self.links.peers.tick(now / 1000);
         self.follow_flushes();
@@ -75,12 +75,12 @@ impl<D: Disk> Shard<D> {
     /// reports the progress to the control plane.
     pub(super) fn follow_flushes(&mut self) {
         let view = &self.core.cluster.view;
-        let (question, dead) = (view.question, view.dead);
+        let (proposal, dead) = (view.question, view.dead);
         let mut flush = self.flush;
-        if let Some(newer) = question.filter(|_| question > flush.heard) {
+        if let Some(newer) = proposal.filter(|_| proposal > flush.heard) {
             self.execution.on_flush_begun(&self.core);
             let store = &mut self.execution.store;
-            (flush.heard, flush.stamped) = (question, store.engine_mut().stamp_above(newer.clock));
+            (flush.heard, flush.stamped) = (proposal, store.engine_mut().stamp_above(newer.clock));
             flush.has_databases = self.execution.has_databases();
         }
         if dead > flush.gone && self.execution.flush_to(&self.core, dead) {

@@ -40,15 +40,15 @@ impl Listeners {
 impl Core {
     /// Subscribes a client to a channel or pattern, unless it already is.
     pub fn subscribe(&mut self, (index, client): (u32, &mut ClientState), kind: Kind, name: &[u8]) {
-        let audience = &self.node.audience;
+        let subscriptions = &self.node.audience;
         let own = client.subscriptions.get_or_insert_with(|| {
-            audience.add_client(self.number);
+            subscriptions.add_client(self.number);
             Box::<Subscriptions>::default()
         });
         let clients = &mut self.listeners.clients[kind as usize];
         let name = clients.get_key_value(name).map_or_else(|| Name::from(name), |(known, _)| Arc::clone(known));
         if own.names_mut(kind).insert(Arc::clone(&name)) {
-            audience.join(kind, &name);
+            subscriptions.join(kind, &name);
             let is_new = clients.entry(name).or_default().insert(index);
             assert!(is_new, "a client's subscription stands with its core exactly if it stands with the client");
         }

@@ -56,7 +56,7 @@ pub struct Routing {
     /// SCANs over the cluster.
     walks: Slab<Walk>,
     /// FLUSHDBs.
-    emptyings: Slab<FlushDb>,
+    flushdbs: Slab<FlushDb>,
     /// Multi-round commands, such as transactions. `ended_rounds` has their completed rounds, with the replies.
     rounds: Slab<Rounds>,
     ended_rounds: VecDeque<(u32, Vec<ReplyBytes>)>,
@@ -79,7 +79,7 @@ impl Routing {
             mesh,
             gathers: Slab::default(),
             walks: Slab::default(),
-            emptyings: Slab::default(),
+            flushdbs: Slab::default(),
             rounds: Slab::default(),
             ended_rounds: VecDeque::new(),
             parts: PeerParts::default(),
@@ -146,7 +146,7 @@ impl Routing {
     /// Whether no multi-part command is in flight, for this node's clients or for other nodes.
     #[cfg(test)]
     pub fn is_idle(&self) -> bool {
-        let has_ended = self.gathers.is_empty() && self.walks.is_empty() && self.emptyings.is_empty();
+        let has_ended = self.gathers.is_empty() && self.walks.is_empty() && self.flushdbs.is_empty();
         has_ended && self.rounds.is_empty() && self.parts.is_idle()
     }
 }

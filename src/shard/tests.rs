@@ -5,7 +5,6 @@
 //! only after its close) and asserts it.
 
 mod admin;
-mod claims;
 mod clients;
 mod cluster;
 mod databases;
@@ -18,6 +17,7 @@ mod messages;
 mod moved;
 mod nodes;
 mod ordering;
+mod paxos;
 mod pipelines;
 mod random;
 mod support;

@@ -71,7 +71,7 @@ fn large_values_are_written_by_many_at_once() {
         std::thread::scope(|scope| {
             for number in 0..clients {
                 let mut client = cluster.client(0);
-                client.set_patience(Duration::from_secs(60));
+                client.set_timeout(Duration::from_secs(60));
                 let key = format!("large:{bytes}:{number}");
                 scope.spawn(move || client.command(&[b"SET", key.as_bytes(), &vec![b'v'; bytes]]).expect_ok());
             }

@@ -44,7 +44,7 @@ fn is_loading(reply: &Reply) -> bool {
 /// What one new client is told by a node that starts; `None` when nobody listens, or when it is let go before it is answered.
 fn told(port: u16, number: usize) -> Option<bool> {
     let mut client = Client::try_connect(port).ok()?;
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     let ping = client.try_command(&[b"PING"]).ok()?;
     let was_loading = is_loading(&ping);
     assert!(was_loading || ping.to_string() == "+PONG", "{ping}");

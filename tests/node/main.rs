@@ -5,7 +5,6 @@
 
 mod admin;
 mod bad_input;
-mod claims;
 mod clocks;
 mod cluster;
 mod commands;
@@ -21,6 +20,7 @@ mod manual;
 mod messages;
 mod missing_files;
 mod overload;
+mod paxos;
 mod readme;
 mod recovery;
 mod refusals;

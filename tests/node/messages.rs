@@ -24,7 +24,7 @@ impl Subscriber {
 
     /// Takes what has come so far.
     fn listen(&mut self) {
-        self.client.set_patience(Duration::from_millis(1));
+        self.client.set_timeout(Duration::from_millis(1));
         loop {
             match self.client.read_reply() {
                 Ok(message) => {

@@ -208,7 +208,7 @@ impl Client {
     }
 
     /// Sets the read timeout.
-    pub fn set_patience(&self, timeout: Duration) {
+    pub fn set_timeout(&self, timeout: Duration) {
         self.stream.set_read_timeout(Some(timeout)).expect("a positive timeout");
     }
 

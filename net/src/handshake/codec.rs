@@ -177,9 +177,9 @@ pub(super) struct WelcomeView<'a> {
     pub(super) introduction: Option<([u8; 16], [u8; 16], Option<KnownNode>)>,
 }
 
-pub(super) fn hello(identity: &Identity, wish: Wish, nonce: [u8; 16], clock_ms: u64) -> Vec<u8> {
+pub(super) fn hello(identity: &Identity, intent: Wish, nonce: [u8; 16], clock_ms: u64) -> Vec<u8> {
     assert!(identity.host.len() <= HOST_BYTES_MAX, "a host's name is at most {HOST_BYTES_MAX} bytes");
-    let (purpose, from_core, to_core) = match wish {
+    let (purpose, from_core, to_core) = match intent {
         Wish::Link { from_core, to_core, .. } => (PURPOSE_LINK, from_core, to_core),
         Wish::Introduction => (PURPOSE_INTRODUCTION, 0, 0),
     };

@@ -14,7 +14,7 @@ use crate::peer_frame::Frame;
 pub struct Dialler<'a> {
     identity: &'a Identity,
     keys: &'a Keys,
-    wish: Wish,
+    intent: Wish,
     hello: Vec<u8>,
     nonce: [u8; 16],
     clock_ms: u64,
@@ -45,13 +45,13 @@ impl<'a> Dialler<'a> {
     pub fn hello(
         identity: &'a Identity,
         keys: &'a Keys,
-        wish: Wish,
+        intent: Wish,
         nonce: [u8; 16],
         clock_ms: u64,
     ) -> (Self, Vec<u8>) {
-        let hello = codec::hello(identity, wish, nonce, clock_ms);
+        let hello = codec::hello(identity, intent, nonce, clock_ms);
         let frame = codec::framed(&hello);
-        (Self { identity, keys, wish, hello, nonce, clock_ms }, frame)
+        (Self { identity, keys, intent, hello, nonce, clock_ms }, frame)
     }
 
     /// Verifies the Challenge and returns the Proof frame to send.
@@ -67,7 +67,7 @@ impl<'a> Dialler<'a> {
         let frame = codec::framed(&proof);
         // Assume that the peer read its clock halfway between our two readings.
         let between_ms = self.clock_ms + clock_ms.saturating_sub(self.clock_ms) / 2;
-        let (from_core, to_core) = match self.wish {
+        let (from_core, to_core) = match self.intent {
             Wish::Link { from_core, to_core, .. } => (from_core, to_core),
             Wish::Introduction => (0, 0),
         };
@@ -96,7 +96,7 @@ impl<'a> Dialler<'a> {
         if challenge.node() == self.identity.node {
             return Err(ours(RefusalCode::SameNode, &format!("{:012x}", self.identity.node)));
         }
-        if let Wish::Link { node, .. } = self.wish {
+        if let Wish::Link { node, .. } = self.intent {
             if challenge.node() != node {
                 let detail = format!("{:012x} instead of {node:012x}", challenge.node());
                 return Err(ours(RefusalCode::OtherNode, &detail));
@@ -115,12 +115,12 @@ impl Proven<'_> {
     /// Errors: the acceptor has refused, or has violated the protocol.
     pub fn finish(self, welcome: &Frame<'_>) -> Result<Dialled, HandshakeError> {
         let welcome = codec::read_welcome(codec::payload(welcome)?)?;
-        let Dialler { identity, keys, wish, hello, nonce, .. } = &self.dialler;
+        let Dialler { identity, keys, intent, hello, nonce, .. } = &self.dialler;
         let said: [&[u8]; 4] = [hello, &self.challenge, &self.proof, welcome.body];
         if !keys.check(self.which, &welcome.proof, Purpose::Welcome, &said) {
             return Err(HandshakeError::ours(RefusalCode::WrongSecret, "its last word is not proved"));
         }
-        match (wish, welcome.introduction) {
+        match (intent, welcome.introduction) {
             (Wish::Link { .. }, None) => Ok(Dialled::Link(self.established)),
             (Wish::Introduction, Some((cluster_id, hidden, known))) => {
                 let is_other = identity.cluster_id != [0; 16] && identity.cluster_id != cluster_id;

@@ -58,7 +58,7 @@ fn frame(bytes: &[u8]) -> Result<Frame<'_>, HandshakeError> {
 fn shake_hands(
     dialler: &Side,
     acceptor: &Side,
-    wish: Wish,
+    intent: Wish,
     mut change: impl FnMut(usize, Vec<u8>) -> Vec<u8>,
 ) -> (Ends, Frames) {
     let mut frames = Frames::new();
@@ -67,7 +67,7 @@ fn shake_hands(
         frames.push(bytes.clone());
         bytes
     };
-    let (begun, hello) = Dialler::hello(&dialler.identity, &dialler.keys, wish, dialler.nonce, dialler.clock_ms);
+    let (begun, hello) = Dialler::hello(&dialler.identity, &dialler.keys, intent, dialler.nonce, dialler.clock_ms);
     let hello = carry(hello);
     let standing = (acceptor.cores, acceptor.gate);
     let challenged = frame(&hello).and_then(|hello| {
@@ -106,8 +106,8 @@ fn shake_hands(
     ((dialled, accepted), frames)
 }
 
-fn plain(dialler: &Side, acceptor: &Side, wish: Wish) -> Ends {
-    shake_hands(dialler, acceptor, wish, |_, bytes| bytes).0
+fn plain(dialler: &Side, acceptor: &Side, intent: Wish) -> Ends {
+    shake_hands(dialler, acceptor, intent, |_, bytes| bytes).0
 }
 
 /// Both ends of a link that came about.

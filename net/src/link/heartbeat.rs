@@ -1,4 +1,4 @@
-//! The link's heartbeat: pings (`question`) and pongs (`answer`) that detect a dead peer.
+//! The link's heartbeat: pings and pongs (`answer`) that detect a dead peer.
 //!
 //! After sending a message or a ping, the link awaits any byte from the peer. A pong awaits nothing; otherwise two idle
 //! ends would ping each other forever.
@@ -15,8 +15,8 @@ pub(super) struct Heartbeat {
     awaited_since_us: Option<u64>,
     is_asked: bool,
     /// The number of a ping that is waiting to be sent.
-    question: Option<u32>,
-    questions: u32,
+    ping: Option<u32>,
+    pings: u32,
     /// The number of a pong that is waiting to be sent.
     answer: Option<u32>,
     sending_since_us: u64,
@@ -28,19 +28,19 @@ impl Heartbeat {
             heard_us: now_us,
             awaited_since_us: None,
             is_asked: false,
-            question: None,
-            questions: 0,
+            ping: None,
+            pings: 0,
             answer: None,
             sending_since_us: now_us,
         }
     }
 
     pub(super) fn has_output(&self) -> bool {
-        self.question.is_some() || self.answer.is_some()
+        self.ping.is_some() || self.answer.is_some()
     }
 
-    pub(super) fn take_question(&mut self) -> Option<u32> {
-        self.question.take()
+    pub(super) fn take_ping(&mut self) -> Option<u32> {
+        self.ping.take()
     }
 
     pub(super) fn take_answer(&mut self) -> Option<u32> {
@@ -72,11 +72,11 @@ impl Heartbeat {
         self.heard_us = now_us;
         self.awaited_since_us = None;
         self.is_asked = false;
-        self.question = None;
+        self.ping = None;
     }
 
     /// One pong for the newest ping also answers the earlier ones.
-    pub(super) fn on_question(&mut self, number: u32) {
+    pub(super) fn on_ping(&mut self, number: u32) {
         self.answer = Some(number);
     }
 
@@ -89,8 +89,8 @@ impl Heartbeat {
             || now_us.saturating_sub(self.heard_us) >= limits.ask_idle_us;
         if is_due && !self.is_asked {
             self.is_asked = true;
-            self.question = Some(self.questions);
-            self.questions = self.questions.wrapping_add(1);
+            self.ping = Some(self.pings);
+            self.pings = self.pings.wrapping_add(1);
             self.awaited_since_us.get_or_insert(now_us);
         }
         if self.is_asked { Standing::Doubtful } else { Standing::Alive }

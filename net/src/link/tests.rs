@@ -66,7 +66,7 @@ fn all_that_a_turn_has_sent_leaves_as_one_buffer() {
 }
 
 #[test]
-fn a_buffer_that_came_back_is_filled_again() {
+fn a_buffer_that_came_back_bootstraps_again() {
     let (mut a, mut b) = (link(), link());
     for _ in 0..3 {
         a.send(1, &message(90, 1)).unwrap();
@@ -292,11 +292,11 @@ fn idle(a: &mut Link, b: &mut Link, now_us: &mut u64, for_us: u64) -> usize {
 }
 
 #[test]
-fn idle_ends_question_each_other_now_and_then_and_stay_alive() {
+fn idle_ends_ping_each_other_now_and_then_and_stay_alive() {
     let (mut a, mut b) = (link(), link());
     let mut now_us = 0;
     let buffers = idle(&mut a, &mut b, &mut now_us, 60_000 * MS);
-    assert!((60..=130).contains(&buffers), "a question and an answer a second: {buffers}");
+    assert!((60..=130).contains(&buffers), "a ping and a pong a second: {buffers}");
 }
 
 #[test]
@@ -368,7 +368,7 @@ fn what_waited_for_the_connection_does_not_make_it_look_dead() {
 }
 
 #[test]
-fn a_question_waits_for_one_buffer_and_not_for_the_queue() {
+fn a_ping_waits_for_one_buffer_and_not_for_the_queue() {
     let mut a = Link::new(LinkLimits { queue_bytes_max: 1 << 20, queue_messages_max: 1 << 20, ..SMALL }, 0);
     for _ in 0..100 {
         a.send(1, &message(100, 0)).unwrap();
@@ -379,6 +379,6 @@ fn a_question_waits_for_one_buffer_and_not_for_the_queue() {
     let next = a.take_output(300 * MS).unwrap();
     let mut b = link();
     b.on_received(&next, 300 * MS, &mut |_, _| ()).unwrap();
-    assert!(b.has_output(), "the question came with it");
+    assert!(b.has_output(), "the ping came with it");
     assert!(a.queued_messages() > 50);
 }

@@ -190,7 +190,7 @@ impl Exchanges {
     }
 
     fn start(&mut self, turn: &mut EventContext<'_>, pair: (PartitionId, NodeId), is_dirty: bool) {
-        let handle = self.comparisons.claim().expect("there is room for one");
+        let handle = self.comparisons.reserve().expect("there is room for one");
         let cut = cut_of(epoch_of(turn.now, &turn.common.limits));
         let comparison = self.comparisons.get(handle).expect("just allocated");
         comparison.start(pair, cut, is_dirty);
@@ -214,13 +214,13 @@ impl Exchanges {
         self.ask(turn, handle, &ExchangeMessage::RootRead { cut, root, floor });
     }
 
-    fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, question: &ExchangeMessage<'_>) {
+    fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, request: &ExchangeMessage<'_>) {
         // A new request id keeps a duplicate reply to an earlier request from matching this one.
         let handle = self.comparisons.renew(handle);
         let comparison = self.comparisons.get(handle).expect("it is in flight");
         comparison.waits = false;
         let (partition, peer) = (comparison.partition, comparison.peer.expect("every exchange has another side"));
-        let message = turn.write_message(partition, handle.request(), &Message::Exchange(*question));
+        let message = turn.write_message(partition, handle.request(), &Message::Exchange(*request));
         turn.send(peer, partition, &message);
         self.timers.set(handle.slot(), turn.now.steady_us + turn.common.limits.exchange_timeout_us);
     }
@@ -237,8 +237,8 @@ impl Exchanges {
             return;
         }
         let mut nodes = std::mem::take(&mut self.wanted);
-        if let Some(question) = comparison.question(&mut nodes) {
-            self.ask(turn, handle, &question);
+        if let Some(request) = comparison.next_request(&mut nodes) {
+            self.ask(turn, handle, &request);
         } else {
             turn.common.counters.exchanges_differing += 1;
             let pair = (comparison.partition, comparison.peer.expect("every exchange has another side"));
@@ -252,13 +252,13 @@ impl Exchanges {
     }
 
     /// Handles a request from a replica that initiated an exchange, catch-up or handoff.
-    pub(crate) fn on_question(
+    pub(crate) fn on_request(
         &mut self,
         turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
-        question: &ExchangeMessage<'_>,
+        request: &ExchangeMessage<'_>,
     ) {
-        match *question {
+        match *request {
             ExchangeMessage::Wanted(hashes) => {
                 if turn.concerns(asked.partition, from) {
                     self.supply.add(turn, (from, asked.partition), hashes.iter());
@@ -275,27 +275,29 @@ impl Exchanges {
                 return;
             }
             ExchangeMessage::Offer { round } => {
-                turn.with_custody(|rebalancer, turn| rebalancer.on_offer(turn, (from, asked), round));
+                turn.with_rebalancer(|rebalancer, turn| rebalancer.on_offer(turn, (from, asked), round));
                 return self.begin_catch_ups(turn);
             }
             ExchangeMessage::Promise { round } => {
                 if asked.session == turn.common.session || mutated(Mutation::StaleReplyAccepted) {
-                    turn.with_custody(|rebalancer, turn| rebalancer.on_promise(turn, (asked.partition, from), round));
+                    turn.with_rebalancer(|rebalancer, turn| {
+                        rebalancer.on_promise(turn, (asked.partition, from), round)
+                    });
                 }
                 return;
             }
             _ => {}
         }
-        if let Some(why) = refusal(turn, (from, asked), question) {
+        if let Some(why) = refusal(turn, (from, asked), request) {
             if why == ExchangeRefusal::Floor {
                 turn.compare_soon(asked.partition, from);
             }
             return refuse(turn, (from, asked), why);
         }
-        if let ExchangeMessage::RecordsRead { from: place, .. } = *question {
+        if let ExchangeMessage::RecordsRead { from: place, .. } = *request {
             return self.batches.add(turn, (from, asked), place);
         }
-        let (sums, keys) = self.answers.answer(turn, (from, asked), question);
+        let (sums, keys) = self.answers.answer(turn, (from, asked), request);
         self.sums.spend(sums);
         self.keys.spend(keys);
     }

@@ -121,7 +121,7 @@ impl<T: Default> Slab<T> {
     }
 
     /// Allocates a slot, which still has its previous contents; `None` if all are in use.
-    pub(crate) fn claim(&mut self) -> Option<Handle> {
+    pub(crate) fn reserve(&mut self) -> Option<Handle> {
         let slot = match self.free.pop() {
             Some(slot) => slot,
             None if self.places.len() < self.max => {
@@ -196,15 +196,15 @@ mod tests {
     #[test]
     fn a_handle_names_one_request_and_buffers_stay() {
         let mut slab: Slab<Vec<u8>> = Slab::new(Kind::Get, 2);
-        let first = slab.claim().unwrap();
+        let first = slab.reserve().unwrap();
         slab.get(first).unwrap().extend_from_slice(b"left");
-        let other = slab.claim().unwrap();
-        assert!(slab.claim().is_none(), "bounded");
+        let other = slab.reserve().unwrap();
+        assert!(slab.reserve().is_none(), "bounded");
         let renamed = slab.renew(first);
         assert!(slab.get(first).is_none() && slab.get(renamed).is_some_and(|buffer| buffer == b"left"));
         slab.release(renamed);
         assert!(slab.get(first).is_none() && slab.get(renamed).is_none());
-        let second = slab.claim().unwrap();
+        let second = slab.reserve().unwrap();
         assert_eq!(second.slot(), first.slot());
         assert_eq!(slab.get(second).unwrap(), b"left");
         assert!(slab.get(first).is_none() && slab.get(other).is_some());
@@ -215,9 +215,9 @@ mod tests {
     fn numbers_come_back_as_they_went() {
         let mut slab: Slab<()> = Slab::new(Kind::Replica, 8);
         for _ in 0..5 {
-            slab.claim();
+            slab.reserve();
         }
-        let handle = slab.claim().unwrap();
+        let handle = slab.reserve().unwrap();
         assert_eq!(Handle::of_request(handle.request()), Some(handle));
         assert_eq!(Handle::of_token(handle.token(0x83)), Some((handle, 0x83)));
         assert_eq!(Handle::of_token(StoreToken::NOBODY), None);

@@ -49,8 +49,8 @@ const PULL: u8 = 4;
 const ENTRIES: u8 = 5;
 const PROBE: u8 = 6;
 const PROBE_REPLY: u8 = 7;
-const ASK_HOLDINGS: u8 = 8;
-const HOLDINGS: u8 = 9;
+const ASK_REPLICA_STATES: u8 = 8;
+const REPLICA_STATES: u8 = 9;
 const HEALTH: u8 = 10;
 
 /// The header in wire format.
@@ -198,7 +198,7 @@ fn check_body<'a>(
     let message = match kind {
         ASK_MEMBERS => ControlMessage::AskMembers,
         MEMBERS => return Ok(ControlMessage::Members(body)),
-        HOLDINGS => return Ok(ControlMessage::Holdings(body)),
+        REPLICA_STATES => return Ok(ControlMessage::Holdings(body)),
         COMPARE => {
             ascend(limits, || News::read(&mut bytes).map(|news| news.node))?;
             ControlMessage::Compare(Stamps(body))
@@ -218,7 +218,7 @@ fn check_body<'a>(
         }
         PROBE => ControlMessage::Probe(bytes.u64().ok_or(BadMessage::Malformed)?),
         PROBE_REPLY => ControlMessage::ProbeReply(bytes.u64().ok_or(BadMessage::Malformed)?),
-        ASK_HOLDINGS => {
+        ASK_REPLICA_STATES => {
             let node = bytes.node();
             let mut clock = || bytes.u64().and_then(Clock::from_raw);
             let (epoch, newest) = (clock(), clock());
@@ -335,7 +335,7 @@ pub fn write_probe_reply(out: &mut Vec<u8>, number: u64) {
 
 /// Appends [`ControlMessage::AskHoldings`].
 pub fn write_ask_holdings(out: &mut Vec<u8>, node: NodeId, known: (Clock, Clock)) {
-    write(ASK_HOLDINGS, 0, out, |out| {
+    write(ASK_REPLICA_STATES, 0, out, |out| {
         write_node(node, out);
         out.extend_from_slice(&known.0.raw().to_le_bytes());
         out.extend_from_slice(&known.1.raw().to_le_bytes());
@@ -345,12 +345,12 @@ pub fn write_ask_holdings(out: &mut Vec<u8>, node: NodeId, known: (Clock, Clock)
 /// Whether an unvalidated message has the kind of [`ControlMessage::Holdings`].
 #[must_use]
 pub fn likely_tells_holdings(bytes: &[u8]) -> bool {
-    bytes.get(..HEADER_BYTES).is_some_and(|head| bytemuck::pod_read_unaligned::<Header>(head).kind == HOLDINGS)
+    bytes.get(..HEADER_BYTES).is_some_and(|head| bytemuck::pod_read_unaligned::<Header>(head).kind == REPLICA_STATES)
 }
 
 /// Appends [`ControlMessage::Holdings`].
 pub fn write_holdings(out: &mut Vec<u8>, saying: &[u8]) {
-    write(HOLDINGS, 0, out, |out| out.extend_from_slice(saying));
+    write(REPLICA_STATES, 0, out, |out| out.extend_from_slice(saying));
 }
 
 #[cfg(test)]

@@ -47,9 +47,9 @@ pub struct Flush {
 impl Flush {
     /// Acknowledges a proposal, with the clock of this node's newest dot and whether it has keys in databases other
     /// than 0.
-    pub fn hear(&mut self, question: Stamp, stamped: Clock, has_databases: bool) {
-        assert!(self.heard < Some(question), "a proposal is answered once");
-        (self.heard, self.stamped, self.has_databases) = (Some(question), stamped, has_databases);
+    pub fn hear(&mut self, proposal: Stamp, stamped: Clock, has_databases: bool) {
+        assert!(self.heard < Some(proposal), "a proposal is answered once");
+        (self.heard, self.stamped, self.has_databases) = (Some(proposal), stamped, has_databases);
     }
 
     /// Records that this node has deleted everything up to `clock`.
@@ -103,7 +103,7 @@ pub fn is_by_birth(marker: Clock) -> bool {
 /// The leader's state of a FLUSHALL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leading {
-    question: Stamp,
+    proposal: Stamp,
     step: FlushStep,
     /// Delete nothing if any member has keys in databases other than 0.
     only_alone: bool,
@@ -142,7 +142,7 @@ impl Leading {
     pub fn begin(own: NodeId, clock: Clock, flush: &mut Flush, only_alone: bool) -> Self {
         assert!(clock > flush.asks, "a proposal is newer than the one before");
         flush.asks = clock;
-        let mut leading = Self { question: Stamp { clock, author: own }, step: FlushStep::Finding, only_alone };
+        let mut leading = Self { proposal: Stamp { clock, author: own }, step: FlushStep::Finding, only_alone };
         if mutated(Mutation::FlushWithoutLifting) {
             leading.tell(flush);
         }
@@ -152,7 +152,7 @@ impl Leading {
     /// The cutoff, proposed or committed.
     #[must_use]
     pub fn clock(&self) -> Clock {
-        self.question.clock
+        self.proposal.clock
     }
 
     /// Whether the cutoff is committed, so that the deletion will complete whatever happens.
@@ -171,14 +171,14 @@ impl Leading {
         said: impl Fn(NodeId) -> Flush,
     ) -> Going {
         if self.step == FlushStep::Committed {
-            let late = members.clone().find(|node| said(*node).gone < self.question.clock);
+            let late = members.clone().find(|node| said(*node).gone < self.proposal.clock);
             return late.map_or(Going::Done, Going::Waits);
         }
         let heard = |node: NodeId| said(node).heard;
-        if let Some(newer) = members.clone().filter_map(heard).find(|heard| *heard > self.question) {
+        if let Some(newer) = members.clone().filter_map(heard).find(|heard| *heard > self.proposal) {
             return Going::Overtaken(newer);
         }
-        if let Some(silent) = members.clone().find(|node| heard(*node) != Some(self.question)) {
+        if let Some(silent) = members.clone().find(|node| heard(*node) != Some(self.proposal)) {
             return Going::Waits(silent);
         }
         if self.only_alone && members.clone().any(|node| said(node).has_databases) {
@@ -189,9 +189,9 @@ impl Leading {
         if self.step == FlushStep::Finding && newest > latest {
             return Going::Ahead(node);
         }
-        if self.step == FlushStep::Finding && newest > self.question.clock {
-            let newest = if is_by_birth(self.question.clock) { by_birth(newest) } else { newest };
-            (self.question.clock, self.step) = (newest, FlushStep::Lifting);
+        if self.step == FlushStep::Finding && newest > self.proposal.clock {
+            let newest = if is_by_birth(self.proposal.clock) { by_birth(newest) } else { newest };
+            (self.proposal.clock, self.step) = (newest, FlushStep::Lifting);
             flush.asks = newest;
         } else {
             self.tell(flush);
@@ -201,7 +201,7 @@ impl Leading {
 
     fn tell(&mut self, flush: &mut Flush) {
         self.step = FlushStep::Committed;
-        flush.dead = flush.dead.max(self.question.clock);
+        flush.dead = flush.dead.max(self.proposal.clock);
     }
 }
 
@@ -249,12 +249,12 @@ mod tests {
 
         /// All but some hear of what is said, and stamp once more.
         fn react(&self, deaf: Option<NodeId>) {
-            let (question, dead) = (question(self.said()), dead_to(self.said()));
+            let (proposal, dead) = (question(self.said()), dead_to(self.said()));
             for (_, said, clock) in self.0.iter().filter(|(node, ..)| Some(*node) != deaf) {
                 let mut flush = said.get();
-                if let Some(question) = question.filter(|question| flush.heard < Some(*question)) {
-                    flush.hear(question, clock.get(), false);
-                    clock.set(clock.get().max(question.clock));
+                if let Some(proposal) = proposal.filter(|proposal| flush.heard < Some(*proposal)) {
+                    flush.hear(proposal, clock.get(), false);
+                    clock.set(clock.get().max(proposal.clock));
                 }
                 if flush.gone < dead {
                     flush.let_go(dead);
@@ -285,16 +285,16 @@ mod tests {
             members.react(Some(deaf));
             assert_eq!(members.go_on(&mut leading, own), Going::Waits(deaf));
             assert_eq!(dead_to(members.said()), Clock::ZERO, "nothing is deleted while somebody is silent");
-            let mut questions = 1;
+            let mut proposals = 1;
             while !leading.is_decided() {
                 members.react(None);
                 assert_eq!(members.go_on(&mut leading, own), Going::Says);
-                questions += 1;
+                proposals += 1;
             }
             let dead = dead_to(members.said());
             assert!(before.iter().all(|stamp| *stamp <= dead) && dead == leading.clock());
             assert!(members.0.iter().all(|(.., clock)| clock.get() >= dead), "the next stamp is above");
-            assert!(questions <= 3, "the newest stamp is asked for once");
+            assert!(proposals <= 3, "the newest stamp is asked for once");
             assert!(matches!(members.go_on(&mut leading, own), Going::Waits(_)));
             members.react(None);
             assert_eq!(members.go_on(&mut leading, own), Going::Done);
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_the_newer_question_goes_on_and_the_other_begins_anew() {
+    fn of_two_the_newer_proposal_goes_on_and_the_other_begins_anew() {
         let members = Members::new(&[5, 5]);
         let (one, two) = (NodeId::new(1), NodeId::new(2));
         let begin = |own, ms| {

@@ -241,7 +241,7 @@ impl ControlNode {
         self.unix_ms = now.unix_ms;
         self.take(now_us, event, effects);
         if std::mem::take(&mut self.is_map_new) {
-            self.on_map_of_holdings(now_us, effects);
+            self.on_map_for_replica_states(now_us, effects);
         }
         if std::mem::take(&mut self.has_lost_word) && self.holdings.partitions() > 0 {
             self.on_loss(now_us, effects);
@@ -333,7 +333,7 @@ impl ControlNode {
         }
         self.end_removal(now_us, effects);
         self.look_for_absent(now_us, effects);
-        self.ask_for_holdings(now_us, effects);
+        self.ask_for_replica_states(now_us, effects);
         if self.has_gossip() && now_us >= self.next_gossip_us {
             self.next_gossip_us = now_us + self.limits.gossip_every_us;
             self.detect(now_us, effects, |detector, output| detector.gossip(now_us, output));
@@ -350,9 +350,9 @@ impl ControlNode {
 
     /// Whether there are updates to gossip and a member to send them to.
     fn has_gossip(&self) -> bool {
-        let is_telling = self.detector.is_connected() || self.leaving_us.is_some();
+        let is_gossiping = self.detector.is_connected() || self.leaving_us.is_some();
         let backlog = self.detector.backlog() + self.gossip.backlog();
-        is_telling && self.detector.member_count() > 0 && backlog > 0
+        is_gossiping && self.detector.member_count() > 0 && backlog > 0
     }
 
     fn on_leave(&mut self, now_us: u64, effects: &mut NodeEffects) {

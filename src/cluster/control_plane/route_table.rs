@@ -38,7 +38,7 @@ pub struct RouteTable {
     own: NodeId,
     fingerprint: Fingerprint,
     /// The ring's target replicas, `copies` for each partition.
-    heirs: Vec<NodeId>,
+    targets: Vec<NodeId>,
     copies: usize,
     is_mixed: bool,
     knows_ends: bool,
@@ -67,8 +67,8 @@ struct Row {
     /// The number of serving replicas, which begin at `start`. Former holders (`ghosts`) and non-serving holders
     /// (`guests`) follow.
     owners: u16,
-    ghosts: u16,
-    guests: u16,
+    former: u16,
+    non_serving: u16,
     /// The number of successors, which are the first of the non-serving holders.
     successors: u16,
     standing: PartitionState,
@@ -80,7 +80,7 @@ impl Row {
     }
 
     fn non_serving_from(self) -> usize {
-        self.former_from() + usize::from(self.ghosts)
+        self.former_from() + usize::from(self.former)
     }
 }
 
@@ -108,7 +108,7 @@ impl RouteTable {
         let mut table = Self {
             own,
             fingerprint: ring.fingerprint(),
-            heirs: Vec::with_capacity(partitions * ring.copies()),
+            targets: Vec::with_capacity(partitions * ring.copies()),
             copies: ring.copies(),
             is_mixed: holdings.is_mixed(),
             knows_ends: holdings.knows_ends(),
@@ -127,7 +127,7 @@ impl RouteTable {
         let mut ranked = Vec::new();
         let earlier = earlier.map(|(table, of)| (table, holdings.has_rows_of(of)));
         for partition in 0..ring.partitions() {
-            table.heirs.extend(ring.owners(partition));
+            table.targets.extend(ring.owners(partition));
             match &earlier {
                 Some((earlier, is_same)) if is_same(partition) => table.copy_row(earlier, partition),
                 _ => table.add_row(ring, partition, holdings.row(partition), (&is_up, &mut ranked)),
@@ -211,8 +211,8 @@ impl RouteTable {
             start: first,
             end: self.next_place(),
             owners: count(&row.seats),
-            ghosts: count(&row.ghosts),
-            guests: count(&row.guests),
+            former: count(&row.ghosts),
+            non_serving: count(&row.guests),
             successors: row.successors,
             standing: row.standing,
         });
@@ -246,12 +246,12 @@ impl Routes for RouteTable {
 
     fn heirs(&self, partition: PartitionId) -> &[NodeId] {
         let start = usize::from(partition) * self.copies;
-        &self.heirs[start..start + self.copies]
+        &self.targets[start..start + self.copies]
     }
 
     fn guests(&self, partition: PartitionId) -> &[NodeId] {
         let row = self.place(partition);
-        &self.nodes[row.non_serving_from()..row.non_serving_from() + usize::from(row.guests)]
+        &self.nodes[row.non_serving_from()..row.non_serving_from() + usize::from(row.non_serving)]
     }
 
     fn successors(&self, partition: PartitionId) -> &[NodeId] {

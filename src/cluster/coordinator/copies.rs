@@ -49,7 +49,7 @@ enum Strictness {
     #[default]
     None,
     /// Complete replicas with this fingerprint. One with another fingerprint counts once it confirms that it serves.
-    Seated(Fingerprint),
+    Serving(Fingerprint),
     /// Only replicas with this fingerprint. Either the Paxos promises were given under it, or bootstrapping replicas
     /// count, and other routes may name a replica that this node does not ask.
     Fixed(Fingerprint),
@@ -163,31 +163,31 @@ impl Copies {
 
     /// Decides which replicas count for PW.
     fn count_strictly(&mut self, turn: &EventContext<'_>, pw: u8) {
-        let standing = turn.routes.standing(self.partition);
-        let whole = standing.whole & ((1 << self.owners.len()) - 1);
+        let state = turn.routes.standing(self.partition);
+        let complete = state.whole & ((1 << self.owners.len()) - 1);
         let counted =
-            if self.is_claimed { whole } else { counted_owners(turn, self.partition, (self.owners.len(), pw)) };
+            if self.is_claimed { complete } else { counted_owners(turn, self.partition, (self.owners.len(), pw)) };
         self.tally.count_owners(counted);
         if self.is_claimed && mutated(Mutation::PromisesToOtherGuards) {
             return;
         }
-        if self.is_claimed || counted != whole {
-            self.strictness = Strictness::Fixed(standing.mark);
+        if self.is_claimed || counted != complete {
+            self.strictness = Strictness::Fixed(state.mark);
         } else if !mutated(Mutation::UnseatedCountsForPw) {
-            self.strictness = Strictness::Seated(standing.mark);
+            self.strictness = Strictness::Serving(state.mark);
             self.tally.await_confirmations();
         }
     }
 
     /// Sends the object to the target replicas that may serve next.
     fn tell_successors(&self, turn: &mut EventContext<'_>, key: &Key<'_>) {
-        let guests = turn.routes.successors(self.partition);
-        if guests.is_empty() {
+        let successors = turn.routes.successors(self.partition);
+        if successors.is_empty() {
             return;
         }
         let repair = Message::Repair { hash: self.hash, key: key.bytes, object: &self.object };
         let message = turn.write_message(self.partition, RequestId::NONE, &repair);
-        for &holder in guests {
+        for &holder in successors {
             if holder != turn.common.node && turn.routes.is_up(holder) {
                 turn.send(holder, self.partition, &message);
             }
@@ -318,9 +318,9 @@ impl Copies {
     ) {
         match self.strictness {
             // This node stored its own copy under those routes, even if its routes have changed since.
-            Strictness::Seated(same) if mark == same || node == turn.common.node => self.tally.confirm(node),
+            Strictness::Serving(same) if mark == same || node == turn.common.node => self.tally.confirm(node),
             Strictness::Fixed(only) if mark != only => self.tally.discount(node),
-            Strictness::None | Strictness::Seated(_) | Strictness::Fixed(_) => {}
+            Strictness::None | Strictness::Serving(_) | Strictness::Fixed(_) => {}
         }
         assert!(is_stored || !is_durable, "durable implies stored");
         let is_stored = is_stored || mutated(Mutation::FailureCounts);
@@ -482,7 +482,7 @@ impl Copies {
 /// replicas that lost their data do not block writes.
 fn counted_owners(turn: &EventContext<'_>, partition: u16, (owners, pw): (usize, u8)) -> u32 {
     let all = (1 << owners) - 1;
-    let whole = turn.routes.standing(partition).whole & all;
-    let is_enough = whole.count_ones() >= u32::from(pw) && !mutated(Mutation::PartOwnerCountsForPw);
-    if is_enough { whole } else { all }
+    let complete = turn.routes.standing(partition).whole & all;
+    let is_enough = complete.count_ones() >= u32::from(pw) && !mutated(Mutation::PartOwnerCountsForPw);
+    if is_enough { complete } else { all }
 }

@@ -96,9 +96,9 @@ pub(crate) struct Begun {
 
 impl Begun {
     /// Captures the current time and routes.
-    pub(crate) fn new(turn: &EventContext<'_>, owners: &[NodeId], standing: &PartitionState) -> Self {
+    pub(crate) fn new(turn: &EventContext<'_>, owners: &[NodeId], state: &PartitionState) -> Self {
         let owners = u8::try_from(owners.len()).expect("replicas are few");
-        Self { at_us: turn.now.steady_us, mark: standing.mark, owners, are_all: !standing.is_elsewhere }
+        Self { at_us: turn.now.steady_us, mark: state.mark, owners, are_all: !state.is_elsewhere }
     }
 
     /// The time at which the read is also sent to the remaining replicas.

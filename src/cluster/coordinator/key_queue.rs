@@ -54,9 +54,9 @@ impl KeyQueue {
     }
 
     /// Replaces the handle of the Paxos round at the head.
-    pub(crate) fn pass(&mut self, hash: u128, claim: Handle, renewed: Handle) {
+    pub(crate) fn pass(&mut self, hash: u128, proposer: Handle, renewed: Handle) {
         let ahead = self.keys.get_mut(&hash).and_then(|row| row.ahead.replace(renewed));
-        assert!(ahead == Some(claim), "a round holds its key");
+        assert!(ahead == Some(proposer), "a round holds its key");
     }
 
     /// The write or Paxos round at the head of the key's queue.
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn commands_of_a_key_go_on_in_their_order() {
         let mut slab: Slab<()> = Slab::new(Kind::Put, 8);
-        let mut handle = || slab.claim().unwrap();
+        let mut handle = || slab.reserve().unwrap();
         let (first, second, third, other) = (handle(), handle(), handle(), handle());
         let mut queue = KeyQueue::default();
         queue.enter(1, first);

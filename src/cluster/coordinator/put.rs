@@ -179,8 +179,8 @@ impl Put {
         self.phase = Phase::Gathering;
         let pr = if mutated(Mutation::DeleteReadsAnybody) { 0 } else { self.quorum.pr };
         let list = turn.preference_list(self.partition, self.quorum.n);
-        let standing = turn.routes.standing(self.partition);
-        self.gathered.start((list.owners.len(), !standing.is_elsewhere, standing.mark), self.quorum.r, pr);
+        let state = turn.routes.standing(self.partition);
+        self.gathered.start((list.owners.len(), !state.is_elsewhere, state.mark), self.quorum.r, pr);
         self.gathered.trusts_partial |= turn.trusts_partial(self.partition);
         let node = turn.common.node;
         let is_owner = list.owners.contains(&node);
@@ -474,7 +474,7 @@ impl Put {
         let Composed { dot, is_alone, beside } = self.stamped.expect("a kept write has a dot");
         let asker = (self.origin, self.partition);
         if self.grant.is_some() {
-            turn.common.promises.note_committed(self.hash, dot.clock);
+            turn.common.acceptor.note_committed(self.hash, dot.clock);
         }
         if is_alone {
             let object = ObjectView::check(&self.copies.object).expect("composed here");

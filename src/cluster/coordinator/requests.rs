@@ -37,7 +37,7 @@ pub(crate) struct Requests {
     put_timers: Timers,
     gets: Slab<Get>,
     get_timers: Timers,
-    bundles: DigestReads,
+    digest_reads: DigestReads,
     proposers: Slab<Proposer>,
     proposer_timers: Timers,
     forwards: Slab<Forward>,
@@ -55,7 +55,7 @@ impl Requests {
             put_timers: Timers::new(),
             gets: Slab::new(Kind::Get, max),
             get_timers: Timers::new(),
-            bundles: DigestReads::new(limits),
+            digest_reads: DigestReads::new(limits),
             proposers: Slab::new(Kind::Claim, max),
             proposer_timers: Timers::new(),
             forwards: Slab::new(Kind::Forward, max),
@@ -67,7 +67,7 @@ impl Requests {
 
     /// The number of commands in flight.
     pub(crate) fn len(&self) -> usize {
-        self.puts.len() + self.gets.len() + self.bundles.reads + self.proposers.len() + self.forwards.len()
+        self.puts.len() + self.gets.len() + self.digest_reads.reads + self.proposers.len() + self.forwards.len()
     }
 
     /// Whether there is capacity for one more command of this size.
@@ -122,9 +122,9 @@ impl Requests {
 
     /// Forwards a command to a replica.
     fn pass_on(&mut self, turn: &mut EventContext<'_>, hash: u128, begin: impl FnOnce(&mut Forward)) {
-        self.bundles.send_before_write(turn, hash);
+        self.digest_reads.send_before_write(turn, hash);
         self.make_way(turn, hash);
-        let id = self.forwards.claim().expect("there is room");
+        let id = self.forwards.reserve().expect("there is room");
         let forward = self.forwards.get(id).expect("just allocated");
         begin(forward);
         forward.note_writes(turn);
@@ -135,14 +135,14 @@ impl Requests {
 
     /// Coordinates a write here.
     pub(crate) fn coordinate_put(&mut self, turn: &mut EventContext<'_>, command: &PutCommand<'_>) {
-        let Some(id) = self.puts.claim() else {
+        let Some(id) = self.puts.reserve() else {
             turn.answer_failed(
                 (command.origin, command.write.key.partition),
                 command.repetition.refusal(Failure::Busy),
             );
             return;
         };
-        self.bundles.send_before_write(turn, command.write.key.hash);
+        self.digest_reads.send_before_write(turn, command.write.key.hash);
         self.make_way(turn, command.write.key.hash);
         let put = self.puts.get(id).expect("just allocated");
         assert!(put.phase == PutPhase::Done, "a free slot holds no write in flight");
@@ -162,10 +162,11 @@ impl Requests {
     pub(crate) fn coordinate_get(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
         self.make_way(turn, command.key.hash);
         let is_behind = self.queue.is_taken(command.key.hash);
-        let Err(why) = (if is_behind { Err(SlowPath::IsUnusual) } else { self.bundles.begin(turn, command) }) else {
+        let Err(why) = (if is_behind { Err(SlowPath::IsUnusual) } else { self.digest_reads.begin(turn, command) })
+        else {
             return;
         };
-        let Some(id) = self.gets.claim() else {
+        let Some(id) = self.gets.reserve() else {
             turn.answer_failed((command.origin, command.key.partition), Failure::Busy);
             return;
         };

@@ -33,7 +33,7 @@ pub(crate) struct Common {
     pub(crate) limits: Limits,
     pub(crate) counters: Counters,
     pub(crate) dots: DotAssigner,
-    pub(crate) promises: Acceptor,
+    pub(crate) acceptor: Acceptor,
     /// The core has just started, and a majority of members have not reported their clocks yet.
     pub(crate) awaits_clocks: bool,
     /// Acceptors that have left a forwarded round unanswered, until they are heard from again. Rounds do not use
@@ -160,7 +160,7 @@ impl<'a> EventContext<'a> {
     }
 
     /// Runs `run` with both the rebalancer and this context borrowed mutably.
-    pub(crate) fn with_custody<T>(&mut self, run: impl FnOnce(&mut Rebalancer, &mut Self) -> T) -> T {
+    pub(crate) fn with_rebalancer<T>(&mut self, run: impl FnOnce(&mut Rebalancer, &mut Self) -> T) -> T {
         let mut rebalancer = std::mem::take(&mut self.common.rebalancer);
         let result = run(&mut rebalancer, self);
         self.common.rebalancer = rebalancer;

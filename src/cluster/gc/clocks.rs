@@ -107,9 +107,9 @@ impl MemberClocks {
         // Any partition of this core serves to address a core on the peer.
         let Some(partition) = turn.store.partition_from(0) else { return };
         self.asked_us = Some(turn.now.steady_us);
-        let question = turn.write_message(partition, RequestId(turn.now.steady_us), &Message::ClockRead);
+        let request = turn.write_message(partition, RequestId(turn.now.steady_us), &Message::ClockRead);
         for node in others.filter(|node| turn.routes.is_up(*node)).collect::<Vec<_>>() {
-            turn.send(node, partition, &question);
+            turn.send(node, partition, &request);
         }
     }
 

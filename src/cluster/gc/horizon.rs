@@ -147,7 +147,7 @@ impl Horizons {
         if others.iter().any(|node| !turn.routes.is_up(*node)) {
             return;
         }
-        let Some(handle) = self.rounds.claim() else { return };
+        let Some(handle) = self.rounds.reserve() else { return };
         turn.common.counters.floor_rounds += 1;
         let round = self.rounds.get(handle).expect("just allocated");
         *round = Round {
@@ -163,10 +163,10 @@ impl Horizons {
     }
 
     /// Sends a request to all nodes in `waiting`.
-    fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, question: &Message<'_>) {
+    fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, request: &Message<'_>) {
         let round = self.rounds.get(handle).expect("it is in flight");
         let (partition, waiting) = (round.partition, round.waiting.clone());
-        let message = turn.write_message(partition, handle.request(), question);
+        let message = turn.write_message(partition, handle.request(), request);
         waiting.into_iter().for_each(|node| turn.send(node, partition, &message));
         self.timers.set(handle.slot(), turn.now.steady_us + turn.common.limits.exchange_timeout_us);
     }
@@ -280,10 +280,10 @@ impl Horizons {
 
 /// Whether all replicas of a partition are complete and no other node holds any of its data.
 fn is_quiet(turn: &EventContext<'_>, partition: PartitionId) -> bool {
-    let (routes, standing) = (turn.routes, turn.routes.standing(partition));
-    let are_complete = (0..routes.owners(partition).len()).all(|seat| standing.whole >> seat & 1 == 1);
+    let (routes, state) = (turn.routes, turn.routes.standing(partition));
+    let are_complete = (0..routes.owners(partition).len()).all(|position| state.whole >> position & 1 == 1);
     let are_alone = routes.guests(partition).is_empty() && routes.ghosts(partition).is_empty();
-    are_complete && are_alone && !standing.is_elsewhere && !standing.is_moving && !standing.is_part
+    are_complete && are_alone && !state.is_elsewhere && !state.is_moving && !state.is_part
 }
 
 /// The fingerprint of the nodes that may hold hints, according to `routes`.

@@ -58,10 +58,13 @@ pub(crate) fn acceptors(turn: &EventContext<'_>, partition: PartitionId, n: u8) 
 }
 
 fn acceptors_by(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> Nodes {
-    let whole = routes.standing(partition).whole;
+    let complete = routes.standing(partition).whole;
     let owners = routes.owners(partition).iter().copied().enumerate().take(usize::from(n));
     let answers = |node: NodeId| node == own || routes.is_up(node);
-    owners.filter(|(seat, owner)| whole >> seat & 1 == 1 && answers(*owner)).map(|(_, owner)| owner).collect()
+    owners
+        .filter(|(position, owner)| complete >> position & 1 == 1 && answers(*owner))
+        .map(|(_, owner)| owner)
+        .collect()
 }
 
 /// Whether a majority of the `n` replicas of a key are acceptors and up.
@@ -87,10 +90,10 @@ pub fn can_prepare(routes: &dyn Routes, own: NodeId, partition: PartitionId, quo
 /// has data.
 #[must_use]
 pub fn read_reaches_acceptors(routes: &dyn Routes, partition: PartitionId, quorum: Quorum) -> bool {
-    let (needed, standing) = (promises_needed(quorum), routes.standing(partition));
+    let (needed, state) = (promises_needed(quorum), routes.standing(partition));
     let owners = || routes.owners(partition).iter().take(usize::from(quorum.n));
-    let complete = (0..owners().count()).filter(|place| standing.whole >> place & 1 == 1).count();
-    let may_count_partial = !standing.is_elsewhere && owners().all(|owner| routes.is_up(*owner));
+    let complete = (0..owners().count()).filter(|place| state.whole >> place & 1 == 1).count();
+    let may_count_partial = !state.is_elsewhere && owners().all(|owner| routes.is_up(*owner));
     routes.knows_claims() && quorum.r >= needed && (complete >= usize::from(needed) || !may_count_partial)
 }
 
@@ -125,7 +128,7 @@ impl Grant {
     ) -> bool {
         is_acceptor(turn, partition, self.mark)
             && acceptors(turn, partition, n).len() >= usize::from(needed)
-            && turn.common.promises.give((&*turn.store, turn.now.unix_ms), hash, self.ballot).is_ok()
+            && turn.common.acceptor.give((&*turn.store, turn.now.unix_ms), hash, self.ballot).is_ok()
     }
 }
 

@@ -179,8 +179,8 @@ impl Proposer {
         self.resolver.start(&turn.common.held.versions, self.own_last);
         self.promised.push(node);
         self.read_own(turn, id);
-        let claim = Message::Claim { ballot, hash: self.hash, key: &self.key };
-        let message = turn.write_message(self.partition, id.request(), &claim);
+        let prepare = Message::Claim { ballot, hash: self.hash, key: &self.key };
+        let message = turn.write_message(self.partition, id.request(), &prepare);
         for acceptor in acceptors.into_iter().filter(|acceptor| *acceptor != node) {
             self.waiting.push(acceptor);
             turn.wait_for(acceptor, id.request());
@@ -209,7 +209,7 @@ impl Proposer {
         (self.phase, self.awaits_store) = (Phase::Asking, false);
         self.waiting.clear();
         self.waiting.push(first);
-        let claim = Message::ForwardGet {
+        let prepare = Message::ForwardGet {
             hash: self.hash,
             key: &self.key,
             quorum: self.quorum,
@@ -218,7 +218,7 @@ impl Proposer {
             claims: true,
             is_last_resort: self.is_last_resort,
         };
-        let message = turn.write_message(self.partition, id.request(), &claim);
+        let message = turn.write_message(self.partition, id.request(), &prepare);
         turn.wait_for(first, id.request());
         turn.send(first, self.partition, &message);
         self.late_us = turn.now.steady_us + SILENT_AFTER * turn.common.limits.reroute_after_us;
@@ -267,7 +267,7 @@ impl Proposer {
             let stamped = common.dots.stamp(turn.store, at, (self.partition, true, lost_by), turn.effects);
             let ballot = stamped.map_err(|NotNow| ()).ok()?;
             self.ballot = Some(ballot);
-            match common.promises.give((&*turn.store, turn.now.unix_ms), self.hash, ballot) {
+            match common.acceptor.give((&*turn.store, turn.now.unix_ms), self.hash, ballot) {
                 Ok(()) => return Some(ballot),
                 Err(clock) => self.above = self.above.max(clock),
             }
@@ -455,7 +455,7 @@ impl Proposer {
         let (object, floor) = (self.resolver.object(), turn.store.floor(self.partition));
         let is_committed = |sibling: SiblingRef<'_>| match sibling.dot.actor {
             Actor::CLAIMS if !mutated(Mutation::EqualCopiesCommit) => {
-                turn.common.promises.is_committed(self.hash, sibling.dot.clock)
+                turn.common.acceptor.is_committed(self.hash, sibling.dot.clock)
             }
             _ => sibling.dot.clock <= floor || self.is_on_majority(sibling.dot),
         };

@@ -30,7 +30,7 @@ pub(crate) struct Assignment {
     /// The zone index of each node.
     zone_of: Vec<u16>,
     /// How many more replicas each node may take.
-    rooms: Vec<i64>,
+    free_slots: Vec<i64>,
     zones: Vec<Zone>,
     /// The remaining partitions, including the current one.
     to_go: i64,
@@ -133,7 +133,7 @@ impl Assignment {
         Self {
             copies: i64::from(copies),
             zone_of,
-            rooms: caps.iter().map(|cap| i64::from(*cap)).collect(),
+            free_slots: caps.iter().map(|cap| i64::from(*cap)).collect(),
             zones: spreads.iter().map(zone).collect(),
             to_go: 0,
             missing: 0,
@@ -159,14 +159,14 @@ impl Assignment {
                 ..*zone
             };
         }
-        for (rooms, zone) in self.rooms.iter().zip(&self.zone_of) {
+        for (free_slots, zone) in self.free_slots.iter().zip(&self.zone_of) {
             let zone = &mut self.zones[usize::from(*zone)];
-            let is_critical = *rooms >= self.to_go;
-            let usable = (*rooms).min(self.to_go) - i64::from(is_critical);
+            let is_critical = *free_slots >= self.to_go;
+            let usable = (*free_slots).min(self.to_go) - i64::from(is_critical);
             zone.above_least += usable;
             zone.above_most += usable;
             zone.critical += i64::from(is_critical);
-            zone.others += i64::from(*rooms > 0 && !is_critical);
+            zone.others += i64::from(*free_slots > 0 && !is_critical);
         }
         let most: i64 = self.zones.iter().map(|zone| zone.most).sum();
         self.slack = (most - self.copies) * (self.to_go - 1);
@@ -181,13 +181,13 @@ impl Assignment {
 
     /// Assigns a replica to `node`, which has none of this partition, if it has capacity and the rest stays feasible.
     pub(crate) fn take(&mut self, node: u16) -> bool {
-        let rooms = self.rooms[usize::from(node)];
+        let free_slots = self.free_slots[usize::from(node)];
         let number = usize::from(self.zone_of[usize::from(node)]);
         let (before, mut after) = (self.zones[number], self.zones[number]);
-        if rooms == 0 || before.taken == before.most {
+        if free_slots == 0 || before.taken == before.most {
             return false;
         }
-        if rooms >= self.to_go {
+        if free_slots >= self.to_go {
             after.critical -= 1;
         } else {
             after.others -= 1;
@@ -201,7 +201,7 @@ impl Assignment {
             self.missing -= 1;
             self.demand = demand;
             self.zones[number] = after;
-            self.rooms[usize::from(node)] -= 1;
+            self.free_slots[usize::from(node)] -= 1;
         }
         may
     }

@@ -123,8 +123,8 @@ pub trait Routes {
 
 /// See [`Routes::is_complete_replica`].
 pub(crate) fn serves_complete(routes: &(impl Routes + ?Sized), partition: PartitionId, node: NodeId) -> bool {
-    let seat = routes.owners(partition).iter().position(|owner| *owner == node);
-    seat.is_some_and(|seat| routes.standing(partition).whole >> seat & 1 == 1)
+    let position = routes.owners(partition).iter().position(|owner| *owner == node);
+    position.is_some_and(|position| routes.standing(partition).whole >> position & 1 == 1)
 }
 
 /// The preference list of a key: its `n` replicas, then the fallbacks for a sloppy quorum.

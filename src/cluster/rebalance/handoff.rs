@@ -123,9 +123,9 @@ struct Report {
 pub(crate) struct Rebalancer {
     /// The tasks have been derived from the routes at least once.
     has_begun: bool,
-    filling: BTreeMap<PartitionId, Bootstrap>,
+    bootstraps: BTreeMap<PartitionId, Bootstrap>,
     leaving: BTreeMap<PartitionId, Handoff>,
-    /// Partitions of `filling` whose last task has fetched their data. Their next task has priority. Otherwise all
+    /// Partitions of `bootstraps` whose last task has fetched their data. Their next task has priority. Otherwise all
     /// partitions would complete at the end of a rebalance, and all would be handed off and erased at once.
     begun: BTreeSet<PartitionId>,
     /// Partitions that this core has bootstrapped, while its node is their target replica.
@@ -136,7 +136,7 @@ pub(crate) struct Rebalancer {
     closed: usize,
     rounds: u64,
     reported: u64,
-    /// The round-robin cursors into `filling` and `leaving`.
+    /// The round-robin cursors into `bootstraps` and `leaving`.
     next_bootstrap: PartitionId,
     next_leaving: PartitionId,
 }
@@ -153,8 +153,8 @@ impl Rebalancer {
         self.has_begun = true;
         for (partition, _) in self.reports.extract_if(.., |_, report| report.number <= decided) {
             // If the report was rejected, the bootstrap waits for news from other nodes.
-            if let Some(filling) = self.filling.get_mut(&partition) {
-                filling.not_before_us = turn.now.steady_us + PAUSE_US.0;
+            if let Some(bootstrap) = self.bootstraps.get_mut(&partition) {
+                bootstrap.not_before_us = turn.now.steady_us + PAUSE_US.0;
             }
         }
         let mut next = turn.store.partition_from(0);
@@ -162,7 +162,7 @@ impl Rebalancer {
             self.follow_one(turn, partition);
             next = partition.checked_add(1).and_then(|from| turn.store.partition_from(from));
         }
-        self.begun.retain(|partition| self.filling.contains_key(partition));
+        self.begun.retain(|partition| self.bootstraps.contains_key(partition));
         self.count_closed();
     }
 
@@ -173,7 +173,7 @@ impl Rebalancer {
             self.completed.remove(&partition);
         }
         if !turn.is_holder(partition) {
-            self.filling.remove(&partition);
+            self.bootstraps.remove(&partition);
             let is_released =
                 self.leaving.remove(&partition).is_some_and(|leaving| leaving.step == HandoffStep::Released);
             if is_released && !mutated(Mutation::DeletedBeforeStored) {
@@ -189,17 +189,17 @@ impl Rebalancer {
             }
             return;
         }
-        let standing = turn.routes.standing(partition);
-        if is_target && standing.is_part {
-            let (mark, is_repeat) = (standing.mark, self.completed.contains(&partition));
-            let filling = Bootstrap { mark, covered: Nodes::new(), not_before_us: 0, failures: 0, is_repeat };
-            let known = self.filling.entry(partition).or_insert(filling);
+        let state = turn.routes.standing(partition);
+        if is_target && state.is_part {
+            let (mark, is_repeat) = (state.mark, self.completed.contains(&partition));
+            let bootstrap = Bootstrap { mark, covered: Nodes::new(), not_before_us: 0, failures: 0, is_repeat };
+            let known = self.bootstraps.entry(partition).or_insert(bootstrap);
             if known.mark != mark {
                 (known.mark, known.not_before_us) = (mark, 0);
                 known.covered.clear();
             }
         } else {
-            self.filling.remove(&partition);
+            self.bootstraps.remove(&partition);
         }
         if is_target || mutated(Mutation::LeaverKeepsSilent) {
             self.leaving.remove(&partition);
@@ -248,12 +248,12 @@ impl Rebalancer {
 
     /// Whether no bootstrap, handoff or report is pending.
     pub(crate) fn is_idle(&self) -> bool {
-        self.filling.is_empty() && self.leaving.is_empty() && self.reports.is_empty()
+        self.bootstraps.is_empty() && self.leaving.is_empty() && self.reports.is_empty()
     }
 
     /// The numbers of pending bootstraps and handoffs.
     pub(crate) fn len(&self) -> (usize, usize) {
-        (self.filling.len(), self.leaving.len())
+        (self.bootstraps.len(), self.leaving.len())
     }
 
     /// Resends undecided reports and advances the handoffs.
@@ -289,18 +289,18 @@ impl Rebalancer {
 
     /// Takes the next step of a handoff.
     fn go_on(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
-        let (may, standing) = (may_be_copied(turn, partition), turn.routes.standing(partition));
+        let (may, state) = (may_be_copied(turn, partition), turn.routes.standing(partition));
         let leaving = self.leaving.get_mut(&partition).expect("it is being given up");
         let is_over = turn.now.steady_us >= leaving.until_us;
         leaving.awaits_targets = !may && leaving.step != HandoffStep::Released;
         match leaving.step {
             HandoffStep::Released => {}
             _ if !may => leaving.rest(turn.now),
-            HandoffStep::Resting if leaving.copied == Some(standing.mark) => leaving.rest(turn.now),
+            HandoffStep::Resting if leaving.copied == Some(state.mark) => leaving.rest(turn.now),
             HandoffStep::Resting => self.offer(turn, partition, HandoffStep::Offered),
             // While there are fewer members than the replication factor, no node drops data.
-            HandoffStep::Offered if leaving.has_all(turn, partition) && !standing.can_take_over => {
-                leaving.copied = Some(standing.mark);
+            HandoffStep::Offered if leaving.has_all(turn, partition) && !state.can_take_over => {
+                leaving.copied = Some(state.mark);
                 leaving.rest(turn.now);
                 self.report(turn, partition, Finding::Copied);
             }
@@ -411,20 +411,20 @@ impl Rebalancer {
         is_under_way: impl Fn(PartitionId) -> bool,
     ) -> Option<CatchUpTask> {
         let now_us = turn.now.steady_us;
-        let is_ready = |partition, filling: &Bootstrap| now_us >= filling.not_before_us && !is_under_way(partition);
+        let is_ready = |partition, bootstrap: &Bootstrap| now_us >= bootstrap.not_before_us && !is_under_way(partition);
         let mut begun = self.begun.iter().copied().take(LOOKS_MAX).collect::<SmallVec<[_; 16]>>().into_iter();
-        for _ in 0..begun.len() + LOOKS_MAX.min(self.filling.len()) {
+        for _ in 0..begun.len() + LOOKS_MAX.min(self.bootstraps.len()) {
             let partition = begun.next().or_else(|| {
-                let (&partition, _) = self.filling.range(self.next_bootstrap..).chain(&self.filling).next()?;
+                let (&partition, _) = self.bootstraps.range(self.next_bootstrap..).chain(&self.bootstraps).next()?;
                 self.next_bootstrap = partition.wrapping_add(1);
                 Some(partition)
             })?;
-            let filling = self.filling.get(&partition).expect("the partition is bootstrapping");
-            if !is_ready(partition, filling) || self.reports.contains_key(&partition) {
+            let bootstrap = self.bootstraps.get(&partition).expect("the partition is bootstrapping");
+            if !is_ready(partition, bootstrap) || self.reports.contains_key(&partition) {
                 continue;
             }
             self.begun.remove(&partition);
-            let peer = filling.next_peer(turn, partition);
+            let peer = bootstrap.next_peer(turn, partition);
             // No task is needed if no other node can hold any of the data.
             if !self.end_bootstrap(turn, partition)
                 && let Some(peer) = peer
@@ -447,14 +447,14 @@ impl Rebalancer {
             let promise = Message::Exchange(ExchangeMessage::Promise { round: offer.round });
             turn.reply(offer.from, &offer.asked, &promise);
         }
-        let Some(filling) = self.filling.get_mut(&partition) else { return };
+        let Some(bootstrap) = self.bootstraps.get_mut(&partition) else { return };
         self.begun.insert(partition);
-        if !is_same || filling.mark != turn.routes.standing(partition).mark {
-            filling.not_before_us = turn.now.steady_us + PAUSE_US.0;
+        if !is_same || bootstrap.mark != turn.routes.standing(partition).mark {
+            bootstrap.not_before_us = turn.now.steady_us + PAUSE_US.0;
             return;
         }
-        if !filling.covered.contains(&peer) {
-            filling.covered.push(peer);
+        if !bootstrap.covered.contains(&peer) {
+            bootstrap.covered.push(peer);
         }
         if self.end_bootstrap(turn, partition) {
             turn.common.counters.partitions_refilled += 1;
@@ -464,7 +464,7 @@ impl Rebalancer {
     /// Reports the replica as complete as soon as that is allowed. Returns false if it must first catch up with more
     /// peers.
     fn end_bootstrap(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) -> bool {
-        let is_enough = self.filling.get(&partition).is_some_and(|filling| filling.is_enough(turn, partition));
+        let is_enough = self.bootstraps.get(&partition).is_some_and(|bootstrap| bootstrap.is_enough(turn, partition));
         if is_enough && !turn.routes.standing(partition).waits_for_seat {
             self.completed.insert(partition);
             self.report(turn, partition, Finding::Whole);
@@ -474,15 +474,15 @@ impl Rebalancer {
 
     /// Handles a failed task: the peer did not reply, or could not supply everything.
     pub(crate) fn on_failed(&mut self, turn: &EventContext<'_>, task: CatchUpTask) {
-        if let Some(filling) = self.filling.get_mut(&task.partition).filter(|_| task.offer.is_none()) {
-            filling.not_before_us = turn.now.steady_us + PAUSE_US.0;
-            filling.failures += 1;
+        if let Some(bootstrap) = self.bootstraps.get_mut(&task.partition).filter(|_| task.offer.is_none()) {
+            bootstrap.not_before_us = turn.now.steady_us + PAUSE_US.0;
+            bootstrap.failures += 1;
         }
     }
 
     /// Restarts all bootstraps: the store has lost data that it appeared to have.
     pub(crate) fn on_store_failed(&mut self) {
-        self.filling.values_mut().for_each(|filling| filling.covered.clear());
+        self.bootstraps.values_mut().for_each(|bootstrap| bootstrap.covered.clear());
     }
 
     fn report(&mut self, turn: &mut EventContext<'_>, partition: PartitionId, finding: Finding) {
@@ -519,10 +519,10 @@ impl Handoff {
 
     /// Whether all target replicas have acknowledged.
     fn has_all(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
-        let mut heirs = turn.routes.heirs(partition).iter();
+        let mut targets = turn.routes.heirs(partition).iter();
         match mutated(Mutation::OnePromiseIsEnough) {
             true => !self.promised.is_empty(),
-            false => heirs.all(|target_replica| self.promised.contains(target_replica)),
+            false => targets.all(|target_replica| self.promised.contains(target_replica)),
         }
     }
 }
@@ -532,10 +532,10 @@ impl Bootstrap {
     fn next_peer(&self, turn: &EventContext<'_>, partition: PartitionId) -> Option<NodeId> {
         let is_left =
             |node: &NodeId| *node != turn.common.node && !self.covered.contains(node) && turn.routes.is_up(*node);
-        let whole: Nodes = complete_replicas(turn, partition).filter(is_left).collect();
+        let complete: Nodes = complete_replicas(turn, partition).filter(is_left).collect();
         // Spread the partitions over the source nodes.
-        if !whole.is_empty() {
-            return Some(whole[(usize::from(partition) + self.failures) % whole.len()]);
+        if !complete.is_empty() {
+            return Some(complete[(usize::from(partition) + self.failures) % complete.len()]);
         }
         let others: Nodes = holders(turn, partition).filter(is_left).collect();
         others.get(self.failures % others.len().max(1)).copied()
@@ -544,8 +544,8 @@ impl Bootstrap {
     /// Whether the covered peers intersect every majority of the serving replicas, or include every possible holder.
     fn is_enough(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
         let has = |node: &NodeId| *node == turn.common.node || self.covered.contains(node);
-        let whole = complete_replicas(turn, partition).filter(|node| self.covered.contains(node)).count();
-        whole >= enough(turn.routes.owners(partition).len()) && self.is_confirmed(turn, partition)
+        let complete = complete_replicas(turn, partition).filter(|node| self.covered.contains(node)).count();
+        complete >= enough(turn.routes.owners(partition).len()) && self.is_confirmed(turn, partition)
             || holders(turn, partition).all(|node| has(&node))
             || mutated(Mutation::WholeByAnyOne)
     }
@@ -563,9 +563,9 @@ impl Bootstrap {
 
 /// The other serving replicas that are complete.
 fn complete_replicas<'a>(turn: &EventContext<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
-    let (whole, own) = (turn.routes.standing(partition).whole, turn.common.node);
+    let (complete, own) = (turn.routes.standing(partition).whole, turn.common.node);
     let owners = turn.routes.owners(partition).iter().copied().enumerate();
-    owners.filter(move |(seat, node)| whole >> seat & 1 == 1 && *node != own).map(|(_, node)| node)
+    owners.filter(move |(position, node)| complete >> position & 1 == 1 && *node != own).map(|(_, node)| node)
 }
 
 /// All nodes that may hold data of a partition.
@@ -598,15 +598,15 @@ fn knows_its_turn(turn: &EventContext<'_>, partition: PartitionId) -> bool {
 
 /// Whether all target replicas of a partition are complete and up.
 fn may_be_copied(turn: &EventContext<'_>, partition: PartitionId) -> bool {
-    let heirs = turn.routes.heirs(partition);
+    let targets = turn.routes.heirs(partition);
     turn.routes.standing(partition).are_heirs_whole
-        && heirs.iter().all(|target_replica| turn.routes.is_up(*target_replica))
+        && targets.iter().all(|target_replica| turn.routes.is_up(*target_replica))
 }
 
 /// Whether this node is next to close. Outgoing holders close one at a time, so that writes find enough replicas.
 fn is_first_to_go(turn: &EventContext<'_>, partition: PartitionId) -> bool {
-    let heirs = turn.routes.heirs(partition);
-    let goes = |node: &NodeId| !heirs.contains(node) && turn.routes.is_up(*node);
+    let targets = turn.routes.heirs(partition);
+    let goes = |node: &NodeId| !targets.contains(node) && turn.routes.is_up(*node);
     holders(turn, partition).filter(goes).min() == Some(turn.common.node)
 }
 

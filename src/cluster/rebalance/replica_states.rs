@@ -164,7 +164,7 @@ pub struct ReplicaStates {
     /// The replication factor.
     wanted: usize,
     /// The ring's target replicas: `copies` nodes per partition.
-    heirs: Vec<NodeId>,
+    targets: Vec<NodeId>,
     copies: usize,
     ring: Fingerprint,
     members: BTreeMap<NodeId, Member>,
@@ -184,7 +184,7 @@ impl ReplicaStates {
         Self {
             own,
             wanted: usize::from(wanted),
-            heirs: Vec::new(),
+            targets: Vec::new(),
             copies: 0,
             ring: Fingerprint::default(),
             members: BTreeMap::new(),
@@ -202,8 +202,8 @@ impl ReplicaStates {
         let wanted = u8::try_from(ring.wanted()).expect("copies are counted in a byte");
         let mut holdings = Self::new(own, ring.partitions(), wanted);
         holdings.take_ring(ring);
-        let whole = Member { silent: Some(State::Whole), version: u32::MAX, ..Member::default() };
-        holdings.members = ring.loads().map(|(member, _)| (member.node, whole)).collect();
+        let complete = Member { silent: Some(State::Whole), version: u32::MAX, ..Member::default() };
+        holdings.members = ring.loads().map(|(member, _)| (member.node, complete)).collect();
         holdings.is_mixed = true;
         holdings
     }
@@ -231,7 +231,7 @@ impl ReplicaStates {
 
     fn take_ring(&mut self, ring: &Ring) {
         assert_eq!(usize::from(ring.partitions()), self.partitions.len(), "partitions are fixed for ever");
-        self.heirs = (0..ring.partitions()).flat_map(|partition| ring.owners(partition)).collect();
+        self.targets = (0..ring.partitions()).flat_map(|partition| ring.owners(partition)).collect();
         if self.ring != ring.fingerprint() {
             self.partitions.iter_mut().for_each(|known| known.is_copied = false);
         }
@@ -456,7 +456,7 @@ impl ReplicaStates {
     #[must_use]
     pub fn heirs(&self, partition: PartitionId) -> &[NodeId] {
         let start = usize::from(partition) * self.copies;
-        &self.heirs[start..start + self.copies]
+        &self.targets[start..start + self.copies]
     }
 
     /// A node's declared state for a partition; `None` if it has no valid one.
@@ -648,19 +648,20 @@ impl ReplicaStates {
                 || mutated(Mutation::ReturnedCountsAtOnce);
             holder.state == State::Whole && is_member && !member.is_removed && member.silent.is_none() && is_valid
         };
-        let mut whole: SmallVec<[(Clock, NodeId); 4]> = holders.filter(counts).map(|of| (of.since, of.node)).collect();
+        let mut complete: SmallVec<[(Clock, NodeId); 4]> =
+            holders.filter(counts).map(|of| (of.since, of.node)).collect();
         let silent = self
             .heirs(partition)
             .iter()
             .filter(|target_replica| self.silent_state(**target_replica) == Some(State::Whole));
-        whole.extend(silent.map(|target_replica| (Clock::ZERO, *target_replica)));
+        complete.extend(silent.map(|target_replica| (Clock::ZERO, *target_replica)));
         if mutated(Mutation::HeirsCountFirst) {
-            let heirs = self.heirs(partition);
-            whole.sort_unstable_by_key(|(since, node)| (!heirs.contains(node), *since, *node));
+            let targets = self.heirs(partition);
+            complete.sort_unstable_by_key(|(since, node)| (!targets.contains(node), *since, *node));
         } else {
-            whole.sort_unstable();
+            complete.sort_unstable();
         }
-        whole.into_iter().take(self.wanted).map(|(_, node)| node).collect()
+        complete.into_iter().take(self.wanted).map(|(_, node)| node).collect()
     }
 }
 

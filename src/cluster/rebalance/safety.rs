@@ -47,8 +47,8 @@ impl Safety {
     pub fn of_routes(routes: &dyn Routes, partitions: u16, is_up: impl Fn(NodeId) -> bool) -> Self {
         let mut safety = Self::default();
         for partition in 0..partitions {
-            let (heirs, owners) = (routes.heirs(partition), routes.owners(partition));
-            safety.add(heirs, owners, &routes.standing(partition), &is_up);
+            let (targets, owners) = (routes.heirs(partition), routes.owners(partition));
+            safety.add(targets, owners, &routes.standing(partition), &is_up);
         }
         safety
     }
@@ -64,19 +64,19 @@ impl Safety {
         safety
     }
 
-    fn add(&mut self, heirs: &[NodeId], owners: &[NodeId], standing: &PartitionState, is_up: impl Fn(NodeId) -> bool) {
+    fn add(&mut self, targets: &[NodeId], owners: &[NodeId], state: &PartitionState, is_up: impl Fn(NodeId) -> bool) {
         if owners.is_empty() {
             return;
         }
-        let whole =
-            owners.iter().enumerate().filter(|(seat, _)| standing.whole >> seat & 1 == 1).map(|(_, node)| *node);
-        let (answering, silent): (Vec<NodeId>, Vec<NodeId>) = whole.partition(|node| is_up(*node));
-        let (count, copies, enough) = (answering.len(), heirs.len(), enough(heirs.len()));
+        let complete =
+            owners.iter().enumerate().filter(|(position, _)| state.whole >> position & 1 == 1).map(|(_, node)| *node);
+        let (answering, silent): (Vec<NodeId>, Vec<NodeId>) = complete.partition(|node| is_up(*node));
+        let (count, copies, enough) = (answering.len(), targets.len(), enough(targets.len()));
         self.fewest = if self.partitions == 0 { count } else { self.fewest.min(count) };
         self.partitions += 1;
         self.copies = copies;
         self.unreachable += usize::from(count == 0);
-        self.moving += usize::from(standing.is_moving && heirs.iter().all(|target_replica| is_up(*target_replica)));
+        self.moving += usize::from(state.is_moving && targets.iter().all(|target_replica| is_up(*target_replica)));
         if count <= enough {
             self.needed.extend(answering);
         }
@@ -116,8 +116,8 @@ mod tests {
         }
 
         fn standing(&self, partition: PartitionId) -> PartitionState {
-            let whole = self.rows[&partition].1;
-            PartitionState { whole, is_moving: whole != 0b111, ..PartitionState::default() }
+            let complete = self.rows[&partition].1;
+            PartitionState { whole: complete, is_moving: complete != 0b111, ..PartitionState::default() }
         }
 
         fn is_up(&self, node: NodeId) -> bool {
@@ -134,7 +134,8 @@ mod tests {
     }
 
     fn look(rows: &[(&[u64], u32)], down: &[u64]) -> Safety {
-        let rows = (0..).zip(rows.iter().map(|(owners, whole)| (nodes(owners), *whole))).collect::<BTreeMap<_, _>>();
+        let rows =
+            (0..).zip(rows.iter().map(|(owners, complete)| (nodes(owners), *complete))).collect::<BTreeMap<_, _>>();
         let count = u16::try_from(rows.len()).unwrap();
         let cluster = Cluster { rows, down: nodes(down) };
         Safety::of_routes(&cluster, count, |node| cluster.is_up(node))
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_with_too_few_whole_copies_names_who_is_missed() {
+    fn a_partition_with_too_few_complete_replicas_names_who_is_missed() {
         let safety = look(&[(&[1, 2, 3], 0b111), (&[2, 3, 4], 0b001), (&[1, 2, 5], 0b011)], &[1, 2]);
         assert!(!safety.is_safe());
         assert_eq!((safety.unreachable, safety.thin, safety.moving), (2, 3, 0));

@@ -222,7 +222,7 @@ impl Hints {
             return true;
         }
         assert!(target != turn.common.node, "a node keeps no hints for itself");
-        let Some(handle) = self.handovers.claim() else {
+        let Some(handle) = self.handovers.reserve() else {
             // The rest waits for the next pass.
             self.replays[index].is_at_end = true;
             return false;
@@ -438,13 +438,13 @@ fn drop_if_damaged(turn: &mut EventContext<'_>, target: NodeId, name: &Key<'_>) 
 /// The nodes that get a hint, all at once, and whether they replace its target; `None` while any of them is
 /// unresponsive.
 fn receivers(turn: &EventContext<'_>, partition: PartitionId, target: NodeId) -> Option<(SmallVec<[NodeId; 4]>, bool)> {
-    let (owners, heirs) = (turn.routes.owners(partition), turn.routes.heirs(partition));
+    let (owners, targets) = (turn.routes.owners(partition), turn.routes.heirs(partition));
     if mutated(Mutation::HintToAnyOwner) {
         let any = owners.iter().find(|owner| **owner != turn.common.node && turn.is_usable(**owner));
         return any.map(|owner| (SmallVec::from_slice(&[*owner]), false));
     }
     let is_rerouted = !owners.contains(&target) && !turn.routes.guests(partition).contains(&target);
-    let receivers = if is_rerouted { SmallVec::from_slice(heirs) } else { SmallVec::from_slice(&[target]) };
+    let receivers = if is_rerouted { SmallVec::from_slice(targets) } else { SmallVec::from_slice(&[target]) };
     let takes = |node: &NodeId| turn.is_usable(*node) && (*node != turn.common.node || turn.takes(partition));
     let are_usable = !receivers.is_empty() && receivers.iter().all(takes);
     are_usable.then_some((receivers, is_rerouted))

@@ -65,7 +65,7 @@ fn puts_and_gets_in_a_steady_state_allocate_nothing() {
 }
 
 #[test]
-fn bundled_reads_in_a_steady_state_allocate_nothing_on_either_side() {
+fn batched_digest_reads_in_a_steady_state_allocate_nothing_on_either_side() {
     let (mut coordinator, mut owner) = (Coordinator::new(), Coordinator::of_owner(1));
     assert!(counted(|| coordinator.get_bundled(&mut owner, 20)) > 0);
     assert_eq!(counted(|| (0..1_000).for_each(|_| coordinator.get_bundled(&mut owner, 20))), 0);

@@ -4,10 +4,10 @@
 
 mod basics;
 mod batches;
-mod bundles;
-mod claims;
+mod bootstrap;
 mod conflicts;
 mod damage;
+mod digest_reads;
 mod exchanges;
 mod facts;
 mod horizons;
@@ -16,10 +16,10 @@ mod once;
 mod oracle;
 mod orders;
 mod passed_on;
+mod paxos;
 mod random;
 #[path = "support/records.rs"]
 mod records;
-mod refilling;
 mod scripts;
 mod story;
 #[path = "support/trees.rs"]

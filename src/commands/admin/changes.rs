@@ -40,15 +40,15 @@ pub(super) fn run(command: Command, context: &mut SessionCommand<'_>, args: Args
 }
 
 fn parse_request(view: &ClusterView, command: Command, words: &[&[u8]]) -> Result<AdminRequest, String> {
-    let one = |words: &[&[u8]], change, manner| match words {
-        [] => Ok(AdminRequest { changes: vec![(view.own, change)], manner }),
-        [name] => Ok(AdminRequest { changes: vec![(find(view, name)?, change)], manner }),
+    let one = |words: &[&[u8]], change, mode| match words {
+        [] => Ok(AdminRequest { changes: vec![(view.own, change)], manner: mode }),
+        [name] => Ok(AdminRequest { changes: vec![(find(view, name)?, change)], manner: mode }),
         _ => Err("ERR name one node, by its id or its address".to_owned()),
     };
     // These commands have no default node: an irreversible change must name its target.
-    let other = |words: &[&[u8]], change, manner| match words {
+    let other = |words: &[&[u8]], change, mode| match words {
         [] => Err("ERR name a node, by its id or its address".to_owned()),
-        words => one(words, change, manner),
+        words => one(words, change, mode),
     };
     let (mut words, mut options) = (words, Vec::new());
     while let Some((last, rest)) = words.split_last()
@@ -309,7 +309,7 @@ mod tests {
     fn words_become_changes() {
         let node = NodeId::new;
         let weight = MapChange::Weight(Weight::new(200).unwrap());
-        for (command, words, changes, manner) in [
+        for (command, words, changes, mode) in [
             (Command::DynAdminJoin, "", vec![(node(1), MapChange::Join)], AdminMode::Plain),
             (Command::DynAdminLeave, "2 WAIT FORCE", vec![(node(2), MapChange::Leave)], AdminMode::Waits),
             (Command::DynAdminLeave, "force wait", vec![(node(1), MapChange::Leave)], AdminMode::Waits),
@@ -329,7 +329,7 @@ mod tests {
                 AdminMode::AsPlanned(255),
             ),
         ] {
-            assert_eq!(parsed(command, words), Ok(AdminRequest { changes, manner }), "{words}");
+            assert_eq!(parsed(command, words), Ok(AdminRequest { changes, manner: mode }), "{words}");
         }
     }
 

@@ -75,14 +75,14 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
     if !is_cluster {
         return Told { state: "SAFE", text: "Every key is on this node alone: keep backups.".to_owned() };
     }
-    let whole = |count: usize| format!("{count} complete {}", if count == 1 { "replica" } else { "replicas" });
+    let complete = |count: usize| format!("{count} complete {}", if count == 1 { "replica" } else { "replicas" });
     let mut lines = vec![match (unreachable, thin) {
-        (0, 0) if fewest >= copies => format!("Every key has {}.", whole(fewest)),
-        (0, 0) => format!("Every key has at least {}.", whole(fewest)),
+        (0, 0) if fewest >= copies => format!("Every key has {}.", complete(fewest)),
+        (0, 0) => format!("Every key has at least {}.", complete(fewest)),
         (0, _) => {
             format!(
                 "{thin} of {partitions} partitions have only {} that answers, and {copies} are wanted.",
-                whole(fewest)
+                complete(fewest)
             )
         }
         _ => format!("{unreachable} of {partitions} partitions have no complete replica that answers."),

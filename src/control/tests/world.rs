@@ -301,7 +301,7 @@ impl World {
     }
 
     /// Sends an admin request to node `at` to change node `of`.
-    pub fn wish(&mut self, at: usize, of: usize, change: MapChange) {
+    pub fn request_change(&mut self, at: usize, of: usize, change: MapChange) {
         self.admin_request_of(at, self.id(of), change);
     }
 
@@ -309,14 +309,14 @@ impl World {
         self.admin_request_in(at, (node, change), AdminMode::Plain);
     }
 
-    fn admin_request_in(&mut self, at: usize, change: (NodeId, MapChange), manner: AdminMode) {
-        self.send_admin_request(at, AdminRequest { changes: vec![change], manner });
+    fn admin_request_in(&mut self, at: usize, change: (NodeId, MapChange), mode: AdminMode) {
+        self.send_admin_request(at, AdminRequest { changes: vec![change], manner: mode });
     }
 
-    fn send_admin_request(&mut self, at: usize, wish: AdminRequest) {
+    fn send_admin_request(&mut self, at: usize, request: AdminRequest) {
         self.next_token += 1;
         self.tokens.insert(at, self.next_token);
-        self.tell(at, ToControl::Operate { core: 0, operation: Operation { token: self.next_token, wish } });
+        self.tell(at, ToControl::Operate { core: 0, operation: Operation { token: self.next_token, wish: request } });
     }
 
     /// Requests a FLUSHALL at a node.
@@ -356,11 +356,11 @@ impl World {
 
     /// Requests a plan, then applies it by its fingerprint.
     pub fn plan_and_apply(&mut self, at: usize, changes: &[(NodeId, MapChange)]) {
-        let wish = |manner| AdminRequest { changes: changes.to_vec(), manner };
-        self.send_admin_request(at, wish(AdminMode::Plan));
+        let request = |mode| AdminRequest { changes: changes.to_vec(), manner: mode };
+        self.send_admin_request(at, request(AdminMode::Plan));
         self.until("there is a plan", |world| world.cores.lock().unwrap().plan.is_some());
         let mark = self.cores.lock().unwrap().plan.take().unwrap();
-        self.send_admin_request(at, wish(AdminMode::AsPlanned(mark)));
+        self.send_admin_request(at, request(AdminMode::AsPlanned(mark)));
     }
 
     /// The actors under which a node's core was ordered to assign dots.

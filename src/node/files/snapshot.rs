@@ -76,7 +76,7 @@ impl Desk {
         match task {
             Task::Prepare(directory) => {
                 if state.prepared.is_none() {
-                    state.holdings = self.stored_holdings();
+                    state.holdings = self.stored_states();
                 }
                 let prepared = state.prepared.get_or_insert_with(|| {
                     on_mount(&directory, prepare).map_err(|text| format!("{}: {text}", directory.display()))
@@ -99,15 +99,15 @@ impl Desk {
         }
     }
 
-    fn stored_holdings(&self) -> Option<Vec<u8>> {
+    fn stored_states(&self) -> Option<Vec<u8>> {
         replica_states_file::read_encoded(&self.node.config.data).ok()?
     }
 
-    /// Adds the members, the replica states and `node.meta`. States that have changed since `holdings_before` may
+    /// Adds the members, the replica states and `node.meta`. States that have changed since `states_before` may
     /// describe other data than the snapshot has. They are left out, and a node that is restored from it bootstraps.
-    fn write_cluster(&self, directory: &Path, holdings_before: Option<Vec<u8>>) -> Result<(), String> {
+    fn write_cluster(&self, directory: &Path, states_before: Option<Vec<u8>>) -> Result<(), String> {
         let map = members_file::read(&self.node.config.data).map_err(|error| error.to_string())?;
-        let holdings = self.stored_holdings().filter(|now| Some(now) == holdings_before.as_ref());
+        let holdings = self.stored_states().filter(|now| Some(now) == states_before.as_ref());
         let mut meta = self.meta.lock().expect("a panic ends the process").1.clone();
         meta.clean = false;
         on_mount(directory, move |directory| {

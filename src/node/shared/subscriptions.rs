@@ -107,19 +107,22 @@ mod tests {
 
     #[test]
     fn names_are_there_as_long_as_somebody_listens() {
-        let (audience, name) = (NodeSubscriptions::new(3), Name::from(&b"news"[..]));
-        assert_eq!((audience.cores().count(), audience.clients()), (0, 0));
+        let (subscriptions, name) = (NodeSubscriptions::new(3), Name::from(&b"news"[..]));
+        assert_eq!((subscriptions.cores().count(), subscriptions.clients()), (0, 0));
         for core in [2, 0] {
-            audience.add_client(core);
-            audience.join(Kind::Channel, &name);
+            subscriptions.add_client(core);
+            subscriptions.join(Kind::Channel, &name);
         }
-        assert_eq!((audience.cores().collect::<Vec<_>>(), audience.clients()), (vec![0, 2], 2));
-        assert_eq!((audience.subscribers(Kind::Channel, b"news"), audience.subscribers(Kind::Shard, b"news")), (2, 0));
-        assert_eq!(audience.names(Kind::Channel, |name| name.starts_with(b"n")), [Arc::clone(&name)]);
-        audience.leave(Kind::Channel, b"news");
-        assert_eq!(audience.len(Kind::Channel), 1);
-        audience.leave(Kind::Channel, b"news");
-        audience.remove_client(0);
-        assert_eq!((audience.len(Kind::Channel), audience.cores().collect::<Vec<_>>()), (0, vec![2]));
+        assert_eq!((subscriptions.cores().collect::<Vec<_>>(), subscriptions.clients()), (vec![0, 2], 2));
+        assert_eq!(
+            (subscriptions.subscribers(Kind::Channel, b"news"), subscriptions.subscribers(Kind::Shard, b"news")),
+            (2, 0)
+        );
+        assert_eq!(subscriptions.names(Kind::Channel, |name| name.starts_with(b"n")), [Arc::clone(&name)]);
+        subscriptions.leave(Kind::Channel, b"news");
+        assert_eq!(subscriptions.len(Kind::Channel), 1);
+        subscriptions.leave(Kind::Channel, b"news");
+        subscriptions.remove_client(0);
+        assert_eq!((subscriptions.len(Kind::Channel), subscriptions.cores().collect::<Vec<_>>()), (0, vec![2]));
     }
 }

@@ -103,7 +103,7 @@ impl<'a> Lookahead<'a> {
     }
 
     /// Looks up the commands' rows and keys, and prefetches the keys.
-    fn warm<D: Disk>(&mut self, dispatch: &Dispatch<'_, D>) {
+    fn prefetch<D: Disk>(&mut self, dispatch: &Dispatch<'_, D>) {
         let (mut writes, mut only_sets) = (false, true);
         for Ahead { args, known, .. } in &mut self.commands {
             let args = &self.args[args.clone()];
@@ -140,7 +140,7 @@ pub fn run<D: Disk>(
         let then = ahead.parse(parser, &input[*start..], dispatch.requester.client.authenticated);
         // A single command has no other cache miss to overlap with.
         if ahead.commands.len() > 1 {
-            ahead.warm(dispatch);
+            ahead.prefetch(dispatch);
         }
         let parsed_from = *start;
         for command in &ahead.commands {

@@ -89,8 +89,8 @@ mod tests {
 
     const IN_DOUBT: &[u8] = b"-INDOUBT x\r\n";
 
-    fn wait(promises: &mut PendingAcks, replies: &mut Replies) {
-        promises.give(replies, PendingAck { kept: ReplyBytes::from_slice(b"1"), broken: b"0" });
+    fn wait(pending_acks: &mut PendingAcks, replies: &mut Replies) {
+        pending_acks.give(replies, PendingAck { kept: ReplyBytes::from_slice(b"1"), broken: b"0" });
     }
 
     fn output(replies: &mut Replies) -> String {
@@ -103,14 +103,14 @@ mod tests {
     fn a_promise_waits_for_every_earlier_write() {
         for (first, second, expected) in [(&b"+"[..], &b"+"[..], "++1"), (IN_DOUBT, b"+", "0"), (b"+", IN_DOUBT, "0")] {
             for order in [[0, 1], [1, 0]] {
-                let (mut promises, mut replies) = (PendingAcks::default(), Replies::default());
+                let (mut pending_acks, mut replies) = (PendingAcks::default(), Replies::default());
                 let slots = [replies.reserve(), replies.reserve()];
-                wait(&mut promises, &mut replies);
+                wait(&mut pending_acks, &mut replies);
                 for at in order {
                     assert!(!output(&mut replies).ends_with(['0', '1']), "not before both are known");
                     let reply = [first, second][at];
                     let says = replies.fill_with(slots[at], reply);
-                    promises.on_reply(&mut replies, says);
+                    pending_acks.on_reply(&mut replies, says);
                 }
                 assert!(output(&mut replies).ends_with(expected.chars().last().unwrap()));
                 assert_eq!(replies.outstanding(), 0);
@@ -120,14 +120,14 @@ mod tests {
 
     #[test]
     fn a_doubt_is_told_until_the_client_writes_again() {
-        let (mut promises, mut replies) = (PendingAcks::default(), Replies::default());
-        wait(&mut promises, &mut replies);
-        promises.on_reply(&mut replies, Says::InDoubt);
+        let (mut pending_acks, mut replies) = (PendingAcks::default(), Replies::default());
+        wait(&mut pending_acks, &mut replies);
+        pending_acks.on_reply(&mut replies, Says::InDoubt);
         // Nobody has told of it yet.
-        promises.note_write();
-        (0..2).for_each(|_| wait(&mut promises, &mut replies));
-        promises.note_write();
-        wait(&mut promises, &mut replies);
+        pending_acks.note_write();
+        (0..2).for_each(|_| wait(&mut pending_acks, &mut replies));
+        pending_acks.note_write();
+        wait(&mut pending_acks, &mut replies);
         assert_eq!(output(&mut replies), "1001");
     }
 }

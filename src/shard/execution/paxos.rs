@@ -188,7 +188,7 @@ impl<D: Disk> Execution<D> {
         &mut self,
         core: &mut Core,
         answers: &mut impl Answers,
-        (claim, mut round): (ClientToken, Round),
+        (proposer, mut round): (ClientToken, Round),
         object: ReadObject<'_>,
         reach: Reach,
     ) {
@@ -206,7 +206,7 @@ impl<D: Disk> Execution<D> {
         // A FLUSHALL may have removed that write since.
         let own = round.own.filter(|own| own.dot.clock > core.cluster.view.dead);
         if own.is_some_and(|own| misses_own_write(core, &object, reach, own)) {
-            self.release(core, claim, &round);
+            self.release(core, proposer, &round);
             self.proposers.put_back(hash, round.tasks.split_off(1));
             self.fail_task(core, answers, &round.tasks[0], Failure::ReadTimeout);
             return self.proposers.go_on(hash);
@@ -225,13 +225,13 @@ impl<D: Disk> Execution<D> {
         let must_commit = round.is_paxos && is_observed && reach != Reach::Owners && object.latest().is_some();
         let changed = object.write_of(&change, value_dot);
         let Some(write) = changed.or_else(|| (must_clean || must_commit).then(|| object.rewrite())) else {
-            self.release(core, claim, &round);
+            self.release(core, proposer, &round);
             return self.end_round(core, answers, round, None);
         };
         let token = round.tasks[0].command.with(|request| {
             let is_unit = request.command() == Command::Exec;
             round.tells_old_version = changed.is_none() && is_unit && unit::tells_version(request.args);
-            self.write_round(core, request, (write, &object), round.is_paxos.then_some(claim))
+            self.write_round(core, request, (write, &object), round.is_paxos.then_some(proposer))
         });
         self.operations.keep_round(token, round);
     }
@@ -294,18 +294,18 @@ impl<D: Disk> Execution<D> {
         core: &Core,
         first: &Request<'_>,
         (write, object): (Write<'_>, &ReadObject<'_>),
-        claim: Option<ClientToken>,
+        proposer: Option<ClientToken>,
     ) -> ClientToken {
         let (token, context) = (self.operations.begin_round(first, WriteFacts::of(&write)), object.context());
         let put = Put { context: Some(&context), ..put_request(core, token, first.the_key(), first.asker, write) };
-        self.tell(core, claim.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }));
+        self.tell(core, proposer.map_or(Event::Put(put), |proposer| Event::ClaimedPut { claim: proposer, put }));
         token
     }
 
     /// Ends a Paxos round that writes nothing.
-    fn release(&mut self, core: &Core, claim: ClientToken, round: &Round) {
+    fn release(&mut self, core: &Core, proposer: ClientToken, round: &Round) {
         if round.is_paxos {
-            self.tell(core, Event::Release { claim, hash: round.hash });
+            self.tell(core, Event::Release { claim: proposer, hash: round.hash });
         }
     }
 

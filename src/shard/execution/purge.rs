@@ -90,7 +90,7 @@ impl<D: Disk> Execution<D> {
     pub(in crate::shard) fn flush_to(&mut self, core: &Core, marker: Clock) -> bool {
         if marker > self.purge.flushed_to {
             self.engine_mut().flush_to(marker);
-            let is_newest = core.cluster.view.question.is_none_or(|question| question.clock <= marker);
+            let is_newest = core.cluster.view.question.is_none_or(|proposal| proposal.clock <= marker);
             let watches_to = if is_newest { marker } else { Clock::MAX };
             (self.purge.watches_to, self.purge.flushed_to, self.purge.since_us) = (watches_to, marker, core.now_us());
         }

@@ -75,12 +75,12 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     fn check_and_route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
-        let Requester { client, promises, .. } = &mut *self.requester;
+        let Requester { client, promises: pending_acks, .. } = &mut *self.requester;
         client.last_command = row.name;
         client.last_served = row.command();
         if row.writes() {
             client.has_written = true;
-            promises.note_write();
+            pending_acks.note_write();
             if self.core.cluster.is_cut_off {
                 // WAIT must not count replicas that were unreachable.
                 let QuorumConfig { write, durable, .. } = self.core.cluster.quorums;
@@ -296,18 +296,18 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Fills in a part of this client's multi-key command that completed at once.
     fn fill(&mut self, gather: u32, part: u32, reply: &[u8]) {
-        let Some(whole) = self.routing.fill(gather, part, reply) else { return };
-        let ReplyTo::Session { slot, .. } = whole.to() else {
+        let Some(merged) = self.routing.fill(gather, part, reply) else { return };
+        let ReplyTo::Session { slot, .. } = merged.to() else {
             unreachable!("a client's command is answered to the client")
         };
-        let Requester { replies, promises, .. } = &mut *self.requester;
+        let Requester { replies, promises: pending_acks, .. } = &mut *self.requester;
         let says = replies.fill(slot, |out| {
-            whole.finish(out);
+            merged.finish(out);
             Reply::Ready
         });
         let says = says.expect("the reply is whole");
         self.core.counts.add(Metric::CommandErrors, u64::from(says != Says::Done));
-        promises.on_reply(replies, says);
+        pending_acks.on_reply(replies, says);
     }
 
     /// The extent that the client sees as one database: a core, the node or the cluster.
@@ -426,7 +426,7 @@ impl<D: Disk> Dispatch<'_, D> {
                 let to = self.requester.reserve();
                 self.give(self.core.number, row, 0, args, to);
             }
-            Answer::Operate(wish) => self.operate(wish),
+            Answer::Operate(request) => self.operate(request),
             Answer::Shutdown => {
                 let client = &self.requester.client;
                 tracing::info!(client = client.id, peer = %client.peer, "SHUTDOWN was asked for");
@@ -438,18 +438,18 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// Sends an admin request to the control plane, whose result becomes the reply.
-    pub(super) fn operate(&mut self, wish: AdminRequest) {
+    pub(super) fn operate(&mut self, request: AdminRequest) {
         if !self.routing.may_operate() {
             return self.refuse(&NotDone::Busy.to_string());
         }
         let client = &self.requester.client;
-        if wish.manner != AdminMode::Plan {
+        if request.manner != AdminMode::Plan {
             let (id, peer) = (client.id, &client.peer);
-            tracing::info!(client = id, %peer, changes = ?wish.changes, manner = ?wish.manner, "a cluster-wide change was requested");
+            tracing::info!(client = id, %peer, changes = ?request.changes, manner = ?request.manner, "a cluster-wide change was requested");
         }
         let (to, protocol) = (self.requester.reserve(), self.requester.client.protocol);
         let token = self.routing.begin_operation(to, protocol);
-        let operation = Operation { token, wish };
+        let operation = Operation { token, wish: request };
         if operation.wish.manner != AdminMode::Flush {
             return self.core.outbox.operations.push(operation);
         }

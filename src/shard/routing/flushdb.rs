@@ -89,8 +89,8 @@ impl<D: Disk> Dispatch<'_, D> {
         let (protocol, mut asker) = client.reply_as();
         asker.consistency.attributes = false;
         let (database, step, found) = (client.database, FlushDbStep::Begins, Vec::new());
-        let emptying = FlushDb { to, protocol, asker, database, step, replica: 0, coverage: None, found, repeats: 0 };
-        let number = self.routing.emptyings.insert(emptying);
+        let flushdb = FlushDb { to, protocol, asker, database, step, replica: 0, coverage: None, found, repeats: 0 };
+        let number = self.routing.flushdbs.insert(flushdb);
         self.requester.run_alone(Lone::Emptying(number));
         self.core.begin(self.requester.begin_alone());
     }
@@ -105,11 +105,10 @@ impl Routing {
         number: u32,
         reply: &[u8],
     ) -> Option<(ReplyTo, Vec<u8>)> {
-        let emptying = self.emptyings.get_mut(number);
-        let FlushDb { database, step, .. } = *emptying;
-        if reply.starts_with(b"-INDOUBT ") && matches!(step, FlushDbStep::Deletes(_)) && emptying.repeats < REPEATS_MAX
-        {
-            emptying.repeats += 1;
+        let flushdb = self.flushdbs.get_mut(number);
+        let FlushDb { database, step, .. } = *flushdb;
+        if reply.starts_with(b"-INDOUBT ") && matches!(step, FlushDbStep::Deletes(_)) && flushdb.repeats < REPEATS_MAX {
+            flushdb.repeats += 1;
             return self.delete_found(core, links, number);
         }
         if reply.first() == Some(&b'-') {
@@ -122,14 +121,14 @@ impl Routing {
             }
             FlushDbStep::Begins | FlushDbStep::AtOnce => self.find_next(core, links, number, Position::at(0)),
             FlushDbStep::Finds => {
-                (emptying.found, emptying.repeats) = (reply.to_vec(), 0);
+                (flushdb.found, flushdb.repeats) = (reply.to_vec(), 0);
                 self.delete_found(core, links, number)
             }
             FlushDbStep::Deletes(Some(next)) => self.find_next(core, links, number, next),
             FlushDbStep::Deletes(None) => {
-                let emptying = self.emptyings.get_mut(number);
-                (emptying.replica, emptying.coverage) = (emptying.replica + 1, None);
-                match emptying.replica < core.cluster.view.copies && !core.cluster.is_alone {
+                let flushdb = self.flushdbs.get_mut(number);
+                (flushdb.replica, flushdb.coverage) = (flushdb.replica + 1, None);
+                match flushdb.replica < core.cluster.view.copies && !core.cluster.is_alone {
                     true => self.find_next(core, links, number, Position::at(0)),
                     false => Some(self.end_flushdb(number, writer::OK)),
                 }
@@ -138,15 +137,15 @@ impl Routing {
     }
 
     fn end_flushdb(&mut self, number: u32, reply: &[u8]) -> (ReplyTo, Vec<u8>) {
-        (self.emptyings.remove(number).to, reply.to_vec())
+        (self.flushdbs.remove(number).to, reply.to_vec())
     }
 
     /// Tries the fast path: deletes everything if no other database has keys. The result is 0 or OK on success, and
     /// otherwise another number.
     fn empty_at_once(&mut self, core: &mut Core, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
-        let emptying = self.emptyings.get_mut(number);
-        emptying.step = FlushDbStep::AtOnce;
-        let (protocol, asker, database) = (emptying.protocol, emptying.asker, emptying.database);
+        let flushdb = self.flushdbs.get_mut(number);
+        flushdb.step = FlushDbStep::AtOnce;
+        let (protocol, asker, database) = (flushdb.protocol, flushdb.asker, flushdb.database);
         let to = ReplyTo::Emptying { emptying: number };
         if core.cluster.is_alone {
             let cores = core.map.cores();
@@ -177,17 +176,17 @@ impl Routing {
         number: u32,
         from: Position,
     ) -> Option<(ReplyTo, Vec<u8>)> {
-        let emptying = self.emptyings.get_mut(number);
-        emptying.step = FlushDbStep::Finds;
-        let (protocol, asker, database) = (emptying.protocol, emptying.asker, emptying.database);
+        let flushdb = self.flushdbs.get_mut(number);
+        flushdb.step = FlushDbStep::Finds;
+        let (protocol, asker, database) = (flushdb.protocol, flushdb.asker, flushdb.database);
         let view = &core.cluster.view;
-        if emptying.coverage.as_ref().is_none_or(|(number, _)| *number != view.number) {
+        if flushdb.coverage.as_ref().is_none_or(|(number, _)| *number != view.number) {
             // With a majority of the replicas, the walks meet every acknowledged write.
             let missing_max = if core.cluster.is_cut_off { view.copies } else { view.copies.saturating_sub(1) / 2 };
-            let coverage = Coverage::of_replica(view, &core.map, emptying.replica, missing_max);
-            emptying.coverage = coverage.map(|coverage| (view.number, Arc::new(coverage)));
+            let coverage = Coverage::of_replica(view, &core.map, flushdb.replica, missing_max);
+            flushdb.coverage = coverage.map(|coverage| (view.number, Arc::new(coverage)));
         }
-        let Some((_, coverage)) = emptying.coverage.clone() else {
+        let Some((_, coverage)) = flushdb.coverage.clone() else {
             return Some(self.end_flushdb(number, TOO_FEW_OWNERS));
         };
         let to = ReplyTo::Emptying { emptying: number };
@@ -204,8 +203,8 @@ impl Routing {
 
     /// Deletes the keys of the last SCAN reply.
     fn delete_found(&mut self, core: &mut Core, links: &mut Links, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
-        let emptying = self.emptyings.get_mut(number);
-        let found = emptying.found.clone();
+        let flushdb = self.flushdbs.get_mut(number);
+        let found = flushdb.found.clone();
         let mut parts = array_items(&found).into_iter().flatten();
         let cursor = parts.next().and_then(read_bulk).and_then(|cursor| str::from_utf8(cursor).ok()?.parse().ok());
         let cursor: u64 = cursor.expect("a walk ends with a cursor");
@@ -214,8 +213,8 @@ impl Routing {
             let position = Position::from_cursor(cursor, core.map.partitions(), CursorForm::Client);
             position.expect("a walk goes on at a partition that there is")
         });
-        emptying.step = FlushDbStep::Deletes(next);
-        let (protocol, asker, database) = (emptying.protocol, emptying.asker, emptying.database);
+        flushdb.step = FlushDbStep::Deletes(next);
+        let (protocol, asker, database) = (flushdb.protocol, flushdb.asker, flushdb.database);
         if keys.is_empty() {
             return self.on_flushdb_answer(core, links, number, b":0\r\n");
         }

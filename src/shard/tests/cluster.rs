@@ -113,7 +113,7 @@ fn what_is_in_sync_is_told_of_every_other_owner() {
 }
 
 #[test]
-fn an_operators_wish_is_answered_by_the_control_plane() {
+fn an_admin_request_is_answered_by_the_control_plane() {
     let mut cluster = three();
     let clients = [cluster.connect(1), cluster.connect(1)];
     cluster.say(clients[0], "DYN.ADMIN JOIN 10.0.0.3:7379; PING");
@@ -143,10 +143,10 @@ fn all_members_together_delete_everything() {
     let answers =
         [Ok(Fulfilled::Made), Err(Refusal::FlushUnheard(node).into()), Err(Refusal::FlushUnderWay(node).into())];
     cluster.say(client, "PING; FLUSHALL; FLUSHDB ASYNC; FLUSHALL; PING");
-    for (answer, manner) in answers.into_iter().zip([AdminMode::Flush, AdminMode::FlushAlone, AdminMode::Flush]) {
+    for (answer, mode) in answers.into_iter().zip([AdminMode::Flush, AdminMode::FlushAlone, AdminMode::Flush]) {
         cluster.settle();
         let wanted = operations(&mut cluster, 1);
-        assert!(wanted.len() == 1 && wanted[0].wish.manner == manner, "nothing is run beside it: {wanted:?}");
+        assert!(wanted.len() == 1 && wanted[0].wish.manner == mode, "nothing is run beside it: {wanted:?}");
         cluster.cores[1].shard.on_operated(wanted[0].token, answer);
     }
     cluster.settle();
@@ -158,7 +158,7 @@ fn all_members_together_delete_everything() {
 }
 
 #[test]
-fn of_too_many_wishes_the_last_are_refused() {
+fn of_too_many_admin_requests_the_last_are_refused() {
     let mut cluster = three();
     let client = cluster.connect(0);
     let commands = "DYN.ADMIN JOIN;".repeat(limits::OPERATIONS_MAX + 1);

@@ -351,7 +351,7 @@ fn writes_go_on_without_a_node_and_reach_it_when_it_is_back() {
 }
 
 #[test]
-fn wait_promises_nothing_of_a_write_in_doubt() {
+fn wait_guarantees_nothing_of_a_write_in_doubt() {
     let mut fleet = Fleet::new(3, 1);
     let at = (0, fleet.nodes[0].connect(0));
     assert_eq!(fleet.ask(at, "SET k v; WAIT 1 0; WAITAOF 1 1 0"), ["+OK|", ":1|", "*2|:1|:1|"]);

@@ -14,11 +14,11 @@ fuzz_target!(|data: &[u8]| {
     };
     let keys = Keys::new(&[[1; 32], [2; 32]]);
     let (dialler, acceptor) = (identity(7), identity(8));
-    let wish = if which & 0x80 == 0 { Wish::Link { node: 8, from_core: 0, to_core: 1 } } else { Wish::Introduction };
+    let intent = if which & 0x80 == 0 { Wish::Link { node: 8, from_core: 0, to_core: 1 } } else { Wish::Introduction };
     let noise = Frame { label: Label::message(CHANNEL_HANDSHAKE), payload: data };
     // Whether this frame is another than the honest side sent.
     let is_changed = |number: u8, honest: &Frame<'_>| which & 0x7f == number && honest.payload != data;
-    let (begun, hello) = Dialler::hello(&dialler, &keys, wish, [3; 16], 1_000);
+    let (begun, hello) = Dialler::hello(&dialler, &keys, intent, [3; 16], 1_000);
     let hello = frame(&hello);
     let mut is_noise = is_changed(0, &hello);
     let hello = if is_noise { noise } else { hello };

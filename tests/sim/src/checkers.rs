@@ -116,7 +116,7 @@ impl Promise {
             Promise::History => "the clients' history is legal",
             Promise::Status => "the status line is true",
             Promise::Ends => "what has ended leaves by itself",
-            Promise::Claims => "of any two claimed writes one has seen the other",
+            Promise::Claims => "of any two Paxos writes one has seen the other",
             Promise::Rot => "I8: damaged bytes are neither returned nor replicated",
         }
     }

@@ -156,18 +156,18 @@ fn describe(message: &Message<'_>) -> Described {
         Message::VersionReply { versions, is_owner } => {
             told("versions:", dots_of(versions), if *is_owner { String::new() } else { " (no owner)".to_owned() })
         }
-        Message::BundleRead(questions) => {
-            told("have you just", questions.iter().filter_map(|question| question.dot).collect(), "?".to_owned())
+        Message::BundleRead(digest_requests) => {
+            told("have you just", digest_requests.iter().filter_map(|request| request.dot).collect(), "?".to_owned())
         }
-        Message::BundleReply(tellings) => {
-            let word = |telling| match telling {
+        Message::BundleReply(digest_replies) => {
+            let word = |digest_reply| match digest_reply {
                 DigestReply::Same => "the same".to_owned(),
                 DigestReply::Unknown => "cannot tell".to_owned(),
                 DigestReply::Versions { is_owner, versions, .. } => {
                     format!("{:?}{}", dots_of(versions.bytes()), if is_owner { "" } else { " (no owner)" })
                 }
             };
-            plain(tellings.iter().map(word).collect::<Vec<_>>().join("; "))
+            plain(digest_replies.iter().map(word).collect::<Vec<_>>().join("; "))
         }
         Message::ObjectRead { .. } => plain("give me all of it".to_owned()),
         Message::ObjectReply { object, .. } => match object {
@@ -193,7 +193,7 @@ fn describe(message: &Message<'_>) -> Described {
 fn exchange_text(message: &ExchangeMessage<'_>) -> String {
     match message {
         ExchangeMessage::RootRead { cut, floor, .. } => {
-            format!("is your tree the same at cut {cut}, with floor {floor:?}?")
+            format!("is your tree the same at cutoff {cut}, with GC horizon {floor:?}?")
         }
         ExchangeMessage::Equal => "the tree is the same".to_owned(),
         ExchangeMessage::Gone { floor, keys } => {

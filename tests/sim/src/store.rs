@@ -26,8 +26,8 @@ mod records;
 mod trees;
 
 mod batches;
-mod forgetting;
 mod lookup;
+mod purge;
 
 use batches::Batch;
 use trees::{PlainTrees, hashes_told_as};
@@ -174,7 +174,7 @@ impl Disk for PlainDisk {
             passed_ms: 0,
             next_end_ms: u64::MAX,
             now_ms: opening.now.unix_ms,
-            floors: BTreeMap::new(),
+            horizons: BTreeMap::new(),
         };
         let mut cores: Vec<PlainStore> = (0..opening.cores).map(empty).collect();
         for (place, kept) in &state.objects {
@@ -271,7 +271,7 @@ pub struct PlainStore {
     next_end_ms: u64,
     /// The approximate current time.
     now_ms: u64,
-    floors: BTreeMap<PartitionId, Clock>,
+    horizons: BTreeMap<PartitionId, Clock>,
 }
 
 /// The earliest purge time of an object's siblings.
@@ -470,7 +470,7 @@ impl CoreStore for PlainStore {
             self.hide(place);
             self.disk.borrow_mut().objects.remove(&place);
         }
-        self.floors.remove(&partition);
+        self.horizons.remove(&partition);
     }
 
     fn end_turn(&mut self, instant: Instant, _now: Now) {

@@ -7,16 +7,16 @@
 //! Invariant: a run is a function of its seed and its options. Nothing here reads a real clock or iterates in a
 //! nondeterministic order.
 
-mod claiming;
 mod clients;
 mod cores;
 mod disasters;
 mod disk;
 mod flushing;
 mod healing;
-mod holding;
 mod machine;
 mod members;
+mod paxos;
+mod replica_states;
 mod rot;
 
 use std::collections::BTreeMap;
@@ -45,8 +45,8 @@ use crate::trace::Trace;
 use crate::watched::Watched;
 use crate::workload::{Client, Own};
 use clients::Answered;
-use holding::Reported;
 use machine::Machine;
+use replica_states::Reported;
 
 /// The key of the keyed hash in every run.
 pub(crate) const HASH_KEY: [u8; 16] = *b"simulated cluste";

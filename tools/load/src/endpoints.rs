@@ -12,7 +12,7 @@ use crate::reply::{self, Reply};
 
 const SLOTS: usize = 16_384;
 /// Timeout for connecting, and for replies before a run.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a CLUSTER SLOTS reply.
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
@@ -130,7 +130,7 @@ pub fn resolve(endpoint: &str) -> Result<SocketAddr, EndpointError> {
 
 /// Connects with `TCP_NODELAY` and the default timeout.
 pub fn connect(address: SocketAddr) -> Result<TcpStream, EndpointError> {
-    connect_within(address, PATIENCE).map_err(|error| EndpointError::Absent { address, error })
+    connect_within(address, TIMEOUT).map_err(|error| EndpointError::Absent { address, error })
 }
 
 /// Like [`connect`], with the given timeout.
@@ -140,10 +140,10 @@ pub fn connect_within(address: SocketAddr, patience: Duration) -> io::Result<Tcp
     Ok(stream)
 }
 
-fn ask(mut stream: TcpStream, question: &[u8]) -> io::Result<Vec<u8>> {
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.write_all(question)?;
-    let deadline = Instant::now() + PATIENCE;
+fn ask(mut stream: TcpStream, request: &[u8]) -> io::Result<Vec<u8>> {
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(request)?;
+    let deadline = Instant::now() + TIMEOUT;
     let mut answer = Vec::new();
     let mut part = [0; 4096];
     loop {

@@ -36,11 +36,11 @@ use signal_hook::flag;
 use workload::{Attempt, Keys};
 
 /// How long the nodes may take to found their cluster.
-const FOUNDED_PATIENCE: Duration = Duration::from_secs(60);
+const FOUNDED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between progress lines.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// How long a running node may take to answer PING.
-const PRESENT_PATIENCE: Duration = Duration::from_secs(10);
+const PRESENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the test and prints the report. The exit code shows whether it passed.
 pub fn run(options: &Options) -> Result<ExitCode, Box<dyn std::error::Error>> {
@@ -86,13 +86,13 @@ fn ended_by_signals() -> Result<Arc<AtomicBool>, String> {
 /// Waits until every node serves, and starts the run's clock.
 fn start(settings: &Settings, run: String) -> Result<Arc<Shared>, String> {
     for endpoint in &settings.endpoints {
-        if !faults::answers(*endpoint, PRESENT_PATIENCE) {
+        if !faults::answers(*endpoint, PRESENT_TIMEOUT) {
             return Err(format!("no node answers at {endpoint}"));
         }
     }
     for endpoint in &settings.endpoints {
-        if !faults::serves(*endpoint, FOUNDED_PATIENCE) {
-            return Err(format!("the node at {endpoint} serves no keys after {} s", FOUNDED_PATIENCE.as_secs()));
+        if !faults::serves(*endpoint, FOUNDED_TIMEOUT) {
+            return Err(format!("the node at {endpoint} serves no keys after {} s", FOUNDED_TIMEOUT.as_secs()));
         }
     }
     let epoch = Instant::now();

@@ -27,11 +27,11 @@ const WAKE_EARLY: Duration = Duration::from_micros(60);
 const NAP: Duration = Duration::from_millis(50);
 /// Interval between reconnection attempts, and the timeout of each.
 const RECONNECT: Duration = Duration::from_millis(100);
-const RECONNECT_PATIENCE: Duration = Duration::from_millis(50);
+const RECONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 /// Requests in flight per connection during the preload and the final check.
 const SETUP_PIPELINE: usize = 32;
 /// The preload or final check fails after this long without a reply.
-const SETUP_PATIENCE: Duration = Duration::from_secs(30);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A failure of a worker thread.
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +51,7 @@ pub enum WorkerError {
         first: String,
     },
     /// The server stopped answering before the run.
-    #[error("the server answered nothing for {} s while every key was written or read once", SETUP_PATIENCE.as_secs())]
+    #[error("the server answered nothing for {} s while every key was written or read once", SETUP_TIMEOUT.as_secs())]
     Silent,
 }
 
@@ -162,7 +162,7 @@ impl Worker {
             let so_far = next.wrapping_sub(self.load.pending() as u64);
             if so_far != progress.0 {
                 progress = (so_far, Instant::now());
-            } else if progress.1.elapsed() > SETUP_PATIENCE {
+            } else if progress.1.elapsed() > SETUP_TIMEOUT {
                 self.load.abandon("unanswered");
                 return Err(WorkerError::Silent);
             }
@@ -322,7 +322,7 @@ impl Worker {
             }
             let address = self.endpoints.addresses()[one.endpoint];
             // If one connection is refused, the others would be too.
-            let Ok(socket) = endpoints::connect_within(address, RECONNECT_PATIENCE) else { return };
+            let Ok(socket) = endpoints::connect_within(address, RECONNECT_TIMEOUT) else { return };
             let id = self.ring.adopt(socket.into());
             self.load.on_connected(index, id);
         }

@@ -21,12 +21,12 @@ fn is_fooled((dialled, accepted): &Ends, frame: usize) -> bool {
 
 #[test]
 fn no_flipped_bit_is_accepted() {
-    for wish in [LINK, Wish::Introduction] {
+    for intent in [LINK, Wish::Introduction] {
         let (dialler, acceptor) = pair();
-        let (_, frames) = shake_hands(&dialler, &acceptor, wish, |_, bytes| bytes);
+        let (_, frames) = shake_hands(&dialler, &acceptor, intent, |_, bytes| bytes);
         for (number, bytes) in frames.iter().enumerate() {
             for bit in 0..payload(bytes).len() * 8 {
-                let (ends, _) = shake_hands(&dialler, &acceptor, wish, |at, bytes| {
+                let (ends, _) = shake_hands(&dialler, &acceptor, intent, |at, bytes| {
                     if at != number {
                         return bytes;
                     }
@@ -42,15 +42,15 @@ fn no_flipped_bit_is_accepted() {
 
 #[test]
 fn no_cut_or_longer_frame_is_accepted() {
-    for wish in [LINK, Wish::Introduction] {
+    for intent in [LINK, Wish::Introduction] {
         let (dialler, acceptor) = pair();
-        let (_, frames) = shake_hands(&dialler, &acceptor, wish, |_, bytes| bytes);
+        let (_, frames) = shake_hands(&dialler, &acceptor, intent, |_, bytes| bytes);
         for (number, bytes) in frames.iter().enumerate() {
             let whole = payload(bytes);
             let cuts = (0..whole.len()).map(|end| whole[..end].to_vec());
             for changed in cuts.chain([[&whole[..], &[0]].concat(), [&whole[..], &[0; 32]].concat()]) {
                 let change = |at, bytes| if at == number { mend(&changed) } else { bytes };
-                let (ends, _) = shake_hands(&dialler, &acceptor, wish, change);
+                let (ends, _) = shake_hands(&dialler, &acceptor, intent, change);
                 assert!(!is_fooled(&ends, number), "{} bytes of frame {number}", changed.len());
             }
         }
@@ -125,12 +125,13 @@ proptest! {
         is_introduction: bool,
     ) {
         let (dialler, acceptor) = pair();
-        let wish = if is_introduction { Wish::Introduction } else { LINK };
+        let intent = if is_introduction { Wish::Introduction } else { LINK };
         let mut noise = noise;
         if let Some(first) = noise.first_mut() {
             *first = kind;
         }
-        let (ends, _) = shake_hands(&dialler, &acceptor, wish, |at, bytes| if at == number { mend(&noise) } else { bytes });
+        let (ends, _) =
+            shake_hands(&dialler, &acceptor, intent, |at, bytes| if at == number { mend(&noise) } else { bytes });
         prop_assert!(!is_fooled(&ends, number));
     }
 

@@ -3,8 +3,8 @@
 use super::*;
 
 /// Both sides know the code, one of them from the other.
-fn refused(dialler: &Side, acceptor: &Side, wish: Wish) -> RefusalCode {
-    match plain(dialler, acceptor, wish) {
+fn refused(dialler: &Side, acceptor: &Side, intent: Wish) -> RefusalCode {
+    match plain(dialler, acceptor, intent) {
         (Err(at_dialler), Err(at_acceptor)) => {
             assert_eq!(at_dialler.code, at_acceptor.code);
             assert_eq!(at_dialler.detail, at_acceptor.detail);
@@ -44,8 +44,8 @@ fn who_does_not_belong_together_is_told_why() {
 fn a_dialler_proves_itself_only_to_somebody_who_has() {
     let (dialler, mut acceptor) = pair();
     acceptor.keys = Keys::new(&[[9; 32]]);
-    for wish in [LINK, Wish::Introduction] {
-        let ((dialled, _), frames) = shake_hands(&dialler, &acceptor, wish, |_, bytes| bytes);
+    for intent in [LINK, Wish::Introduction] {
+        let ((dialled, _), frames) = shake_hands(&dialler, &acceptor, intent, |_, bytes| bytes);
         assert!(!dialled.unwrap_err().is_by_peer, "it is the dialler that refuses");
         let last = frame(frames.last().unwrap()).unwrap().payload;
         assert_eq!((frames.len(), codec::read_proof(last).unwrap_err().code), (3, RefusalCode::WrongSecret));

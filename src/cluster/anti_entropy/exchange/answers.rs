@@ -36,9 +36,9 @@ impl Answers {
         &mut self,
         turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
-        question: &ExchangeMessage<'_>,
+        request: &ExchangeMessage<'_>,
     ) -> (usize, usize) {
-        match *question {
+        match *request {
             ExchangeMessage::RootRead { cut, root, floor } => {
                 let bits = turn.common.limits.exchange_epoch_bits;
                 let is_equal = is_equal(turn, (asked.partition, from), (cut, root), floor);
@@ -160,14 +160,14 @@ pub(super) fn refuse(turn: &mut EventContext<'_>, (from, asked): (NodeId, &Heade
 pub(super) fn refusal(
     turn: &EventContext<'_>,
     (from, asked): (NodeId, &Header),
-    question: &ExchangeMessage<'_>,
+    request: &ExchangeMessage<'_>,
 ) -> Option<ExchangeRefusal> {
     let partition = asked.partition;
     let has_partition = turn.store.partition_from(partition) == Some(partition);
     if !turn.is_holder(partition) || !has_partition || !turn.concerns(partition, from) {
         return Some(ExchangeRefusal::Ring);
     }
-    match *question {
+    match *request {
         ExchangeMessage::RootRead { cut: NO_CUT, .. } => None,
         ExchangeMessage::RootRead { cut, floor, .. } => {
             let is_behind = epoch_of(turn.now, &turn.common.limits) <= cut;

@@ -94,7 +94,7 @@ impl Batches {
     fn go_on(&mut self, turn: &mut EventContext<'_>) {
         self.waiting.retain(|asker| turn.now.steady_us < asker.until_us);
         while !self.waiting.is_empty() {
-            let Some(handle) = self.reads.claim() else { return };
+            let Some(handle) = self.reads.reserve() else { return };
             let asker = self.waiting.pop_front().expect("one waits");
             *self.reads.get(handle).expect("just allocated") = Some(asker);
             let (token, partition, from) = (handle.token(0), asker.asked.partition, asker.from);
@@ -187,7 +187,7 @@ impl Taking {
 
     /// Registers a batch of `bytes` and returns its token; `None` if too many are in flight.
     pub(super) fn begin(&mut self, partition: PartitionId, bytes: usize) -> Option<StoreToken> {
-        let handle = self.batches.claim()?;
+        let handle = self.batches.reserve()?;
         *self.batches.get(handle).expect("just allocated") = (partition, bytes);
         // The last batch of a partition is short, so the estimate decays slowly.
         (self.bytes, self.expected) = (self.bytes + bytes, bytes.max(self.expected - self.expected / 8));
@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn who_asks_again_keeps_its_place() {
         let mut batches = Batches::new(&Limits { batches_read_max: 1, ..Limits::default() });
-        let read = batches.reads.claim().unwrap();
+        let read = batches.reads.reserve().unwrap();
         *batches.reads.get(read).unwrap() = Some(asker(1, 7, 1, 50));
         batches.waiting.extend([asker(2, 7, 2, 0), asker(2, 8, 3, 0), asker(3, 7, 4, 0)]);
         assert!(batches.asks_again(asker(1, 7, 5, 50)) && batches.asks_again(asker(2, 7, 6, 0)));
@@ -228,7 +228,7 @@ mod tests {
         );
         let waiting = |batches: &Batches| batches.waiting.iter().map(|asker| asker.asked.request.0).collect::<Vec<_>>();
         assert_eq!(waiting(&batches), [6, 3, 4]);
-        assert!(!batches.asks_again(asker(2, 7, 7, 99)), "another place is another question");
+        assert!(!batches.asks_again(asker(2, 7, 7, 99)), "another position is another request");
         assert_eq!(waiting(&batches), [3, 4], "and the old one has no reader any more");
     }
 }

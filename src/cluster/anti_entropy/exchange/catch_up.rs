@@ -83,9 +83,9 @@ impl CatchUp {
         !self.awaits && matches!(self.step, CatchUpStep::Batches(_))
     }
 
-    /// The batch timeouts after which the walk starts anyway: `filling` for a bootstrap, which no peer waits for.
-    fn batch_timeouts(&self, filling: u8) -> u8 {
-        if self.task.is_some_and(|task| task.offer.is_some()) { OFFERED_TIMEOUTS } else { filling }
+    /// The batch timeouts after which the walk starts anyway: `for_bootstrap` for a bootstrap, which no peer waits for.
+    fn batch_timeouts(&self, for_bootstrap: u8) -> u8 {
+        if self.task.is_some_and(|task| task.offer.is_some()) { OFFERED_TIMEOUTS } else { for_bootstrap }
     }
 
     /// Removes the keys that have arrived from `missing`.
@@ -155,13 +155,13 @@ impl Exchanges {
             // One slot is reserved for handoffs: their senders accept no writes until they are acknowledged.
             let may_fill = self.catch_ups.len() + 1 < turn.common.limits.errands_max.max(2)
                 && self.catch_ups.iter().all(|one| !one.waits_for_room());
-            let task = turn.with_custody(|rebalancer, turn| rebalancer.next_catch_up(turn, may_fill, is_under_way));
+            let task = turn.with_rebalancer(|rebalancer, turn| rebalancer.next_catch_up(turn, may_fill, is_under_way));
             let Some(task) = task else { return };
             assert!(
                 task.peer != turn.common.node,
                 "a node cannot become complete by catching up with itself (rule S11)"
             );
-            let handle = self.catch_ups.claim().expect("there is room for one");
+            let handle = self.catch_ups.reserve().expect("there is room for one");
             let one = self.catch_ups.get(handle).expect("just allocated");
             one.task = Some(task);
             let asks_for_batches = turn.common.limits.batches_read_max > 0
@@ -189,9 +189,9 @@ impl Exchanges {
         taking.has_room(&turn.common.limits, asked) && taking.may_ask_node(asked_of_peer)
     }
 
-    fn ask_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle, question: &ExchangeMessage<'_>) {
+    fn ask_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle, request: &ExchangeMessage<'_>) {
         let limits = &turn.common.limits;
-        let within_us = match question {
+        let within_us = match request {
             ExchangeMessage::RecordsRead { .. } => limits.batch_timeout_us(),
             _ => limits.exchange_timeout_us,
         };
@@ -199,7 +199,7 @@ impl Exchanges {
         let one = self.catch_ups.get(handle).expect("it is in flight");
         one.awaits = true;
         let CatchUpTask { partition, peer, .. } = one.task.expect("it has a task");
-        let message = turn.write_message(partition, handle.request(), &Message::Exchange(*question));
+        let message = turn.write_message(partition, handle.request(), &Message::Exchange(*request));
         turn.send(peer, partition, &message);
         self.task_timers.set(handle.slot(), turn.now.steady_us + within_us);
     }
@@ -268,8 +268,8 @@ impl Exchanges {
             CatchUpStep::Batches(_) | CatchUpStep::Taking => {
                 one.step = CatchUpStep::Walking;
                 let root = turn.store.root_at(partition, NO_CUT);
-                let question = ExchangeMessage::RootRead { cut: NO_CUT, root, floor: Clock::ZERO };
-                return self.ask_catch_up(turn, handle, &question);
+                let request = ExchangeMessage::RootRead { cut: NO_CUT, root, floor: Clock::ZERO };
+                return self.ask_catch_up(turn, handle, &request);
             }
             CatchUpStep::Walking if has_room && self.keys.has_any(turn.now) => return self.walk_on(turn, handle),
             CatchUpStep::Walked if one.missing.is_empty() && !turn.store.is_at_risk(partition) => {
@@ -289,13 +289,13 @@ impl Exchanges {
     fn walk_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let one = self.catch_ups.get(handle).expect("it is in flight");
         let mut nodes = std::mem::take(&mut self.wanted);
-        let question = one.walk.question(&mut nodes);
-        let is_over = question.is_none();
+        let request = one.walk.next_request(&mut nodes);
+        let is_over = request.is_none();
         if is_over {
             one.step = CatchUpStep::Walked;
         }
-        if let Some(question) = question {
-            self.ask_catch_up(turn, handle, &question);
+        if let Some(request) = request {
+            self.ask_catch_up(turn, handle, &request);
         }
         self.wanted = nodes;
         if is_over {
@@ -454,7 +454,7 @@ impl Exchanges {
         let one = self.catch_ups.get(handle).expect("it is in flight");
         let (task, is_same) = (one.task.take().expect("it has a task"), one.is_same);
         self.release_catch_up(handle);
-        turn.with_custody(|rebalancer, turn| rebalancer.on_caught_up(turn, task, is_same));
+        turn.with_rebalancer(|rebalancer, turn| rebalancer.on_caught_up(turn, task, is_same));
         self.begin_catch_ups(turn);
     }
 
@@ -462,7 +462,7 @@ impl Exchanges {
         let task = self.catch_ups.get(handle).and_then(|one| one.task.take()).expect("it has a task");
         turn.common.counters.errands_failed += 1;
         self.release_catch_up(handle);
-        turn.with_custody(|rebalancer, turn| rebalancer.on_failed(turn, task));
+        turn.with_rebalancer(|rebalancer, turn| rebalancer.on_failed(turn, task));
     }
 
     fn release_catch_up(&mut self, handle: Handle) {

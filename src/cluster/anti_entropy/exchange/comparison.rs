@@ -83,7 +83,7 @@ impl Comparison {
     }
 
     /// The next request, or `None` when the comparison is complete. `nodes` is the buffer for its node list.
-    pub(super) fn question<'a>(&mut self, nodes: &'a mut Vec<u8>) -> Option<ExchangeMessage<'a>> {
+    pub(super) fn next_request<'a>(&mut self, nodes: &'a mut Vec<u8>) -> Option<ExchangeMessage<'a>> {
         match self.next() {
             Next::Sums { parent_bits, bits } => {
                 nodes.clear();

@@ -76,7 +76,7 @@ impl Supply {
     /// Starts as many reads as the budget and the limit allow.
     pub(super) fn go_on(&mut self, turn: &mut EventContext<'_>) {
         while !self.waiting.is_empty() && self.budget.has_any(turn.now) {
-            let Some(handle) = self.loads.claim() else { return };
+            let Some(handle) = self.loads.reserve() else { return };
             let lacking = self.waiting.pop_front().expect("one waits");
             *self.loads.get(handle).expect("just allocated") = Some(lacking);
             self.budget.spend(cost(turn, &lacking));

@@ -6,11 +6,11 @@
 //! complete:
 //!
 //! ```text
-//! duplicate ── any datagram ──▶ witness ── question ──▶ original     logs it
+//! duplicate ── any datagram ──▶ witness ─── query ────▶ original     logs it
 //! duplicate ◀── verdict ─────── witness ◀── answer ──── original
 //!   ends
 //!
-//! 1  kind: 12 question, 13 answer, 14 verdict
+//! 1  kind: 12 query, 13 answer, 14 verdict
 //!    three identities: witness, original, duplicate
 //! ```
 //!
@@ -23,7 +23,7 @@
 use super::{FailureDetector, Identity, Output, codec};
 use crate::base::mutation::{Mutation, mutated};
 
-const QUESTION: u8 = 12;
+const QUERY: u8 = 12;
 const ANSWER: u8 = 13;
 const VERDICT: u8 = 14;
 
@@ -53,20 +53,20 @@ impl FailureDetector {
         if may_be_down || mutated(Mutation::CloneIsHeard) {
             return false;
         }
-        output.send(heard.address(), &notice(QUESTION, [self.identity(), heard, sender]));
+        output.send(heard.address(), &notice(QUERY, [self.identity(), heard, sender]));
         true
     }
 
     /// Handles a notice and sends the next step of the exchange. Returns false if the bytes are not a notice.
     pub(super) fn on_duplicate_notice(&mut self, bytes: &[u8], output: &mut Output) -> bool {
-        let Some((&kind @ QUESTION..=VERDICT, mut rest)) = bytes.split_first() else { return false };
+        let Some((&kind @ QUERY..=VERDICT, mut rest)) = bytes.split_first() else { return false };
         let mut next = || Identity::decode(&mut rest).filter(|identity| !identity.is_anybody());
         let (Some(witness), Some(original), Some(duplicate)) = (next(), next(), next()) else { return false };
         let (own, parties) = (self.identity(), [witness, original, duplicate]);
         // Addresses may have changed hands, so each step checks that it has reached the right process.
         match (kind, self.twin) {
             (_, Some(Twin::Original(_))) => {}
-            (QUESTION, _) if own == original => {
+            (QUERY, _) if own == original => {
                 self.twin = Some(Twin::Duplicate(duplicate));
                 output.send(witness.address(), &notice(ANSWER, parties));
             }
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn a_notice_that_reaches_another_process_than_was_meant_is_dropped() {
         let parties = [identity(1, 1, 1), identity(3, 1, 3), identity(3, 2, 9)];
-        for (kind, meant) in [(QUESTION, 1), (ANSWER, 0), (VERDICT, 2)] {
+        for (kind, meant) in [(QUERY, 1), (ANSWER, 0), (VERDICT, 2)] {
             for own in (0..3).filter(|own| *own != meant) {
                 assert_eq!(after(parties[own], &[(kind, parties)]), (None, 0), "{kind} at {own}");
             }
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn of_two_processes_that_have_both_answered_the_greater_stays() {
         let (witness, lesser, greater) = (identity(1, 1, 1), identity(3, 1, 3), identity(3, 2, 9));
-        let twin = |own, other| after(own, &[(QUESTION, [witness, own, other]), (VERDICT, [witness, other, own])]).0;
+        let twin = |own, other| after(own, &[(QUERY, [witness, own, other]), (VERDICT, [witness, other, own])]).0;
         assert_eq!(twin(greater, lesser), Some(Twin::Duplicate(lesser)));
         assert_eq!(twin(lesser, greater), Some(Twin::Original(greater)));
     }

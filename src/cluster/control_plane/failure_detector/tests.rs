@@ -151,11 +151,11 @@ fn a_member_that_was_killed_is_heard_at_its_new_address() {
 }
 
 #[test]
-fn a_knock_tells_at_which_address_it_has_arrived() {
-    let (mut knocks, mut listens, mut output) = (detector(1), detector(2), Output::default());
+fn a_probe_tells_at_which_address_it_has_arrived() {
+    let (mut probes, mut listens, mut output) = (detector(1), detector(2), Output::default());
     let address = identity(9).address();
-    knocks.join(0, vec![address], &mut output);
-    knocks.knock(0, &[], &mut output);
+    probes.join(0, vec![address], &mut output);
+    probes.knock(0, &[], &mut output);
     listens.on_datagram(7, output.bytes(&output.sendings()[0].bytes), &mut Output::default()).unwrap();
     assert_eq!((listens.arrivals().last_us, listens.arrivals().knock), (None, Some((address, 7))));
 }

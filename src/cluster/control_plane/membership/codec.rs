@@ -195,7 +195,7 @@ impl Flush {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.asks.raw().to_le_bytes());
         match self.heard {
-            Some(question) => question.encode(out),
+            Some(proposal) => proposal.encode(out),
             None => out.extend_from_slice(&[0; 16]),
         }
         let has_databases = if self.has_databases { HAS_DATABASES } else { 0 };

@@ -235,7 +235,7 @@ impl ControlNode {
         let own = self.own;
         let _ = self.write(now_us, own, effects, |map, clock| map.say_flush(own, clock, flush));
         // A client is waiting, so send the entry directly. Gossip would take some tenths of a second longer.
-        let leader = question(self.map.flushes()).map(|question| question.author);
+        let leader = question(self.map.flushes()).map(|proposal| proposal.author);
         let members = self.detector.members().map(|member| member.node());
         let hear: Vec<NodeId> = members.filter(|node| leader == Some(own) || leader == Some(*node)).collect();
         hear.into_iter().for_each(|node| self.send_entries(node, false, vec![own], effects));

@@ -57,8 +57,8 @@ impl ControlNode {
                 let bytes = effects.write(|out| write_probe_reply(out, number));
                 self.send(from, bytes, effects);
             }
-            ControlMessage::AskHoldings { node, known } => self.on_ask_holdings(from, (node, known), effects),
-            ControlMessage::Holdings(bytes) => self.on_holdings(now_us, bytes, effects),
+            ControlMessage::AskHoldings { node, known } => self.on_ask_replica_states(from, (node, known), effects),
+            ControlMessage::Holdings(bytes) => self.on_replica_states(now_us, bytes, effects),
             ControlMessage::ProbeReply(number) => {
                 self.reach(effects, |reachability, changes| reachability.on_probe_reply(now_us, from, number, changes));
             }

@@ -52,17 +52,17 @@ impl ControlNode {
 
     /// Applies a new ring.
     pub(super) fn on_ring(&mut self, now_us: u64, ring: &Ring, effects: &mut NodeEffects) {
-        self.change_holdings(now_us, effects, |holdings, _, clocks| holdings.on_ring(ring, clocks));
+        self.change_replica_states(now_us, effects, |holdings, _, clocks| holdings.on_ring(ring, clocks));
     }
 
     /// Applies the first ring of a cluster that this node has founded with others.
     pub(super) fn on_founded(&mut self, now_us: u64, ring: &Ring, effects: &mut NodeEffects) {
-        self.change_holdings(now_us, effects, |holdings, _, clocks| holdings.found(ring, clocks));
+        self.change_replica_states(now_us, effects, |holdings, _, clocks| holdings.found(ring, clocks));
     }
 
     /// Records that this node may have lost data.
     pub(super) fn on_loss(&mut self, now_us: u64, effects: &mut NodeEffects) {
-        self.change_holdings(now_us, effects, |holdings, _, clocks| holdings.on_loss(clocks));
+        self.change_replica_states(now_us, effects, |holdings, _, clocks| holdings.on_loss(clocks));
     }
 
     /// Processes a core's report on a partition's replica state.
@@ -83,7 +83,7 @@ impl ControlNode {
             return;
         }
         self.decided[core] = number;
-        self.change_holdings(now_us, effects, |holdings, _, clocks| {
+        self.change_replica_states(now_us, effects, |holdings, _, clocks| {
             holdings.on_finding((partition, mark), finding, incarnation, clocks);
         });
     }
@@ -101,7 +101,7 @@ impl ControlNode {
     /// Records whether this node stores hints.
     pub(super) fn on_hints(&mut self, now_us: u64, keeps_any: bool, effects: &mut NodeEffects) {
         if std::mem::replace(&mut self.keeps_hints, keeps_any) != keeps_any {
-            self.change_holdings(now_us, effects, |_, _, _| {});
+            self.change_replica_states(now_us, effects, |_, _, _| {});
         }
     }
 
@@ -130,30 +130,30 @@ impl ControlNode {
     }
 
     /// Reconciles the replica states with a changed map.
-    pub(super) fn on_map_of_holdings(&mut self, now_us: u64, effects: &mut NodeEffects) {
+    pub(super) fn on_map_for_replica_states(&mut self, now_us: u64, effects: &mut NodeEffects) {
         if self.holdings.partitions() == 0 {
             return;
         }
-        self.change_holdings(now_us, effects, |holdings, map, clocks| holdings.on_map(map, clocks));
+        self.change_replica_states(now_us, effects, |holdings, map, clocks| holdings.on_map(map, clocks));
         self.asking.due_us.get_or_insert(now_us);
         self.asking.follow_us.get_or_insert(now_us);
     }
 
     /// Merges a node's replica states from a message.
-    pub(super) fn on_holdings(&mut self, now_us: u64, bytes: &[u8], effects: &mut NodeEffects) {
+    pub(super) fn on_replica_states(&mut self, now_us: u64, bytes: &[u8], effects: &mut NodeEffects) {
         match UncheckedHoldings(bytes).check(self.holdings.partitions()) {
             // The usual reply to a poll: nothing has changed.
             Ok(saying)
                 if saying.iter().next().is_none() && saying.epoch() == self.holdings.known_of(saying.node()).0 => {}
             Ok(saying) => {
-                self.change_holdings(now_us, effects, |holdings, _, clocks| holdings.on_saying(&saying, clocks));
+                self.change_replica_states(now_us, effects, |holdings, _, clocks| holdings.on_saying(&saying, clocks));
             }
             Err(_) => self.counts.refused_messages += 1,
         }
     }
 
     /// Replies to a request for a node's replica states.
-    pub(super) fn on_ask_holdings(
+    pub(super) fn on_ask_replica_states(
         &self,
         from: NodeId,
         (node, known): (NodeId, (Clock, Clock)),
@@ -167,7 +167,7 @@ impl ControlNode {
     }
 
     /// Requests the replica states that other nodes have announced and this node lacks.
-    pub(super) fn ask_for_holdings(&mut self, now_us: u64, effects: &mut NodeEffects) {
+    pub(super) fn ask_for_replica_states(&mut self, now_us: u64, effects: &mut NodeEffects) {
         self.ask_for_last_words(now_us, effects);
         self.follow_handovers(now_us, effects);
         if self.asking.due_us.is_none_or(|due_us| due_us > now_us) {
@@ -235,7 +235,7 @@ impl ControlNode {
         }
     }
 
-    fn change_holdings<T>(
+    fn change_replica_states<T>(
         &mut self,
         now_us: u64,
         effects: &mut NodeEffects,
@@ -259,7 +259,7 @@ impl ControlNode {
     fn tell_witnesses(&self, effects: &mut NodeEffects) {
         let stays = |node: &NodeId| self.map.get(*node).is_some_and(|entry| entry.role() == Role::Active);
         for witness in self.tellers().into_iter().filter(stays).take(WITNESSES) {
-            self.on_ask_holdings(witness, (self.own, (Clock::ZERO, Clock::ZERO)), effects);
+            self.on_ask_replica_states(witness, (self.own, (Clock::ZERO, Clock::ZERO)), effects);
         }
     }
 }

@@ -57,7 +57,7 @@ struct DigestBatch {
     reads: Vec<Read>,
     /// Each read's object, and its key.
     bytes: Vec<u8>,
-    questions: Vec<u8>,
+    digest_requests: Vec<u8>,
     /// The reply is late, and every read has its `Get`. A late reply is still passed to them.
     is_late: bool,
 }
@@ -105,17 +105,17 @@ impl DigestReads {
     pub(super) fn begin(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
         let (key, node) = (&command.key, turn.common.node);
         let owners = turn.preference_list(key.partition, command.quorum.n).owners;
-        let standing = turn.routes.standing(key.partition);
-        let is_whole = owners.iter().position(|owner| *owner == node).is_some_and(|at| standing.whole >> at & 1 == 1);
+        let state = turn.routes.standing(key.partition);
+        let is_complete = owners.iter().position(|owner| *owner == node).is_some_and(|at| state.whole >> at & 1 == 1);
         turn.store.hinted_for(key, &mut self.targets);
-        if !is_whole || turn.common.rebalancer.is_released(key.partition) || !self.targets.is_empty() {
+        if !is_complete || turn.common.rebalancer.is_released(key.partition) || !self.targets.is_empty() {
             return Err(SlowPath::IsUnusual);
         }
         match command.quorum.r.max(command.quorum.pr) {
             0 | 1 => self.answer_alone(turn, command),
             2 => {
                 let peer = first_to_ask(turn, owners).ok_or(SlowPath::IsUnusual)?;
-                self.add(turn, command, (peer, Begun::new(turn, owners, &standing)))
+                self.add(turn, command, (peer, Begun::new(turn, owners, &state)))
             }
             _ => Err(SlowPath::IsUnusual),
         }
@@ -148,7 +148,7 @@ impl DigestReads {
         let (key_end, get) = (batch.bytes.len(), None);
         let read = Read { origin, partition, hash, object, key_end, own_last, quorum, deadline_us, writes, begun, get };
         batch.reads.push(read);
-        DigestRequest { partition, hash, dot }.write(&mut batch.questions);
+        DigestRequest { partition, hash, dot }.write(&mut batch.digest_requests);
         self.reads += 1;
         if batch.reads.len() == QUESTIONS_MAX || batch.bytes.len() >= BYTES_MAX {
             self.send(turn, at);
@@ -161,7 +161,7 @@ impl DigestReads {
     fn open_for(&mut self, turn: &EventContext<'_>, peer: NodeId, partition: PartitionId) -> Option<usize> {
         let core = turn.routes.core_for_digests(peer, partition)?;
         self.open.iter().position(|open| (open.0, open.1) == (peer, core)).or_else(|| {
-            let id = self.all.claim()?;
+            let id = self.all.reserve()?;
             let batch = self.all.get(id).expect("just allocated");
             (batch.peer, batch.is_late) = (Some(peer), false);
             self.open.push((peer, core, id));
@@ -194,8 +194,8 @@ impl DigestReads {
         let (peer, _, id) = self.open.remove(at);
         let batch = self.all.get(id).expect("it is open");
         let Some(first) = batch.reads.first() else { return self.release(id) };
-        let questions = Message::BundleRead(DigestRequests::written(&batch.questions));
-        let message = turn.write_message(first.partition, id.request(), &questions);
+        let digest_requests = Message::BundleRead(DigestRequests::written(&batch.digest_requests));
+        let message = turn.write_message(first.partition, id.request(), &digest_requests);
         turn.wait_for(peer, id.request());
         turn.send(peer, first.partition, &message);
         turn.common.counters.bundles += 1;
@@ -206,7 +206,7 @@ impl DigestReads {
     fn release(&mut self, id: Handle) {
         let batch = self.all.get(id).expect("it is in flight");
         batch.reads.clear();
-        batch.questions.clear();
+        batch.digest_requests.clear();
         batch.bytes.clear();
         shrink(&mut batch.bytes, KEEP_BYTES);
         self.timers.clear(id.slot());
@@ -239,12 +239,12 @@ fn answer(turn: &mut EventContext<'_>, asker: (Origin, PartitionId), object: &[u
 impl Requests {
     /// Whether reads wait for [`Requests::send_digest_batches`].
     pub(crate) fn has_open_digest_batches(&self) -> bool {
-        self.bundles.has_open()
+        self.digest_reads.has_open()
     }
 
     /// Sends all open batches.
     pub(crate) fn send_digest_batches(&mut self, turn: &mut EventContext<'_>) {
-        self.bundles.send_all(turn);
+        self.digest_reads.send_all(turn);
     }
 
     /// Handles the reply to a batch.
@@ -255,8 +255,8 @@ impl Requests {
         from: NodeId,
         digest_replies: DigestReplies<'_>,
     ) {
-        let is_open = self.bundles.open.iter().any(|open| open.2 == id);
-        let Some(batch) = self.bundles.all.get(id).filter(|batch| batch.peer == Some(from) && !is_open) else {
+        let is_open = self.digest_reads.open.iter().any(|open| open.2 == id);
+        let Some(batch) = self.digest_reads.all.get(id).filter(|batch| batch.peer == Some(from) && !is_open) else {
             turn.common.counters.late_replies += 1;
             return;
         };
@@ -269,17 +269,17 @@ impl Requests {
 
     /// Moves the reads of a lost or unsent batch to the slow path.
     pub(super) fn lose_digest_batch(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        if self.bundles.all.get(id).is_some() {
-            self.bundles.open.retain(|open| open.2 != id);
+        if self.digest_reads.all.get(id).is_some() {
+            self.digest_reads.open.retain(|open| open.2 != id);
             self.end_digest_batch(turn, id, std::iter::repeat(DigestReply::Unknown));
         }
     }
 
     /// Treats all batches for an unreachable node as lost.
     pub(super) fn lose_digest_batches_of(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
-        for slot in 0..self.bundles.all.slots() {
-            let Some(id) = self.bundles.all.at(slot) else { continue };
-            if self.bundles.all.get(id).is_some_and(|batch| batch.peer == Some(node)) {
+        for slot in 0..self.digest_reads.all.slots() {
+            let Some(id) = self.digest_reads.all.at(slot) else { continue };
+            if self.digest_reads.all.get(id).is_some_and(|batch| batch.peer == Some(node)) {
                 self.lose_digest_batch(turn, id);
             }
         }
@@ -291,11 +291,11 @@ impl Requests {
         id: Handle,
         digest_replies: impl Iterator<Item = DigestReply<'a>>,
     ) {
-        let batch = std::mem::take(self.bundles.all.get(id).expect("it is in flight"));
+        let batch = std::mem::take(self.digest_reads.all.get(id).expect("it is in flight"));
         let peer = batch.peer.expect("a batch is for a node");
         for (read, digest_reply) in batch.reads.iter().zip(digest_replies) {
             if !batch.is_late && digest_reply == DigestReply::Same {
-                self.bundles.reads -= 1;
+                self.digest_reads.reads -= 1;
                 answer(turn, (read.origin, read.partition), &batch.bytes[read.object.clone()]);
                 continue;
             }
@@ -307,17 +307,17 @@ impl Requests {
                 self.get_timers.set(get_id.slot(), 0);
             }
         }
-        *self.bundles.all.get(id).expect("it is in flight") = batch;
-        self.bundles.release(id);
+        *self.digest_reads.all.get(id).expect("it is in flight") = batch;
+        self.digest_reads.release(id);
     }
 
     /// Moves the reads of overdue batches to the slow path.
     pub(super) fn digest_batches_on_time(&mut self, turn: &mut EventContext<'_>) {
-        while let Some(slot) = self.bundles.timers.pop_due(turn.now.steady_us) {
-            let id = self.bundles.all.at(slot).expect("a deadline is of a batch in flight");
-            let batch = self.bundles.all.get(id).expect("it is there");
+        while let Some(slot) = self.digest_reads.timers.pop_due(turn.now.steady_us) {
+            let id = self.digest_reads.all.at(slot).expect("a deadline is of a batch in flight");
+            let batch = self.digest_reads.all.get(id).expect("it is there");
             if batch.is_late {
-                self.bundles.release(id);
+                self.digest_reads.release(id);
                 continue;
             }
             let mut batch = std::mem::take(batch);
@@ -327,16 +327,16 @@ impl Requests {
                 read.get = self.make_get(turn, (read, peer), &batch.bytes);
                 read.get.into_iter().for_each(|get| self.after_get(turn, get));
             }
-            self.bundles.timers.set(slot, batch.reads.iter().map(|read| read.deadline_us).fold(0, u64::max));
-            *self.bundles.all.get(id).expect("it is there") = batch;
+            self.digest_reads.timers.set(slot, batch.reads.iter().map(|read| read.deadline_us).fold(0, u64::max));
+            *self.digest_reads.all.get(id).expect("it is there") = batch;
         }
     }
 
     /// Turns a batched read into a `Get` that has already asked `peer`.
     fn make_get(&mut self, turn: &mut EventContext<'_>, (read, peer): (&Read, NodeId), bytes: &[u8]) -> Option<Handle> {
         let Read { origin, partition, hash, own_last, quorum, deadline_us, writes, .. } = *read;
-        self.bundles.reads -= 1;
-        let Some(id) = self.gets.claim() else {
+        self.digest_reads.reads -= 1;
+        let Some(id) = self.gets.reserve() else {
             turn.answer_failed((origin, partition), Failure::Busy);
             return None;
         };

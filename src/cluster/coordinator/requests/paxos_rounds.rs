@@ -24,7 +24,7 @@ impl Requests {
     /// A client begins a round. One that `deletes` may run on an acceptor whose disk is full.
     pub(crate) fn on_prepare(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>, deletes: bool) {
         let asker = (command.origin, command.key.partition);
-        let id = if self.has_room(turn, 0) { self.proposers.claim() } else { None };
+        let id = if self.has_room(turn, 0) { self.proposers.reserve() } else { None };
         let Some(id) = id else { return turn.answer_failed(asker, Failure::Busy) };
         let hash = command.key.hash;
         if command.origin.is_forward() {
@@ -71,7 +71,7 @@ impl Requests {
             self.after_round(turn, round_id);
             return turn.answer_failed(asker, Failure::NotCoordinating);
         }
-        let put_id = if self.has_room(turn, bytes) { self.puts.claim() } else { None };
+        let put_id = if self.has_room(turn, bytes) { self.puts.reserve() } else { None };
         let Some(id) = put_id else {
             self.after_round(turn, round_id);
             return turn.answer_failed(asker, Failure::Busy);

@@ -18,7 +18,7 @@ use crate::data_plane::versions::VersionsView;
 
 /// The most requests in a batch. More would save little, and make either core's event-loop iteration too long.
 pub const QUESTIONS_MAX: usize = 64;
-const QUESTION_BYTES: usize = 2 + 16 + 16;
+const DIGEST_REQUEST_BYTES: usize = 2 + 16 + 16;
 
 mod tag {
     pub(super) const SAME: u8 = 0;
@@ -140,8 +140,8 @@ impl<'a> DigestReplies<'a> {
 
 /// The partitions and hashes in bytes that seem to be digest requests. Nothing is checked.
 pub(super) fn likely_keys(bytes: &[u8]) -> impl Iterator<Item = (PartitionId, u128)> + Clone {
-    bytes.as_chunks::<QUESTION_BYTES>().0.iter().take(QUESTIONS_MAX).filter_map(|question| {
-        let (partition, rest) = question.split_first_chunk()?;
+    bytes.as_chunks::<DIGEST_REQUEST_BYTES>().0.iter().take(QUESTIONS_MAX).filter_map(|request| {
+        let (partition, rest) = request.split_first_chunk()?;
         Some((PartitionId::from_le_bytes(*partition), u128::from_le_bytes(*rest.first_chunk()?)))
     })
 }

@@ -133,7 +133,7 @@ impl Message<'_> {
             | Message::Ahead { .. }
             | Message::Release { .. } => (&[], &[]),
             Message::VersionReply { versions, .. } => (&[], versions),
-            Message::BundleRead(questions) => (&[], questions.0),
+            Message::BundleRead(digest_requests) => (&[], digest_requests.0),
             Message::BundleReply(digest_replies) => (&[], digest_replies.0),
             Message::ObjectReply { object, .. } => (&[], object.unwrap_or_default()),
             Message::ForwardPut(put) => (put.key, put.write.value.unwrap_or_default()),

@@ -332,7 +332,7 @@ fn read_key<'a>(rest: &mut CheckedBytes<'a>) -> Option<Result<(u128, ToldVersion
 
 impl<'a> ExchangeMessage<'a> {
     /// Whether the message is unsolicited, rather than a reply that a request waits for.
-    pub(crate) const fn is_question(&self) -> bool {
+    pub(crate) const fn is_request(&self) -> bool {
         let is_of_trees = matches!(self, Self::RootRead { .. } | Self::SumsRead { .. } | Self::KeysRead { .. });
         is_of_trees
             || matches!(self, Self::Wanted(_) | Self::Offer { .. } | Self::Promise { .. } | Self::RecordsRead { .. })

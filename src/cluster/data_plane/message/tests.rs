@@ -62,16 +62,16 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     visit(Message::ClockReply { unix_ms: 1_800_000_000_000 });
     visit(Message::VersionRead { hash, key });
     visit(Message::ObjectRead { hash, key });
-    let (mut questions, mut digest_replies) = (Vec::new(), Vec::new());
+    let (mut digest_requests, mut digest_replies) = (Vec::new(), Vec::new());
     for (is_owner, dot) in [(false, None), (true, Some(dot(8, 8)))] {
-        DigestRequest { partition: 3, hash, dot }.write(&mut questions);
+        DigestRequest { partition: 3, hash, dot }.write(&mut digest_requests);
         let versions = crate::data_plane::versions::VersionsView::check(versions).unwrap();
         let told = DigestReply::Versions { is_owner, mark: Fingerprint(9), versions };
         [DigestReply::Same, DigestReply::Unknown, told]
             .iter()
             .for_each(|digest_reply| digest_reply.write(&mut digest_replies));
     }
-    visit(Message::BundleRead(DigestRequests::written(&questions)));
+    visit(Message::BundleRead(DigestRequests::written(&digest_requests)));
     visit(Message::BundleReply(DigestReplies::written(&digest_replies)));
     for is_owner in [false, true] {
         visit(Message::VersionReply { is_owner, versions });

@@ -31,27 +31,28 @@ impl ReplicaStates {
     /// Computes the routing information of a partition.
     #[must_use]
     pub fn row(&self, partition: PartitionId) -> Row {
-        let (known, heirs) = (&self.partitions[usize::from(partition)], self.heirs(partition));
+        let (known, targets) = (&self.partitions[usize::from(partition)], self.heirs(partition));
         let counted = self.counted(partition);
         let free = self.wanted.max(self.copies) - counted.len();
         let missing: Nodes =
-            heirs.iter().copied().filter(|target_replica| !counted.contains(target_replica)).take(free).collect();
+            targets.iter().copied().filter(|target_replica| !counted.contains(target_replica)).take(free).collect();
         let is_serving_now = |node: &NodeId| counted.contains(node) || missing.contains(node);
-        let mut row = Row { seats: heirs.iter().copied().filter(is_serving_now).collect(), ..Row::default() };
-        row.seats.extend(counted.iter().copied().filter(|node| !heirs.contains(node)));
+        let mut row = Row { seats: targets.iter().copied().filter(is_serving_now).collect(), ..Row::default() };
+        row.seats.extend(counted.iter().copied().filter(|node| !targets.contains(node)));
         assert!(row.seats.len() <= crate::base::limits::COPIES_MAX, "a partition's serving replicas are bounded");
-        let seats = row.seats.iter().enumerate();
-        let whole = seats.fold(0, |whole, (seat, node)| whole | u32::from(counted.contains(node)) << seat);
+        let serving = row.seats.iter().enumerate();
+        let complete =
+            serving.fold(0, |complete, (position, node)| complete | u32::from(counted.contains(node)) << position);
         let holds = |node: NodeId| self.said_of(partition, node).is_some_and(State::is_any);
         let is_removed = |node: &NodeId| self.members.get(node).is_some_and(|member| member.is_removed);
         let holders = known.holders.iter().filter(|holder| holder.state.is_any()).map(|holder| holder.node);
         let others = holders.filter(|node| !row.seats.contains(node));
-        let (ghosts, guests): (Nodes, Nodes) = others.partition(is_removed);
-        let is_elsewhere = !ghosts.is_empty() || !guests.is_empty() || !self.unknown.is_empty();
-        row.ghosts = ghosts;
+        let (former, non_serving): (Nodes, Nodes) = others.partition(is_removed);
+        let is_elsewhere = !former.is_empty() || !non_serving.is_empty() || !self.unknown.is_empty();
+        row.ghosts = former;
         row.ghosts.extend(self.unknown.iter().copied().filter(|node| !row.seats.contains(node)));
-        row.guests = guests;
-        let new = heirs
+        row.guests = non_serving;
+        let new = targets
             .iter()
             .copied()
             .filter(|target_replica| !row.seats.contains(target_replica) && !holds(*target_replica));
@@ -64,16 +65,16 @@ impl ReplicaStates {
         // A handoff brings a non-serving holder up to date. None happens before it fills a vacancy or replaces a
         // version 1 node.
         let may_count_unseen = counted.len() < row.seats.len() || self.is_mixed;
-        let succeeds = |holder: &NodeId| may_count_unseen || heirs.contains(holder) && is_whole(holder);
+        let succeeds = |holder: &NodeId| may_count_unseen || targets.contains(holder) && is_whole(holder);
         let (successors, others): (Nodes, Nodes) = row.guests.iter().copied().partition(succeeds);
         row.successors = u16::try_from(successors.len()).expect("a cluster has few nodes");
         row.guests = successors.into_iter().chain(others).collect();
-        let are_enough = heirs.len() >= self.wanted || (!heirs.is_empty() && mutated(Mutation::ReleasedToFewer));
-        let are_heirs_whole = !self.is_mixed && !heirs.is_empty() && heirs.iter().all(is_whole);
+        let are_enough = targets.len() >= self.wanted || (!targets.is_empty() && mutated(Mutation::ReleasedToFewer));
+        let are_heirs_whole = !self.is_mixed && !targets.is_empty() && targets.iter().all(is_whole);
         let can_take_over = are_heirs_whole && are_enough;
         row.standing = PartitionState {
-            mark: self.mark(partition, &row, whole),
-            whole,
+            mark: self.mark(partition, &row, complete),
+            whole: complete,
             is_part: self.own_state(partition) == State::Part,
             waits_for_seat: !row.seats.contains(&self.own)
                 && counted.len() < row.seats.len()
@@ -92,12 +93,12 @@ impl ReplicaStates {
     /// Returns a predicate: whether [`ReplicaStates::row`] has the same inputs for a partition here as in `earlier`.
     pub(crate) fn has_rows_of<'a>(&'a self, earlier: &'a Self) -> impl Fn(PartitionId) -> bool {
         // Every field is named, so that a new one is not overlooked.
-        let Self { own, wanted, heirs, copies, ring, members, said, partitions, unknown, is_mixed, awaits_others: _ } =
+        let Self { own, wanted, targets, copies, ring, members, said, partitions, unknown, is_mixed, awaits_others: _ } =
             self;
         let epoch = |(node, said): (&NodeId, &Said)| (*node, said.epoch);
         let is_rest_same = (own, wanted, copies, ring)
             == (&earlier.own, &earlier.wanted, &earlier.copies, &earlier.ring)
-            && (heirs, unknown, is_mixed) == (&earlier.heirs, &earlier.unknown, &earlier.is_mixed)
+            && (targets, unknown, is_mixed) == (&earlier.targets, &earlier.unknown, &earlier.is_mixed)
             && members.iter().map(Member::role).eq(earlier.members.iter().map(Member::role))
             && said.iter().map(epoch).eq(earlier.said.iter().map(epoch));
         move |partition| {
@@ -109,7 +110,7 @@ impl ReplicaStates {
 
     /// The fingerprint of the target replicas, the serving replicas and when they became complete; and, if too few are
     /// complete, of all other possible holders.
-    fn mark(&self, partition: PartitionId, row: &Row, whole: u32) -> Fingerprint {
+    fn mark(&self, partition: PartitionId, row: &Row, complete: u32) -> Fingerprint {
         if self.is_mixed {
             return self.ring;
         }
@@ -120,13 +121,13 @@ impl ReplicaStates {
             holder.map_or(0, |holder| holder.since.raw())
         };
         self.heirs(partition).iter().for_each(|target_replica| hasher.write_u64(target_replica.raw()));
-        let mut seats = row.seats.clone();
-        seats.sort_unstable();
-        for node in &seats {
+        let mut serving = row.seats.clone();
+        serving.sort_unstable();
+        for node in &serving {
             hasher.write_u64(node.raw());
             hasher.write_u64(since(*node));
         }
-        if usize::try_from(whole.count_ones()) != Ok(self.wanted) {
+        if usize::try_from(complete.count_ones()) != Ok(self.wanted) {
             let mut others: Nodes = row.ghosts.iter().chain(&row.guests).copied().collect();
             others.sort_unstable();
             others.iter().for_each(|node| hasher.write_u64(node.raw() << 1 | 1));

@@ -114,7 +114,7 @@ impl Nodes {
 }
 
 #[test]
-fn a_new_heir_waits_until_an_old_holder_has_handed_over() {
+fn a_new_target_replica_waits_until_an_old_holder_has_handed_over() {
     let (mut nodes, partition) = Nodes::joined();
     let leaver = nodes.leaver(partition);
     for holdings in &nodes.holdings {
@@ -124,7 +124,7 @@ fn a_new_heir_waits_until_an_old_holder_has_handed_over() {
         assert_eq!(row.standing.mark, nodes.holdings[0].row(partition).standing.mark);
     }
     assert_eq!(nodes.holdings[3].row(partition).standing.lost_by, 1, "it may have stood in for the others");
-    assert!(!nodes.find(leaver, partition, Finding::Released), "its heirs are not whole");
+    assert!(!nodes.find(leaver, partition, Finding::Released), "its target replicas are not complete");
     assert_eq!(nodes.holdings[0].row(partition).successors, 0, "its filling brings what is written");
     nodes.become_complete();
     let row = nodes.holdings[0].row(partition);
@@ -153,7 +153,7 @@ fn after_a_removal() -> (Nodes, usize, u16) {
 }
 
 #[test]
-fn who_takes_the_seat_of_a_removed_node_is_compared_again() {
+fn a_node_that_replaces_a_removed_node_is_compared_again() {
     let (mut nodes, leaver, partition) = after_a_removal();
     nodes.hear(3);
     assert_eq!(nodes.holdings[3].own_state(partition), State::Part);
@@ -167,7 +167,7 @@ fn who_takes_the_seat_of_a_removed_node_is_compared_again() {
 }
 
 #[test]
-fn who_moves_up_behind_an_heir_that_lost_its_disk_is_compared_again() {
+fn who_moves_up_behind_a_target_replica_that_lost_its_disk_is_compared_again() {
     let (mut nodes, _) = Nodes::joined();
     nodes.holdings.push(ReplicaStates::new(node(4), PARTITIONS, 3));
     nodes.give(4, Role::Active);
@@ -205,7 +205,7 @@ fn spare_that_leaves() -> State {
 }
 
 #[test]
-fn who_has_no_seat_and_shall_have_none_is_not_whole() {
+fn a_node_that_neither_serves_nor_will_is_not_complete() {
     assert_eq!(spare_that_leaves(), State::Part, "it would move up without what the others have got since");
 }
 
@@ -274,7 +274,7 @@ fn beside_a_node_of_version_1_the_ring_says_who_counts() {
 }
 
 #[test]
-fn beside_a_node_of_version_1_an_heir_gets_writes_while_it_is_filled() {
+fn beside_a_node_of_version_1_a_target_replica_gets_writes_while_it_bootstraps() {
     let (mut nodes, partition) = Nodes::joined();
     let stays = (0..3).find(|index| *index != nodes.leaver(partition)).unwrap();
     nodes.announce(stays, 1);
@@ -285,7 +285,7 @@ fn beside_a_node_of_version_1_an_heir_gets_writes_while_it_is_filled() {
 }
 
 #[test]
-fn where_a_seat_is_not_whole_every_guest_gets_writes() {
+fn where_a_serving_replica_is_not_complete_every_non_serving_holder_gets_writes() {
     let (mut nodes, partition) = Nodes::joined();
     let leaver = nodes.leaver(partition);
     nodes.holdings[leaver].on_loss(&mut Clocks { clock: &mut nodes.clock, unix_ms: 1_000 });
@@ -316,30 +316,30 @@ fn who_was_heard_before_it_announced_is_not_behind() {
 
 /// Two heirs are being filled, and one of them has a seat. Whether the other may be whole before that one is, and after
 /// it.
-fn whole_before_and_after_the_seated_one() -> (bool, bool) {
+fn complete_before_and_after_the_serving_one() -> (bool, bool) {
     let (mut nodes, partition) = Nodes::joined();
     let leaver = nodes.leaver(partition);
     let lost = (0..3).find(|index| *index != leaver).unwrap();
     let mut clocks = Clocks { clock: &mut nodes.clock, unix_ms: 1_000 };
     nodes.holdings[lost].on_loss(&mut clocks);
     nodes.settle();
-    let seats = nodes.holdings[0].row(partition).seats;
-    let (waits, seated) = if seats.contains(&node(lost)) { (3, lost) } else { (lost, 3) };
-    assert!(seats.len() == 3 && seats.contains(&node(seated)) && !seats.contains(&node(waits)));
+    let serving = nodes.holdings[0].row(partition).seats;
+    let (waits, serving_node) = if serving.contains(&node(lost)) { (3, lost) } else { (lost, 3) };
+    assert!(serving.len() == 3 && serving.contains(&node(serving_node)) && !serving.contains(&node(waits)));
     let before = nodes.find(waits, partition, Finding::Whole);
-    nodes.find(seated, partition, Finding::Whole);
+    nodes.find(serving_node, partition, Finding::Whole);
     nodes.settle();
     (before, nodes.find(waits, partition, Finding::Whole))
 }
 
 #[test]
-fn nobody_takes_the_seat_of_an_owner_that_is_being_filled() {
-    assert_eq!(whole_before_and_after_the_seated_one(), (false, true));
+fn nobody_replaces_an_owner_that_is_bootstrapping() {
+    assert_eq!(complete_before_and_after_the_serving_one(), (false, true));
 }
 
 /// A node joins another that has everything, and knows of it only that it has something. Whether it may be whole then,
 /// and once it has heard what the other has.
-fn whole_before_and_after_hearing() -> (bool, bool) {
+fn complete_before_and_after_hearing() -> (bool, bool) {
     let mut nodes = Nodes::new(2);
     nodes.give(1, Role::Active);
     nodes.settle();
@@ -354,8 +354,8 @@ fn whole_before_and_after_hearing() -> (bool, bool) {
 }
 
 #[test]
-fn who_has_not_heard_what_others_have_is_not_whole() {
-    assert_eq!(whole_before_and_after_hearing(), (false, true));
+fn who_has_not_heard_what_others_have_is_not_complete() {
+    assert_eq!(complete_before_and_after_hearing(), (false, true));
 }
 
 #[test]
@@ -372,7 +372,7 @@ fn who_has_lost_something_says_so_to_all() {
     assert_eq!(
         (row.seats.len(), row.standing.whole.count_ones()),
         (3, 2),
-        "it keeps its seat, and its word does not count"
+        "it still serves, and its replies do not count"
     );
 }
 
@@ -391,7 +391,7 @@ mod mutations {
     }
 
     #[test]
-    fn who_takes_a_seat_is_not_compared() {
+    fn a_node_that_starts_serving_is_not_compared() {
         let _on = switch(Some(Mutation::MovesUpUncompared));
         let (mut nodes, _, partition) = after_a_removal();
         nodes.hear(3);
@@ -399,21 +399,21 @@ mod mutations {
     }
 
     #[test]
-    fn a_spare_stays_whole() {
+    fn a_spare_stays_complete() {
         let _on = switch(Some(Mutation::SpareStaysWhole));
         assert_eq!(spare_that_leaves(), State::Whole);
     }
 
     #[test]
-    fn the_seat_of_one_that_is_being_filled_is_taken() {
+    fn a_bootstrapping_replica_is_replaced() {
         let _on = switch(Some(Mutation::TakesFilledSeat));
-        assert!(whole_before_and_after_the_seated_one().0);
+        assert!(complete_before_and_after_the_serving_one().0);
     }
 
     #[test]
     fn who_was_not_heard_has_nothing() {
         let _on = switch(Some(Mutation::UnheardHasNothing));
-        assert!(whole_before_and_after_hearing().0);
+        assert!(complete_before_and_after_hearing().0);
     }
 
     #[test]
@@ -423,7 +423,7 @@ mod mutations {
     }
 
     #[test]
-    fn heirs_have_seats_before_holders() {
+    fn target_replicas_serve_before_holders() {
         let (mut nodes, partition) = Nodes::joined();
         nodes.become_complete();
         let _on = switch(Some(Mutation::HeirsCountFirst));

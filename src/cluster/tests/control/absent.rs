@@ -232,7 +232,7 @@ fn never_when_a_whole_zone_is_away() {
 }
 
 #[test]
-fn never_below_the_last_whole_copy() {
+fn never_below_the_last_complete_replica() {
     let mut world = cluster(5, Data { is_copied: false, ..DATA });
     world.kill(node(2));
     run_s(&mut world, AFTER_S + 100);

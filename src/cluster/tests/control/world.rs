@@ -285,16 +285,18 @@ impl World {
         for partition in 0..self.processes[&node].control.holdings().partitions() {
             let process = self.processes.get_mut(&node).unwrap();
             let holdings = process.control.holdings();
-            let (state, standing) = (holdings.own_state(partition), holdings.row(partition).standing);
+            let (state, partition_state) = (holdings.own_state(partition), holdings.row(partition).standing);
             let finding = match state {
-                State::Part if holdings.heirs(partition).contains(&node) && standing.whole > 0 => Finding::Whole,
-                State::Part | State::Whole if !holdings.heirs(partition).contains(&node) && standing.can_take_over => {
+                State::Part if holdings.heirs(partition).contains(&node) && partition_state.whole > 0 => Finding::Whole,
+                State::Part | State::Whole
+                    if !holdings.heirs(partition).contains(&node) && partition_state.can_take_over =>
+                {
                     Finding::Released
                 }
                 _ => continue,
             };
             process.reports += 1;
-            let (number, mark) = (process.reports, standing.mark);
+            let (number, mark) = (process.reports, partition_state.mark);
             self.event(node, NodeEvent::Report { core: 0, number, incarnation: 1, partition, mark, finding });
         }
     }

@@ -39,7 +39,7 @@ fn a_write_is_read_at_every_owner_and_through_every_other_node() {
 }
 
 #[test]
-fn a_write_goes_to_a_new_owner_only_once_that_is_filled() {
+fn a_write_goes_to_a_new_owner_only_once_that_bootstraps() {
     let mut world = World::new(5);
     for one in &mut world.nodes {
         (one.ring.guests, one.ring.successors) = (vec![node(3), node(4)], 1);

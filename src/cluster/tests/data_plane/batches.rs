@@ -56,7 +56,7 @@ fn an_empty_node_gets_everything_in_batches_and_walks_then() {
 }
 
 #[test]
-fn no_batch_brings_back_what_is_below_the_floor() {
+fn no_batch_brings_back_what_is_below_the_horizon() {
     let mut world = one_is_empty();
     world.nodes[1].store.floor = Clock::from_unix_ms(BEGIN_MS - 1000, 0);
     world.wait(ROUND_MS);
@@ -71,7 +71,7 @@ fn who_has_most_keys_gets_the_rest_by_the_walk() {
         (0..2).filter(|index| *index == 0 || number > 1).for_each(|index| keep(&mut world, index, &key, &object));
     }
     world.wait(ROUND_MS);
-    world.begin_filling(1);
+    world.begin_bootstrap(1);
     world.wait(ROUND_MS);
     assert!(world.is_whole(1));
     assert_eq!(counters(&world, 0).batches_sent, 0);

@@ -58,7 +58,7 @@ fn a_key_that_no_replica_can_read_stays_and_holds_up_no_other() {
 fn partial_replica_keeps_its_files() -> bool {
     let mut world = world();
     (1..3).for_each(|index| world.set_up(index, false));
-    world.begin_filling(0);
+    world.begin_bootstrap(0);
     rot(&mut world, 0, &[]);
     world.wait_in_steps(3000, 50);
     world.nodes[0].store.has_damaged_files

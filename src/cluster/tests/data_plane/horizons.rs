@@ -15,7 +15,7 @@ fn takes_a_stray() -> bool {
     world.nodes[1].store.floor = Clock::from_unix_ms(BEGIN_MS - 1000, 0);
     world.get(0, b"k", None);
     world.settle();
-    assert!(!world.owned(2, b"k").is_empty(), "an owner without a floor is repaired");
+    assert!(!world.owned(2, b"k").is_empty(), "a replica without a GC horizon is repaired");
     !world.owned(1, b"k").is_empty()
 }
 
@@ -48,7 +48,7 @@ fn floors_raised(world: &World) -> usize {
 }
 
 #[test]
-fn the_floor_waits_for_an_acknowledged_write_to_reach_the_disk() {
+fn the_horizon_waits_for_an_acknowledged_write_to_reach_the_disk() {
     for owner in 0..3 {
         let mut world = with_unwritten(owner);
         assert_eq!(floors_raised(&world), 0, "owner {owner}");
@@ -73,13 +73,13 @@ mod mutations {
     use annulus_cluster::base::mutation::{Mutation, switch};
 
     #[test]
-    fn strays_that_are_kept() {
+    fn purged_versions_that_are_kept() {
         let _on = switch(Some(Mutation::StrayTaken));
         assert!(super::takes_a_stray());
     }
 
     #[test]
-    fn floors_over_writes_that_are_not_on_the_disk() {
+    fn horizons_over_writes_that_are_not_on_the_disk() {
         let _on = switch(Some(Mutation::FloorOverUnwritten));
         (0..3).for_each(|owner| assert_eq!(super::floors_raised(&super::with_unwritten(owner)), 3));
     }

@@ -226,11 +226,11 @@ impl World {
         self.crash(index);
         self.nodes[index].store.wipe();
         self.restart(index, true);
-        self.begin_filling(index);
+        self.begin_bootstrap(index);
     }
 
     /// An owner may lack something from now on, and everybody knows it.
-    pub fn begin_filling(&mut self, index: usize) {
+    pub fn begin_bootstrap(&mut self, index: usize) {
         for other in &mut self.nodes {
             other.ring.lacking.insert(node(index));
         }
@@ -274,7 +274,7 @@ impl World {
     }
 
     /// A write, in a Paxos round or outside one.
-    pub fn write(&mut self, index: usize, key_bytes: &[u8], options: &WriteOptions<'_>, claim: Option<u64>) -> u64 {
+    pub fn write(&mut self, index: usize, key_bytes: &[u8], options: &WriteOptions<'_>, round: Option<u64>) -> u64 {
         self.next_client += 1;
         let client = self.next_client;
         let put = Put {
@@ -288,7 +288,7 @@ impl World {
             quorum: self.quorum,
             deadline_us: self.steady_us + DEADLINE_US,
         };
-        self.handle(index, claim.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim: ClientToken(claim), put }));
+        self.handle(index, round.map_or(Event::Put(put), |round| Event::ClaimedPut { claim: ClientToken(round), put }));
         client
     }
 
@@ -296,7 +296,7 @@ impl World {
         self.read(index, key_bytes, own_last, Event::Get)
     }
 
-    pub fn claim(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
+    pub fn prepare(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
         self.read(index, key_bytes, None, Event::Claim)
     }
 

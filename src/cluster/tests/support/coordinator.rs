@@ -261,8 +261,8 @@ impl Coordinator {
         }
         self.object = self.store.at_once.take().expect("it was lent above");
         self.tell(Event::TurnEnds);
-        let (asked, questions) = self.sent();
-        owner.tell(Event::Message { from: OWNERS[0], bytes: questions });
+        let (asked, digest_requests) = self.sent();
+        owner.tell(Event::Message { from: OWNERS[0], bytes: digest_requests });
         self.tell(Event::Message { from: asked, bytes: owner.sent().1 });
     }
 

@@ -38,7 +38,7 @@ fn the_same_seed_is_the_same_run() {
         let (first, second) = (run(seed, &Options::default()), run(seed, &Options::default()));
         assert_eq!(first.hash, second.hash, "seed {seed}");
         let told = run(seed, &Options { keeps_story: true, ..Options::default() });
-        assert_eq!(first.hash, told.hash, "telling changes nothing, seed {seed}");
+        assert_eq!(first.hash, told.hash, "the story changes nothing, seed {seed}");
         assert!(!told.story.is_empty() && first.story.is_empty());
     }
     assert_ne!(run(1, &Options::default()).hash, run(2, &Options::default()).hash);

@@ -24,7 +24,7 @@ pub fn check(model: &mut Model, op: OpId, told: &Told<'_>) -> Result<u64, Violat
         return Err(Violation::new(
             Promise::Answers,
             Some(key),
-            format!("#{op} is given the answer to another question"),
+            format!("#{op} is given the reply to another request"),
         ));
     }
     Ok(1)

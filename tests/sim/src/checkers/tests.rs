@@ -14,7 +14,7 @@ use crate::model::{Kind, Op, Seen};
 use crate::node::Load;
 use crate::ring::node_id;
 
-mod refilling;
+mod bootstrap;
 
 const KEY: KeyIndex = 0;
 const OWNERS: u64 = 0b111;

@@ -225,8 +225,8 @@ fn describe(view: &ClusterView) -> String {
         format!("n{} {:?}{}", member.node.raw() - 1, member.role, if member.is_up { "" } else { " DOWN" })
     });
     let mut text = format!("{}; {} partitions move", members.collect::<Vec<_>>().join(", "), view.safety.moving);
-    if let Some(question) = view.question {
-        text += &format!("; flush proposed {:?}, done {:?}", question.clock, view.dead);
+    if let Some(proposal) = view.question {
+        text += &format!("; flush proposed {:?}, done {:?}", proposal.clock, view.dead);
     }
     super::wiretap::shorten(&text)
 }

@@ -169,22 +169,22 @@ fn describe(message: &Message<'_>) -> Option<String> {
         Message::ObjectReply { is_owner, object, .. } => {
             format!("ObjectReply{} {}", owner(is_owner), object.map_or("unreadable".to_owned(), describe_object))
         }
-        Message::BundleRead(questions) => {
-            format!("BundleRead {:?}", questions.iter().map(|question| question.dot).collect::<Vec<_>>())
+        Message::BundleRead(digest_requests) => {
+            format!("DigestRead {:?}", digest_requests.iter().map(|request| request.dot).collect::<Vec<_>>())
         }
-        Message::BundleReply(tellings) => {
-            let describe = |telling| match telling {
+        Message::BundleReply(digest_replies) => {
+            let describe = |digest_reply| match digest_reply {
                 DigestReply::Versions { is_owner, versions, .. } => describe_versions(versions) + owner(is_owner),
                 other => format!("{other:?}"),
             };
-            format!("BundleReply {}", tellings.iter().map(describe).collect::<Vec<_>>().join("; "))
+            format!("DigestReply {}", digest_replies.iter().map(describe).collect::<Vec<_>>().join("; "))
         }
         Message::ForwardPut(ForwardPut { key, write, own_last, is_claimed, .. }) => {
             let value = write.value.map_or("tombstone".to_owned(), name);
-            format!("ForwardPut {} {value} own_last={own_last:?} is_claimed={is_claimed}", name(key))
+            format!("ForwardPut {} {value} own_last={own_last:?} is_accept={is_claimed}", name(key))
         }
         Message::ForwardGet { key, own_last, claims, .. } => {
-            format!("ForwardGet {} own_last={own_last:?} claims={claims}", name(key))
+            format!("ForwardGet {} own_last={own_last:?} is_prepare={claims}", name(key))
         }
         Message::ForwardReply(ForwardOutcome::Found { reach, object, .. }) => {
             format!("ForwardReply Found {reach:?} {}", describe_object(object))

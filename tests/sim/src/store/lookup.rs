@@ -138,11 +138,11 @@ impl Store for PlainStore {
     }
 
     fn floor(&self, partition: PartitionId) -> Clock {
-        self.floors.get(&partition).copied().unwrap_or_default()
+        self.horizons.get(&partition).copied().unwrap_or_default()
     }
 
     fn raise_floor(&mut self, partition: PartitionId, floor: Clock) {
-        let known = self.floors.entry(partition).or_default();
+        let known = self.horizons.entry(partition).or_default();
         *known = floor.max(*known);
         self.clock.observe(floor);
         self.leave_out(partition, floor);

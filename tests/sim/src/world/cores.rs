@@ -11,8 +11,8 @@ use annulus_cluster::data_plane::store::{Store, Versions};
 use annulus_object::{Context, Dot, Object};
 
 use super::disasters::moment_of;
-use super::holding::Reported;
 use super::machine::Outstanding;
+use super::replica_states::Reported;
 use super::{Happening, TICK, World};
 use crate::checkers::{Promise, Violation, bounded, rot};
 use crate::clock::MILLISECOND;
@@ -401,7 +401,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             Answer::Found { reach, .. } => {
                 let object: Object = rot::decode(bytes, key, &format!("#{op} is given"))?;
                 if self.checkers.model.op(op).kind != crate::model::Kind::Get {
-                    return self.on_claimed(node, op, &object);
+                    return self.on_prepared(node, op, &object);
                 }
                 self.answer_found(node, op, object, reach.is_stale_possible())
             }

@@ -86,7 +86,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.run_until(self.quiet_from.max(self.now) + self.shape.deadline * 2 + SECOND)?;
         loop {
             let result = self.check_disks().and_then(|()| self.check_hints()).and_then(|()| self.check_agreement());
-            let result = result.and_then(|()| self.check_custody());
+            let result = result.and_then(|()| self.check_rebalancing());
             match result {
                 Ok(()) => return Ok(()),
                 Err(violation) if self.now >= end => return Err(violation),

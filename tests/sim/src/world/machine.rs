@@ -219,7 +219,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
     /// Starts a process now.
     pub(super) fn start(&mut self, node: usize) {
         if std::mem::take(&mut self.machines[node].meta.has_lost) {
-            self.lose_holdings(node);
+            self.lose_replica_states(node);
         }
         let (now, limits) = (self.now, &self.shape.limits);
         // One node in four acts as an older version. This life's view of peers' core counts goes stale when they

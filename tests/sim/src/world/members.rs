@@ -132,8 +132,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let owners = |(node, machine): (usize, &Machine<D, P>)| {
             let (holdings, ring) = (&machine.known.holdings, &machine.known.ring);
             let holds = u64::from(holdings.own_state(partition).is_any()) << node;
-            let seats = holdings.row(partition).seats;
-            seats.iter().fold(ring.owner_bits(partition) | holds, |bits, node| bits | 1 << place_of(*node))
+            let serving = holdings.row(partition).seats;
+            serving.iter().fold(ring.owner_bits(partition) | holds, |bits, node| bits | 1 << place_of(*node))
         };
         let left = self.machines.iter().enumerate().filter(|(_, machine)| !machine.is_burnt);
         left.fold(0, |bits, machine| bits | owners(machine))

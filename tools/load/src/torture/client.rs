@@ -17,7 +17,7 @@ use super::workload::{Attempt, Keys, Own, Turn};
 use crate::schedule::{Arrivals, Schedule};
 
 /// Connect timeout. It is short because the nodes are nearby.
-const CONNECT_PATIENCE: Duration = Duration::from_millis(250);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// A node that timed out is tried last for this long.
 const AVOIDED: Duration = Duration::from_secs(2);
 /// Bounds of the exponential back-off between rounds of connecting.
@@ -231,7 +231,7 @@ impl Client {
         let is_avoided = |node: &usize| self.avoided[*node].is_some_and(|since| since.elapsed() < AVOIDED);
         let (last, first): (Vec<usize>, Vec<usize>) = order.into_iter().partition(is_avoided);
         for node in first.into_iter().chain(last) {
-            let Ok(conversation) = Conversation::open(self.shared.endpoints[node], CONNECT_PATIENCE) else {
+            let Ok(conversation) = Conversation::open(self.shared.endpoints[node], CONNECT_TIMEOUT) else {
                 continue;
             };
             self.conversation = Some(conversation);

@@ -17,7 +17,7 @@ use super::hook::{Hook, HookError};
 use super::reach::Reach;
 
 /// How long a node may take to answer after its fault has ended.
-const RETURN_PATIENCE: Duration = Duration::from_secs(60);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Range of the delay added to a slow node's links.
 const SLOW_MS: std::ops::Range<u64> = 20..200;
 
@@ -130,7 +130,7 @@ impl Driver {
     fn heal(&mut self, index: usize) -> Result<(), HookError> {
         let (node, fault) = self.active[index];
         self.hook.ask(&format!("heal {node}"))?;
-        answers(self.shared.endpoints[node], RETURN_PATIENCE);
+        answers(self.shared.endpoints[node], RETURN_TIMEOUT);
         self.active.remove(index);
         self.note(node, fault, false);
         // Healing a node restores links that another active cut may share, so record the active faults again.

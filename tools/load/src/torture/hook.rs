@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 /// Timeout, long enough for the slowest command: restarting a node.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The fields of `dev.json` that this tool needs.
 #[derive(Debug, Clone, Deserialize)]
@@ -84,8 +84,8 @@ impl Hook {
     }
 
     fn exchange(&self, command: &str) -> io::Result<String> {
-        let mut stream = TcpStream::connect_timeout(&self.state.control, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut stream = TcpStream::connect_timeout(&self.state.control, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(format!("{} {command}\n", self.state.token).as_bytes())?;
         let mut line = String::new();
         BufReader::new(stream).read_line(&mut line)?;

@@ -16,7 +16,7 @@ use super::verdict::{Verdict, judge};
 use super::workload::{shown, versions};
 
 /// Timeout for a reply or a connection.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between rounds.
 const PAUSE: Duration = Duration::from_millis(500);
 /// After this many consecutive failures a node is skipped for the rest of the round.
@@ -149,9 +149,9 @@ fn read_one(
 ) -> Result<Vec<Sibling>, Failure> {
     let open = match conversation {
         Some(open) => open,
-        None => conversation.insert(Conversation::open(endpoint, ANSWER_PATIENCE).map_err(|_| Failure::NotConnected)?),
+        None => conversation.insert(Conversation::open(endpoint, ANSWER_TIMEOUT).map_err(|_| Failure::NotConnected)?),
     };
-    let deadline = Instant::now() + ANSWER_PATIENCE;
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
     match key.kind {
         Kind::Register => shown(open, key, run, deadline),
         _ => versions(open, (key, &[]), run, deadline).map(|(_, siblings)| siblings),

@@ -13,7 +13,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// The timeout for startup and for shutdown.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// A cluster's command timeout. On a busy machine a write may exceed the default second and get INDOUBT, which is
 /// correct but not under test here.
 const DEADLINE: &str = "5s";
@@ -97,7 +97,7 @@ impl Server {
             }
         });
         let text = shell::shown(command);
-        ready.recv_timeout(PATIENCE).map_err(|_| format!("{text}: not ready within {PATIENCE:?}, or ended"))?;
+        ready.recv_timeout(TIMEOUT).map_err(|_| format!("{text}: not ready within {TIMEOUT:?}, or ended"))?;
         Ok(server)
     }
 
@@ -106,7 +106,7 @@ impl Server {
         let id = self.child.id().to_string();
         shell::output(&mut shell::command("kill", &["-TERM", &id]))?;
         let started = Instant::now();
-        while started.elapsed() < PATIENCE {
+        while started.elapsed() < TIMEOUT {
             if let Some(status) = self.child.try_wait().map_err(|error| error.to_string())? {
                 return if status.success() { Ok(()) } else { Err(format!("annulus ended with {status}")) };
             }

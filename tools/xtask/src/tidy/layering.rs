@@ -1,47 +1,47 @@
-//! The server's layering: a room uses only the rooms below it in the first table of `src/README.md`.
+//! The server's layering: a layer uses only the layers below it in the first table of `src/README.md`.
 //!
-//! The check reads the `crate::` and `super::` paths of each source file. Tests and comments may name any room, and a
-//! room may use the room that contains it.
+//! The check reads the `crate::` and `super::` paths of each source file. Tests and comments may name any layer, and a
+//! layer may use the layer that contains it.
 
 use super::{Finding, Source};
 
 const README: &str = "src/README.md";
-/// Modules at the crate's root that any room may use. A room re-exports its released paths from `compat`.
+/// Modules at the crate's root that any layer may use. A layer re-exports its released paths from `compat`.
 const UNLAYERED: &[&str] = &["compat", "limits", "node_meta"];
-/// The exception that the README states: a room, and the modules above it that it may use.
+/// The exception that the README states: a layer, and the modules above it that it may use.
 const EXCEPTION: (&str, &[&str]) =
     ("shard/routing", &["shard/clients/pending_acks", "shard/clients/replies", "shard/clients/session"]);
 
-/// Checks every source file that belongs to a room.
+/// Checks every source file that belongs to a layer.
 pub fn check(sources: &[Source]) -> Vec<Finding> {
-    let rooms = sources.iter().find(|source| source.path == README).map(|readme| rooms(&readme.text));
-    let Some(rooms) = rooms.filter(|rooms| !rooms.is_empty()) else {
-        return vec![Finding::new(README, 0, "there is no table of rooms")];
+    let layers = sources.iter().find(|source| source.path == README).map(|readme| layers(&readme.text));
+    let Some(layers) = layers.filter(|layers| !layers.is_empty()) else {
+        return vec![Finding::new(README, 0, "there is no table of layers")];
     };
-    sources.iter().flat_map(|source| check_file(source, &rooms)).collect()
+    sources.iter().flat_map(|source| check_file(source, &layers)).collect()
 }
 
-/// The directories in the table whose first column is `room`, from top to bottom.
-fn rooms(readme: &str) -> Vec<&str> {
-    let rows = readme.lines().skip_while(|line| !line.starts_with("| room |"));
+/// The directories in the table whose first column is `layer`, from top to bottom.
+fn layers(readme: &str) -> Vec<&str> {
+    let rows = readme.lines().skip_while(|line| !line.starts_with("| layer |"));
     let cells = rows.map_while(|line| line.split('|').nth(1));
     cells.filter_map(|cell| Some(cell.split('`').nth(1)?.trim_end_matches('/'))).collect()
 }
 
-fn check_file(source: &Source, rooms: &[&str]) -> Vec<Finding> {
+fn check_file(source: &Source, layers: &[&str]) -> Vec<Finding> {
     let module = source.path.strip_prefix("src/").and_then(|path| path.strip_suffix(".rs")).unwrap_or_default();
     let is_test = module.split('/').any(|name| name == "tests");
-    let Some(own) = room_of(module, rooms).filter(|_| !is_test) else { return Vec::new() };
+    let Some(own) = layer_of(module, layers).filter(|_| !is_test) else { return Vec::new() };
     let mut findings = Vec::new();
     for (line, used) in used_paths(&source.text, module) {
         let is_among = |modules: &[&str]| modules.iter().any(|module| is_within(&used, module));
-        if is_among(UNLAYERED) || (rooms[own] == EXCEPTION.0 && is_among(EXCEPTION.1)) {
+        if is_among(UNLAYERED) || (layers[own] == EXCEPTION.0 && is_among(EXCEPTION.1)) {
             continue;
         }
-        let what = match room_of(&used, rooms) {
-            Some(room) if room >= own || is_within(rooms[own], rooms[room]) => continue,
-            Some(room) => format!("{} uses {}, which is above it in {README}", rooms[own], rooms[room]),
-            None => format!("crate::{} is in no room of {README}", used.replace('/', "::")),
+        let what = match layer_of(&used, layers) {
+            Some(layer) if layer >= own || is_within(layers[own], layers[layer]) => continue,
+            Some(layer) => format!("{} uses {}, which is above it in {README}", layers[own], layers[layer]),
+            None => format!("crate::{} is in no layer of {README}", used.replace('/', "::")),
         };
         findings.push(Finding::new(&source.path, line, what));
     }
@@ -49,9 +49,9 @@ fn check_file(source: &Source, rooms: &[&str]) -> Vec<Finding> {
     findings
 }
 
-/// The row of the innermost room that contains a path.
-fn room_of(path: &str, rooms: &[&str]) -> Option<usize> {
-    (0..rooms.len()).filter(|row| is_within(path, rooms[*row])).max_by_key(|row| rooms[*row].len())
+/// The row of the innermost layer that contains a path.
+fn layer_of(path: &str, layers: &[&str]) -> Option<usize> {
+    (0..layers.len()).filter(|row| is_within(path, layers[*row])).max_by_key(|row| layers[*row].len())
 }
 
 fn is_within(path: &str, module: &str) -> bool {

@@ -60,13 +60,13 @@ fn documents_point_at_what_exists() {
 }
 
 #[test]
-fn a_room_uses_only_rooms_below_it_in_the_table() {
-    let found = |rooms: &[&str], path: &str, text: &str| -> Vec<usize> {
-        let rows: String = rooms.iter().map(|room| format!("| `{room}/` | text |\n")).collect();
-        let readme = source("src/README.md", &format!("| room | what |\n|---|---|\n{rows}\n| `crate/` | text |\n"));
+fn a_layer_uses_only_layers_below_it_in_the_table() {
+    let found = |layers: &[&str], path: &str, text: &str| -> Vec<usize> {
+        let rows: String = layers.iter().map(|layer| format!("| `{layer}/` | text |\n")).collect();
+        let readme = source("src/README.md", &format!("| layer | what |\n|---|---|\n{rows}\n| `crate/` | text |\n"));
         layering::check(&[readme, source(path, text)]).into_iter().map(|finding| finding.line).collect()
     };
-    let rooms = ["boot", "shard", "shard/clients", "shard/execution", "node"];
+    let layers = ["boot", "shard", "shard/clients", "shard/execution", "node"];
     for (path, text) in [
         ("src/node.rs", "use crate::boot::Start;"),
         ("src/node/http.rs", "fn f() { super::super::shard::run() }"),
@@ -74,7 +74,7 @@ fn a_room_uses_only_rooms_below_it_in_the_table() {
         ("src/shard/execution.rs", "use super::{core::Core, clients::Clients};"),
         ("src/node.rs", "use crate::alias_in_compat::Thing;"),
     ] {
-        assert_eq!(found(&rooms, path, text), [1], "{path}: {text}");
+        assert_eq!(found(&layers, path, text), [1], "{path}: {text}");
     }
     for (path, text) in [
         ("src/boot.rs", "use crate::{limits, node::Node, shard::clients::Clients};"),
@@ -83,7 +83,7 @@ fn a_room_uses_only_rooms_below_it_in_the_table() {
         ("src/node/tests/http.rs", "use crate::boot;"),
         ("src/node_meta/file.rs", "use crate::boot;"),
     ] {
-        assert_eq!(found(&rooms, path, text), [0; 0], "{path}: {text}");
+        assert_eq!(found(&layers, path, text), [0; 0], "{path}: {text}");
     }
     assert_eq!(found(&["node", "boot"], "src/boot.rs", "\nuse crate::node::Node;"), [2], "the table gives the order");
     assert_eq!(found(&[], "src/boot.rs", ""), [0], "a missing table is a finding");

@@ -47,7 +47,7 @@ fn a_node_that_goes_away_ends_its_exchanges_at_once() {
 fn who_owns_other_things_by_its_knowledge_repairs_and_proves_nothing() {
     let mut world = differing();
     world.nodes[1].ring.fingerprint = 2;
-    world.begin_filling(1);
+    world.begin_bootstrap(1);
     world.wait(ROUND_MS);
     assert!(agreed(&world, &["k"]).is_some(), "what comes of it are merges");
     assert!(!world.is_whole(1), "others may count by now");
@@ -66,12 +66,12 @@ fn a_node_that_owns_nothing_of_it_is_told_nothing() {
         fingerprint: world_fingerprint(),
         ..Header::default()
     };
-    for question in [
+    for request in [
         ExchangeMessage::RootRead { cut: 1, root: 0, floor: Clock::ZERO },
         ExchangeMessage::KeysRead { from: 0, to: u64::MAX },
     ] {
         let mut bytes = Vec::new();
-        Message::Exchange(question).encode(&header, &mut bytes);
+        Message::Exchange(request).encode(&header, &mut bytes);
         world.handle(0, annulus_cluster::data_plane::event::Event::Message { from: node(3), bytes: &bytes });
         let packet = world.packets.pop_back().expect("an answer");
         let (_, answer) = Unverified::new(&packet.bytes).check(usize::MAX).unwrap();

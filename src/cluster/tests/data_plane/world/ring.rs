@@ -51,13 +51,14 @@ impl Routes for Ring {
     }
 
     fn standing(&self, _: PartitionId) -> PartitionState {
-        let seats = self.owners.iter().enumerate();
-        let whole = seats.fold(0, |whole, (seat, node)| whole | u32::from(!self.lacking.contains(node)) << seat);
+        let serving = self.owners.iter().enumerate();
+        let complete = serving
+            .fold(0, |complete, (position, node)| complete | u32::from(!self.lacking.contains(node)) << position);
         let has_targets =
             !self.heirs.is_empty() && self.heirs.iter().all(|target_replica| !self.lacking.contains(target_replica));
         PartitionState {
             mark: self.fingerprint(),
-            whole,
+            whole: complete,
             is_part: self.is_part,
             is_handed_over: self.is_handed_over,
             are_heirs_whole: has_targets,

@@ -17,7 +17,7 @@ use crate::torture::client::Shared;
 /// A round's clients stop after this many requests.
 const REQUESTS: usize = 400;
 /// A node that takes longer to accept a connection and answer PING is skipped.
-const CONNECT_PATIENCE: Duration = Duration::from_millis(250);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest time for which the subscriber does not notice the end of the round.
 const SUBSCRIBER_POLL: Duration = Duration::from_millis(5);
 
@@ -91,7 +91,7 @@ impl Round<'_> {
             }
             let due = self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(sent as f64 / rate));
             match due.checked_sub(self.epoch.elapsed()) {
-                Some(early) => std::thread::sleep(early.min(CONNECT_PATIENCE)),
+                Some(early) => std::thread::sleep(early.min(CONNECT_TIMEOUT)),
                 None => return true,
             }
         }
@@ -125,8 +125,8 @@ impl Round<'_> {
     }
 
     fn connect_to(&self, endpoint: SocketAddr, client: usize) -> io::Result<Connection> {
-        let mut stream = connect_within(endpoint, CONNECT_PATIENCE)?;
-        stream.set_read_timeout(Some(CONNECT_PATIENCE))?;
+        let mut stream = connect_within(endpoint, CONNECT_TIMEOUT)?;
+        stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         stream.set_write_timeout(Some(self.shared.patience))?;
         stream.write_all(&Request::parse("PING").encode())?;
         let mut reply = [0; 7];

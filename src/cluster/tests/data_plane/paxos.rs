@@ -6,9 +6,9 @@ use annulus_cluster::data_plane::event::Event;
 use crate::data_plane::world::{ClientReply, World, WriteOptions, quiet_limits, values};
 
 fn is_granted(world: &mut World) -> bool {
-    let claim = world.claim(0, b"k");
+    let round = world.prepare(0, b"k");
     world.wait(1_100);
-    matches!(world.told[&claim], ClientReply::Found { .. })
+    matches!(world.told[&round], ClientReply::Found { .. })
 }
 
 /// Whether node 0 gets a key while so many of the other two guards go by another ring.
@@ -18,8 +18,8 @@ fn is_granted_beside_other_rings(count: usize) -> bool {
     is_granted(&mut world)
 }
 
-/// How many guards have a value after a claim, of which only node 0 knew before.
-fn holders_after_a_claim() -> usize {
+/// How many acceptors have a value after a Paxos round, of which only node 0 knew before.
+fn holders_after_a_paxos_round() -> usize {
     // Reads may have used up all repairs.
     let mut world = World::with_limits(3, Limits { read_repairs_per_second: 0, ..quiet_limits() });
     world.cuts.extend([(0, 1), (0, 2)]);
@@ -36,20 +36,20 @@ fn holders_after_a_claim() -> usize {
 /// Whether a round takes a write for committed that all acceptors have, before and after its coordinator restarts.
 fn is_taken_for_committed() -> [bool; 2] {
     let mut world = World::new(3);
-    let claim = world.claim(0, b"k");
+    let round = world.prepare(0, b"k");
     world.wait(20);
     let options = WriteOptions {
         value: Some(b"v"),
         context: Some(annulus_object::Context::default()),
         ..WriteOptions::default()
     };
-    let write = world.write(0, b"k", &options, Some(claim));
+    let write = world.write(0, b"k", &options, Some(round));
     world.settle();
     assert!(matches!(world.told[&write], ClientReply::Written { .. }));
     [(); 2].map(|()| {
-        let claim = world.claim(0, b"k");
+        let round = world.prepare(0, b"k");
         world.wait(1_100);
-        let ClientReply::Found { is_stale_possible, .. } = world.told[&claim] else { panic!("all guards answer") };
+        let ClientReply::Found { is_stale_possible, .. } = world.told[&round] else { panic!("all acceptors answer") };
         world.crash(0);
         world.restart(0, true);
         !is_stale_possible
@@ -62,14 +62,14 @@ fn only_its_coordinator_knows_that_a_write_is_committed() {
 }
 
 #[test]
-fn only_promises_of_guards_that_know_the_same_guards_count() {
+fn only_promises_of_acceptors_that_know_the_same_acceptors_count() {
     assert!(is_granted_beside_other_rings(1));
     assert!(!is_granted_beside_other_rings(2));
 }
 
 #[test]
-fn most_guards_have_a_plain_value_before_a_claim_may_replace_it() {
-    assert!(holders_after_a_claim() >= 2);
+fn most_acceptors_have_a_plain_value_before_a_paxos_round_may_replace_it() {
+    assert!(holders_after_a_paxos_round() >= 2);
 }
 
 #[test]
@@ -79,13 +79,13 @@ fn a_promise_counts_when_a_start_could_not_forget_it() {
         let mut world = World::new(3);
         assert!(is_granted(&mut world));
         slow.clone().for_each(|node| world.nodes[node].store.keeps_clock = false);
-        let claim = world.claim(0, b"other");
+        let round = world.prepare(0, b"other");
         world.wait(20);
-        assert!(!world.told.contains_key(&claim));
+        assert!(!world.told.contains_key(&round));
         world.nodes[slow.start].store.keeps_clock = true;
         world.handle(slow.start, Event::ClockKept);
         world.settle();
-        assert!(matches!(world.told[&claim], ClientReply::Found { .. }), "without waiting for a tick");
+        assert!(matches!(world.told[&round], ClientReply::Found { .. }), "without waiting for a tick");
     }
 }
 
@@ -100,14 +100,14 @@ fn a_promise_whose_clock_is_never_kept_is_given_up() {
 }
 
 #[test]
-fn a_key_is_claimed_for_a_delete_while_all_disks_are_full() {
+fn a_key_is_prepared_for_a_delete_while_all_disks_are_full() {
     // Node 3 is no replica of the key.
     for (through, has_reserve) in [(0, true), (2, true), (3, true), (0, false)] {
         let mut world = World::new(4);
         for node in &mut world.nodes {
             (node.ring.knows_conflicts, node.store.takes_writes, node.store.has_reserve) = (true, false, has_reserve);
         }
-        let (delete, other) = (world.prepare_to_delete(through, b"k"), world.claim(through, b"n"));
+        let (delete, other) = (world.prepare_to_delete(through, b"k"), world.prepare(through, b"n"));
         world.wait(1_100);
         assert_eq!(matches!(world.told[&delete], ClientReply::Found { .. }), has_reserve, "through node {through}");
         assert!(matches!(world.told[&other], ClientReply::Failed(_)), "only deletes use the reserve");
@@ -125,7 +125,7 @@ mod mutations {
     }
 
     #[test]
-    fn promises_to_other_guards() {
+    fn promises_to_other_acceptors() {
         let _on = switch(Some(Mutation::PromisesToOtherGuards));
         assert!(super::is_granted_beside_other_rings(2));
     }
@@ -133,6 +133,6 @@ mod mutations {
     #[test]
     fn a_plain_value_that_is_not_spread() {
         let _on = switch(Some(Mutation::PlainValueNotSpread));
-        assert_eq!(super::holders_after_a_claim(), 1);
+        assert_eq!(super::holders_after_a_paxos_round(), 1);
     }
 }

@@ -13,7 +13,7 @@ fn a_long_pipeline_on_one_key_is_carried_out_whole() {
 }
 
 #[test]
-fn a_claim_that_runs_again_stays_before_the_next_command_of_its_client() {
+fn a_paxos_round_that_runs_again_stays_before_the_next_command_of_its_client() {
     let (mut fleet, clients) = fleet_of(3);
     for (round, node) in (0..60).map(|round| (round, round % 3)) {
         fleet.nodes[node].say(clients[node], &format!("GETSET k first{round}; GETSET k second{round}"));
@@ -150,7 +150,7 @@ fn a_set_that_fails_in_a_transaction_leaves_the_value_to_the_next_command() {
 
 /// Node 0 alone has the SET, and is cut off again at every step of an EXPIRE.
 #[test]
-fn a_claim_in_doubt_takes_no_plain_write_with_it() {
+fn a_paxos_round_in_doubt_takes_no_plain_write_with_it() {
     let mut in_doubt = 0;
     for round in 0..48 {
         let mut fleet = Fleet::configured(3, 1, |config| config.when_cut_off = crate::config::WhenCutOff::Serve);
@@ -175,11 +175,11 @@ fn a_claim_in_doubt_takes_no_plain_write_with_it() {
         let versions = ask(&mut fleet, 1, format!("DYN.GET {key} R 3"));
         assert!(versions.contains("|1000|") || versions.contains("|1001|"), "round {round}: {versions}");
     }
-    assert!(in_doubt >= 1, "no claim ended in doubt");
+    assert!(in_doubt >= 1, "no Paxos round ended in doubt");
 }
 
 #[test]
-fn a_plain_write_does_not_wait_out_a_claim_that_cannot_succeed() {
+fn a_plain_write_does_not_wait_out_a_paxos_round_that_cannot_succeed() {
     let mut fleet = Fleet::configured(3, 1, |config| config.when_cut_off = crate::config::WhenCutOff::Serve);
     let clients = [fleet.nodes[0].connect(0)];
     fleet.cut_off(0);

@@ -24,12 +24,12 @@ const SLOW_PER_MILLE: u64 = 10;
 
 impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
     /// The prepare phase has returned the key's current object to a client's command.
-    pub(super) fn on_claimed(&mut self, node: usize, id: OpId, object: &Object) -> Result<(), Violation> {
+    pub(super) fn on_prepared(&mut self, node: usize, id: OpId, object: &Object) -> Result<(), Violation> {
         let key = self.checkers.model.op(id).key;
         let seen = Rc::new(self.checkers.model.seen_in(key, object));
         let op = self.checkers.model.op_mut(id);
         (op.context, op.own_last, op.own_is_alone) = (Some(seen), None, false);
-        self.tell(Some(key), || format!("n{node} has claimed what #{id} changes"));
+        self.tell(Some(key), || format!("n{node} has prepared the key of #{id}"));
         let life = self.machines[node].life;
         let thinks = if self.turns.per_mille(SLOW_PER_MILLE) { 500 * MILLISECOND } else { self.turns.waiting(30) };
         // The executor ends the command at its deadline.

@@ -28,9 +28,9 @@ fn found(world: &World, client: u64) -> Vec<String> {
 }
 
 /// How many questions each message has that is on its way.
-fn questions(world: &World) -> Vec<usize> {
+fn digest_requests(world: &World) -> Vec<usize> {
     let count = |bytes| match Unverified::new(bytes).check(usize::MAX).unwrap().1 {
-        Message::BundleRead(questions) => questions.iter().count(),
+        Message::BundleRead(digest_requests) => digest_requests.iter().count(),
         other => panic!("{other:?}"),
     };
     world.packets.iter().map(|packet| count(&packet.bytes)).collect()
@@ -52,9 +52,9 @@ fn the_reads_of_a_turn_share_few_messages() {
     let mut world = world_with(QUESTIONS_MAX + 2);
     let keys = 0..QUESTIONS_MAX + 3;
     let clients: Vec<u64> = keys.map(|key| world.get(0, key.to_string().as_bytes(), None)).collect();
-    assert_eq!((questions(&world), in_flight(&world)), (vec![QUESTIONS_MAX], clients.len()));
+    assert_eq!((digest_requests(&world), in_flight(&world)), (vec![QUESTIONS_MAX], clients.len()));
     world.handle(0, Event::TurnEnds);
-    assert_eq!(questions(&world), [QUESTIONS_MAX, 3]);
+    assert_eq!(digest_requests(&world), [QUESTIONS_MAX, 3]);
     (0..4).for_each(|_| world.deliver(0));
     let (absent, present) = clients.split_last().unwrap();
     assert!(present.iter().all(|client| found(&world, *client) == ["old"]) && found(&world, *absent).is_empty());
@@ -76,7 +76,7 @@ fn a_newer_value_is_fetched_and_repairs_the_reader() {
 }
 
 #[test]
-fn an_owner_that_is_being_filled_does_not_count_though_it_has_the_same() {
+fn an_owner_that_is_bootstrapping_does_not_count_though_it_has_the_same() {
     let mut world = world_with(1);
     world.quorum.pr = 2;
     let (client, asked) = ask(&mut world);
@@ -154,7 +154,7 @@ fn an_older_node_is_asked_one_by_one() {
 
 #[cfg(feature = "mutations")]
 #[test]
-fn a_write_that_overtakes_a_question_is_seen() {
+fn a_write_that_overtakes_a_digest_read_is_seen() {
     use annulus_cluster::base::mutation::{Mutation, switch};
 
     let _on = switch(Some(Mutation::WriteOvertakesQuestion));

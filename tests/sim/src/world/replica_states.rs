@@ -116,12 +116,12 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let now = if before.is_empty() { Vec::new() } else { self.rows(node) };
         for (partition, (row, before)) in now.iter().zip(before).enumerate() {
             if (&row.seats, row.standing.whole) != (&before.seats, before.standing.whole) {
-                let is_whole = |seat: usize| row.standing.whole >> seat & 1 == 1;
-                let seats = row.seats.iter().enumerate().map(|(seat, holder)| {
-                    format!("n{}{}", holder.raw() - 1, if is_whole(seat) { "" } else { " (a part)" })
+                let is_complete = |position: usize| row.standing.whole >> position & 1 == 1;
+                let serving = row.seats.iter().enumerate().map(|(position, holder)| {
+                    format!("n{}{}", holder.raw() - 1, if is_complete(position) { "" } else { " (partial)" })
                 });
-                let seats = seats.collect::<Vec<_>>().join(", ");
-                self.tell(None, || format!("for n{node}, partition {partition} is held by {seats}"));
+                let serving = serving.collect::<Vec<_>>().join(", ");
+                self.tell(None, || format!("for n{node}, partition {partition} is held by {serving}"));
             }
         }
     }
@@ -157,7 +157,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
     }
 
     /// A node that starts with an empty disk announces the loss.
-    pub(super) fn lose_holdings(&mut self, node: usize) {
+    pub(super) fn lose_replica_states(&mut self, node: usize) {
         // It learns the others' clocks before it announces anything.
         let newest = self.machines.iter().map(|machine| machine.known.holdings.newest()).max().unwrap_or(Clock::ZERO);
         self.change(node, |known, clocks| {
@@ -211,7 +211,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
     }
 
     /// Checks that rebalancing has finished: all target replicas are complete, and no other node holds data.
-    pub(super) fn check_custody(&mut self) -> Result<(), Violation> {
+    pub(super) fn check_rebalancing(&mut self) -> Result<(), Violation> {
         for (node, machine) in self.machines.iter().enumerate().filter(|(_, machine)| !machine.is_burnt) {
             let summary = machine.known.holdings.summary();
             if summary.pending > 0 || summary.draining > 0 {

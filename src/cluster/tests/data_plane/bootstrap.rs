@@ -201,12 +201,12 @@ fn owners_that_have_all_lost_everything_say_so_together() {
 fn owned_since_now() -> World {
     let mut world = world(limits());
     keep(&mut world, 0, b"k", &single(10, 1, Some(b"v")));
-    world.begin_filling(1);
+    world.begin_bootstrap(1);
     world
 }
 
 #[test]
-fn a_new_owner_does_not_count_before_it_is_filled() {
+fn a_new_owner_does_not_count_before_it_bootstraps() {
     let mut world = owned_since_now();
     world.set_up(0, false);
     assert!(is_refused(&answer(&mut world, 2)), "B and C would say that there is nothing");
@@ -234,15 +234,15 @@ fn who_lacks_something_does_not_wait_for_the_regular_exchanges() {
 fn a_partition_that_is_begun_is_finished_before_the_next_one_begins() {
     let mut world = world(Limits { errands_max: 1, ..quiet_limits() });
     world.nodes.iter_mut().for_each(|node| node.store.last_partition = PARTITION + 1);
-    world.begin_filling(1);
+    world.begin_bootstrap(1);
     world.wait(REFILL_MS);
     let asked_for_root = |heard: &Heard| {
         let Heard::Sent { from: 1, bytes, .. } = heard else { return None };
         let (header, message) = Unverified::new(bytes).check(usize::MAX).unwrap();
         matches!(message, Message::Exchange(ExchangeMessage::RootRead { .. })).then_some(header.partition)
     };
-    let errands: Vec<_> = world.heard.iter().filter_map(asked_for_root).take(3).collect();
-    assert_eq!(errands, [PARTITION, PARTITION, PARTITION + 1]);
+    let catch_ups: Vec<_> = world.heard.iter().filter_map(asked_for_root).take(3).collect();
+    assert_eq!(catch_ups, [PARTITION, PARTITION, PARTITION + 1]);
 }
 
 /// Whether a node that owns nothing and has something tells that, and whether it deletes it.
@@ -313,7 +313,7 @@ fn a_holder_waits_for_the_one_that_goes_before_it_but_not_for_ever() {
 }
 
 #[test]
-fn a_partition_is_handed_over_as_soon_as_its_heirs_are_whole() {
+fn a_partition_is_handed_over_as_soon_as_its_target_replicas_are_complete() {
     let mut world = World::with_limits(2, limits());
     (0..2).for_each(|index| keep(&mut world, index, b"k", &single(10, 1, Some(b"v"))));
     let target_replica = world.nodes[0].ring.owners[1];
@@ -326,7 +326,7 @@ fn a_partition_is_handed_over_as_soon_as_its_heirs_are_whole() {
     world.nodes[0].ring.lacking.clear();
     world.follow_all();
     world.wait(500);
-    assert!(world.nodes[0].decided > 0, "it has reported that the heir keeps everything");
+    assert!(world.nodes[0].decided > 0, "it has reported that the target replica keeps everything");
 }
 
 /// A writes with PW 2 while C is down. B goes by other routes, by which it has a seat after so many milliseconds.
@@ -338,7 +338,7 @@ fn strict_write_among_other_routes(serving_since_ms: u64) -> ClientReply {
     (ring.fingerprint, ring.guests) = (2, vec![ring.owners.remove(1)]);
     let client = world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
     world.wait(serving_since_ms);
-    assert!(serving_since_ms >= 1_000 || !world.told.contains_key(&client), "B has no seat");
+    assert!(serving_since_ms >= 1_000 || !world.told.contains_key(&client), "B does not serve");
     let ring = &mut world.nodes[1].ring;
     ring.owners.append(&mut ring.guests);
     world.wait(serving_since_ms.min(150));
@@ -347,7 +347,7 @@ fn strict_write_among_other_routes(serving_since_ms: u64) -> ClientReply {
 }
 
 #[test]
-fn an_owner_counts_for_a_strict_write_once_it_knows_of_its_seat() {
+fn an_owner_counts_for_a_strict_write_once_it_knows_that_it_serves() {
     assert_eq!(strict_write_among_other_routes(1_100), ClientReply::Failed(Failure::InDoubt));
     for serving_since_ms in [0, 300] {
         assert!(
@@ -358,7 +358,7 @@ fn an_owner_counts_for_a_strict_write_once_it_knows_of_its_seat() {
 }
 
 /// A hands over to B and C, and B has not heard that C is whole: whether A was promised all that it needs.
-fn is_handed_over_to_an_heir_that_is_behind() -> (bool, World) {
+fn is_handed_over_to_a_target_replica_that_is_behind() -> (bool, World) {
     let mut world = World::with_limits(3, limits());
     let heirs = world.nodes[0].ring.owners[1..].to_vec();
     world.nodes.iter_mut().for_each(|node| node.ring.heirs.clone_from(&heirs));
@@ -369,8 +369,8 @@ fn is_handed_over_to_an_heir_that_is_behind() -> (bool, World) {
 }
 
 #[test]
-fn an_heir_promises_once_it_knows_that_all_heirs_are_whole() {
-    let (is_handed_over, mut world) = is_handed_over_to_an_heir_that_is_behind();
+fn a_target_replica_promises_once_it_knows_that_all_target_replicas_are_complete() {
+    let (is_handed_over, mut world) = is_handed_over_to_a_target_replica_that_is_behind();
     assert!(!is_handed_over);
     world.nodes[1].ring.lacking.clear();
     world.follow_all();
@@ -435,9 +435,9 @@ mod mutations {
     }
 
     #[test]
-    fn an_heir_that_is_behind_promises() {
+    fn a_target_replica_that_is_behind_promises() {
         let _on = switch(Some(Mutation::PromisesOutOfTurn));
-        assert!(is_handed_over_to_an_heir_that_is_behind().0);
+        assert!(is_handed_over_to_a_target_replica_that_is_behind().0);
     }
 
     #[test]
