@@ -67,11 +67,23 @@ siblings() {
   expect 'one value again' milk,bread "$(cli "${ports[0]}" dyn.get cli-d | tail -n +2)"
 }
 
+# wait_keys COUNT: DBSIZE and SCAN ask one replica of each partition, which may get a write after it was acknowledged.
+wait_keys() {
+  local n
+  for ((n = 0; n < 600; n++)); do
+    [ "$(cli "${ports[0]}" dbsize)" = "$1" ] && break
+    sleep 0.1
+  done
+  expect dbsize "$1" "$(cli "${ports[0]}" dbsize)"
+}
+
 scans() {
-  local port core before
-  before=$(cli "${ports[0]}" dbsize)
+  # The keys that the checks above have left: one for each node, and eight others.
+  local port core before=$((${#ports[@]} + 8))
+  wait_keys "$before"
   for n in $(seq 1 500); do printf 'SET cli-scan-%s %s\r\n' "$n" "$n"; done | timeout 60 redis-cli -p "${ports[1]}" --pipe >"$work/pipe" 2>&1
   expect pipe '*errors: 0, replies: 500*' "$(cat "$work/pipe")"
+  wait_keys $((before + 500))
   for port in "${ports[@]}"; do
     expect "scan of $port" 500 "$(cli "$port" --scan --pattern 'cli-scan-*' | sort -u | wc -l | tr -d ' ')"
     for ((core = 1; core <= cores; core++)); do cli $((port + core)) --scan --pattern 'cli-scan-*'; done >>"$work/scanned"
