@@ -13,7 +13,7 @@ use std::io::Write as _;
 use std::net::UdpSocket;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -32,6 +32,7 @@ use crate::node::core_map::CoreMap;
 use crate::node::files::secrets::ClusterSecrets;
 use crate::node::files::snapshot::Desk;
 use crate::node::shared::control_inbox::{self, ControlInbox};
+use crate::node::shared::startup::Startup;
 use crate::node::telemetry::http;
 use crate::node::telemetry::logging::{self, panics};
 use crate::node::{Node, Phase};
@@ -39,11 +40,11 @@ use crate::node_meta::{Loss, NodeMeta, SharedMeta};
 use crate::shard::routing::mesh::Mesh;
 
 mod anew;
-mod awaited;
 pub mod check;
 mod core;
 pub mod exit;
 mod files;
+mod health;
 mod identity;
 pub mod introduction;
 mod loading;
@@ -52,16 +53,18 @@ mod original;
 pub mod parent;
 mod peers;
 
-use self::awaited::Health;
 use self::core::CoreStart;
 use self::files::Files;
-use self::loading::{Greeter, Loading};
+use self::health::Health;
+use self::loading::Loading;
 use self::membership::{Member, PeerSockets, Running};
 use identity::{OldLayout, identify, remove_layouts_but, save, take_incarnation};
 
 /// How long binding retries a port that is in use, and at which interval.
 const BIND_TIMEOUT: Duration = Duration::from_secs(3);
 const BIND_RETRY: Duration = Duration::from_millis(20);
+/// Time between two log lines about the progress of loading.
+const LOG_EVERY: Duration = Duration::from_secs(1);
 
 /// Why a node failed to start, or failed while running.
 #[derive(Debug, thiserror::Error)]
@@ -123,10 +126,12 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     original::refuse_copy(&config, secrets.as_ref())?;
     let Sockets { base, cores, peers } = bind(&config)?;
     let health = Health::new(config.core_count());
-    let loading = answer_while_loading(&base, &cores, &health, &config)?;
+    let loading = Loading::start(std::iter::once(&base).chain(&cores), &config, &health.startup).map(Arc::new);
+    let loading =
+        loading.map_err(|error| BootError::System(format!("clients cannot be answered while loading: {error}")))?;
     let http = http::start(config.http, Arc::clone(&health)).map_err(|error| BootError::System(error.to_string()))?;
     let (meta_file, mut meta, migrate_from) =
-        identify(&config, secrets.as_ref(), &peers::introducer(secrets.as_ref()), &health.awaited)?;
+        identify(&config, secrets.as_ref(), &peers::introducer(secrets.as_ref()), &health.startup)?;
     let meta_file = Arc::new(Mutex::new((meta_file, meta.clone())));
     let mut files = Files::begin(&config, &meta_file)?;
     let map = membership::stored_map(&config)?;
@@ -136,7 +141,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let (member, peer_listener) = member(&node, secrets, peers, inbox, map);
     let is_asked_to_stop = watch_signals(&node, &loading)?;
 
-    let pulse = Watchdog::start(node.map.cores())
+    let watchdog = Watchdog::start(node.map.cores())
         .map_err(|error| BootError::System(format!("a thread cannot be started: {error}")))?;
     let (sender, reports) = channel();
     let start = Start {
@@ -150,9 +155,9 @@ pub fn serve(config: Config) -> Result<(), BootError> {
         inventory: files.inventory(),
         sender,
     };
-    let cores = start_cores(&start, &pulse, base, cores)?;
+    let cores = start_cores(&start, &watchdog, base, cores)?;
     drop(start);
-    let (clock, damaged) = wait_recovered(&reports, node.map.cores())?;
+    let (clock, damaged) = wait_recovered(&reports, node.map.cores(), &health.startup)?;
     meta.clock = meta.clock.max(clock.raw());
     save(&meta_file, |stored| stored.clock = meta.clock)?;
     if damaged {
@@ -271,18 +276,6 @@ fn bind_patiently<T>(bind: impl Fn() -> std::io::Result<T>) -> std::io::Result<T
     }
 }
 
-fn answer_while_loading(
-    base: &OwnedFd,
-    cores: &[OwnedFd],
-    health: &Health,
-    config: &Config,
-) -> Result<Arc<Loading>, BootError> {
-    let listeners = std::iter::once(base).chain(cores);
-    let loading = Loading::start(listeners, &health.progress, &health.awaited, Greeter::new(config));
-    let failed = |error| BootError::System(format!("clients cannot be answered while loading: {error}"));
-    loading.map(Arc::new).map_err(failed)
-}
-
 /// Leaves [`Phase::Loading`]. This is the only way to do so: cores begin to accept clients when the phase changes.
 fn leave_loading(node: &Node, loading: &Loading, phase: Phase) {
     loading.stop();
@@ -300,7 +293,7 @@ fn new_node(config: Config, meta: &NodeMeta, health: &Health) -> Result<(Arc<Nod
     let identity = (meta.cluster_id, meta.node_id, meta.incarnation);
     let listen = config.listen;
     let mut node = Node::new(config, identity, run_id, map, listen, now().unix_ms, Arc::clone(&health.metrics));
-    node.progress = Arc::clone(&health.progress);
+    node.progress = Arc::clone(&health.startup.progress);
     node.refilling.note(meta.cluster.is_refilling);
     let failed = |error| BootError::System(format!("the control plane cannot be told anything: {error}"));
     let channel = node.config.cluster.as_ref().map(|_| control_inbox::channel().map_err(failed)).transpose()?;
@@ -359,7 +352,7 @@ struct Start {
 
 fn start_cores(
     start: &Start,
-    pulse: &Watchdog,
+    watchdog: &Watchdog,
     base: OwnedFd,
     listeners: Vec<OwnedFd>,
 ) -> Result<Vec<JoinHandle<()>>, BootError> {
@@ -376,7 +369,7 @@ fn start_cores(
             doorbells: Arc::clone(&doorbells),
             listener,
             base: base.take(),
-            gate: pulse.gate(core),
+            gate: watchdog.gate(core),
         };
         let thread = std::thread::Builder::new()
             .name(format!("core-{core}"))
@@ -388,12 +381,15 @@ fn start_cores(
     Ok(threads)
 }
 
-/// Waits until every core has recovered. Returns their highest clock, and whether any found damage.
-fn wait_recovered(reports: &Receiver<Report>, cores: u16) -> Result<(Clock, bool), BootError> {
+/// Waits until every core has recovered. Returns their highest clock, and whether any found damage. Logs the
+/// progress meanwhile.
+fn wait_recovered(reports: &Receiver<Report>, mut cores: u16, startup: &Startup) -> Result<(Clock, bool), BootError> {
     let (mut clock, mut damaged) = (Clock::ZERO, false);
-    for _ in 0..cores {
-        match reports.recv() {
+    while cores > 0 {
+        match reports.recv_timeout(LOG_EVERY) {
+            Err(RecvTimeoutError::Timeout) => tracing::info!("{}", startup.line(now().steady_ns / 1_000_000_000)),
             Ok(Report::Recovered { clock: of_core, damaged: of_core_damaged, .. }) => {
+                cores -= 1;
                 clock = clock.max(of_core);
                 damaged |= of_core_damaged;
             }

@@ -24,6 +24,7 @@ use crate::node::shared::admin_request::{NotDone, Operation};
 use crate::node::shared::control_inbox::{ControlSender, ToControl};
 use crate::node::shared::flushes::Flushes;
 use crate::node::shared::scripts::KnownScripts;
+use crate::node::shared::startup::Startup;
 use crate::node::shared::subscriptions::NodeSubscriptions;
 use crate::node::telemetry::databases::Databases;
 use crate::node::telemetry::latency::Latency;
@@ -96,6 +97,8 @@ pub struct Node {
     pub foreigners: RefusalLog,
     /// The cores' health reports.
     pub(crate) health: SharedHealth,
+    /// Set only on the placeholder that answers clients while the real node loads: the real node's startup status.
+    pub(crate) loading: Option<Arc<Startup>>,
     /// Founding nodes seen and expected; both 0 if this node is not founding a cluster.
     founding: [AtomicU8; 2],
     phase: AtomicU8,
@@ -167,6 +170,7 @@ impl Node {
             databases: Databases::new(map.cores()),
             foreigners: RefusalLog::default(),
             health: SharedHealth::new(map.cores()),
+            loading: None,
             founding: [AtomicU8::new(0), AtomicU8::new(0)],
             config,
             cluster_id,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_engine as engine;
-use annulus_net::ring::{Ring, RingLimits};
+use annulus_net::ring::{Bell, Ring, RingLimits};
 use annulus_object::{Actor, Clock};
 use glommio::{LocalExecutorBuilder, Placement};
 
@@ -16,14 +16,14 @@ use super::identity::take_incarnation;
 use super::{Report, Start};
 use crate::config::Durability;
 use crate::env::background::Background;
-use crate::env::disk::RingDisk;
+use crate::env::disk::{InFlight, RingDisk};
 use crate::env::driver::{BASE_LISTENER, CORE_LISTENER, Doorbells, Driver, Ended, now};
 use crate::env::helper::Helper;
 use crate::env::stopwatch::stopwatch_ns;
 use crate::env::watchdog::Gate;
-use crate::node::Phase;
 use crate::node::core_map::CoreMap;
 use crate::node::telemetry::logging::panics;
+use crate::node::{Node, Phase};
 use crate::peers::core_inbox::CoreInbox;
 use crate::shard::routing::mesh::{Doorbell, Mesh};
 use crate::shard::{Life, Shard};
@@ -85,13 +85,7 @@ impl CoreStart {
     async fn serve(self) -> Result<Ended, String> {
         let Self { start, mesh, doorbells, listener, base, gate } = self;
         let core = mesh.core();
-        let mut ring =
-            Ring::new(&RingLimits::PRODUCTION).map_err(|error| format!("its ring cannot be made: {error}"))?;
-        let doorbell = doorbells[usize::from(core)].set(Doorbell::new(ring.address()));
-        assert!(doorbell.is_ok(), "a core starts once");
-        let bell = ring.bell().map_err(|error| format!("its bell cannot be made: {error}"))?;
-        let (inbox_sender, inbox) = CoreInbox::new(bell.clone());
-        assert!(start.node.inboxes[usize::from(core)].set(inbox_sender).is_ok(), "a core starts once");
+        let (ring, inbox, bell) = new_ring(&start.node, core, &RingLimits::PRODUCTION, &doorbells)?;
         let disk = RingDisk::new(&start.node.config.data, start.inventory.clone()).with_helper(Helper::ringing(bell));
         let mut engine =
             engine::Engine::open(disk.clone(), engine_config(&start, core)).await.map_err(|error| error.to_string())?;
@@ -125,46 +119,82 @@ impl CoreStart {
     }
 }
 
+/// Creates a core's ring, and registers the doorbell and the inbox through which other threads wake it.
+pub(super) fn new_ring(
+    node: &Node,
+    core: u16,
+    limits: &RingLimits,
+    doorbells: &Doorbells,
+) -> Result<(Ring<InFlight>, CoreInbox, Bell), String> {
+    let mut ring = Ring::new(limits).map_err(|error| format!("its ring cannot be made: {error}"))?;
+    assert!(doorbells[usize::from(core)].set(Doorbell::new(ring.address())).is_ok(), "a core starts once");
+    let bell = ring.bell().map_err(|error| format!("its bell cannot be made: {error}"))?;
+    let (sender, inbox) = CoreInbox::new(bell.clone());
+    assert!(node.inboxes[usize::from(core)].set(sender).is_ok(), "a core starts once");
+    Ok((ring, inbox, bell))
+}
+
 /// A random session id, unique in the cluster barring a 64-bit collision.
 fn session() -> Result<u64, String> {
     getrandom::u64().map_err(|error| format!("no random bytes: {error}"))
 }
 
-fn engine_config(start: &Start, core: u16) -> engine::Config {
-    let config = &start.node.config;
-    let cores = u64::from(start.node.map.cores());
-    let bytes = |bytes: u64| usize::try_from(bytes / cores).expect("memory is addressable");
-    let partition = |number: u32| u16::try_from(number).expect("at most 16384 partitions");
-    let range = |owned: std::ops::Range<u32>| partition(owned.start)..partition(owned.end);
+fn partition(number: u32) -> u16 {
+    u16::try_from(number).expect("at most 16384 partitions")
+}
+
+fn partitions_of(map: &CoreMap, core: u16) -> std::ops::Range<u16> {
+    partition(map.owned(core).start)..partition(map.owned(core).end)
+}
+
+/// The configuration of an empty memory store for a core of `node`.
+pub(super) fn memory_store(node: &Node, core: u16) -> engine::Config {
+    let config = &node.config;
+    let bytes = |bytes: u64| usize::try_from(bytes / u64::from(node.map.cores())).expect("memory is addressable");
     engine::Config {
         core,
-        cores: start.node.map.cores(),
-        layout: start.meta.layout,
-        migrate_from: start.migrate_from.map(|(layout, cores)| {
-            let before = CoreMap::new(start.node.map.partitions(), cores);
-            (layout, (0..cores).map(|core| range(before.owned(core))).collect())
-        }),
-        partitions: range(start.node.map.owned(core)),
-        hints_from: partition(start.node.map.partitions()),
-        hash_key: start.meta.hash_key,
-        cluster_id: start.meta.cluster_id,
-        actor: Actor::new(start.meta.node_id, start.meta.incarnation),
-        clock: Clock::from_raw(start.meta.clock).unwrap_or(Clock::ZERO),
-        durability: match config.durability {
-            Durability::Sync => engine::Durability::Sync,
-            Durability::Interval => engine::Durability::Interval {
-                ms: u32::try_from(config.interval.as_millis()).expect("at most a second"),
-            },
-            Durability::Memory => engine::Durability::Memory,
-        },
-        is_alone: start.is_alone,
+        cores: node.map.cores(),
+        layout: 0,
+        migrate_from: None,
+        partitions: partitions_of(&node.map, core),
+        hints_from: partition(node.map.partitions()),
+        hash_key: [0; 16],
+        cluster_id: node.cluster_id,
+        actor: Actor::new(node.node_id, node.incarnation()),
+        clock: Clock::ZERO,
+        durability: engine::Durability::Memory,
+        is_alone: true,
         hot_log_bytes: config.hot_log_bytes_per_core(0),
         hot_log_bytes_max: config.hot_log_bytes_per_core(u64::MAX),
         cache_bytes: bytes(config.cache_bytes),
         memory_bytes: bytes(config.memory_limit_bytes),
         limits: engine::Limits::PRODUCTION,
         now_unix_ms: now().unix_ms,
-        progress: Arc::clone(&start.node.progress),
+        progress: Arc::clone(&node.progress),
+    }
+}
+
+/// The configuration of a core's engine, for the stored data.
+fn engine_config(start: &Start, core: u16) -> engine::Config {
+    let Start { node, meta, .. } = start;
+    engine::Config {
+        layout: meta.layout,
+        migrate_from: start.migrate_from.map(|(layout, cores)| {
+            let before = CoreMap::new(node.map.partitions(), cores);
+            (layout, (0..cores).map(|core| partitions_of(&before, core)).collect())
+        }),
+        hash_key: meta.hash_key,
+        actor: Actor::new(meta.node_id, meta.incarnation),
+        clock: Clock::from_raw(meta.clock).unwrap_or(Clock::ZERO),
+        durability: match node.config.durability {
+            Durability::Sync => engine::Durability::Sync,
+            Durability::Interval => engine::Durability::Interval {
+                ms: u32::try_from(node.config.interval.as_millis()).expect("at most a second"),
+            },
+            Durability::Memory => engine::Durability::Memory,
+        },
+        is_alone: start.is_alone,
+        ..memory_store(node, core)
     }
 }
 

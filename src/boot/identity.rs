@@ -9,12 +9,12 @@ use std::sync::Arc;
 use annulus_object::Actor;
 
 use super::BootError;
-use super::awaited::Awaited;
 use super::introduction::{self, Introduce};
 use crate::config::{ClusterConfig, Config, Durability};
 use crate::env::background::TakeIncarnation;
 use crate::node::files::secrets::{ClusterSecrets, name_hash};
 use crate::node::files::snapshot;
+use crate::node::shared::startup::Startup;
 use crate::node_meta::{self, Loss, MetaError, MetaFile, NodeMeta, SharedMeta, inventory};
 
 /// A layout that the number of cores no longer fits, and its number of cores.
@@ -30,7 +30,7 @@ pub(super) fn identify(
     config: &Config,
     secrets: Option<&ClusterSecrets>,
     introduce: &Introduce<'_>,
-    awaited: &Awaited,
+    startup: &Startup,
 ) -> Result<(MetaFile, NodeMeta, Option<OldLayout>), BootError> {
     let data = |error: MetaError| BootError::Data(error.to_string());
     if snapshot::is_snapshot(&config.data) {
@@ -41,7 +41,7 @@ pub(super) fn identify(
     }
     let cores = config.core_count();
     let newcomer = || match (&config.cluster, secrets) {
-        (Some(cluster), Some(secrets)) => introduction::newcomer(config, cluster, secrets, introduce, awaited),
+        (Some(cluster), Some(secrets)) => introduction::newcomer(config, cluster, secrets, introduce, startup),
         _ => NodeMeta::found(cores, config.partitions),
     };
     let (mut file, mut meta, founded) = MetaFile::open_or_found(&config.data, newcomer).map_err(data)?;

@@ -19,10 +19,10 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Endpoint;
 use annulus_object::Clock;
 
-use super::awaited::Awaited;
 use crate::config::{ClusterConfig, Config, Seed};
 use crate::control;
 use crate::node::files::secrets::{ClusterSecrets, name_hash};
+use crate::node::shared::startup::Startup;
 use crate::node::view::announced::announced;
 use crate::node_meta::{ClusterMeta, MetaError, NodeMeta};
 
@@ -83,7 +83,7 @@ pub(super) fn newcomer(
     cluster: &ClusterConfig,
     secrets: &ClusterSecrets,
     introduce: &Introduce<'_>,
-    awaited: &Awaited,
+    startup: &Startup,
 ) -> Result<NodeMeta, MetaError> {
     let mut meta = NodeMeta::found(config.core_count(), config.partitions)?;
     let (copies, name_hash) = (config.quorums.copies, name_hash(&cluster.name));
@@ -97,7 +97,7 @@ pub(super) fn newcomer(
         copies,
     };
     let mut round = Round { cluster, applicant, introduce, is_ipv4: cluster.peer_listen.is_ipv4() };
-    awaited.set((!cluster.seeds.is_empty()).then(|| waiting_text(cluster)));
+    startup.set_awaited((!cluster.seeds.is_empty()).then(|| waiting_text(cluster)));
     let founding = cluster.found.map(|count| (count, secrets.founding()));
     match founding {
         None if cluster.seeds.is_empty() => tracing::info!(name = cluster.name, "founding a cluster of one"),
@@ -117,7 +117,7 @@ pub(super) fn newcomer(
             }
         }
     }
-    awaited.set(None);
+    startup.set_awaited(None);
     Ok(meta)
 }
 
@@ -237,7 +237,7 @@ mod tests {
 
     fn come(flags: &[(&'static str, &str)], introduce: &Introduce<'_>) -> NodeMeta {
         let config = config(flags);
-        newcomer(&config, config.cluster.as_ref().unwrap(), &secrets(), introduce, &Awaited::default()).unwrap()
+        newcomer(&config, config.cluster.as_ref().unwrap(), &secrets(), introduce, &Startup::default()).unwrap()
     }
 
     fn nobody(_: &Applicant, _: SocketAddr) -> Result<Introduced, String> {
@@ -306,16 +306,16 @@ mod tests {
 
     #[test]
     fn whoever_waits_says_for_what() {
-        let (config, awaited) = (config(&[("seeds", "127.0.0.1:7001,127.0.0.1:7002")]), Awaited::default());
+        let (config, startup) = (config(&[("seeds", "127.0.0.1:7001,127.0.0.1:7002")]), Startup::default());
         let seen = Cell::new(None);
         let introduce = |_: &Applicant, _: SocketAddr| {
-            seen.set(awaited.get());
+            seen.set(startup.awaited());
             Ok(told(None))
         };
-        newcomer(&config, config.cluster.as_ref().unwrap(), &secrets(), &introduce, &awaited).unwrap();
+        newcomer(&config, config.cluster.as_ref().unwrap(), &secrets(), &introduce, &startup).unwrap();
         let seen = seen.take().unwrap();
         assert!(seen.contains("cluster `c`") && seen.contains("start one of 127.0.0.1:7001, 127.0.0.1:7002"), "{seen}");
-        assert_eq!(awaited.get(), None);
+        assert_eq!(startup.awaited(), None);
     }
 
     #[test]

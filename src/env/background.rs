@@ -45,25 +45,35 @@ pub enum BackgroundDone {
 pub struct Background {
     running: Rc<Cell<usize>>,
     done: Rc<RefCell<Vec<BackgroundDone>>>,
-    gate: Gate,
-    take_incarnation: TakeIncarnation,
-    snapshots: Arc<Desk>,
-    queue: TaskQueueHandle,
+    executor: Option<Executor>,
     /// The core has shut down, which also ends the synthetic task and any wait for a snapshot.
     has_ended: Rc<Cell<bool>>,
+}
+
+/// The queue in which background tasks run, and the files that they write.
+struct Executor {
+    gate: Gate,
+    queue: TaskQueueHandle,
+    take_incarnation: TakeIncarnation,
+    snapshots: Arc<Desk>,
 }
 
 impl Background {
     /// Creates the task queue. `gate` must belong to the current executor.
     pub fn new(gate: Gate, take_incarnation: TakeIncarnation, snapshots: Arc<Desk>) -> Self {
         gate.close();
-        let queue = glommio::executor().create_task_queue(
-            Shares::Static(BACKGROUND_SHARES),
-            Latency::NotImportant,
-            "background",
-        );
-        let (running, done) = (Rc::default(), Rc::default());
-        Self { running, done, gate, take_incarnation, snapshots, queue, has_ended: Rc::default() }
+        let shares = Shares::Static(BACKGROUND_SHARES);
+        let queue = glommio::executor().create_task_queue(shares, Latency::NotImportant, "background");
+        Self { executor: Some(Executor { gate, queue, take_incarnation, snapshots }), ..Self::none() }
+    }
+
+    /// For a core without an executor, which starts no task (asserted).
+    pub(crate) fn none() -> Self {
+        Self { running: Rc::default(), done: Rc::default(), executor: None, has_ended: Rc::default() }
+    }
+
+    fn executor(&self) -> &Executor {
+        self.executor.as_ref().expect("a core with background work has an executor")
     }
 
     /// Starts a CPU-bound task that runs until [`Background::end`].
@@ -94,14 +104,14 @@ impl Background {
     /// Starts storing a new incarnation. Client writes wait for it, so it gets its own thread: the helper may be busy
     /// with a compaction for seconds.
     pub fn take_incarnation(&self) {
-        let take = Arc::clone(&self.take_incarnation);
+        let take = Arc::clone(&self.executor().take_incarnation);
         let stored = on_own_thread("incarnation", move || take(), || false);
         self.spawn(async move { stored.await.map_or(BackgroundDone::Nothing, BackgroundDone::Incarnation) });
     }
 
     /// Starts a snapshot task. It gets its own thread, because its file system may hang.
     pub fn snapshot(&self, task: snapshot::Task) {
-        let (desk, has_ended) = (Arc::clone(&self.snapshots), Rc::clone(&self.has_ended));
+        let (desk, has_ended) = (Arc::clone(&self.executor().snapshots), Rc::clone(&self.has_ended));
         let done = on_own_thread("snapshot", move || desk.run(task), move || has_ended.get());
         self.spawn(async move { done.await.map_or(BackgroundDone::Nothing, BackgroundDone::Snapshot) });
     }
@@ -114,7 +124,9 @@ impl Background {
             done.borrow_mut().push(result);
             running.set(running.get() - 1);
         };
-        glommio::spawn_local_into(task, self.queue).expect("the queue lives as long as the executor").detach();
+        glommio::spawn_local_into(task, self.executor().queue)
+            .expect("the queue lives as long as the executor")
+            .detach();
     }
 
     /// Whether any task is in flight.
@@ -141,9 +153,9 @@ impl Background {
     /// Yields to the background tasks; returns at once if there are none.
     pub async fn give_way(&self) {
         if self.is_running() {
-            self.gate.open();
+            self.executor().gate.open();
             glommio::executor().yield_task_queue_now().await;
-            self.gate.close();
+            self.executor().gate.close();
         }
     }
 }

@@ -35,6 +35,9 @@ pub const BASE_LISTENER: u16 = 0;
 /// Number of a core's own listener.
 pub const CORE_LISTENER: u16 = 1;
 
+/// How long clients that do not read may hold up the end of loading.
+const LOADING_DRAIN: Duration = Duration::from_millis(100);
+
 /// The doorbell that wakes each core; set once the core's ring exists.
 pub type Doorbells = Arc<[OnceLock<Doorbell>]>;
 
@@ -143,8 +146,8 @@ impl Driver {
             self.carry_out();
             self.watch_for_stall();
             match self.shard.progress() {
-                Progress::Serve => {}
-                Progress::Drain => self.drain(),
+                Progress::Serve if self.node.phase() != Phase::Draining => {}
+                Progress::Serve | Progress::Drain => self.drain(),
                 Progress::Ended => break,
             }
             if self.must_give_way() {
@@ -275,7 +278,7 @@ impl Driver {
                 Event::Accepted { listener, socket } => {
                     let target = if listener == BASE_LISTENER { node.least_busy_core() } else { *core };
                     if !shard.may_connect(target) {
-                        refuse(&socket, node.phase());
+                        refuse(&socket, node);
                     } else if target == *core {
                         adopted.push(socket);
                     } else {
@@ -317,7 +320,7 @@ impl Driver {
                 let connection = self.ring.adopt(socket);
                 return self.shard.on_connected(connection, addresses);
             }
-            (Ok(_), phase) => refuse(&socket, phase),
+            (Ok(_), _) => refuse(&socket, &self.node),
             (Err(error), _) => tracing::debug!(core = self.core, %error, "a client went before it was taken in"),
         }
         self.node.remove_client(self.core);
@@ -453,7 +456,8 @@ impl Driver {
             self.ring.stop_listening();
             Instant::now()
         });
-        if began.elapsed() > self.node.config.shutdown_timeout {
+        let timeout = if self.node.loading.is_some() { LOADING_DRAIN } else { self.node.config.shutdown_timeout };
+        if began.elapsed() > timeout {
             self.shard.abandon_clients();
         }
     }
@@ -476,11 +480,12 @@ impl Driver {
 const NO_ROOM: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// Sends a rejected client the reason; best effort, without blocking.
-fn refuse(socket: &OwnedFd, phase: Phase) {
-    let reply: &[u8] = match phase {
+fn refuse(socket: &OwnedFd, node: &Node) {
+    let reply: &[u8] = match node.phase() {
         Phase::Ready => NO_ROOM,
-        Phase::Loading => b"-LOADING Annulus is loading the dataset\r\n",
-        Phase::Draining => b"-TRYAGAIN the node is shutting down: connect to another one, or later\r\n",
+        // Loading has just ended: the client connects again, like the placeholder's other clients.
+        _ if node.loading.is_some() => return,
+        _ => b"-TRYAGAIN the node is shutting down: connect to another one, or later\r\n",
     };
     let flags = rustix::net::SendFlags::DONTWAIT | rustix::net::SendFlags::NOSIGNAL;
     let _ = rustix::net::send(socket, reply, flags);

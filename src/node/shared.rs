@@ -4,4 +4,5 @@ pub mod admin_request;
 pub mod control_inbox;
 pub mod flushes;
 pub mod scripts;
+pub(crate) mod startup;
 pub mod subscriptions;

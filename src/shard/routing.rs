@@ -19,6 +19,7 @@ pub(crate) mod flow_control;
 pub mod flushdb;
 pub mod forwarded;
 pub mod gather;
+mod loading;
 pub mod mesh;
 pub mod messages;
 mod ordering;

@@ -1,23 +1,23 @@
 //! Real connections on loopback, beside a progress that the test makes.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
 use annulus_net::listener;
 use annulus_net::resp::reader;
-use rustix::fs::OFlags;
 
 use super::*;
-use crate::config::{Config, Environment, Sources};
+use crate::config::{Environment, Sources};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+const CLIENTS_MAX: u32 = 30;
 
 /// A node that loads: its sockets as the cores would have them, and the thread.
 struct Node {
     listeners: Vec<OwnedFd>,
     addresses: Vec<SocketAddr>,
-    progress: Arc<Progress>,
-    awaited: Awaited,
+    startup: Arc<Startup>,
     loading: Loading,
 }
 
@@ -27,12 +27,12 @@ impl Node {
         let listeners: Vec<OwnedFd> = (0..3).map(|_| listener::bind(any).unwrap()).collect();
         let own = |listener| SocketAddr::try_from(rustix::net::getsockname(listener).unwrap()).unwrap();
         let addresses = listeners.iter().map(own).collect();
-        let progress = Arc::new(Progress::default());
-        let awaited = Awaited::default();
+        let startup = Arc::default();
         let environment = Environment { affinity: vec![0], cpu_quota: None, memory_bytes: 1 << 30 };
-        let greeter = Greeter::new(&Config::build(&Sources::none(), &environment).unwrap());
-        let loading = Loading::start(&listeners, &progress, &awaited, greeter).unwrap();
-        Self { listeners, addresses, progress, awaited, loading }
+        let mut config = Config::build(&Sources::none(), &environment).unwrap();
+        config.runtime.maxclients = CLIENTS_MAX;
+        let loading = Loading::start(&listeners, &config, &startup).unwrap();
+        Self { listeners, addresses, startup, loading }
     }
 
     fn connect(&self) -> TcpStream {
@@ -40,8 +40,8 @@ impl Node {
     }
 
     fn expect(&self, done: u64, total: u64) {
-        self.progress.expect(total);
-        self.progress.advance(done);
+        self.startup.progress.expect(total);
+        self.startup.progress.advance(done);
     }
 }
 
@@ -91,7 +91,7 @@ fn every_command_is_told_how_far_loading_is() {
     assert_eq!(ask_one(&client, b"PING\r\n"), none);
     node.expect(459, 1000);
     let some = "-LOADING Annulus is loading the dataset: 45 % done\r\n";
-    let commands = b"*1\r\n$4\r\nPING\r\n*2\r\n$4\r\nINCR\r\n$0\r\n\r\n\r\nDBSIZE\r\n*0\r\nnonsense\r\nset a 1\r\n";
+    let commands = b"*1\r\n$4\r\nPING\r\n*2\r\n$4\r\nINCR\r\n$0\r\n\r\n\r\nDBSIZE\r\n*0\r\nkeys *\r\nset a 1\r\n";
     assert_eq!(ask(&client, commands, 5), [some; 5]);
     // In pieces, and on a core's own port.
     for address in &node.addresses {
@@ -125,9 +125,9 @@ fn clients_may_greet_as_ever() {
 fn a_node_that_waits_says_for_what() {
     let node = Node::new();
     let client = node.connect();
-    node.awaited.set(Some("nobody is there".to_owned()));
+    node.startup.set_awaited(Some("nobody is there".to_owned()));
     assert_eq!(ask_one(&client, b"PING\r\n"), "-LOADING Annulus is waiting: nobody is there\r\n");
-    node.awaited.set(None);
+    node.startup.set_awaited(None);
     assert!(ask_one(&client, b"PING\r\n").ends_with("0 % done\r\n"));
 }
 
@@ -169,21 +169,20 @@ fn a_client_that_sends_no_more_gets_its_replies() {
 }
 
 #[test]
-fn a_command_that_is_too_large_to_keep_is_told_the_same() {
+fn a_large_command_is_refused_like_a_small_one() {
     let node = Node::new();
-    let client = node.connect();
-    let value = vec![b'x'; 4 << 20];
-    let mut command = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n", value.len()).into_bytes();
-    command.extend_from_slice(&value);
-    // The value is read on, or it would not fit the buffers between us.
-    (&client).write_all(&command).unwrap();
-    assert!(rest(&client).starts_with("-LOADING"));
-    let client = node.connect();
-    let largest = vec![b'x'; client::INPUT_BYTES_MAX - 100];
-    let mut command = format!("*2\r\n$4\r\nECHO\r\n${}\r\n", largest.len()).into_bytes();
-    command.extend_from_slice(&largest);
+    let mut command = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n", 4 << 20).into_bytes();
+    command.resize(command.len() + (4 << 20), b'x');
     command.extend_from_slice(b"\r\nPING\r\n");
-    assert_eq!(ask(&client, &command, 2).len(), 2);
+    assert!(ask(&node.connect(), &command, 2).iter().all(|reply| reply.starts_with("-LOADING")));
+}
+
+#[test]
+fn commands_that_change_the_node_are_refused() {
+    let node = Node::new();
+    let commands =
+        b"CONFIG SET maxclients 5\r\nSHUTDOWN\r\nSUBSCRIBE a\r\nMULTI\r\nFLUSHALL\r\nEVAL 1 0\r\nDYN.ADMIN STATUS\r\n";
+    assert!(ask(&node.connect(), commands, 7).iter().all(|reply| reply.starts_with("-LOADING")));
 }
 
 #[test]
@@ -193,7 +192,6 @@ fn a_pipeline_is_answered_however_slowly_it_is_read() {
     let client = node.connect();
     let writer = client.try_clone().unwrap();
     let writing = thread::spawn(move || (&writer).write_all(&b"PING\r\n".repeat(COMMANDS)).unwrap());
-    thread::sleep(Duration::from_millis(300));
     // Others are answered meanwhile.
     assert!(ask_one(&node.connect(), b"PING\r\n").starts_with("-LOADING"));
     let mut left = COMMANDS;
@@ -247,32 +245,18 @@ fn the_end_is_prompt_and_lets_everybody_go() {
     let begun = Instant::now();
     node.loading.stop();
     node.loading.stop();
-    assert!(begun.elapsed() < END_TIMEOUT + Duration::from_secs(2), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
     for client in idle.iter().chain([&midway]) {
         assert_eq!(rest(client), "");
     }
 }
 
 #[test]
-fn what_arrived_before_the_end_is_answered() {
-    for _ in 0..50 {
-        let node = Node::new();
-        let client = node.connect();
-        ask_one(&client, b"PING\r\n");
-        (&client).write_all(b"PING\r\n").unwrap();
-        node.loading.stop();
-        assert!(rest(&client).starts_with("-LOADING"));
-    }
-}
-
-#[test]
 fn the_cores_get_their_sockets_back() {
-    let Node { listeners, addresses, progress, loading, .. } = Node::new();
+    let Node { listeners, addresses, loading, .. } = Node::new();
     ask_one(&connect(addresses[1]), b"PING\r\n");
     loading.stop();
-    assert_eq!(Arc::strong_count(&progress), 1, "the thread has gone");
     for (listener, address) in listeners.into_iter().zip(addresses) {
-        assert!(!rustix::fs::fcntl_getfl(&listener).unwrap().contains(OFlags::NONBLOCK));
         // A new client now waits for the cores, and no duplicate of the listening socket remains.
         let mut client = TcpStream::connect(address).unwrap();
         let listener = TcpListener::from(listener);

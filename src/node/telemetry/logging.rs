@@ -33,6 +33,11 @@ pub fn install(level: LogLevel) -> Result<LogHandle, String> {
 }
 
 impl LogHandle {
+    /// A handle that belongs to no logger.
+    pub(crate) fn detached() -> Self {
+        Self { filter: reload::Layer::new(Targets::new()).1 }
+    }
+
     /// Sets the log level for all threads.
     pub fn set(&self, level: LogLevel) {
         // It fails only when the subscriber is gone, and then nothing is logged anyway.

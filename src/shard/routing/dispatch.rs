@@ -65,6 +65,7 @@ impl<D: Disk> Dispatch<'_, D> {
         client.commands += 1;
         client.last_served = None;
         match known.row.map_or_else(|| table::resolve(args[0], args.get(1).copied()), Ok) {
+            Ok(row) if self.answers_as_loading(row) => {}
             Ok(row) => self.check_and_route(row, args, known),
             Err(unknown) => self.refuse_with(|out| match unknown {
                 Unknown::Command => table::unknown_command(out, args[0], args[1..].iter().copied()),

@@ -1,0 +1,46 @@
+//! The health that HTTP reports, from before the node knows its identity.
+
+use std::sync::{Arc, OnceLock};
+
+use crate::node::shared::startup::Startup;
+use crate::node::telemetry::http::Status;
+use crate::node::telemetry::metrics::NodeMetrics;
+use crate::node::{Node, Phase};
+
+/// The health of a node that may not know its identity yet.
+#[derive(Debug)]
+pub(super) struct Health {
+    /// Set once the identity is known.
+    pub node: OnceLock<Arc<Node>>,
+    /// The metrics of its cores, whether they run yet or not.
+    pub metrics: Arc<NodeMetrics>,
+    /// The status until the node is ready.
+    pub startup: Arc<Startup>,
+}
+
+impl Health {
+    /// The initial health of a node with `cores` cores.
+    pub fn new(cores: u16) -> Arc<Self> {
+        let metrics = NodeMetrics::new(cores);
+        Arc::new(Self { node: OnceLock::new(), metrics, startup: Arc::default() })
+    }
+}
+
+impl Status for Health {
+    fn phase(&self) -> Phase {
+        self.node.get().map_or(Phase::Loading, |node| node.phase())
+    }
+
+    fn metrics(&self) -> &Arc<NodeMetrics> {
+        &self.metrics
+    }
+
+    fn cannot_serve(&self) -> Option<&'static str> {
+        self.node.get()?.view.get().cannot_serve()
+    }
+
+    fn loading(&self) -> String {
+        let share = || format!("loading: {} % done", self.startup.percent());
+        self.startup.awaited().map_or_else(share, |awaited| format!("waiting: {awaited}"))
+    }
+}
