@@ -42,13 +42,13 @@ use crate::engine::Engine;
 use crate::format::sealed_run::FooterBuilder;
 use crate::index::IndexHash;
 use crate::partition_files::Relocations;
-use crate::work::Work;
+use crate::work::{WorkError, WorkKind};
 
 pub(crate) use self::ingest::Received;
 pub use self::ingest::TakeError;
 pub(crate) use self::input::{InputReader, Layout, Next, RecordBatch};
 pub(crate) use self::output::{RunId, RunWriter};
-pub(crate) use self::step::{CompactionStep, CompactionStepDone, CompactionStepError};
+pub(crate) use self::step::{CompactionStep, CompactionStepDone};
 
 /// The input of a compaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,7 +129,7 @@ pub(crate) struct Pacing {
     pub(crate) tokens: u64,
     pub(crate) refilled_us: u64,
     pub(crate) latency: CommitLatency,
-    /// When the log writes in flight began, by instance.
+    /// When each instance's last log write began.
     pub(crate) write_began_us: [u64; 2],
     /// Bytes written to the log at the last refill, and the rate since, in bytes a second.
     pub(crate) log_bytes: u64,
@@ -140,8 +140,6 @@ pub(crate) struct Pacing {
     pub(crate) live_bytes: u64,
     /// Bytes of partition files that may be compacted before the next log flush.
     pub(crate) owed_bytes: u64,
-    /// When each instance's last log write began, so that the two alternate when both wait.
-    pub(crate) log_write_us: [u64; 2],
     /// When a forced log flush was last considered, and the newest segment that a forced flush must cover.
     pub(crate) forced_flush_us: u64,
     pub(crate) force_flush_through: u64,
@@ -228,13 +226,10 @@ impl<D: Disk> Engine<D> {
         let Some(mut job) = self.compaction.take() else { return };
         let takes_files =
             job.stage == CompactionStage::Releasing && matches!(job.input, CompactionInput::Partitions { .. });
-        if takes_files && self.snapshots.needs_files() {
-            self.compaction = Some(job);
-            return;
-        }
+        let waits_for_snapshot = takes_files && self.snapshots.needs_files();
         let waits =
             self.pacing.tokens == 0 && job.stage == CompactionStage::Reading && job.input != CompactionInput::Received;
-        if job.busy || self.pacing.paused || waits && !job.has_unfiltered {
+        if job.busy || self.pacing.paused || waits_for_snapshot || waits && !job.has_unfiltered {
             self.compaction = Some(job);
             return;
         }
@@ -252,7 +247,7 @@ impl<D: Disk> Engine<D> {
         };
         if let Some(step) = step {
             job.busy = true;
-            self.work.push_back(Work::compact(self.disk.clone(), step));
+            self.queue_work(WorkKind::Compact(step));
             if job.input == CompactionInput::Received && job.stage == CompactionStage::Reading {
                 // Copy the next batch while the disk writes the previous one.
                 job.refused = self.copy_received(&mut job).err();
@@ -286,8 +281,7 @@ impl<D: Disk> Engine<D> {
             self.end_received(&Err(what));
             return self.clean_up(*job);
         }
-        let is_over = self.advance_stage(&mut job);
-        if is_over {
+        if self.advance_stage(&mut job) {
             self.finish_compaction(&job);
             self.begin_received();
         } else {
@@ -325,20 +319,20 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Aborts a compaction and leaves its input unchanged.
-    fn abandon(&mut self, job: Compaction<D::File>, error: &CompactionStepError) {
+    fn abandon(&mut self, job: Compaction<D::File>, error: &WorkError) {
         tracing::error!(core = self.config.core, what = %job.input, %error, "a compaction is aborted; nothing is lost");
         self.counts.compactions_failed += 1;
         if job.input == CompactionInput::Received {
-            let (CompactionStepError::Disk(error) | CompactionStepError::Sync(error)) = error;
+            let (WorkError::Disk(error) | WorkError::Sync(error)) = error;
             self.end_received(&Err(TakeError::Disk(error.clone())));
         }
         self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
-        if matches!(error, CompactionStepError::Disk(DiskError::Full)) {
+        if matches!(error, WorkError::Disk(DiskError::Full)) {
             self.disk_state.is_full = true;
             // A log flush frees no space until it completes. A partition compaction may, so it runs first.
             self.pacing.owed_bytes = self.pacing.owed_bytes.max(job.read_bytes * policy::COMPACTED_PER_FLUSHED).max(1);
         }
-        if matches!(error, CompactionStepError::Sync(_)) {
+        if matches!(error, WorkError::Sync(_)) {
             // After a failed sync nothing that the disk reports as durable can be trusted.
             self.pacing.stopped = true;
             return self.become_read_only();

@@ -33,7 +33,7 @@ use crate::scrub::repair::Damage;
 use crate::snapshot::{SnapshotError, SnapshotReport, Snapshots};
 use crate::statistics::Counts;
 use crate::transfer::{Records, Transfers};
-use crate::work::Work;
+use crate::work::{Work, WorkKind};
 use crate::write::dots::DotGenerator;
 use crate::write::flush_all::FlushAllState;
 use crate::write::waiting_merges::WaitingMerges;
@@ -245,6 +245,11 @@ impl<D: Disk> Engine<D> {
     #[inline]
     pub fn next_work(&mut self) -> Option<Work<D>> {
         self.work.pop_front()
+    }
+
+    /// Queues background work for the event loop.
+    pub(crate) fn queue_work(&mut self, kind: WorkKind<D>) {
+        self.work.push_back(Work { disk: self.disk.clone(), kind });
     }
 
     /// Sets the monotonic time, as [`Engine::end_turn`] does. After sleeping, a core calls this before it delivers a

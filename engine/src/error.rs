@@ -64,6 +64,13 @@ pub enum Error {
     TooManySegments(usize),
 }
 
+impl Error {
+    /// Wraps the error of a disk operation on `path`.
+    pub(crate) fn at(path: &str) -> impl Fn(DiskError) -> Self + Copy {
+        move |error| Self::Disk { path: path.to_owned(), error }
+    }
+}
+
 /// The reason for rejecting a write. The store remains usable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {

@@ -68,7 +68,7 @@ fn name_of(hash: u128, partition: u16, target: u64) -> u128 {
 
 /// The name of a hint, rebuilt from its index hash.
 fn name_in_index(hash: IndexHash, target: u64) -> u128 {
-    u128::from(hash.high) << 64 | u128::from(hash.low) << PARTITION_SHIFT | u128::from(target)
+    hash.widen() | u128::from(target)
 }
 
 /// The home partition of a hint's key.
@@ -156,8 +156,7 @@ impl<D: Disk> Engine<D> {
             next = self.keydir.index.scan(partition, high, max.max(1), |entry| {
                 let name = name_in_index(entry.hash, target);
                 if name >= from {
-                    let (actor, _) = self.keydir.version_of(partition, &entry);
-                    found.push((name, Dot::new(entry.clock, actor)));
+                    found.push((name, self.keydir.dot_of(partition, &entry)));
                 }
             });
         }

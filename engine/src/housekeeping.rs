@@ -15,7 +15,7 @@ use crate::engine::{Engine, Event};
 use crate::index::{Flags, IndexHash, Place};
 use crate::log::instance::{LARGE, SMALL};
 use crate::log::segments::{Segment, SegmentState};
-use crate::work::{Done, PrepareError, Work, WorkDone};
+use crate::work::{Done, WorkDone, WorkError, WorkKind};
 use crate::write::commit_of;
 
 /// The log counts as idle while its write rate is below the minimum compaction rate divided by this.
@@ -124,7 +124,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Expires up to `most` due keys; returns whether there were any.
-    fn expire_due(&mut self, most: usize) -> bool {
+    pub(crate) fn expire_due(&mut self, most: usize) -> bool {
         let mut due = Vec::new();
         self.keydir.side.due(self.now_ms, most, &mut due);
         due.iter().for_each(|(partition, hash)| self.expire(*partition, *hash));
@@ -206,7 +206,7 @@ impl<D: Disk> Engine<D> {
         let segment = self.wal.segments.remove(file);
         assert!(segment.state == SegmentState::Spare && segment.live == 0, "nothing counts in a spare segment");
         self.counts.segments_removed += 1;
-        self.work.push_back(Work::remove(self.disk.clone(), segment.path));
+        self.queue_work(WorkKind::Remove { path: segment.path });
     }
 
     /// A frame with this tail is durable: the segments before the tail may be reused.
@@ -239,7 +239,7 @@ impl<D: Disk> Engine<D> {
             } else {
                 let segment = self.wal.segments.remove(file);
                 self.counts.segments_removed += 1;
-                self.work.push_back(Work::remove(self.disk.clone(), segment.path));
+                self.queue_work(WorkKind::Remove { path: segment.path });
             }
         }
     }
@@ -280,7 +280,7 @@ impl<D: Disk> Engine<D> {
         let path = self.next_segment_path(instance);
         let instance = u8::try_from(instance).expect("there are two instances");
         let bytes = self.config.segment_bytes(instance);
-        self.work.push_back(Work::prepare(self.disk.clone(), instance, path, bytes));
+        self.queue_work(WorkKind::Prepare { instance, path, bytes });
     }
 
     pub(crate) fn next_segment_path(&mut self, instance: usize) -> String {
@@ -326,7 +326,7 @@ impl<D: Disk> Engine<D> {
                 max = Place::LOG_FILES,
                 "the log has reached its limit of segments"
             );
-            self.work.push_back(Work::remove(self.disk.clone(), path));
+            self.queue_work(WorkKind::Remove { path });
             self.disk_state.is_full = true;
             self.fail_waiting(usize::from(instance));
             return;
@@ -336,13 +336,13 @@ impl<D: Disk> Engine<D> {
         self.wal.instances[usize::from(instance)].spares.push_back(file);
     }
 
-    fn on_prepare_failed(&mut self, instance: usize, path: &str, error: &PrepareError, now_ms: u64) {
+    fn on_prepare_failed(&mut self, instance: usize, path: &str, error: &WorkError, now_ms: u64) {
         tracing::error!(core = self.config.core, segment = %path, %error, "a segment cannot be prepared");
         self.disk_state.prepare_after_ms[instance] = now_ms + self.config.limits.space_interval_ms;
-        let is_full = matches!(error, PrepareError::Disk(DiskError::Full));
+        let is_full = matches!(error, WorkError::Disk(DiskError::Full));
         self.disk_state.is_full |= is_full;
         self.disk_state.is_failing = !is_full;
-        if matches!(error, PrepareError::Sync(_)) {
+        if matches!(error, WorkError::Sync(_)) {
             // After a failed sync nothing that the disk reports as durable can be trusted.
             return self.become_read_only();
         }

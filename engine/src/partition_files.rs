@@ -311,14 +311,9 @@ impl<F> FileSet<F> {
         self.files.iter().flatten().map(|file| file.bytes).sum()
     }
 
-    /// Bytes of all records.
-    pub(crate) fn record_bytes(&self) -> u64 {
-        self.record_bytes
-    }
-
     /// Approximate bytes of the records that the index points to.
     pub(crate) fn live_bytes(&self) -> u64 {
-        share(self.record_bytes(), self.class_bytes)
+        share(self.record_bytes, self.class_bytes)
     }
 
     /// The bytes that a compaction would free: dead records, and padding and trailers of all runs but one.
@@ -327,7 +322,7 @@ impl<F> FileSet<F> {
         let blocks = 2 * RUN_BLOCK_BYTES as u64 * (self.runs.len() as u64).saturating_sub(1);
         let held = if self.is_held(replayed_from) { self.purged * class_bytes(TOMBSTONE_CLASS) as u64 } else { 0 };
         let (all, live) = self.class_bytes;
-        self.record_bytes() - share(self.record_bytes(), (all, live + held)) + blocks
+        self.record_bytes - share(self.record_bytes, (all, live + held)) + blocks
     }
 
     /// Number of index entries of purged keys.

@@ -13,8 +13,6 @@ mod scan;
 
 use std::rc::Rc;
 
-use annulus_object::Dot;
-
 use crate::ReadError;
 use crate::base::prefetch::prefetch_bytes;
 use crate::disk::buffer::AlignedBuffer;
@@ -31,7 +29,7 @@ use crate::storage::file_use;
 
 pub use found::{Description, Found, ReadPlan, Record, ScanBatch, ScanEntry};
 pub use objects::ObjectFound;
-pub(crate) use objects::{Stored, expiries_in};
+pub(crate) use objects::{expiries_in, siblings_of};
 
 /// Number of prefetch steps of [`Engine::warm`].
 pub const WARM_STEPS: u8 = 3;
@@ -119,7 +117,7 @@ impl<D: Disk> Engine<D> {
             return Found::Absent { after: self.after_flush_all() };
         };
         // Two siblings may have the same clock; the larger actor wins.
-        let dot = Dot::new(entry.clock, self.keydir.version_of(key.partition, &entry).0);
+        let dot = self.keydir.dot_of(key.partition, &entry);
         let ReadCaches { records: cache, log: log_cache, log_hits } = &mut self.caches;
         let (segments, partition_files, side) = (&self.wal.segments, &self.partition_files, &self.keydir.side);
         // An earlier record of the key has the same dot if only older siblings have been added or removed since.

@@ -20,8 +20,6 @@ mod progress;
 mod runs;
 mod unmerged;
 
-use std::collections::VecDeque;
-
 use crate::config::Config;
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError};
@@ -115,11 +113,9 @@ impl<D: Disk> Engine<D> {
         let directory = engine.config.directory();
         let disk = engine.disk.clone();
         for path in [directory.as_str(), partition_files::DIRECTORY] {
-            disk.create_directory(path).await.map_err(|error| Error::Disk { path: path.to_owned(), error })?;
+            disk.create_directory(path).await.map_err(Error::at(path))?;
         }
-        let watermark = StoredWatermark::read(&disk, &directory)
-            .await
-            .map_err(|error| Error::Disk { path: directory.clone(), error })?;
+        let watermark = StoredWatermark::read(&disk, &directory).await.map_err(Error::at(&directory))?;
         engine.restore_hint_watermark(watermark);
         let below_marker = match engine.config.migrate_from.clone() {
             None => engine.recover_own(&directory).await.map(|()| Vec::new())?,
@@ -148,25 +144,18 @@ impl<D: Disk> Engine<D> {
         self.recover_partitions(&tails).await?;
         for instance in [SMALL, LARGE] {
             let files: Vec<_> = found.iter().filter(|(_, header)| header.instance == instance).copied().collect();
-            let tip = self.recover_instance(files, tail_of(&tails, core, instance)).await?;
+            let tip = self.recover_instance(&files, tail_of(&tails, core, instance)).await?;
             let log_tail = tip.log_tail;
-            let mut sealed: Vec<u16> = Vec::new();
-            let mut spares = VecDeque::new();
-            for (file, header) in &found {
-                if header.instance != instance {
-                    continue;
-                }
-                if header.sequence >= log_tail && self.wal.segments.get(*file).written > 0 {
-                    sealed.push(*file);
-                } else {
-                    spares.push_back(*file);
-                }
-            }
+            let is_in_use = |file: &u16| {
+                let segment = self.wal.segments.get(*file);
+                segment.sequence >= log_tail && segment.written > 0
+            };
+            let (mut sealed, spares): (Vec<u16>, Vec<u16>) = files.iter().map(|(file, _)| *file).partition(is_in_use);
             sealed.sort_by_key(|file| self.wal.segments.get(*file).sequence);
             let log_tail = sealed.first().map_or(log_tail, |file| self.wal.segments.get(*file).sequence.max(log_tail));
             let log = &mut self.wal.instances[usize::from(instance)];
             log.continue_after(sealed.into(), tip.crc, tip.ordinal, log_tail);
-            self.log_scanner().reuse(instance, spares).await?;
+            self.log_scanner().reuse(instance, spares).await;
         }
         let newest = found.iter().map(|(_, header)| header.sequence).max().unwrap_or(0);
         // If a segment's first write was torn, the disk may hold its frame without the header, and its sequence is
@@ -198,7 +187,7 @@ impl<D: Disk> Engine<D> {
         let disk = self.disk.clone();
         let prepared = work::prepare(&disk, &path, bytes).await;
         let file = prepared.map_err(|error| {
-            let (work::PrepareError::Disk(error) | work::PrepareError::Sync(error)) = error;
+            let (work::WorkError::Disk(error) | work::WorkError::Sync(error)) = error;
             Error::Disk { path: path.clone(), error }
         })?;
         self.add_spare(instance, path, bytes, file);

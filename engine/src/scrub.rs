@@ -25,7 +25,7 @@ use self::walk::{ScrubTarget, Walk};
 use crate::disk::Disk;
 use crate::disk::buffer::AlignedBuffer;
 use crate::engine::Engine;
-use crate::work::Work;
+use crate::work::WorkKind;
 
 pub use self::assessment::DamagedPlace;
 pub(crate) use self::walk::{Fetch, Fetched};
@@ -266,7 +266,7 @@ impl<D: Disk> Engine<D> {
         let tries = self.scrub.tries;
         let last_try = self.scrub.walk.as_ref().filter(|_| tries >= TRIES - 1);
         let probe = last_try.and_then(|walk| self.wal.probe_file(walk.target.file, tries.into()));
-        self.work.push_back(Work::scrub(self.disk.clone(), fetch, probe));
+        self.queue_work(WorkKind::Scrub { fetch, probe });
     }
 
     /// Handles the completion of a read.

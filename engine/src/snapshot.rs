@@ -32,7 +32,7 @@ use crate::format::segment::SEGMENT_HEADER_BYTES;
 use crate::log::instance::{LARGE, SMALL};
 use crate::log::segments::SegmentState;
 use crate::partition_files::DIRECTORY;
-use crate::work::Work;
+use crate::work::WorkKind;
 
 use self::step::Piece;
 
@@ -206,7 +206,7 @@ impl<D: Disk> Engine<D> {
         }
         let step = self.next_snapshot_step(&mut job);
         job.busy = true;
-        self.work.push_back(Work::snapshot(self.disk.clone(), job.id, step));
+        self.queue_work(WorkKind::Snapshot { id: job.id, step });
         self.snapshots.current = Some(job);
     }
 

@@ -15,10 +15,8 @@ use crate::disk::Disk;
 use crate::engine::{Engine, Key, keyed_hash};
 use crate::error::Refusal;
 use crate::format::record::{self, RecordFields, RecordRef};
-use crate::index::directory::KeyDirectory;
 use crate::index::update::{FieldsView, RecordLists};
 use crate::index::{Entry, Flags, IndexHash, Place};
-use crate::log::WriteAheadLog;
 use crate::log::instance::Commit;
 use crate::log::segments::Segments;
 use crate::memory_store::Indexed;
@@ -210,6 +208,14 @@ impl<D: Disk> Engine<D> {
         lost(&mut self.wal.segments, &mut self.partition_files, partition, entry);
     }
 
+    /// Changes an index entry, and accounts for its new place or size. Returns the changed entry.
+    pub(crate) fn update_entry(&mut self, partition: u16, entry: &Entry, change: impl FnOnce(&mut Entry)) -> Entry {
+        let updated = self.keydir.index.update(partition, entry.hash, change).expect("the key is indexed");
+        self.lost(partition, entry);
+        self.gained(partition, &updated);
+        updated
+    }
+
     /// The generation of a file number: the segment's sequence or the partition file's id. `None` if the number is
     /// unused.
     pub(crate) fn file_use(&self, partition: u16, file: u16) -> Option<u64> {
@@ -230,32 +236,16 @@ impl<D: Disk> Engine<D> {
 
     pub(crate) fn drop_entries(&mut self, partition: u16, goes: impl Fn(&Entry) -> bool) {
         let is_memory = self.is_memory();
-        let Self {
-            keydir: KeyDirectory { index, side, .. },
-            wal: WriteAheadLog { segments, .. },
-            partition_files,
-            memory_store,
-            ..
-        } = self;
-        let mut dropped = Vec::new();
-        let removed = index.retain(partition, |entry| {
-            let keep = !goes(entry);
-            if !keep {
-                if is_memory {
-                    memory_store.remove(entry.place.raw());
-                } else {
-                    lost(segments, partition_files, partition, entry);
-                }
-                if entry.flags.contains(Flags::EXTRA) {
-                    dropped.push(entry.hash);
-                }
+        let has_dropped = self.keydir.retain(partition, |entry| {
+            let goes = goes(entry);
+            if goes && is_memory {
+                self.memory_store.remove(entry.place.raw());
+            } else if goes {
+                lost(&mut self.wal.segments, &mut self.partition_files, partition, entry);
             }
-            keep
+            !goes
         });
-        for hash in dropped {
-            assert!(side.remove(partition, hash), "an entry with the flag has a row");
-        }
-        if removed > 0 {
+        if has_dropped {
             self.keydir.rebuild_tree(partition);
         }
     }

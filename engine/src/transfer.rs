@@ -29,7 +29,7 @@ use crate::format::record::RecordRef;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
 use crate::scrub::{Fetch, Fetched};
 use crate::transfer::throttle::TransferThrottle;
-use crate::work::Work;
+use crate::work::WorkKind;
 use crate::write::flush_all::FlushAllState;
 
 /// Index entries scanned per event-loop iteration.
@@ -176,7 +176,7 @@ impl<D: Disk> Engine<D> {
                 None => return self.end_transfer(*transfer),
             },
         };
-        self.work.push_back(Work::transfer(self.disk.clone(), transfer, reads));
+        self.queue_work(WorkKind::Transfer(transfer, reads));
     }
 
     fn end_transfer(&mut self, transfer: Transfer<D::File>) {

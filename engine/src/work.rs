@@ -11,25 +11,41 @@ use crate::transfer::Transfer;
 
 /// A piece of background work.
 pub struct Work<D: Disk> {
-    disk: D,
-    kind: WorkKind<D>,
+    pub(crate) disk: D,
+    pub(crate) kind: WorkKind<D>,
 }
 
-enum WorkKind<D: Disk> {
-    Prepare { instance: u8, path: String, bytes: u64 },
-    Remove { path: String },
+pub(crate) enum WorkKind<D: Disk> {
+    Prepare {
+        instance: u8,
+        path: String,
+        bytes: u64,
+    },
+    Remove {
+        path: String,
+    },
     Compact(CompactionStep<D::File>),
-    Scrub { fetch: Fetch<D::File>, probe: Option<D::File> },
+    Scrub {
+        fetch: Fetch<D::File>,
+        probe: Option<D::File>,
+    },
+    /// Concurrent reads for a transfer.
     Transfer(Box<Transfer<D::File>>, Vec<Fetch<D::File>>),
-    Snapshot { id: u64, step: snapshot::SnapshotStep<D::File> },
-    HintWatermark { directory: String, watermark: StoredWatermark },
+    Snapshot {
+        id: u64,
+        step: snapshot::SnapshotStep<D::File>,
+    },
+    HintWatermark {
+        directory: String,
+        watermark: StoredWatermark,
+    },
 }
 
 /// The result of a piece of work.
 pub struct WorkDone<D: Disk>(pub(crate) Done<D>);
 
 pub(crate) enum Done<D: Disk> {
-    Prepared { instance: u8, path: String, bytes: u64, result: Result<D::File, PrepareError> },
+    Prepared { instance: u8, path: String, bytes: u64, result: Result<D::File, WorkError> },
     Removed { path: String, result: Result<(), DiskError> },
     Compacted(CompactionStepDone<D::File>),
     Scrubbed(Fetched),
@@ -38,9 +54,9 @@ pub(crate) enum Done<D: Disk> {
     HintWatermark(Result<(), DiskError>),
 }
 
-/// A failure to preallocate a segment.
+/// A failure of background work that writes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PrepareError {
+pub(crate) enum WorkError {
     /// A retry is safe.
     #[error("{0}")]
     Disk(DiskError),
@@ -50,35 +66,6 @@ pub(crate) enum PrepareError {
 }
 
 impl<D: Disk> Work<D> {
-    pub(crate) fn prepare(disk: D, instance: u8, path: String, bytes: u64) -> Self {
-        Self { disk, kind: WorkKind::Prepare { instance, path, bytes } }
-    }
-
-    pub(crate) fn remove(disk: D, path: String) -> Self {
-        Self { disk, kind: WorkKind::Remove { path } }
-    }
-
-    pub(crate) fn compact(disk: D, step: CompactionStep<D::File>) -> Self {
-        Self { disk, kind: WorkKind::Compact(step) }
-    }
-
-    pub(crate) fn scrub(disk: D, fetch: Fetch<D::File>, probe: Option<D::File>) -> Self {
-        Self { disk, kind: WorkKind::Scrub { fetch, probe } }
-    }
-
-    /// Concurrent reads for a transfer.
-    pub(crate) fn transfer(disk: D, transfer: Box<Transfer<D::File>>, reads: Vec<Fetch<D::File>>) -> Self {
-        Self { disk, kind: WorkKind::Transfer(transfer, reads) }
-    }
-
-    pub(crate) fn snapshot(disk: D, id: u64, step: snapshot::SnapshotStep<D::File>) -> Self {
-        Self { disk, kind: WorkKind::Snapshot { id, step } }
-    }
-
-    pub(crate) fn store_hint_watermark(disk: D, directory: String, watermark: StoredWatermark) -> Self {
-        Self { disk, kind: WorkKind::HintWatermark { directory, watermark } }
-    }
-
     /// Performs the work.
     pub async fn run(self) -> WorkDone<D> {
         let Self { disk, kind } = self;
@@ -108,22 +95,22 @@ impl<D: Disk> Work<D> {
 }
 
 /// Preallocates a segment: zero-filled and synced, so that log writes change no file metadata.
-pub(crate) async fn prepare<D: Disk>(disk: &D, path: &str, bytes: u64) -> Result<D::File, PrepareError> {
+pub(crate) async fn prepare<D: Disk>(disk: &D, path: &str, bytes: u64) -> Result<D::File, WorkError> {
     assert!(bytes.is_multiple_of(BLOCK_BYTES as u64));
-    let file = disk.open(path, OpenMode::Prepare).await.map_err(PrepareError::Disk)?;
+    let file = disk.open(path, OpenMode::Prepare).await.map_err(WorkError::Disk)?;
     let filled = fill(&file, bytes).await;
     if let Err(error) = filled {
         // Release the allocated space, or a full disk would stay full.
         let _ = disk.remove(path).await;
         return Err(error);
     }
-    disk.sync_directory(parent(path)).await.map_err(PrepareError::Sync)?;
-    disk.open(path, OpenMode::Log).await.map_err(PrepareError::Disk)
+    disk.sync_directory(parent(path)).await.map_err(WorkError::Sync)?;
+    disk.open(path, OpenMode::Log).await.map_err(WorkError::Disk)
 }
 
-async fn fill<F: File>(file: &F, bytes: u64) -> Result<(), PrepareError> {
-    file.fill_zeros(bytes).await.map_err(PrepareError::Disk)?;
-    file.sync().await.map_err(PrepareError::Sync)
+async fn fill<F: File>(file: &F, bytes: u64) -> Result<(), WorkError> {
+    file.fill_zeros(bytes).await.map_err(WorkError::Disk)?;
+    file.sync().await.map_err(WorkError::Sync)
 }
 
 async fn remove<D: Disk>(disk: &D, path: &str) -> Result<(), DiskError> {

@@ -266,22 +266,11 @@ impl<D: Disk> Engine<D> {
             seen.raise_floor(self.dots.context_floor);
             seen
         });
-        let mut fields = RecordFields {
-            dot: Dot::new(Clock::ZERO.next(), self.dots.actor),
-            hash: key.hash,
-            partition: key.partition,
-            partition_incarnation: 0,
-            kind,
-            floor: seen.as_ref().map_or(self.dots.context_floor, Context::floor),
-            expires_at_ms,
-            context: seen.as_ref().map_or(&[], Context::entries),
-            value_dot: None,
-            ends_at_ms: 0,
-            key: key.bytes,
-            value,
-        };
+        let (floor, context) =
+            seen.as_ref().map_or((self.dots.context_floor, &[][..]), |seen| (seen.floor(), seen.entries()));
         // The length does not depend on the clock, as long as the clock is above every version in the context.
-        fields.dot.clock = before.above.next();
+        let dot = Dot::new(before.above.next(), self.dots.actor);
+        let mut fields = RecordFields { expires_at_ms, context, value, ..RecordFields::bare(key, kind, dot, floor) };
         let bytes = self.check_length(&fields)?;
         debug_assert!(kind == Kind::Mark || self.replaces_all(key, &fields), "a write covers all versions of its key");
         let destination = self.destination_for(bytes)?;
@@ -381,14 +370,13 @@ impl<D: Disk> Engine<D> {
             }
             _ => None,
         };
-        let is_put_off = self.now_us.saturating_sub(self.pacing.log_write_us[instance]) < self.pacing.write_delay_us;
+        let is_put_off = self.now_us.saturating_sub(self.pacing.write_began_us[instance]) < self.pacing.write_delay_us;
         if !self.wal.instances[instance].is_due(self.now_us, eager) || (is_put_off && !self.closing) {
             return;
         }
         match self.next_write(instance) {
             Ok(Write { file, offset, buffer, skip }) => {
                 let operation = OperationId(instance as u64);
-                self.pacing.log_write_us[instance] = self.now_us;
                 self.pacing.write_began_us[instance] = self.now_us;
                 self.wal.segments.get(file).file.start_write(operation, offset, buffer, skip);
             }

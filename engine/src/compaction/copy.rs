@@ -117,12 +117,11 @@ impl<D: Disk> Engine<D> {
             }
         }
         job.has_unfiltered = end.is_none();
+        self.note_relocation(job, &reader);
         if !matches!(end, Some(Next::End)) {
-            self.note_relocation(job, &reader);
             job.readers.push_front(reader);
             return Ok(());
         }
-        self.note_relocation(job, &reader);
         self.counts.compaction_damaged_records += reader.damaged;
         if reader.damaged > 0 && matches!(job.input, CompactionInput::Partitions { .. }) {
             // Damage may hide the records after it. Only a `Layout::Listed` reader knows which ones are lost.
@@ -287,11 +286,10 @@ impl<D: Disk> Engine<D> {
         let mut step = CompactionStep::default();
         let (mut bytes, mut entries) = (0, 0);
         if let CompactionInput::Partitions { partitions } = job.input.clone() {
-            for partition in partitions
-                .into_iter()
-                .filter(|partition| !job.writers.contains_key(&(*partition, 0)))
-                .collect::<Vec<_>>()
-            {
+            for partition in partitions {
+                if job.writers.contains_key(&(partition, 0)) {
+                    continue;
+                }
                 // The partition has no live record. An empty run replaces the old ones, so that no record reappears if
                 // a crash leaves some old files.
                 let target = self.target(job, partition, false).expect("a set that goes leaves room for a file");

@@ -67,7 +67,7 @@ impl<D: Disk> Engine<D> {
     /// such a segment.
     fn close_through(&mut self, instance: usize, through: u64) -> bool {
         let log = &self.wal.instances[instance];
-        let (active, mut old) = (log.active_file(), log.replayed(&self.wal.segments));
+        let (active, mut old) = (log.active_file(), log.replayed(&self.wal.segments).collect::<Vec<_>>());
         old.retain(|file| {
             self.wal.segments.get(*file).sequence <= through
                 && (Some(*file) != active || log.has_active_records(&self.wal.segments))

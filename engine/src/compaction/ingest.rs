@@ -114,13 +114,10 @@ impl Received {
     /// Notes that a record is copied. Returns false if a record of its key already was.
     fn note(&mut self, record: &RecordRef<'_>) -> bool {
         // Keys that the index cannot distinguish count as one. The low bits are free for the partition.
-        let hash = record.hash() >> UNKNOWN_BITS << UNKNOWN_BITS;
+        let hash = IndexHash::of(record.hash()).widen();
         self.keys.insert(KeyedHash::new(hash | u128::from(record.partition())))
     }
 }
-
-/// Bits of a key's hash that the index does not know.
-const UNKNOWN_BITS: u32 = 56;
 
 /// Iterates over the records in validated bytes.
 fn records_of(mut bytes: &[u8]) -> impl Iterator<Item = RecordRef<'_>> {

@@ -8,13 +8,13 @@ use super::output::Sealed;
 use super::step::{CompactionStep, CompactionStepDone};
 use super::{Compaction, CompactionInput};
 use crate::disk::Disk;
-use crate::engine::Engine;
+use crate::engine::{Engine, Key};
 use crate::format::record::{self, Kind, RecordFields};
 use crate::index::{Entry, Flags, Place};
 use crate::log::instance::SMALL;
 use crate::log::segments::SegmentState;
 use crate::partition_files::Run;
-use crate::work::Work;
+use crate::work::WorkKind;
 use crate::write::oldest_clock;
 
 /// Index entries that can be repointed in one [`super::weight`].
@@ -51,7 +51,7 @@ impl<D: Disk> Engine<D> {
             self.partition_files.set_mut(partition).relocations = relocations;
         }
         for ((partition, _), mut writer) in std::mem::take(&mut job.writers) {
-            assert!(writer.is_sealed && writer.has_trailer, "a run counts when a crash would leave all of it");
+            assert!(writer.has_trailer, "a run counts when a crash would leave all of it");
             let place_file = writer.place_file.or_else(|| {
                 // A file of this compaction may hold the run before this one.
                 let file = writer.file.clone().expect("a written file is open");
@@ -103,17 +103,14 @@ impl<D: Disk> Engine<D> {
         let is_in_damaged_segment = !entry.place.is_cold() && self.wal.segments.get(entry.place.file).damaged;
         let is_placeholder =
             entry.is_gone() && is_in_damaged_segment && self.damaged_entry(partition, moved.hash).is_some();
-        self.lost(partition, &entry);
         let place = Place { file: sealed.place_file, block: moved.place.block };
-        let updated = self.keydir.index.update(partition, moved.hash, |entry| {
+        let entry = self.update_entry(partition, &entry, |entry| {
             (entry.place, entry.size_class) = (place, moved.size_class);
             if moved.is_tombstone() && !entry.is_gone() {
                 // The value was left out.
                 entry.flags = entry.flags.without(Flags::SPENT);
             }
         });
-        let entry = updated.expect("it is there");
-        self.gained(partition, &entry);
         if is_placeholder {
             self.damage.remove(partition, moved.hash);
             self.list_damaged(partition, moved.hash, place);
@@ -245,20 +242,8 @@ impl<D: Disk> Engine<D> {
 
     /// Appends the FLUSHALL marker to the log again. Returns whether there was room.
     pub(crate) fn append_flush_marker(&mut self, clock: Clock) -> bool {
-        let fields = RecordFields {
-            dot: Dot::new(clock, self.dots.actor),
-            hash: 0,
-            partition: self.config.partitions.start,
-            partition_incarnation: 0,
-            kind: Kind::Mark,
-            floor: self.dots.context_floor,
-            expires_at_ms: 0,
-            context: &[],
-            value_dot: None,
-            ends_at_ms: 0,
-            key: &[],
-            value: &[],
-        };
+        let key = Key { bytes: &[], partition: self.config.partitions.start, hash: 0 };
+        let fields = RecordFields::bare(&key, Kind::Mark, Dot::new(clock, self.dots.actor), self.dots.context_floor);
         let bytes = record::encoded_bytes(&fields);
         let log = &mut self.wal.instances[usize::from(SMALL)];
         if self.failures.read_only || self.failures.awaits_incarnation || !log.has_room(bytes, &self.config.limits) {
@@ -299,7 +284,7 @@ impl<D: Disk> Engine<D> {
             CompactionInput::Received => {}
         }
         self.pacing.is_cleaning_up = true;
-        self.work.push_back(Work::compact(self.disk.clone(), step));
+        self.queue_work(WorkKind::Compact(step));
     }
 
     pub(super) fn on_cleaned_up(&mut self, done: CompactionStepDone<D::File>) {

@@ -31,10 +31,10 @@ pub(crate) struct RunWriter<F> {
     pub(crate) footer: FooterBuilder,
     /// Size classes of its records, in bytes.
     pub(crate) classes: u64,
+    /// Set when the run is sealed.
     pub(crate) trailer: Option<Trailer>,
     /// The last block including the trailer, while the trailer is deferred.
     last_block: AlignedBuffer,
-    pub(crate) is_sealed: bool,
     /// The trailer has been handed out for writing.
     pub(crate) has_trailer: bool,
 }
@@ -83,7 +83,6 @@ impl<F: Clone> RunWriter<F> {
             classes: 0,
             trailer: None,
             last_block: AlignedBuffer::default(),
-            is_sealed: false,
             has_trailer: false,
         }
     }
@@ -100,7 +99,7 @@ impl<F: Clone> RunWriter<F> {
 
     /// Appends a record, verbatim.
     pub(crate) fn append(&mut self, record: &RecordRef<'_>, class_bytes: usize) {
-        assert!(!self.is_sealed && self.has_room(record.total_bytes()));
+        assert!(self.trailer.is_none() && self.has_room(record.total_bytes()));
         assert_eq!(record.partition(), self.header.partition, "a partition's file holds its own records");
         self.footer.note(record, self.end());
         self.buffer.extend_from_slice(record.bytes());
@@ -126,7 +125,7 @@ impl<F: Clone> RunWriter<F> {
     /// Appends the footer and, for a log flush, the trailer. Any other trailer is deferred until the rest of the run is
     /// durable: once recovery accepts it, no other source of the records may remain.
     pub(crate) fn seal(&mut self, sequence: u64, replaces_below: u64, drained: Option<Replayed>) {
-        assert!(!self.is_sealed, "a run ends once");
+        assert!(self.trailer.is_none(), "a run ends once");
         // A log flush sees only some of the partition's records.
         assert!(drained.is_none() || replaces_below == 0, "a flushed run replaces no other");
         let records_bytes = self.end() - self.run_start;
@@ -142,13 +141,12 @@ impl<F: Clone> RunWriter<F> {
             self.has_trailer = true;
         }
         self.trailer = Some(trailer);
-        self.is_sealed = true;
     }
 
     /// Returns a rewrite of the run's last block, now with its trailer.
     pub(crate) fn take_trailer(&mut self, part: RunId) -> WriteOp<F> {
         assert!(self.buffer.is_empty(), "everything else was written");
-        assert!(self.is_sealed && !self.has_trailer, "a trailer is written once");
+        assert!(self.trailer.is_some() && !self.has_trailer, "a trailer is written once");
         self.has_trailer = true;
         let buffer = std::mem::take(&mut self.last_block);
         let offset = self.trailer.expect("it is sealed").offset;

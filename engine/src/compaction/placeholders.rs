@@ -10,7 +10,7 @@ use annulus_object::Dot;
 
 use super::Compaction;
 use crate::disk::Disk;
-use crate::engine::Engine;
+use crate::engine::{Engine, Key};
 use crate::format::record::{self, Kind, RecordFields, RecordRef};
 use crate::index::{Entry, Place};
 
@@ -38,22 +38,10 @@ impl<D: Disk> Engine<D> {
         // A version above the GC horizon was purged by its purge time. After a restart it must be purged again: no
         // replica has it.
         let ends_at_ms = if entry.clock > self.floor(partition) { self.gc.passed_ms } else { 0 };
-        let fields = RecordFields {
-            dot: Dot::new(entry.clock, actor),
-            hash: u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << 56,
-            partition,
-            partition_incarnation: 0,
-            kind: Kind::Tombstone,
-            floor,
-            expires_at_ms: 0,
-            context: self.keydir.extra_of(partition, entry).map_or(&[], |extra| extra.context),
-            value_dot: None,
-            ends_at_ms,
-            key: &[],
-            value: &[],
-        };
-        let mut bytes = vec![0; record::encoded_bytes(&fields)];
-        record::encode(&fields, &mut bytes);
+        let key = Key { bytes: &[], partition, hash: entry.hash.widen() };
+        let context = self.keydir.extra_of(partition, entry).map_or(&[][..], |extra| extra.context);
+        let tombstone = RecordFields::bare(&key, Kind::Tombstone, Dot::new(entry.clock, actor), floor);
+        let mut bytes = record::to_vec(&RecordFields { context, ends_at_ms, ..tombstone });
         // A record begins with its checksum.
         bytes[0] ^= 1;
         bytes

@@ -294,11 +294,9 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn begin_partition_compaction(&mut self, partitions: Vec<u16>) {
         let mut readers = VecDeque::new();
         for partition in &partitions {
-            self.partition_files.set_mut(*partition).flush_all_clock =
-                self.flush_all.marker.map_or(Clock::ZERO, |(marker, _)| marker);
             let set = self.partition_files.set_mut(*partition);
+            set.flush_all_clock = self.flush_all.marker.map_or(Clock::ZERO, |(marker, _)| marker);
             set.had_to_compact = std::mem::take(&mut set.must_compact);
-            let set = self.partition_files.set(*partition);
             // A partition without live records is not read.
             let mut files: Vec<_> = set.files().filter(|_| set.live() > 0).collect();
             // The records keep their order, so that a transfer can continue in the new file.

@@ -11,6 +11,7 @@ use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::format::frame::BLOCK_BYTES;
 use crate::scrub::Fetch;
+use crate::work::WorkError;
 
 /// A write to a partition's file.
 pub(crate) struct WriteOp<F> {
@@ -39,18 +40,7 @@ pub(crate) struct CompactionStep<F> {
 pub(crate) struct CompactionStepDone<F> {
     pub(crate) read: Option<AlignedBuffer>,
     pub(crate) opened: Vec<(RunId, F)>,
-    pub(crate) result: Result<(), CompactionStepError>,
-}
-
-/// Why a step failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum CompactionStepError {
-    /// It can be tried again.
-    #[error("{0}")]
-    Disk(DiskError),
-    /// A sync has failed: it is not known which bytes are durable.
-    #[error("syncing failed: {0}")]
-    Sync(DiskError),
+    pub(crate) result: Result<(), WorkError>,
 }
 
 impl<F> Default for CompactionStep<F> {
@@ -84,7 +74,7 @@ impl<F: File> CompactionStep<F> {
         };
         let (read, written) = both(reading, write(disk, writes, &mut opened)).await;
         let (read, result) = match (read, written) {
-            (Err(error), _) | (_, Err(error)) => (None, Err(CompactionStepError::Disk(error))),
+            (Err(error), _) | (_, Err(error)) => (None, Err(WorkError::Disk(error))),
             (Ok(read), Ok(())) => (read, finish(disk, self).await),
         };
         CompactionStepDone { read, opened, result }
@@ -131,20 +121,20 @@ async fn write<D: Disk>(
 }
 
 /// Performs the operations that follow the writes.
-async fn finish<D: Disk>(disk: &D, step: CompactionStep<D::File>) -> Result<(), CompactionStepError> {
+async fn finish<D: Disk>(disk: &D, step: CompactionStep<D::File>) -> Result<(), WorkError> {
     let CompactionStep { truncates, syncs, removes, names_in, .. } = step;
     for (file, bytes) in truncates {
         assert!(bytes >= BLOCK_BYTES as u64, "a file keeps its header");
-        file.truncate(bytes).await.map_err(CompactionStepError::Disk)?;
+        file.truncate(bytes).await.map_err(WorkError::Disk)?;
     }
     if !syncs.is_empty() {
-        disk.sync_many(syncs).await.map_err(CompactionStepError::Sync)?;
+        disk.sync_many(syncs).await.map_err(WorkError::Sync)?;
     }
     if !removes.is_empty() {
-        disk.remove_many(removes).await.map_err(CompactionStepError::Disk)?;
+        disk.remove_many(removes).await.map_err(WorkError::Disk)?;
     }
     for directory in names_in {
-        disk.sync_directory(&directory).await.map_err(CompactionStepError::Sync)?;
+        disk.sync_directory(&directory).await.map_err(WorkError::Sync)?;
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ mod view;
 
 pub use view::RecordRef;
 
-use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, DecodeError, Dot};
+use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, DecodeError, Dot, Key};
 use bytemuck::{Pod, Zeroable};
 
 /// Bytes of the fixed header.
@@ -187,7 +187,26 @@ pub const fn align(bytes: usize) -> usize {
     bytes.next_multiple_of(RECORD_ALIGNMENT)
 }
 
-impl RecordFields<'_> {
+impl<'a> RecordFields<'a> {
+    /// A record of `key` with no value and no optional field.
+    #[inline]
+    pub(crate) fn bare(key: &Key<'a>, kind: Kind, dot: Dot, floor: Clock) -> Self {
+        Self {
+            dot,
+            hash: key.hash,
+            partition: key.partition,
+            partition_incarnation: 0,
+            kind,
+            floor,
+            expires_at_ms: 0,
+            context: &[],
+            value_dot: None,
+            ends_at_ms: 0,
+            key: key.bytes,
+            value: &[],
+        }
+    }
+
     #[inline]
     fn assert_valid(&self) {
         assert!(self.dot.clock > Clock::ZERO, "no dot is at clock zero");
@@ -229,6 +248,13 @@ pub fn encoded_bytes(fields: &RecordFields<'_>) -> usize {
 pub fn encode(fields: &RecordFields<'_>, out: &mut [u8]) {
     encode_in_memory(fields, out);
     add_checksum(out);
+}
+
+/// As [`encode`], into a new allocation.
+pub(crate) fn to_vec(fields: &RecordFields<'_>) -> Vec<u8> {
+    let mut record = in_memory(fields);
+    add_checksum(&mut record);
+    record
 }
 
 /// Adds the checksum to a record that was in memory only. An empty slice is left unchanged.

@@ -133,8 +133,5 @@ pub(crate) fn with_pruned_context(record: &RecordRef<'_>, to: Clock) -> Option<V
     if left.len() == context.len() {
         return None;
     }
-    let fields = fields_of_single(record, &left);
-    let mut bytes = vec![0; record::encoded_bytes(&fields)];
-    record::encode(&fields, &mut bytes);
-    Some(bytes)
+    Some(record::to_vec(&fields_of_single(record, &left)))
 }

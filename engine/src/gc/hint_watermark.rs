@@ -19,7 +19,7 @@ use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::engine::Engine;
 use crate::format::frame::BLOCK_BYTES;
 use crate::index::Entry;
-use crate::work::Work;
+use crate::work::WorkKind;
 
 /// The file, beside the core's log.
 pub(crate) const WATERMARK_FILE: &str = "hints.low";
@@ -154,7 +154,7 @@ impl<D: Disk> Engine<D> {
         (self.gc.hint_watermark.writing, self.gc.hint_watermark.tried) =
             (Some(watermark), watermark.max(self.gc.hint_watermark.tried));
         let stored = StoredWatermark { number: self.gc.hint_watermark.number, clock: watermark };
-        self.work.push_back(Work::store_hint_watermark(self.disk.clone(), self.config.directory(), stored));
+        self.queue_work(WorkKind::HintWatermark { directory: self.config.directory(), watermark: stored });
     }
 
     /// Handles the completion of a watermark write.

@@ -14,7 +14,7 @@
 //!
 //! Invariant: a GC horizon only rises while the partition is here, and every new dot is above it.
 
-use annulus_object::{Clock, Dot, Version};
+use annulus_object::{Clock, Version};
 
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
@@ -176,9 +176,7 @@ impl<D: Disk> Engine<D> {
         if entry.flags.contains(Flags::EXTRA) {
             self.keydir.side.set(partition, entry.hash, rest);
         }
-        let updated = self.keydir.index.update(partition, entry.hash, |entry| entry.flags = flags);
-        self.lost(partition, entry);
-        self.gained(partition, &updated.expect("the key is indexed"));
+        self.update_entry(partition, entry, |entry| entry.flags = flags);
     }
 
     /// Turns a purged entry back into a tombstone, because another node still has versions that this store knows to be
@@ -189,13 +187,10 @@ impl<D: Disk> Engine<D> {
         if self.pending.get(key.hash).is_some() {
             return;
         }
-        self.lost(key.partition, &entry);
         let flags = Flags::TOMBSTONE.with(Flags::SPENT);
         let flags = if entry.flags.contains(Flags::EXTRA) { flags.with(Flags::EXTRA) } else { flags };
-        let updated = self.keydir.index.update(key.partition, hash, |entry| entry.flags = flags).expect("it is there");
-        self.gained(key.partition, &updated);
-        let (actor, _) = self.keydir.version_of(key.partition, &updated);
-        self.keydir.tree_insert(key.partition, hash, Dot::new(updated.clock, actor), None);
+        let updated = self.update_entry(key.partition, &entry, |entry| entry.flags = flags);
+        self.keydir.tree_insert(key.partition, hash, self.keydir.dot_of(key.partition, &updated), None);
     }
 
     /// Handles a key for which this store and another have each purged all that the other still has. Their Merkle trees

@@ -16,12 +16,12 @@
 //! Invariant: all stores omit a version from their Merkle trees from the same cutoff epoch on, whenever each purges it.
 
 use annulus_object::{Actor, Clock, Version};
-use smallvec::SmallVec;
 
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::format::record::{self, Kind, RecordFields, RecordRef};
 use crate::index::side_table::Extra;
+use crate::index::versions::SiblingDots;
 use crate::index::{Entry, Flags, IndexHash};
 
 impl<D: Disk> Engine<D> {
@@ -58,10 +58,8 @@ impl<D: Disk> Engine<D> {
     /// Purges each sibling whose purge time has passed, independently of the others.
     fn purge_due_siblings(&mut self, partition: u16, entry: &Entry) {
         let extra = self.keydir.side.get(partition, entry.hash).expect("siblings are in the side table");
-        let has_ended = |version: &&Version| version.has_ended(self.gc.passed_ms);
-        let purged: SmallVec<[Version; 2]> = extra.siblings.iter().filter(has_ended).copied().collect();
-        let left: SmallVec<[Version; 2]> =
-            extra.siblings.iter().filter(|version| !has_ended(version)).copied().collect();
+        let has_ended = |version: &Version| version.has_ended(self.gc.passed_ms);
+        let (purged, left): (SiblingDots, SiblingDots) = extra.siblings.iter().copied().partition(has_ended);
         assert!(!purged.is_empty(), "a sibling was waited for");
         match self.keydir.keep_siblings(partition, entry, &purged, &left) {
             true => self.tree_remove_purged(partition, entry.hash, &purged),
@@ -98,14 +96,12 @@ impl<D: Disk> Engine<D> {
         let rest = Extra { actor, ends_at_ms, context: &context, ..Extra::default() };
         let keeps_extra = !rest.is_empty();
         self.keydir.side.set(partition, entry.hash, rest);
-        let updated = self.keydir.index.update(partition, entry.hash, |entry| {
+        self.update_entry(partition, entry, |entry| {
             entry.flags = entry.flags.with(Flags::TOMBSTONE).with(Flags::SPENT).without(Flags::EXPIRED);
             if !keeps_extra {
                 entry.flags = entry.flags.without(Flags::EXTRA);
             }
         });
-        self.lost(partition, entry);
-        self.gained(partition, &updated.expect("the key is indexed"));
     }
 
     /// Removes purged versions from the Merkle tree as of the cutoff epoch at which they became purgeable, so that all
@@ -121,10 +117,7 @@ impl<D: Disk> Engine<D> {
 pub(crate) fn as_tombstone(record: &RecordRef<'_>) -> Vec<u8> {
     let context: Vec<_> = record.context_entries().collect();
     let fields = fields_of_single(record, &context);
-    let fields = RecordFields { kind: Kind::Tombstone, expires_at_ms: 0, value_dot: None, value: &[], ..fields };
-    let mut bytes = vec![0; record::encoded_bytes(&fields)];
-    record::encode(&fields, &mut bytes);
-    bytes
+    record::to_vec(&RecordFields { kind: Kind::Tombstone, expires_at_ms: 0, value_dot: None, value: &[], ..fields })
 }
 
 /// The fields of a single-value record, with `context` as its causal context.

@@ -64,6 +64,12 @@ impl KeyDirectory {
         })
     }
 
+    /// The dot of an entry's version; with siblings, that of the latest.
+    #[inline]
+    pub(crate) fn dot_of(&self, partition: u16, entry: &Entry) -> Dot {
+        Dot::new(entry.clock, self.version_of(partition, entry).0)
+    }
+
     /// An entry's row in the side table.
     #[inline]
     pub(crate) fn extra_of(&self, partition: u16, entry: &Entry) -> Option<Extra<'_>> {

@@ -52,6 +52,11 @@ impl IndexHash {
     pub const fn of(hash: u128) -> IndexHash {
         IndexHash { high: (hash >> 64) as u64, low: (hash >> 56) as u8 }
     }
+
+    /// The keyed hash as far as the index knows it: the lower 56 bits are zeros.
+    pub(crate) fn widen(self) -> u128 {
+        u128::from(self.high) << 64 | u128::from(self.low) << 56
+    }
 }
 
 /// The location of a record: 38 bits.

@@ -69,7 +69,7 @@ impl<'a> FieldsView<'a> {
     pub(crate) fn of_footer(found: &'a FooterEntry) -> Self {
         let entry = &found.entry;
         Self {
-            hash: u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << 56,
+            hash: entry.hash.widen(),
             dot: Dot::new(entry.clock, found.actor),
             floor: found.floor,
             expires_at_ms: found.expires_at_ms,
@@ -215,10 +215,7 @@ impl KeyDirectory {
         let entry = Entry { hash, clock: record.dot.clock, actor_slot, place, size_class: size_class(bytes), flags };
         let old = self.index.insert(partition, entry);
         if record.siblings.is_none() && !old.is_some_and(|old| old.has_siblings()) {
-            let old_dot = old.filter(|old| !old.is_gone()).map(|old| {
-                let (actor, _) = self.version_of(partition, &old);
-                Dot::new(old.clock, actor)
-            });
+            let old_dot = old.filter(|old| !old.is_gone()).map(|old| self.dot_of(partition, &old));
             self.tree_insert(partition, hash, record.dot, old_dot);
         } else {
             self.tree_insert_siblings(partition, record, old);
@@ -244,5 +241,18 @@ impl KeyDirectory {
             assert!(self.side.remove(partition, hash), "an entry with the flag has a row");
         }
         entry
+    }
+
+    /// Removes the entries that `keep` rejects from index and side table, but not from the Merkle tree. Returns whether
+    /// there were any.
+    pub(crate) fn retain(&mut self, partition: u16, mut keep: impl FnMut(&Entry) -> bool) -> bool {
+        let removed = self.index.retain(partition, |entry| {
+            let stays = keep(entry);
+            if !stays && entry.flags.contains(Flags::EXTRA) {
+                assert!(self.side.remove(partition, entry.hash), "an entry with the flag has a row");
+            }
+            stays
+        });
+        removed > 0
     }
 }

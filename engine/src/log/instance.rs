@@ -36,7 +36,7 @@ struct Active {
 }
 
 /// One instance.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LogInstance {
     instance: u8,
     active: Option<Active>,
@@ -74,26 +74,16 @@ pub(crate) struct SegmentIdentity {
     pub(crate) cluster_id: [u8; 16],
 }
 
+impl SegmentIdentity {
+    pub(crate) fn header(self, sequence: u64, segment_bytes: u64, instance: u8) -> SegmentHeader {
+        let Self { layout, core, cores, node, cluster_id } = self;
+        SegmentHeader { sequence, layout, core, cores, segment_bytes, node, cluster_id, instance }
+    }
+}
+
 impl LogInstance {
     pub(crate) fn new(instance: u8) -> Self {
-        Self {
-            instance,
-            active: None,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            in_flight: None,
-            unentered: None,
-            spares: VecDeque::new(),
-            sealed: VecDeque::new(),
-            passed: VecDeque::new(),
-            free_buffers: Vec::new(),
-            next_ordinal: 1,
-            previous_crc: 0,
-            log_tail: 0,
-            durable_tail: 0,
-            durable_ordinal: 0,
-            flushed_through: 0,
-        }
+        Self { instance, next_ordinal: 1, ..Self::default() }
     }
 
     /// Continues the log after the frames that recovery has accepted.
@@ -219,7 +209,7 @@ impl LogInstance {
         let crc = frame::seal(frame_part, &fields);
         let is_first = active.number == 0;
         if is_first {
-            segment_header(segment.sequence, segment.bytes, self.instance, identity).encode(header);
+            identity.header(segment.sequence, segment.bytes, self.instance).encode(header);
         }
         let frame_offset = active.offset;
         let log_tail = self.log_tail;
@@ -361,11 +351,6 @@ impl LogInstance {
     }
 }
 
-fn segment_header(sequence: u64, segment_bytes: u64, instance: u8, identity: &SegmentIdentity) -> SegmentHeader {
-    let SegmentIdentity { layout, core, cores, node, cluster_id } = *identity;
-    SegmentHeader { sequence, layout, core, cores, segment_bytes, node, cluster_id, instance }
-}
-
 /// Room at the start of every frame's buffer for a segment's header, so that activating a segment is part of the first
 /// frame's write.
 const HEADROOM: usize = SEGMENT_HEADER_BYTES;
@@ -478,9 +463,7 @@ impl LogInstance {
     pub(crate) fn min_clock<F>(&self, segments: &Segments<F>, but: &[u16]) -> Clock {
         let on_its_way =
             self.in_flight.iter().map(|frame| frame.min_clock).chain(self.waiting.iter().map(|frame| frame.min_clock));
-        let active = self.active.map(|active| active.file);
-        let used = self.passed.iter().chain(&self.sealed).copied().chain(active).filter(|file| !but.contains(file));
-        let replayed = used.map(|file| segments.get(file)).filter(|segment| segment.sequence >= self.durable_tail);
+        let replayed = self.replayed(segments).filter(|file| !but.contains(file)).map(|file| segments.get(file));
         on_its_way.chain(replayed.map(|segment| segment.min_clock)).min().unwrap_or(Clock::MAX)
     }
 
@@ -496,10 +479,9 @@ impl LogInstance {
 
     /// The segments that crash recovery would replay, oldest first, including those that only the in-memory tail has
     /// passed.
-    pub(crate) fn replayed<F>(&self, segments: &Segments<F>) -> Vec<u16> {
-        let active = self.active.map(|active| active.file);
-        let used = self.passed.iter().chain(&self.sealed).copied().chain(active);
-        used.filter(|file| segments.get(*file).sequence >= self.durable_tail).collect()
+    pub(crate) fn replayed<F>(&self, segments: &Segments<F>) -> impl Iterator<Item = u16> {
+        let used = self.passed.iter().chain(&self.sealed).copied().chain(self.active_file());
+        used.filter(|file| segments.get(*file).sequence >= self.durable_tail)
     }
 
     /// The ordinal of the next commit that is begun.
@@ -520,8 +502,7 @@ impl LogInstance {
 
     /// Bytes of the sealed and active segments.
     pub(crate) fn bytes_in_use<F>(&self, segments: &Segments<F>) -> u64 {
-        let active = self.active.map(|active| active.file);
-        self.sealed.iter().copied().chain(active).map(|file| segments.get(file).bytes).sum()
+        self.sealed.iter().copied().chain(self.active_file()).map(|file| segments.get(file).bytes).sum()
     }
 
     /// Bytes of the spare and passed segments.
@@ -566,7 +547,6 @@ impl LogInstance {
 
     /// Sequence of the segment after the oldest sealed one, or of the next that will be activated.
     pub(crate) fn sequence_after_oldest<F>(&self, segments: &Segments<F>, newest: u64) -> u64 {
-        let active = self.active.map(|active| active.file);
-        self.sealed.get(1).copied().or(active).map_or(newest + 1, |file| segments.get(file).sequence)
+        self.sealed.get(1).copied().or(self.active_file()).map_or(newest + 1, |file| segments.get(file).sequence)
     }
 }

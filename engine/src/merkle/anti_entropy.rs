@@ -21,9 +21,6 @@ use crate::merkle::epochs::{Epochs, TreeAtCutoff};
 use crate::read::ObjectFound;
 use crate::write::PendingWrite;
 
-/// Bits of a key's hash that the index does not know.
-const UNKNOWN_BITS: u32 = 56;
-
 impl<D: Disk> Engine<D> {
     /// Sets the current epoch, of 2^`bits` milliseconds (Unix time). Trees are then available at cutoffs in the last
     /// two epochs, this one and the next. Repeating an epoch costs nothing. Until the first call, no deltas are kept.
@@ -89,8 +86,7 @@ impl<D: Disk> Engine<D> {
             let mut versions = self.keydir.versions_of_entry(partition, &entry);
             marker.into_iter().for_each(|marker| versions.apply_flush_all(marker));
             self.prune_context(partition, &mut versions);
-            let hash = u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << UNKNOWN_BITS;
-            visit(hash, &versions);
+            visit(entry.hash.widen(), &versions);
         });
         next.filter(|next| next <= hashes.end())
     }

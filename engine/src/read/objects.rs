@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use annulus_object::{Dot, SiblingRef, encode_object};
+use annulus_object::{Dot, SiblingRef, Version, encode_object};
 use smallvec::SmallVec;
 
 use super::{Record, plan};
@@ -38,14 +38,6 @@ pub enum ObjectFound {
     OnDisk(ReadPlan),
 }
 
-/// The record of an existing key.
-pub(crate) enum Stored<'a> {
-    /// It is in memory.
-    Here(RecordRef<'a>),
-    /// It must be read.
-    OnDisk(ReadPlan),
-}
-
 impl<D: Disk> Engine<D> {
     /// Appends a key's encoded object to `out`, tombstones and values that have expired included.
     pub fn object(&mut self, key: &Key<'_>, out: &mut Vec<u8>) -> ObjectFound {
@@ -66,9 +58,9 @@ impl<D: Disk> Engine<D> {
             return ObjectFound::Here { after };
         }
         match self.stored_record((key.partition, key.hash), &wanted, fetched) {
-            Stored::OnDisk(plan) => ObjectFound::OnDisk(plan),
-            Stored::Here(record) if record.key() != key.bytes => ObjectFound::Absent { after: None },
-            Stored::Here(record) => {
+            Err(plan) => ObjectFound::OnDisk(plan),
+            Ok(record) if record.key() != key.bytes => ObjectFound::Absent { after: None },
+            Ok(record) => {
                 encode(&versions, Some(&record), out);
                 ObjectFound::Here { after }
             }
@@ -92,8 +84,8 @@ impl<D: Disk> Engine<D> {
         self.prune_context(partition, &mut versions);
         let wanted = live_dots(&versions);
         match self.stored_record((partition, hash), &wanted, fetched) {
-            Stored::OnDisk(plan) => ObjectFound::OnDisk(plan),
-            Stored::Here(record) => {
+            Err(plan) => ObjectFound::OnDisk(plan),
+            Ok(record) => {
                 key_out.extend_from_slice(record.key());
                 encode(&versions, Some(&record), object_out);
                 ObjectFound::Here { after }
@@ -111,8 +103,8 @@ impl<D: Disk> Engine<D> {
     ) -> ObjectFound {
         let wanted = live_dots(versions);
         match self.indexed_record((partition, entry), None, &wanted, fetched) {
-            Stored::OnDisk(plan) => ObjectFound::OnDisk(plan),
-            Stored::Here(record) => {
+            Err(plan) => ObjectFound::OnDisk(plan),
+            Ok(record) => {
                 key_out.extend_from_slice(record.key());
                 encode(versions, Some(&record), object_out);
                 if entry.has_siblings() {
@@ -136,16 +128,17 @@ impl<D: Disk> Engine<D> {
         clock.is_some_and(|clock| !self.flush_all.hides(clock))
     }
 
-    /// A record of an existing key (asserted) with the values of all `wanted` dots, which must be live.
+    /// A record of an existing key (asserted) with the values of all `wanted` dots, which must be live; or the
+    /// plan to read it.
     pub(crate) fn stored_record<'a>(
         &'a mut self,
         (partition, hash): (u16, u128),
         wanted: &[Dot],
         fetched: Option<&'a Rc<Record>>,
-    ) -> Stored<'a> {
+    ) -> Result<RecordRef<'a>, ReadPlan> {
         if self.pending.get(hash).is_some() {
             let pending = self.pending.get(hash).expect("it was just seen");
-            return Stored::Here(pending.view());
+            return Ok(pending.view());
         }
         let entry = self.keydir.index.get(partition, IndexHash::of(hash)).expect("the key is there");
         self.indexed_record((partition, &entry), Some(hash), wanted, fetched)
@@ -158,9 +151,9 @@ impl<D: Disk> Engine<D> {
         hash: Option<u128>,
         wanted: &[Dot],
         fetched: Option<&'a Rc<Record>>,
-    ) -> Stored<'a> {
+    ) -> Result<RecordRef<'a>, ReadPlan> {
         if self.is_memory() {
-            return Stored::Here(self.record_in_memory(partition, entry, hash));
+            return Ok(self.record_in_memory(partition, entry, hash));
         }
         let ReadCaches { records: cache, log: log_cache, log_hits } = &mut self.caches;
         let (segments, partition_files) = (&self.wal.segments, &self.partition_files);
@@ -169,18 +162,18 @@ impl<D: Disk> Engine<D> {
             IndexHash::of(record.hash()) == entry.hash && wanted.iter().all(has)
         };
         if let Some(record) = fetched.map(|fetched| fetched.view()).filter(serves) {
-            return Stored::Here(record);
+            return Ok(record);
         }
         let in_log = (!entry.place.is_cold()).then(|| segments.get(entry.place.file));
         if let Some((bytes, _)) = in_log.and_then(|segment| log_cache.bytes(&segment.log_cache, entry.place.offset())) {
             *log_hits += 1;
-            return Stored::Here(RecordRef::checked_before(bytes));
+            return Ok(RecordRef::checked_before(bytes));
         }
         let cached = hash.and_then(|hash| cache.get(hash)).map(|bytes| RecordRef::checked_before(bytes));
         if let Some(record) = cached.filter(serves) {
-            return Stored::Here(record);
+            return Ok(record);
         }
-        Stored::OnDisk(plan(segments, partition_files, partition, entry))
+        Err(plan(segments, partition_files, partition, entry))
     }
 }
 
@@ -197,17 +190,18 @@ pub(crate) fn expiries_in(record: &RecordRef<'_>) -> SmallVec<[(Dot, u64); 2]> {
 
 /// Appends an object built from `versions` and the values in `record`.
 fn encode(versions: &Versions, record: Option<&RecordRef<'_>>, out: &mut Vec<u8>) {
-    let value_of = |dot: Dot| record.and_then(|record| record.siblings().find(|sibling| sibling.dot == dot));
-    let siblings: SmallVec<[SiblingRef<'_>; 4]> = versions
-        .siblings
-        .iter()
-        .map(|version| match value_of(version.dot).filter(|_| !version.deletes) {
-            Some(sibling) => without_idle_expiry(sibling),
-            None => {
-                assert!(version.deletes, "a record of the key has the values of all live dots");
-                version.tombstone()
-            }
-        })
-        .collect();
-    encode_object(&versions.context, siblings, out);
+    let value_of = |dot: Dot| record?.siblings().find(|sibling| sibling.dot == dot).map(without_idle_expiry);
+    encode_object(&versions.context, siblings_of(versions, value_of), out);
+}
+
+/// The siblings of `versions`, with the values that `value_of` finds by their dots. It must find all live ones.
+pub(crate) fn siblings_of<'a>(
+    versions: &Versions,
+    value_of: impl Fn(Dot) -> Option<SiblingRef<'a>>,
+) -> SmallVec<[SiblingRef<'a>; 4]> {
+    let sibling = |version: &Version| match version.deletes {
+        true => version.tombstone(),
+        false => value_of(version.dot).expect("a live value is not turned into a delete"),
+    };
+    versions.siblings.iter().map(sibling).collect()
 }

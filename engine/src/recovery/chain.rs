@@ -5,7 +5,7 @@
 use super::{Corruption, LogScanner};
 use crate::Error;
 use crate::disk::buffer::AlignedBuffer;
-use crate::disk::{Disk, File};
+use crate::disk::Disk;
 use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameHeader, FrameRef};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
@@ -79,19 +79,11 @@ impl<D: Disk> LogScanner<'_, D> {
     pub(super) async fn scan_segment(&mut self, file: u16, header: SegmentHeader) -> Result<Scanned, Error> {
         let segment = self.wal.segments.get(file);
         let (path, handle, length) = (segment.path.clone(), segment.file.clone(), segment.bytes);
-        let step = self.config.limits.recovery_read_bytes;
         // Touching fresh memory costs as much as the read, so the buffers are reused.
         let whole = usize::try_from(length).expect("segments fit memory");
         let mut bytes = self.recovery.scan_buffers.pop().unwrap_or_else(|| AlignedBuffer::with_capacity(whole));
         bytes.clear();
-        while (bytes.len() as u64) < length {
-            let part = handle.read_at(bytes.len() as u64, step).await;
-            let part = part.map_err(|error| Error::Disk { path: path.clone(), error })?;
-            if part.is_empty() {
-                break;
-            }
-            bytes.extend_from_slice(part.as_slice());
-        }
+        self.read_segment(&handle, length, &mut bytes).await.map_err(Error::at(&path))?;
         // The last read may have brought a part of a block.
         bytes.resize(bytes.len().min(whole));
         let mut scanned =

@@ -2,8 +2,6 @@
 //!
 //! Invariant: every file that may hold an acknowledged frame is among the segments afterwards, or opening has failed.
 
-use std::collections::VecDeque;
-
 use super::{Corruption, LogScanner};
 use crate::Error;
 use crate::disk::buffer::AlignedBuffer;
@@ -11,7 +9,7 @@ use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::format::frame::{BLOCK_BYTES, FrameHeader, FrameRef};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader};
 use crate::gc::hint_watermark::WATERMARK_FILE;
-use crate::log::instance::{LARGE, SMALL};
+use crate::log::instance::{LARGE, SMALL, SegmentIdentity};
 use crate::log::segments::{Segment, SegmentState};
 use crate::partition_files::{parse_hints_name, parse_partition_name};
 
@@ -24,12 +22,8 @@ impl<D: Disk> LogScanner<'_, D> {
         state: SegmentState,
     ) -> Result<Vec<(u16, SegmentHeader)>, Error> {
         let disk = self.disk.clone();
-        let at = |path: &str| {
-            let path = path.to_owned();
-            move |error| Error::Disk { path, error }
-        };
         let mut found = Vec::new();
-        for name in disk.list(directory).await.map_err(at(directory))? {
+        for name in disk.list(directory).await.map_err(Error::at(directory))? {
             let Some(number) = segment_number(&name) else { continue };
             let path = format!("{directory}/{name}");
             if state == SegmentState::Sealed {
@@ -37,9 +31,9 @@ impl<D: Disk> LogScanner<'_, D> {
             }
             // A segment of this log is written again when it is reused, so it is opened for writing now.
             let mode = if state == SegmentState::Sealed { OpenMode::Log } else { OpenMode::Read };
-            let file = disk.open(&path, mode).await.map_err(at(&path))?;
+            let file = disk.open(&path, mode).await.map_err(Error::at(&path))?;
             // Direct I/O cannot read a partial block, and no intact frame ends in one.
-            let bytes = file.size().await.map_err(at(&path))? & !(BLOCK_BYTES as u64 - 1);
+            let bytes = file.size().await.map_err(Error::at(&path))? & !(BLOCK_BYTES as u64 - 1);
             let Some((header, header_damaged)) = self.identify(&file, (&name, &path), bytes, owner).await? else {
                 // The segment was never activated, or it is unreadable and was reported. An unreadable file stays for
                 // inspection.
@@ -66,20 +60,6 @@ impl<D: Disk> LogScanner<'_, D> {
         Ok(found)
     }
 
-    fn header_from_frames(&self, owner: (u32, u16, u16), instance: u8, sequence: u64, bytes: u64) -> SegmentHeader {
-        let (layout, core, cores) = owner;
-        SegmentHeader {
-            sequence,
-            layout,
-            core,
-            cores,
-            segment_bytes: bytes,
-            node: self.wal.identity.node,
-            cluster_id: self.config.cluster_id,
-            instance,
-        }
-    }
-
     /// Returns a segment's header, and whether it had to be reconstructed from the frames. `None` if the file holds no
     /// frame.
     async fn identify(
@@ -89,7 +69,7 @@ impl<D: Disk> LogScanner<'_, D> {
         bytes: u64,
         owner: (u32, u16, u16),
     ) -> Result<Option<(SegmentHeader, bool)>, Error> {
-        let at = |error| Error::Disk { path: path.to_owned(), error };
+        let at = Error::at(path);
         let block = file.read_at(0, SEGMENT_HEADER_BYTES).await.map_err(at)?;
         let error = match SegmentHeader::decode(block.as_slice()) {
             Ok(header) => return Ok(Some((header, false))),
@@ -101,7 +81,9 @@ impl<D: Disk> LogScanner<'_, D> {
         let found = self.sequence_of_frames(file, bytes).await.map_err(at)?;
         let found = found.filter(|(_, is_followed)| *is_followed || error != SegmentError::Empty);
         if let Some((sequence, _)) = found {
-            return Ok(Some((self.header_from_frames(owner, instance, sequence, bytes), true)));
+            let (layout, core, cores) = owner;
+            let identity = SegmentIdentity { layout, core, cores, ..self.wal.identity };
+            return Ok(Some((identity.header(sequence, bytes, instance), true)));
         }
         // An interrupted allocation leaves zeros or a truncated file.
         if !matches!(error, SegmentError::Empty | SegmentError::Truncated { .. }) {
@@ -116,13 +98,7 @@ impl<D: Disk> LogScanner<'_, D> {
     /// log.
     async fn sequence_of_frames(&self, file: &D::File, bytes: u64) -> Result<Option<(u64, bool)>, DiskError> {
         let mut all = AlignedBuffer::with_capacity(usize::try_from(bytes).expect("segments fit memory"));
-        while (all.len() as u64) < bytes {
-            let part = file.read_at(all.len() as u64, self.config.limits.recovery_read_bytes).await?;
-            if part.is_empty() {
-                break;
-            }
-            all.extend_from_slice(part.as_slice());
-        }
+        self.read_segment(file, bytes, &mut all).await?;
         let (mut offset, mut sequence) = (SEGMENT_HEADER_BYTES, None);
         for number in 0.. {
             let Some(frame) = all.as_slice().get(offset..) else { break };
@@ -140,6 +116,23 @@ impl<D: Disk> LogScanner<'_, D> {
         Ok(None)
     }
 
+    /// Reads a segment of `length` bytes into the empty buffer `out`; fewer bytes if its file is shorter.
+    pub(super) async fn read_segment(
+        &self,
+        file: &D::File,
+        length: u64,
+        out: &mut AlignedBuffer,
+    ) -> Result<(), DiskError> {
+        while (out.len() as u64) < length {
+            let part = file.read_at(out.len() as u64, self.config.limits.recovery_read_bytes).await?;
+            if part.is_empty() {
+                break;
+            }
+            out.extend_from_slice(part.as_slice());
+        }
+        Ok(())
+    }
+
     pub(super) async fn discard(&self, path: &str) {
         if let Err(error) = self.disk.remove(path).await {
             tracing::warn!(core = self.config.core, segment = %path, %error, "an empty log segment cannot be removed");
@@ -147,7 +140,7 @@ impl<D: Disk> LogScanner<'_, D> {
     }
 
     /// Keeps some segments that hold nothing as spares, and removes the others.
-    pub(super) async fn reuse(&mut self, instance: u8, files: VecDeque<u16>) -> Result<(), Error> {
+    pub(super) async fn reuse(&mut self, instance: u8, files: Vec<u16>) {
         for file in files {
             // Its frames would be written over, or go with the file.
             assert_eq!(self.wal.segments.get(file).written, 0, "a segment whose frames count is kept");
@@ -164,7 +157,6 @@ impl<D: Disk> LogScanner<'_, D> {
                 self.discard(&path).await;
             }
         }
-        Ok(())
     }
 }
 

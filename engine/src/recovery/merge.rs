@@ -15,7 +15,7 @@ use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::hints::target_of;
 use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
-use crate::index::{Entry, Flags, IndexHash, Place, size_class};
+use crate::index::{Entry, IndexHash, Place, size_class};
 use crate::storage::gained;
 
 /// The latest purge time of a record's versions; `u64::MAX` if any has none.
@@ -39,7 +39,7 @@ impl<D: Disk> Engine<D> {
         );
         assert_eq!(self.wal.segments.get(scanned.file).written, 0, "a segment is merged once");
         let handle = self.wal.segments.get(scanned.file).file.clone();
-        handle.sync().await.map_err(|error| Error::Disk { path: path.clone(), error })?;
+        handle.sync().await.map_err(Error::at(&path))?;
         let segment = self.wal.segments.get_mut(scanned.file);
         segment.written = scanned.end as u64;
         segment.begin_use();
@@ -122,12 +122,12 @@ impl<D: Disk> Engine<D> {
                 // A copy of the same state. Prefer the tombstone that an expired value became, and one complete record
                 // to several partial ones.
                 Relation::Same if view.is_tombstone && !old.is_tombstone() => {}
-                Relation::Same if self.recovery.unmerged.has(partition, hash) => {}
+                Relation::Same if self.recovery.unmerged.contains_key(&(partition, hash)) => {}
                 // The later record may be the repair of a damaged one.
                 Relation::Same if old.place.is_cold() && view.is_tombstone == old.is_tombstone() => {}
                 Relation::Same => return,
             }
-            self.recovery.unmerged.remove(partition, hash);
+            self.recovery.unmerged.remove(&(partition, hash));
         }
         self.enter(partition, view, place, bytes);
         if hides {
@@ -162,18 +162,13 @@ impl<D: Disk> Engine<D> {
     /// Drops entries that a FLUSHALL has deleted, in those partitions that its core owned.
     pub(super) fn apply_flush_marker_at_start(&mut self, clock: Clock, partitions: impl Iterator<Item = u16>) {
         for partition in partitions {
-            let (mut dropped, mut left): (Vec<IndexHash>, Vec<Entry>) = (Vec::new(), Vec::new());
-            self.keydir.index.retain(partition, |entry| {
+            let mut left: Vec<Entry> = Vec::new();
+            self.keydir.retain(partition, |entry| {
                 let keep = entry.clock > clock;
                 if keep && entry.has_siblings() {
                     left.push(*entry);
-                } else if !keep && entry.flags.contains(Flags::EXTRA) {
-                    dropped.push(entry.hash);
                 }
                 keep
-            });
-            dropped.into_iter().for_each(|hash| {
-                assert!(self.keydir.side.remove(partition, hash), "an entry with the flag has a row");
             });
             // Some siblings may be older than the rest.
             left.into_iter().for_each(|entry| self.drop_siblings_below_marker(partition, &entry, clock));
@@ -207,29 +202,23 @@ impl<D: Disk> Engine<D> {
         }
         self.drop_hints_below_watermark();
         self.keydir.build_trees();
-        self.expire_all();
-    }
-
-    fn expire_all(&mut self) {
-        let mut due = Vec::new();
-        self.keydir.side.due(self.config.now_unix_ms, usize::MAX / 2, &mut due);
-        due.into_iter().for_each(|(partition, hash)| self.expire(partition, hash));
+        self.expire_due(usize::MAX / 2);
         self.counts.expired = 0;
     }
 
     /// Reads and merges the segments of one instance, given in the order of their sequences.
     pub(super) async fn recover_instance(
         &mut self,
-        files: Vec<(u16, SegmentHeader)>,
+        files: &[(u16, SegmentHeader)],
         log_tail: u64,
     ) -> Result<Tip, Error> {
-        self.log_scanner().report_damaged_files(&files, log_tail);
+        self.log_scanner().report_damaged_files(files, log_tail);
         let mut tip = Tip { log_tail, ..Tip::default() };
         let mut before: Option<Scanned> = None;
         // The first segment after `before` that has no good frame.
         let mut empty: Option<(u16, u64)> = None;
         let mut is_torn = false;
-        for (file, header) in files {
+        for &(file, header) in files {
             assert!(
                 before.as_ref().is_none_or(|before| before.header.sequence <= header.sequence),
                 "files are in order"

@@ -52,8 +52,8 @@ impl<D: Disk> Engine<D> {
             // A FLUSHALL marker deletes only its own core's records.
             let marker = self.flush_all.marker.take();
             for instance in [SMALL, LARGE] {
-                let files = found.iter().filter(|(_, header)| header.instance == instance).copied().collect();
-                self.recover_instance(files, tail_of(&tails, core, instance)).await?;
+                let files: Vec<_> = found.iter().filter(|(_, header)| header.instance == instance).copied().collect();
+                self.recover_instance(&files, tail_of(&tails, core, instance)).await?;
             }
             if let Some((clock, _)) = self.flush_all.marker.take() {
                 let partitions = &owned[usize::from(core)];
@@ -215,8 +215,7 @@ impl<D: Disk> Engine<D> {
     async fn hint_watermark_of(&mut self, layout: u32, core: u16) -> Result<Clock, Error> {
         let directory = log_directory(layout, core);
         let watermark = StoredWatermark::read(&self.disk, &directory).await;
-        let watermark =
-            watermark.map(StoredWatermark::clock).map_err(|error| Error::Disk { path: directory, error })?;
+        let watermark = watermark.map(StoredWatermark::clock).map_err(Error::at(&directory))?;
         // A GC horizon may be this high, and new dots must be above it.
         self.dots.clock.observe(watermark);
         Ok(watermark)
@@ -260,8 +259,7 @@ impl<D: Disk> Engine<D> {
             while at < end {
                 let needed = peek_total_bytes(&held).unwrap_or(usize::MAX);
                 if held.len() < needed && read_to < end {
-                    let part = found.file.read_at(read_to, step).await;
-                    let part = part.map_err(|error| Error::Disk { path: path.clone(), error })?;
+                    let part = found.file.read_at(read_to, step).await.map_err(Error::at(&path))?;
                     read_to = if part.is_empty() { end } else { read_to + part.len() as u64 };
                     held.extend_from_slice(part.as_slice());
                     continue;

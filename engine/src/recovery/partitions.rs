@@ -84,27 +84,17 @@ impl<D: Disk> Engine<D> {
             join::all(reading.collect())
         };
         // While one batch is merged the next one is read.
-        let mut batches = partitions.chunks(SIDE_BY_SIDE);
-        let mut batch = batches.next();
-        let mut found = match batch {
-            Some(first) => read(first).await,
-            None => Vec::new(),
-        };
+        let mut batches = partitions.chunks(SIDE_BY_SIDE).peekable();
+        let mut found = read(batches.peek().copied().unwrap_or_default()).await;
         let mut kept = Vec::new();
-        while let Some(merging) = batch {
-            batch = batches.next();
-            let reading = async {
-                match batch {
-                    Some(next) => read(next).await,
-                    None => Vec::new(),
-                }
-            };
+        while let Some(merging) = batches.next() {
+            let reading = read(batches.peek().copied().unwrap_or_default());
             let (next, merged) = join::both(reading, self.recover_batch(merging, found, &mut kept)).await;
             merged?;
             found = next;
         }
         // Accepted files are synced before they are served. Sequential syncs would take a second per thousand files.
-        self.disk.sync_many(kept).await.map_err(|error| Error::Disk { path: DIRECTORY.to_owned(), error })
+        self.disk.sync_many(kept).await.map_err(Error::at(DIRECTORY))
     }
 
     async fn recover_batch(
@@ -148,8 +138,7 @@ impl<D: Disk> Engine<D> {
     }
 
     pub(super) async fn list(&self, directory: &str) -> Result<Vec<String>, Error> {
-        let names = self.disk.list(directory).await;
-        names.map_err(|error| Error::Disk { path: directory.to_owned(), error })
+        self.disk.list(directory).await.map_err(Error::at(directory))
     }
 
     async fn recover_partition(
@@ -204,7 +193,7 @@ impl<D: Disk> Engine<D> {
         let mut removed = false;
         for (number, found) in files.into_iter().enumerate() {
             let FoundFile { file, path, number: file_number, node, bytes, .. } = found;
-            let at = |error| Error::Disk { path: path.clone(), error };
+            let at = Error::at(&path);
             self.partition_files.set_mut(partition).note_number(file_number);
             let end = runs.iter().filter(|(file, _)| *file == number).map(|(_, run)| run.trailer.end()).max();
             let Some(end) = end else {
@@ -224,8 +213,7 @@ impl<D: Disk> Engine<D> {
         if removed {
             let is_hints = self.partitions.is_hints(partition);
             let directory = if is_hints { self.config.directory() } else { DIRECTORY.to_owned() };
-            let synced = self.disk.sync_directory(&directory).await;
-            synced.map_err(|error| Error::Disk { path: directory, error })?;
+            self.disk.sync_directory(&directory).await.map_err(Error::at(&directory))?;
         }
         Ok(places)
     }

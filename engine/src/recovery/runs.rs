@@ -6,7 +6,7 @@
 //! Invariant: this module only reads; every returned run has a verified footer, or one rebuilt from verified records.
 
 use crate::disk::buffer::AlignedBuffer;
-use crate::disk::{Disk, DiskError, File, OpenMode};
+use crate::disk::{Disk, File, OpenMode};
 use crate::format::frame::BLOCK_BYTES;
 use crate::format::record::RecordRef;
 use crate::format::sealed_run::{
@@ -88,8 +88,8 @@ pub(super) async fn read_runs<D: Disk>(
     records_step: usize,
     is_interrupted: impl Fn(&Trailer) -> bool,
 ) -> Result<FoundFile<D::File>, Error> {
-    let file = disk.open(&path, OpenMode::Prepare).await.map_err(|error| at(&path, error))?;
-    let bytes = file.size().await.map_err(|error| at(&path, error))?;
+    let file = disk.open(&path, OpenMode::Prepare).await.map_err(Error::at(&path))?;
+    let bytes = file.size().await.map_err(Error::at(&path))?;
     let header =
         PartitionFileHeader { cluster_id: owner.cluster_id, node: owner.node, number, partition: owner.partition };
     let found = FoundFile {
@@ -121,11 +121,7 @@ impl<F: File> RunSearch<F> {
         let block = self.read(0, BLOCK.min(self.found.bytes & !(BLOCK - 1))).await?;
         match PartitionFileHeader::decode(block.as_slice()) {
             Ok(header) => {
-                let Owner { cluster_id, partition, .. } =
-                    Owner { cluster_id: header.cluster_id, node: header.node, partition: header.partition };
-                if (cluster_id, partition, header.number)
-                    != (self.header.cluster_id, self.header.partition, self.header.number)
-                {
+                if !self.is_ours(&header) {
                     return Err(Error::PartitionFile { path: self.found.path.clone(), error: RunError::Foreign });
                 }
                 (self.header.node, self.found.node) = (header.node, header.node);
@@ -189,7 +185,9 @@ impl<F: File> RunSearch<F> {
                 let offset = block * BLOCK;
                 let from = usize::try_from(offset - start).expect("a window fits memory");
                 match Trailer::decode(window.as_slice().get(from..).unwrap_or_default(), offset) {
-                    Ok(trailer) if self.is_ours(&trailer) => return Ok((Some((trailer, start, window)), damaged_end)),
+                    Ok(trailer) if self.is_ours(&trailer.file) => {
+                        return Ok((Some((trailer, start, window)), damaged_end));
+                    }
                     Err(error @ RunError::Newer { .. }) => {
                         return Err(Error::PartitionFile { path: self.found.path.clone(), error });
                     }
@@ -202,8 +200,8 @@ impl<F: File> RunSearch<F> {
         Ok((None, damaged_end))
     }
 
-    fn is_ours(&self, trailer: &Trailer) -> bool {
-        let (file, header) = (&trailer.file, &self.header);
+    fn is_ours(&self, file: &PartitionFileHeader) -> bool {
+        let header = &self.header;
         (file.cluster_id, file.number, file.partition) == (header.cluster_id, header.number, header.partition)
     }
 
@@ -327,10 +325,6 @@ impl<F: File> RunSearch<F> {
         if bytes == 0 {
             return Ok(AlignedBuffer::default());
         }
-        self.found.file.read_at(offset, bytes).await.map_err(|error| at(&self.found.path, error))
+        self.found.file.read_at(offset, bytes).await.map_err(Error::at(&self.found.path))
     }
-}
-
-fn at(path: &str, error: DiskError) -> Error {
-    Error::Disk { path: path.to_owned(), error }
 }

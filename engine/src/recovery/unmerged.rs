@@ -30,30 +30,7 @@ use crate::write::oldest_clock;
 type RecordLocation = (Place, usize);
 
 /// The unmerged keys, and the locations of the records that hold parts of their state.
-#[derive(Debug, Default)]
-pub(crate) struct UnmergedKeys {
-    keys: BTreeMap<(u16, IndexHash), Vec<RecordLocation>>,
-}
-
-impl UnmergedKeys {
-    /// Whether a key is unmerged.
-    pub(super) fn has(&self, partition: u16, hash: IndexHash) -> bool {
-        self.keys.contains_key(&(partition, hash))
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.keys.is_empty()
-    }
-
-    /// Removes a key once one of its records includes all the others.
-    pub(super) fn remove(&mut self, partition: u16, hash: IndexHash) {
-        self.keys.remove(&(partition, hash));
-    }
-
-    fn note(&mut self, partition: u16, hash: IndexHash, first: RecordLocation, next: Option<RecordLocation>) {
-        self.keys.entry((partition, hash)).or_insert_with(|| vec![first]).extend(next);
-    }
-}
+pub(crate) type UnmergedKeys = BTreeMap<(u16, IndexHash), Vec<RecordLocation>>;
 
 impl<D: Disk> Engine<D> {
     /// Merges a record into an entry that is concurrent with it.
@@ -61,7 +38,7 @@ impl<D: Disk> Engine<D> {
         let old_place = (old.place, class_bytes(old.size_class));
         let mut merged = self.keydir.versions_of_entry(partition, old);
         merged.merge(&view.versions());
-        self.recovery.unmerged.note(partition, old.hash, old_place, Some(found));
+        self.recovery.unmerged.entry((partition, old.hash)).or_insert_with(|| vec![old_place]).push(found);
         // A tombstone does not record its key's database.
         let database = view.database.max(self.keydir.database_of(partition, old));
         self.enter_versions(partition, (view.hash, database), &merged, found);
@@ -76,8 +53,8 @@ impl<D: Disk> Engine<D> {
         }
         versions.apply_flush_all(marker);
         let found = (entry.place, class_bytes(entry.size_class));
-        self.recovery.unmerged.note(partition, entry.hash, found, None);
-        let hash = u128::from(entry.hash.high) << 64 | u128::from(entry.hash.low) << 56;
+        self.recovery.unmerged.entry((partition, entry.hash)).or_insert_with(|| vec![found]);
+        let hash = entry.hash.widen();
         self.enter_versions(partition, (hash, self.keydir.database_of(partition, entry)), &versions, found);
     }
 
@@ -106,7 +83,7 @@ impl<D: Disk> Engine<D> {
     /// Joins the records of every unmerged key. With `moves` (a migration), the key is first removed from the index,
     /// because its records are in logs that will be deleted.
     pub(super) async fn merge_unmerged(&mut self, moves: bool) -> Result<(), Error> {
-        let keys = std::mem::take(&mut self.recovery.unmerged.keys);
+        let keys = std::mem::take(&mut self.recovery.unmerged);
         if keys.is_empty() {
             return Ok(());
         }
@@ -184,7 +161,7 @@ impl<D: Disk> Engine<D> {
         while start + (read.len() as u64) < end {
             let at = start + read.len() as u64;
             let step = usize::try_from(end - at).unwrap_or(usize::MAX).min(self.config.limits.recovery_read_bytes);
-            let part = file.read_at(at, step).await.map_err(|error| Error::Disk { path: path.clone(), error })?;
+            let part = file.read_at(at, step).await.map_err(Error::at(&path))?;
             if part.is_empty() {
                 break;
             }
@@ -215,19 +192,11 @@ impl<D: Disk> Engine<D> {
         let (_, path, _) = self.file_of(partition, place);
         self.recovery.report.corruption.push(Corruption { path, offset: place.offset(), what });
         self.partition_files.set_mut(partition).damaged = true;
-        if moves {
+        if !moves {
+            self.update_entry(partition, entry, |entry| entry.place = place);
+        } else if place.is_cold() {
             // A record in an old log is copied from the entry's place; one in a partition file is not counted yet.
-            let update = |entry: &mut Entry| entry.place = place;
-            self.keydir.index.update(partition, entry.hash, |entry| {
-                if place.is_cold() {
-                    update(entry)
-                }
-            });
-            return;
+            self.keydir.index.update(partition, entry.hash, |entry| entry.place = place);
         }
-        self.lost(partition, entry);
-        let moved =
-            self.keydir.index.update(partition, entry.hash, |entry| entry.place = place).expect("the key is indexed");
-        self.gained(partition, &moved);
     }
 }

@@ -75,7 +75,7 @@ impl<D: Disk> Engine<D> {
     /// The hashes (upper 72 bits) of a partition's keys with damaged records, ascending from `from`.
     pub fn damaged_keys(&self, partition: u16, from: u128) -> impl Iterator<Item = u128> {
         let range = (partition, IndexHash::of(from))..=(partition, IndexHash::of(u128::MAX));
-        self.damage.records.range(range).map(|((_, hash), _)| u128::from(hash.high) << 64 | u128::from(hash.low) << 56)
+        self.damage.records.range(range).map(|((_, hash), _)| hash.widen())
     }
 
     /// Allows a compaction to replace a partition's damaged files: the caller knows that no operator needs them. Does

@@ -26,7 +26,7 @@ use crate::format::record::{self, Kind, RecordFields};
 use crate::index::versions::Versions;
 use crate::index::{Entry, IndexHash, Place};
 use crate::log::instance::Commit;
-use crate::read::Stored;
+use crate::read::siblings_of;
 use crate::write::KeyPresence;
 use crate::write::waiting_merges::WaitingMerge;
 use crate::{MergeTicket, ReadPlan, Record, Refusal};
@@ -89,8 +89,7 @@ impl<D: Disk> Engine<D> {
     #[inline]
     pub fn has_only(&self, key: &Key<'_>, dot: Dot) -> bool {
         let is_it = |entry: Entry| {
-            let actor = || self.keydir.version_of(key.partition, &entry).0;
-            !entry.has_siblings() && !entry.is_gone() && entry.clock == dot.clock && actor() == dot.actor
+            !entry.has_siblings() && !entry.is_gone() && self.keydir.dot_of(key.partition, &entry) == dot
         };
         let is_settled = self.pending.get(key.hash).is_none() && !self.waiting_merges.is_waiting(key.hash);
         let has_only = is_settled
@@ -160,10 +159,9 @@ impl<D: Disk> Engine<D> {
     fn go_on(&mut self, ticket: MergeTicket, fetched: Option<&Rc<Record>>, now_ms: u64) -> Result<Merge, Refusal> {
         let waiting = self.waiting_merges.remove(ticket);
         let tried = self.try_merge(&waiting.key(), &waiting.object(), fetched, now_ms);
-        if let Ok(MergeAttempt::Done(merged)) = tried {
-            return Ok(Merge::Done(merged));
+        if !matches!(tried, Ok(MergeAttempt::Done(_))) {
+            self.waiting_merges.insert(ticket, waiting);
         }
-        self.waiting_merges.insert(ticket, waiting);
         tried.map(|tried| match tried {
             MergeAttempt::Done(merged) => Merge::Done(merged),
             MergeAttempt::NeedsRead(plan) => Merge::NeedsRead { ticket, plan },
@@ -256,10 +254,7 @@ impl<D: Disk> Engine<D> {
         let live = merged.siblings.iter().filter(|version| !version.deletes).map(|version| version.dot);
         let wanted: SmallVec<[Dot; 2]> = live.filter(missing).collect();
         let core = self.config.core;
-        let record = match self.stored_record((key.partition, key.hash), &wanted, fetched) {
-            Stored::Here(record) => record,
-            Stored::OnDisk(plan) => return Err(plan),
-        };
+        let record = self.stored_record((key.partition, key.hash), &wanted, fetched)?;
         if record.key() != key.bytes {
             // Otherwise the key's own state would be taken for another key's, and dropped.
             assert!(IndexHash::of(record.hash()) == IndexHash::of(key.hash), "the index names the record of this hash");
@@ -267,17 +262,8 @@ impl<D: Disk> Engine<D> {
             self.counts.hash_collisions += 1;
             return Ok(None);
         }
-        let siblings: SmallVec<[SiblingRef<'_>; 4]> = merged
-            .siblings
-            .iter()
-            .map(|version| {
-                let dot = version.dot;
-                let stored = || record.siblings().find(|sibling| sibling.dot == dot && sibling.value.is_some());
-                let found = value_in(object, dot).or_else(stored).filter(|_| !version.deletes);
-                assert!(version.deletes || found.is_some(), "a record of the key has the values of all live dots");
-                found.unwrap_or(version.tombstone())
-            })
-            .collect();
+        let stored = |dot| record.siblings().find(|sibling| sibling.dot == dot && sibling.value.is_some());
+        let siblings = siblings_of(merged, |dot| value_in(object, dot).or_else(|| stored(dot)));
         let mut joined = Vec::new();
         encode_object(&merged.context, siblings, &mut joined);
         Ok(Some(joined))
@@ -291,15 +277,7 @@ impl<D: Disk> Engine<D> {
         source: &ObjectView<'_>,
         counted: &KeyPresence,
     ) -> Result<Option<Commit>, Refusal> {
-        let siblings: SmallVec<[SiblingRef<'_>; 4]> = merged
-            .siblings
-            .iter()
-            .map(|version| {
-                let found = value_in(source, version.dot).filter(|_| !version.deletes);
-                assert!(version.deletes || found.is_some(), "a live value is not written as a delete");
-                found.unwrap_or(version.tombstone())
-            })
-            .collect();
+        let siblings = siblings_of(merged, |dot| value_in(source, dot));
         let mut body = Vec::new();
         let fields = fields_of(key, &siblings, &merged.context, &mut body);
         let bytes = self.check_length(&fields)?;
@@ -332,20 +310,8 @@ pub(crate) fn fields_of<'a>(
     context: &'a Context,
     body: &'a mut Vec<u8>,
 ) -> RecordFields<'a> {
-    let fields = RecordFields {
-        dot: siblings.last().map_or_else(|| highest_dot(context), |latest| latest.dot),
-        hash: key.hash,
-        partition: key.partition,
-        partition_incarnation: 0,
-        kind: Kind::Siblings,
-        floor: context.floor(),
-        expires_at_ms: 0,
-        context: &[],
-        value_dot: None,
-        ends_at_ms: 0,
-        key: key.bytes,
-        value: &[],
-    };
+    let dot = siblings.last().map_or_else(|| highest_dot(context), |latest| latest.dot);
+    let fields = RecordFields::bare(key, Kind::Siblings, dot, context.floor());
     if let [only] = siblings {
         let kind = if only.value.is_some() { Kind::Value } else { Kind::Tombstone };
         let (expires_at_ms, value) = (only.expires_at_ms, only.value.unwrap_or_default());
@@ -364,9 +330,7 @@ pub fn object_record(key: &Key<'_>, object: &ObjectView<'_>) -> Option<Vec<u8>> 
     if key.bytes.len() > record::KEY_BYTES_MAX || fields.value.len() > record::VALUE_BYTES_MAX {
         return None;
     }
-    let mut bytes = vec![0; record::encoded_bytes(&fields)];
-    record::encode(&fields, &mut bytes);
-    Some(bytes)
+    Some(record::to_vec(&fields))
 }
 
 /// The dot of a record without siblings: the largest that its context covers.
