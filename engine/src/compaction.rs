@@ -188,13 +188,6 @@ pub(crate) fn weight(records: usize, bytes: usize) -> usize {
     records + bytes / 512
 }
 
-impl<D: Disk> Engine<D> {
-    /// The [`weight`] that a compaction may process per event-loop iteration.
-    fn step_weight(&self) -> usize {
-        self.config.limits.compaction_step_weight.max(STEP_PER_COMMIT * self.pacing.commit_weight)
-    }
-}
-
 impl<F> Compaction<F> {
     /// Memory in use.
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -221,6 +214,11 @@ impl<F> Compaction<F> {
 }
 
 impl<D: Disk> Engine<D> {
+    /// The [`weight`] that a compaction may process per event-loop iteration.
+    fn step_weight(&self) -> usize {
+        self.config.limits.compaction_step_weight.max(STEP_PER_COMMIT * self.pacing.commit_weight)
+    }
+
     /// Starts the running compaction's next step, if the rate limit allows it.
     pub(crate) fn continue_compaction(&mut self) {
         let Some(mut job) = self.compaction.take() else { return };
@@ -237,8 +235,8 @@ impl<D: Disk> Engine<D> {
             CompactionStage::Searching => Some(self.search_step(&mut job)),
             CompactionStage::Reading => Some(self.read_step(&mut job)),
             CompactionStage::Sealing => Some(self.seal_step(&mut job)),
-            CompactionStage::Syncing => Some(self.sync_step(&mut job)),
-            CompactionStage::Trailers => Some(self.trailer_step(&mut job)),
+            CompactionStage::Syncing => Some(job.sync_step(self.partition_directories())),
+            CompactionStage::Trailers => Some(job.trailer_step()),
             CompactionStage::Moving => Some(self.move_step(&mut job)),
             CompactionStage::Releasing => {
                 self.release_step(&mut job).inspect(|_| job.stage = CompactionStage::Removing)
@@ -307,7 +305,7 @@ impl<D: Disk> Engine<D> {
                 CompactionStage::Trailers
             }
             CompactionStage::Syncing | CompactionStage::Trailers => {
-                self.adopt_runs(job);
+                job.adopt_runs(&mut self.partition_files);
                 CompactionStage::Moving
             }
             CompactionStage::Moving if job.sealed.is_empty() => CompactionStage::Releasing,

@@ -130,7 +130,7 @@ impl<D: Disk> Engine<D> {
         Self {
             disk,
             dots: DotGenerator::new(&config),
-            hints: Hints::default(),
+            hints: Hints::new(config.hints_from),
             keydir: KeyDirectory::new(&partitions),
             gc: GcState::new(&partitions),
             caches: ReadCaches::new(cache_bytes, config.limits.resident_bytes_max),

@@ -5,17 +5,19 @@ pub(crate) mod hint_watermark;
 pub(crate) mod horizon;
 pub(crate) mod purge;
 
-use annulus_object::{ObjectView, SiblingRef, encode_object};
+use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
 
 use crate::format::record::RecordRef;
 use crate::gc::context_pruning::PrunableContexts;
 use crate::gc::hint_watermark::HintWatermark;
-use crate::gc::horizon::GcHorizons;
 use crate::partitions::Partitions;
 
 /// The clocks and times up to which a core may purge, and the work that is due.
 pub(crate) struct GcState {
-    horizons: GcHorizons,
+    /// Gives a data partition's slot in `horizons` and `contexts`.
+    partitions: Partitions,
+    /// The GC horizons of the core's data partitions.
+    horizons: Vec<Clock>,
     pub(crate) contexts: PrunableContexts,
     pub(crate) hint_watermark: HintWatermark,
     /// Times up to this one have passed on all nodes; 0 while unknown.
@@ -27,12 +29,22 @@ pub(crate) struct GcState {
 impl GcState {
     pub(crate) fn new(partitions: &Partitions) -> Self {
         Self {
-            horizons: GcHorizons::new(partitions),
+            partitions: partitions.clone(),
+            horizons: vec![Clock::ZERO; partitions.owned().len()],
             contexts: PrunableContexts::new(partitions),
             hint_watermark: HintWatermark::default(),
             passed_ms: 0,
             expiries_left: 0,
         }
+    }
+
+    #[inline]
+    fn horizon(&self, partition: u16) -> Clock {
+        self.horizons[self.partitions.slot(partition)]
+    }
+
+    pub(crate) fn set_horizon(&mut self, partition: u16, horizon: Clock) {
+        self.horizons[self.partitions.slot(partition)] = horizon;
     }
 
     /// The object without the siblings whose purge time has passed. `None` if no sibling remains.

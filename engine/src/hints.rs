@@ -29,7 +29,7 @@ use crate::Record;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
 use crate::index::IndexHash;
-use crate::log::instance::Commit;
+use crate::log::instance::{Commit, LogInstance};
 use crate::partition_files::{DIRECTORY, hints_path, partition_path};
 use crate::read::ObjectFound;
 use crate::recovery::MovedHint;
@@ -43,13 +43,10 @@ const HASH_SHIFT: u32 = PARTITION_SHIFT + PARTITION_BITS;
 /// The nodes that this core keeps hints for.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
-    /// The target of each hint slot; `None` if the slot is free.
-    targets: Vec<Option<u64>>,
+    /// The first hint partition; the others follow in the order of `slots`.
+    first: u16,
+    slots: Vec<HintSlot>,
     by_target: BTreeMap<u64, u16>,
-    /// Keys that pending writes add, by slot.
-    added: Vec<u64>,
-    /// Per slot: the oldest version of any hint since the partition was last empty.
-    oldest: Vec<Clock>,
     /// Hints dropped while log writes were in flight, with each instance's first commit after the drop. Nothing is
     /// stored under such a name until all earlier commits have ended.
     dropped: BTreeMap<u128, [u64; 2]>,
@@ -57,6 +54,17 @@ pub(crate) struct Hints {
     pub(crate) moved: BTreeMap<u128, MovedHint>,
     /// Bytes of the records that `moved` was built from.
     pub(crate) moved_bytes: usize,
+}
+
+/// The state of one hint partition.
+#[derive(Debug)]
+pub(crate) struct HintSlot {
+    /// `None` if the partition is free.
+    target: Option<u64>,
+    /// Keys that pending writes add.
+    added: u64,
+    /// The oldest version of any hint since the partition was last empty.
+    pub(crate) oldest: Clock,
 }
 
 /// The name of a hint.
@@ -89,27 +97,18 @@ impl<D: Disk> Engine<D> {
         if let Some(partition) = self.hint_partition(target) {
             return Some(partition);
         }
-        let free = self.hints.targets.iter().position(Option::is_none);
-        if free.is_none() && self.hints.targets.len() >= self.config.limits.hint_partitions_max {
+        let free = self.partitions.hints().zip(&self.hints.slots).find(|(_, slot)| slot.target.is_none());
+        if free.is_none() && self.hints.slots.len() >= self.config.limits.hint_partitions_max {
             return None;
         }
-        let partition = match free {
-            Some(slot) => self.partitions.hints().start + u16::try_from(slot).expect("partitions are counted in u16"),
-            None => self.grow_hints()?,
-        };
-        self.name_hints(partition, target);
+        let partition = free.map(|(partition, _)| partition).or_else(|| self.grow_hints())?;
+        self.hints.assign(partition, target);
         Some(partition)
     }
 
     /// The hint partition of a node.
     pub fn hint_partition(&self, target: u64) -> Option<u16> {
         self.hints.by_target.get(&target).copied()
-    }
-
-    /// The name of the hint with this index hash; `None` in a data partition.
-    pub(crate) fn name_of_hint(&self, partition: u16, hash: IndexHash) -> Option<u128> {
-        let target = self.partitions.is_hints(partition).then(|| self.hints.targets[self.hint_slot(partition)])?;
-        Some(name_in_index(hash, target.expect("a partition with hints has a target")))
     }
 
     /// The nodes for which this core has hints, ascending, with the number of hints.
@@ -121,7 +120,7 @@ impl<D: Disk> Engine<D> {
     /// Number of hints for a node, including those that are not yet durable.
     pub fn hint_count(&self, target: u64) -> u64 {
         let Some(partition) = self.hint_partition(target) else { return 0 };
-        self.keydir.index.len_in(partition) as u64 + self.hints.added[self.hint_slot(partition)]
+        self.keydir.index.len_in(partition) as u64 + self.hints.slot(partition).map_or(0, |slot| slot.added)
     }
 
     /// The key under which `key`'s hint for a node is stored, for [`Engine::versions`], [`Engine::merge`] and other
@@ -216,35 +215,13 @@ impl<D: Disk> Engine<D> {
         true
     }
 
-    /// Stops tracking dropped hints once no older write is in flight.
-    pub(crate) fn prune_dropped_hints(&mut self) {
-        if !self.hints.dropped.is_empty() {
-            let logs = &self.wal.instances;
-            let is_open = |first: &[u64; 2]| !logs.iter().zip(first).all(|(log, first)| log.is_durable_before(*first));
-            self.hints.dropped.retain(|_, first| is_open(first));
-        }
-    }
-
-    fn hint_slot(&self, partition: u16) -> usize {
-        usize::from(partition - self.partitions.hints().start)
-    }
-
     /// Adds a hint partition without a target.
     fn grow_hints(&mut self) -> Option<u16> {
         let partition = self.partitions.add_hints()?;
         self.keydir.add_hints();
         self.partition_files.add_hints();
-        self.hints.targets.push(None);
-        self.hints.added.push(0);
-        self.hints.oldest.push(Clock::MAX);
+        self.hints.slots.push(HintSlot { target: None, added: 0, oldest: Clock::MAX });
         Some(partition)
-    }
-
-    fn name_hints(&mut self, partition: u16, target: u64) {
-        let slot = self.hint_slot(partition);
-        let known = self.hints.targets[slot].replace(target);
-        let other = self.hints.by_target.insert(target, partition);
-        assert!(known.is_none() && other.is_none(), "a partition for hints has one target, and a target one partition");
     }
 
     /// Sets a hint partition's target from a file or record on disk. Returns false on a conflict with an earlier one.
@@ -254,69 +231,85 @@ impl<D: Disk> Engine<D> {
                 return false;
             }
         }
-        let known = self.hints.targets[self.hint_slot(partition)];
+        let known = self.hints.slot(partition).and_then(|slot| slot.target);
         match (known, self.hint_partition(target)) {
-            (None, None) => self.name_hints(partition, target),
+            (None, None) => self.hints.assign(partition, target),
             (Some(known), Some(other)) if (known, other) == (target, partition) => {}
             _ => return false,
         }
         true
     }
 
-    /// Records the oldest version of a hint that enters the index.
-    pub(crate) fn note_oldest_hint(&mut self, partition: u16, oldest: Clock) {
-        let slot = self.hint_slot(partition);
-        let known = &mut self.hints.oldest[slot];
-        *known = oldest.min(*known);
-    }
-
-    /// The oldest version of any hint since the partition was last empty.
-    pub(crate) fn oldest_hint_since_none(&self, partition: u16) -> Clock {
-        self.hints.oldest[self.hint_slot(partition)]
-    }
-
-    /// Called when the partition has no hints.
-    pub(crate) fn reset_oldest_hint(&mut self, partition: u16) {
-        let slot = self.hint_slot(partition);
-        self.hints.oldest[slot] = Clock::MAX;
-    }
-
-    /// Counts a hint that a pending write adds, or uncounts it (`adds` false) when the write has become durable.
-    pub(crate) fn note_added_hint(&mut self, partition: u16, adds: bool) {
-        if self.partitions.is_hints(partition) {
-            let slot = self.hint_slot(partition);
-            let added = &mut self.hints.added[slot];
-            *added = if adds { *added + 1 } else { added.saturating_sub(1) };
-        }
-    }
-
     /// Recounts the hints that pending writes add.
     pub(crate) fn recount_hints(&mut self) {
-        self.hints.added.fill(0);
+        self.hints.slots.iter_mut().for_each(|slot| slot.added = 0);
         let hints = self.pending.iter().filter(|(_, write)| self.partitions.is_hints(write.partition));
         let new = hints.filter(|(hash, write)| self.keydir.index.get(write.partition, IndexHash::of(*hash)).is_none());
-        let slots: Vec<usize> = new.map(|(_, write)| self.hint_slot(write.partition)).collect();
-        slots.into_iter().for_each(|slot| self.hints.added[slot] += 1);
+        new.for_each(|(_, write)| self.hints.note_added(write.partition, true));
     }
 
     /// The path of a partition's file.
     pub(crate) fn partition_file_path(&self, partition: u16, number: u64) -> String {
-        if !self.partitions.is_hints(partition) {
-            return partition_path(partition, number);
+        match self.hints.target(partition) {
+            Some(target) => hints_path(&self.config.directory(), partition, target, number),
+            None => partition_path(partition, number),
         }
-        let target = self.hints.targets[self.hint_slot(partition)];
-        let target = target.expect("a partition for hints that has records has a target");
-        hints_path(&self.config.directory(), partition, target, number)
     }
 
     /// The directories that hold partition files.
     pub(crate) fn partition_directories(&self) -> Vec<String> {
-        let of_hints = (!self.hints.targets.is_empty()).then(|| self.config.directory());
+        let of_hints = (!self.hints.slots.is_empty()).then(|| self.config.directory());
         std::iter::once(DIRECTORY.to_owned()).chain(of_hints).collect()
     }
 }
 
 impl Hints {
+    pub(crate) fn new(first: u16) -> Self {
+        Self { first, ..Self::default() }
+    }
+
+    /// The state of a hint partition; `None` for a data partition.
+    #[inline]
+    fn slot(&self, partition: u16) -> Option<&HintSlot> {
+        partition.checked_sub(self.first).map(|slot| &self.slots[usize::from(slot)])
+    }
+
+    /// The state of a hint partition; `None` for a data partition.
+    #[inline]
+    pub(crate) fn slot_mut(&mut self, partition: u16) -> Option<&mut HintSlot> {
+        partition.checked_sub(self.first).map(|slot| &mut self.slots[usize::from(slot)])
+    }
+
+    /// The target of a hint partition that has records; `None` for a data partition.
+    fn target(&self, partition: u16) -> Option<u64> {
+        self.slot(partition).map(|slot| slot.target.expect("a partition with hints has a target"))
+    }
+
+    fn assign(&mut self, partition: u16, target: u64) {
+        let known = self.slots[usize::from(partition - self.first)].target.replace(target);
+        let other = self.by_target.insert(target, partition);
+        assert!(known.is_none() && other.is_none(), "a partition for hints has one target, and a target one partition");
+    }
+
+    /// The name of the hint with this index hash; `None` in a data partition.
+    pub(crate) fn name_of(&self, partition: u16, hash: IndexHash) -> Option<u128> {
+        self.target(partition).map(|target| name_in_index(hash, target))
+    }
+
+    /// Counts a hint that a pending write adds, or uncounts it (`adds` false) when the write has become durable.
+    pub(crate) fn note_added(&mut self, partition: u16, adds: bool) {
+        if let Some(HintSlot { added, .. }) = self.slot_mut(partition) {
+            *added = if adds { *added + 1 } else { added.saturating_sub(1) };
+        }
+    }
+
+    /// Stops tracking dropped hints once no older write is in flight in `logs`.
+    pub(crate) fn prune_dropped(&mut self, logs: &[LogInstance; 2]) {
+        if !self.dropped.is_empty() {
+            self.dropped.retain(|_, first| !logs.iter().zip(first).all(|(log, first)| log.is_durable_before(*first)));
+        }
+    }
+
     /// Whether a hint was dropped while older records of it may still be in flight.
     #[inline]
     pub(crate) fn is_drop_pending(&self, name: u128) -> bool {

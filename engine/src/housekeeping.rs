@@ -13,7 +13,7 @@ use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event};
 use crate::index::{Flags, IndexHash, Place};
-use crate::log::instance::{LARGE, SMALL};
+use crate::log::instance::LARGE;
 use crate::log::segments::{Segment, SegmentState};
 use crate::work::{Done, WorkDone, WorkError, WorkKind};
 use crate::write::commit_of;
@@ -277,19 +277,10 @@ impl<D: Disk> Engine<D> {
     fn prepare_segment(&mut self, instance: usize) {
         assert!(!self.wal.preparing[instance], "an instance prepares one segment at a time");
         self.wal.preparing[instance] = true;
-        let path = self.next_segment_path(instance);
+        let path = self.wal.next_segment_path(&self.config.directory(), instance);
         let instance = u8::try_from(instance).expect("there are two instances");
         let bytes = self.config.segment_bytes(instance);
         self.queue_work(WorkKind::Prepare { instance, path, bytes });
-    }
-
-    pub(crate) fn next_segment_path(&mut self, instance: usize) -> String {
-        self.wal.next_segment_number += 1;
-        let name = if instance == usize::from(SMALL) { "small" } else { "large" };
-        let path = format!("{}/{name}-{:05}.log", self.config.directory(), self.wal.next_segment_number);
-        // Preallocating a segment fills its file with zeros.
-        assert!(self.wal.segments.iter().all(|(_, segment)| segment.path != path), "a new segment has a new name");
-        path
     }
 
     /// Handles the result of background work.
@@ -306,7 +297,7 @@ impl<D: Disk> Engine<D> {
             Done::Scrubbed(fetched) => self.on_scrubbed(fetched),
             Done::Transferred(transfer, fetched) => self.on_transfer_read(transfer, fetched),
             Done::Snapshot(done) => self.on_snapshot_step(done),
-            Done::HintWatermark(result) => self.on_hint_watermark_stored(result),
+            Done::HintWatermark(result) => self.gc.hint_watermark.on_stored(self.config.core, result),
             Done::Removed { path, result } => {
                 if let Err(error) = result {
                     tracing::warn!(core = self.config.core, segment = %path, %error, "an unused log segment cannot be removed");

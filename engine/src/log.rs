@@ -80,6 +80,16 @@ impl<F: File> WriteAheadLog<F> {
         }
     }
 
+    /// The path of a new segment in `directory`.
+    pub(crate) fn next_segment_path(&mut self, directory: &str, instance: usize) -> String {
+        self.next_segment_number += 1;
+        let name = if instance == usize::from(SMALL) { "small" } else { "large" };
+        let path = format!("{directory}/{name}-{:05}.log", self.next_segment_number);
+        // Preallocating a segment fills its file with zeros.
+        assert!(self.segments.iter().all(|(_, segment)| segment.path != path), "a new segment has a new name");
+        path
+    }
+
     /// A segment other than `failing`. If the disk reads it, the disk works and `failing` has bad blocks. Each attempt
     /// takes the next segment, because a probe may hit a bad block too.
     pub(crate) fn probe_file(&self, failing: u16, attempt: u64) -> Option<F> {

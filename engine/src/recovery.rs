@@ -116,7 +116,8 @@ impl<D: Disk> Engine<D> {
             disk.create_directory(path).await.map_err(Error::at(path))?;
         }
         let watermark = StoredWatermark::read(&disk, &directory).await.map_err(Error::at(&directory))?;
-        engine.restore_hint_watermark(watermark);
+        engine.gc.hint_watermark.restore(watermark);
+        engine.dots.clock.observe(watermark.clock);
         let below_marker = match engine.config.migrate_from.clone() {
             None => engine.recover_own(&directory).await.map(|()| Vec::new())?,
             Some((layout, cores)) => engine.migrate(layout, &cores).await?,
@@ -140,7 +141,7 @@ impl<D: Disk> Engine<D> {
     async fn recover_own(&mut self, directory: &str) -> Result<(), Error> {
         let (core, cores, layout) = (self.config.core, self.config.cores, self.config.layout);
         let found = self.log_scanner().list_segments(directory, (layout, core, cores), SegmentState::Sealed).await?;
-        let tails = self.find_tails((layout, core), &found).await?;
+        let tails = self.log_scanner().find_tails((layout, core), &found).await?;
         self.recover_partitions(&tails).await?;
         for instance in [SMALL, LARGE] {
             let files: Vec<_> = found.iter().filter(|(_, header)| header.instance == instance).copied().collect();
@@ -182,7 +183,7 @@ impl<D: Disk> Engine<D> {
     }
 
     async fn prepare_now(&mut self, instance: u8) -> Result<(), Error> {
-        let path = self.next_segment_path(usize::from(instance));
+        let path = self.wal.next_segment_path(&self.config.directory(), usize::from(instance));
         let bytes = self.config.segment_bytes(instance);
         let disk = self.disk.clone();
         let prepared = work::prepare(&disk, &path, bytes).await;

@@ -26,6 +26,7 @@ use crate::disk::Disk;
 use crate::disk::buffer::AlignedBuffer;
 use crate::engine::Engine;
 use crate::work::WorkKind;
+use crate::{Counts, Limits};
 
 pub use self::assessment::DamagedPlace;
 pub(crate) use self::walk::{Fetch, Fetched};
@@ -117,6 +118,29 @@ impl<F: Clone> Scrub<F> {
         self.queue.clear();
         (self.began_unix_ms, self.cycle_bytes) = (Some(self.now_unix_ms), 0);
         self.is_hurried = std::mem::take(&mut self.is_wanted);
+    }
+
+    fn end_cycle(&mut self, core: u16, counts: &mut Counts) {
+        tracing::debug!(core, bytes = self.cycle_bytes, "the scrub has read all files");
+        // A cycle that skipped every file, because all were being compacted, is not counted.
+        counts.scrub_cycles += u64::from(self.cycle_bytes > 0 || self.is_hurried);
+        self.last_cycle_bytes = self.cycle_bytes;
+        (self.is_hurried, self.began_unix_ms) = (false, None);
+    }
+
+    /// Hands the bytes of a read to the assessment or walk that asked for them.
+    fn check(&mut self, bytes: &AlignedBuffer, limits: &Limits, counts: &mut Counts) {
+        if let Some(assessment) = &mut self.assessment {
+            return assessment.assess(bytes.as_slice());
+        }
+        if let Some(walk) = &mut self.walk {
+            let new = walk.push(bytes);
+            self.cycle_bytes += new;
+            counts.scrub_bytes += new;
+            if !self.is_hurried {
+                self.pace.spend(new, limits);
+            }
+        }
     }
 }
 
@@ -230,7 +254,7 @@ impl<D: Disk> Engine<D> {
         }
         let partitions = self.partitions.len();
         if self.scrub.slots > partitions {
-            self.end_cycle();
+            self.scrub.end_cycle(self.config.core, &mut self.counts);
             return false;
         }
         let first = usize::try_from(self.scrub.seed).unwrap_or(0) % (partitions + 1);
@@ -250,15 +274,6 @@ impl<D: Disk> Engine<D> {
             }
         };
         true
-    }
-
-    fn end_cycle(&mut self) {
-        let scrub = &mut self.scrub;
-        tracing::debug!(core = self.config.core, bytes = scrub.cycle_bytes, "the scrub has read all files");
-        // A cycle that skipped every file, because all were being compacted, is not counted.
-        self.counts.scrub_cycles += u64::from(scrub.cycle_bytes > 0 || scrub.is_hurried);
-        scrub.last_cycle_bytes = scrub.cycle_bytes;
-        (scrub.is_hurried, scrub.began_unix_ms) = (false, None);
     }
 
     fn fetch(&mut self, fetch: Fetch<D::File>) {
@@ -288,22 +303,7 @@ impl<D: Disk> Engine<D> {
             (self.scrub.walk, self.scrub.assessment) = (None, None);
             return;
         }
-        self.take_scrubbed(&bytes);
-    }
-
-    fn take_scrubbed(&mut self, bytes: &AlignedBuffer) {
-        let scrub = &mut self.scrub;
-        if let Some(assessment) = &mut scrub.assessment {
-            return assessment.assess(bytes.as_slice());
-        }
-        if let Some(walk) = &mut scrub.walk {
-            let new = walk.push(bytes);
-            scrub.cycle_bytes += new;
-            self.counts.scrub_bytes += new;
-            if !scrub.is_hurried {
-                scrub.pace.spend(new, &self.config.limits);
-            }
-        }
+        self.scrub.check(&bytes, &self.config.limits, &mut self.counts);
     }
 
     fn continue_assessment(&mut self) {

@@ -25,13 +25,13 @@ mod step;
 use std::collections::VecDeque;
 
 use crate::config::log_directory;
-use crate::disk::{Disk, DiskError};
+use crate::disk::{Disk, DiskError, File};
 use crate::engine::{Engine, Event};
 use crate::format::sealed_run::Replayed;
 use crate::format::segment::SEGMENT_HEADER_BYTES;
-use crate::log::instance::{LARGE, SMALL};
-use crate::log::segments::SegmentState;
-use crate::partition_files::DIRECTORY;
+use crate::log::WriteAheadLog;
+use crate::log::segments::{Segment, SegmentState};
+use crate::partition_files::{DIRECTORY, PartitionFiles};
 use crate::work::WorkKind;
 
 use self::step::Piece;
@@ -107,6 +107,14 @@ struct CopyJob<F> {
     pinned: Option<u16>,
 }
 
+/// A partition file of the cut.
+struct CapturedFile<F> {
+    file: F,
+    path: String,
+    /// The end of the newest valid run.
+    bytes: u64,
+}
+
 /// A snapshot that is being made.
 pub(crate) struct Snapshot<F> {
     id: u64,
@@ -122,6 +130,111 @@ pub(crate) struct Snapshot<F> {
     report: SnapshotReport,
     /// A step is in flight.
     busy: bool,
+}
+
+impl<F: File> Snapshot<F> {
+    /// Takes the cut: pins the segments that recovery would replay, and fixes the runs that they do not cover.
+    fn capture(&mut self, wal: &mut WriteAheadLog<F>, partition_files: &PartitionFiles<F>) {
+        assert!(self.files.is_empty() && self.copies.is_empty(), "contents are fixed once");
+        let replayed: Vec<u16> = wal.instances.iter().flat_map(|log| log.replayed(&wal.segments)).collect();
+        for number in replayed {
+            let segment = wal.segments.get_mut(number);
+            let Segment { bytes, written, sequence, .. } = *segment;
+            // A segment without a durable frame holds no data.
+            if written <= SEGMENT_HEADER_BYTES as u64 {
+                continue;
+            }
+            assert!(written <= bytes, "durable frames lie within their segment");
+            segment.pins += 1;
+            let (from, path, pinned) =
+                (segment.file.clone(), format!("{}/{}", self.directory, segment.path), Some(number));
+            self.copies.push_back(CopyJob { from, to: None, path, next: 0, bytes: written, length: bytes, pinned });
+            self.manifest.segments.push(ManifestSegment { path: segment.path.clone(), bytes, written, sequence });
+        }
+        for (_, set) in partition_files.iter() {
+            for (place, file) in set.files() {
+                let trailers = set.runs().iter().filter(|run| run.file == place).map(|run| &run.trailer);
+                let counted = trailers.filter(|trailer| !trailer.drained.is_some_and(|source| self.replays(source)));
+                let Some(newest) = counted.max_by_key(|trailer| trailer.end()) else { continue };
+                let (bytes, sequence) = (newest.end(), newest.sequence);
+                assert!(bytes <= file.bytes, "a run that counts lies within its file");
+                self.manifest.files.push(ManifestFile { path: file.path.clone(), bytes, sequence });
+                self.files.push_back(CapturedFile { file: file.file.clone(), path: file.path.clone(), bytes });
+            }
+        }
+        self.report.files = self.files.len() as u64;
+        self.report.segments = self.copies.len() as u64;
+    }
+
+    /// Whether the cut's log has the segments that a run was flushed from. Recovery uses the same rule.
+    fn replays(&self, source: Replayed) -> bool {
+        let is_ours = (source.layout, source.core) == (self.manifest.layout, self.manifest.core);
+        is_ours && self.manifest.segments.iter().any(|segment| segment.sequence == source.through)
+    }
+
+    /// The next step, which copies at most `piece_bytes`.
+    fn next_step(&mut self, piece_bytes: usize) -> SnapshotStep<F> {
+        let (core, layout) = (self.manifest.core, self.manifest.layout);
+        let manifest = format!("{}/{}", self.directory, manifest_name(core));
+        let log_directory = format!("{}/{}", self.directory, log_directory(layout, core));
+        if self.stage == SnapshotStage::Preparing {
+            return SnapshotStep::Begin { directory: self.directory.clone(), log_directory, manifest };
+        }
+        if self.stage == SnapshotStage::Linking && !self.files.is_empty() {
+            let count = self.files.len().min(LINKS_PER_STEP);
+            assert!(self.linking.is_empty(), "the links of the last step were looked at");
+            self.linking = self.files.drain(..count).collect();
+            let links =
+                self.linking.iter().map(|file| (file.path.clone(), format!("{}/{}", self.directory, file.path)));
+            return SnapshotStep::Link(links.collect());
+        }
+        if let Some(copy) = self.copies.front_mut() {
+            self.stage = SnapshotStage::Copying;
+            let bytes = (copy.bytes - copy.next).min(piece_bytes as u64);
+            let piece = Piece {
+                from: copy.from.clone(),
+                to: copy.to.clone(),
+                path: copy.path.clone(),
+                offset: copy.next,
+                bytes: usize::try_from(bytes).expect("a piece fits memory"),
+                length: (copy.next + bytes == copy.bytes).then_some(copy.length),
+            };
+            copy.next += bytes;
+            return SnapshotStep::Copy(piece);
+        }
+        // The manifest commits the snapshot.
+        assert!(self.files.is_empty() && self.linking.is_empty(), "all files are there before the manifest is written");
+        assert!(
+            self.copies.is_empty() && self.stage != SnapshotStage::Preparing,
+            "all copies have ended before it is written"
+        );
+        self.stage = SnapshotStage::Ending;
+        let below = |name: &str| format!("{}/{name}", self.directory);
+        let layout = below(&crate::config::layout_directory(layout));
+        let directories = vec![below(DIRECTORY), log_directory, layout, self.directory.clone()];
+        let text = self.manifest.encode();
+        assert_eq!(
+            Manifest::parse(text.as_bytes()).as_ref(),
+            Ok(&self.manifest),
+            "a manifest is read as it was written"
+        );
+        let Manifest { files, segments, .. } = &self.manifest;
+        let paths = files.iter().map(|file| &file.path).chain(segments.iter().map(|segment| &segment.path));
+        SnapshotStep::End { directories, files: paths.map(|path| below(path)).collect(), manifest, text }
+    }
+
+    fn after_links(&mut self, impossible: &[usize]) {
+        for (number, file) in std::mem::take(&mut self.linking).into_iter().enumerate() {
+            if !impossible.contains(&number) {
+                self.report.linked_bytes += file.bytes;
+                continue;
+            }
+            // The open file stays readable after it is unlinked.
+            let CapturedFile { file, path, bytes } = file;
+            let path = format!("{}/{path}", self.directory);
+            self.copies.push_back(CopyJob { from: file, to: None, path, next: 0, bytes, length: bytes, pinned: None });
+        }
+    }
 }
 
 /// The snapshots of a core. One runs at a time.
@@ -201,90 +314,13 @@ impl<D: Disk> Engine<D> {
             return;
         }
         if job.stage == SnapshotStage::WaitingFrame {
-            self.capture_contents(&mut job);
+            job.capture(&mut self.wal, &self.partition_files);
             job.stage = SnapshotStage::Linking;
         }
-        let step = self.next_snapshot_step(&mut job);
+        let step = job.next_step(self.config.limits.compaction_read_bytes);
         job.busy = true;
         self.queue_work(WorkKind::Snapshot { id: job.id, step });
         self.snapshots.current = Some(job);
-    }
-
-    /// Takes the cut: fixes the snapshot's files and pins its segments.
-    fn capture_contents(&mut self, job: &mut Snapshot<D::File>) {
-        assert!(job.files.is_empty() && job.copies.is_empty(), "contents are fixed once");
-        let SnapshotContents { files, segments } = self.current_contents();
-        for file in &files {
-            let CapturedFile { path, bytes, sequence, .. } = file;
-            job.manifest.files.push(ManifestFile { path: path.clone(), bytes: *bytes, sequence: *sequence });
-        }
-        job.files = files.into();
-        for CapturedSegment { file, number, path, bytes, written, sequence } in segments {
-            self.wal.segments.get_mut(number).pins += 1;
-            let to = format!("{}/{path}", job.directory);
-            let (next, pinned) = (0, Some(number));
-            job.copies.push_back(CopyJob {
-                from: file,
-                to: None,
-                path: to,
-                next,
-                bytes: written,
-                length: bytes,
-                pinned,
-            });
-            job.manifest.segments.push(ManifestSegment { path, bytes, written, sequence });
-        }
-        job.report.files = job.files.len() as u64;
-        job.report.segments = job.copies.len() as u64;
-    }
-
-    fn next_snapshot_step(&self, job: &mut Snapshot<D::File>) -> SnapshotStep<D::File> {
-        let (core, layout) = (self.config.core, self.config.layout);
-        let manifest = format!("{}/{}", job.directory, manifest_name(core));
-        let log_directory = format!("{}/{}", job.directory, log_directory(layout, core));
-        if job.stage == SnapshotStage::Preparing {
-            return SnapshotStep::Begin { directory: job.directory.clone(), log_directory, manifest };
-        }
-        if job.stage == SnapshotStage::Linking && !job.files.is_empty() {
-            let count = job.files.len().min(LINKS_PER_STEP);
-            assert!(job.linking.is_empty(), "the links of the last step were looked at");
-            job.linking = job.files.drain(..count).collect();
-            let links = job.linking.iter().map(|file| (file.path.clone(), format!("{}/{}", job.directory, file.path)));
-            return SnapshotStep::Link(links.collect());
-        }
-        if let Some(copy) = job.copies.front_mut() {
-            job.stage = SnapshotStage::Copying;
-            let bytes = (copy.bytes - copy.next).min(self.config.limits.compaction_read_bytes as u64);
-            let piece = Piece {
-                from: copy.from.clone(),
-                to: copy.to.clone(),
-                path: copy.path.clone(),
-                offset: copy.next,
-                bytes: usize::try_from(bytes).expect("a piece fits memory"),
-                length: (copy.next + bytes == copy.bytes).then_some(copy.length),
-            };
-            copy.next += bytes;
-            return SnapshotStep::Copy(piece);
-        }
-        // The manifest commits the snapshot.
-        assert!(job.files.is_empty() && job.linking.is_empty(), "all files are there before the manifest is written");
-        assert!(
-            job.copies.is_empty() && job.stage != SnapshotStage::Preparing,
-            "all copies have ended before it is written"
-        );
-        job.stage = SnapshotStage::Ending;
-        let below = |name: &str| format!("{}/{name}", job.directory);
-        let layout = below(&crate::config::layout_directory(layout));
-        let directories = vec![below(DIRECTORY), log_directory, layout, job.directory.clone()];
-        let text = job.manifest.encode();
-        assert_eq!(
-            Manifest::parse(text.as_bytes()).as_ref(),
-            Ok(&job.manifest),
-            "a manifest is read as it was written"
-        );
-        let Manifest { files, segments, .. } = &job.manifest;
-        let paths = files.iter().map(|file| &file.path).chain(segments.iter().map(|segment| &segment.path));
-        SnapshotStep::End { directories, files: paths.map(|path| below(path)).collect(), manifest, text }
     }
 
     /// Handles the completion of a step.
@@ -296,7 +332,7 @@ impl<D: Disk> Engine<D> {
         match done.result {
             Err(error) => return self.end_snapshot(*job, Err(error)),
             Ok(SnapshotStepOutcome::Begun) => job.stage = SnapshotStage::WaitingFrame,
-            Ok(SnapshotStepOutcome::Linked(impossible)) => self.after_links(&mut job, &impossible),
+            Ok(SnapshotStepOutcome::Linked(impossible)) => job.after_links(&impossible),
             Ok(SnapshotStepOutcome::Copied(file)) => self.after_copy(&mut job, file),
             Ok(SnapshotStepOutcome::Ended) => {
                 let report = job.report;
@@ -305,20 +341,6 @@ impl<D: Disk> Engine<D> {
         }
         self.snapshots.current = Some(job);
         self.continue_snapshot();
-    }
-
-    fn after_links(&mut self, job: &mut Snapshot<D::File>, impossible: &[usize]) {
-        for (number, file) in std::mem::take(&mut job.linking).into_iter().enumerate() {
-            if !impossible.contains(&number) {
-                job.report.linked_bytes += file.bytes;
-                continue;
-            }
-            // The open file stays readable after it is unlinked.
-            let CapturedFile { file, path, bytes, .. } = file;
-            let path = format!("{}/{path}", job.directory);
-            let copy = CopyJob { from: file, to: None, path, next: 0, bytes, length: bytes, pinned: None };
-            job.copies.push_back(copy);
-        }
     }
 
     fn after_copy(&mut self, job: &mut Snapshot<D::File>, file: D::File) {
@@ -354,79 +376,5 @@ impl<D: Disk> Engine<D> {
             }
         }
         self.events.push_back(Event::Snapshot(result));
-    }
-}
-
-/// A partition file.
-pub(crate) struct CapturedFile<F> {
-    pub(crate) file: F,
-    pub(crate) path: String,
-    /// The end of the newest valid run.
-    pub(crate) bytes: u64,
-    /// That run's sequence.
-    pub(crate) sequence: u64,
-}
-
-/// A segment of the log.
-pub(crate) struct CapturedSegment<F> {
-    pub(crate) file: F,
-    /// Its number among the segments.
-    pub(crate) number: u16,
-    pub(crate) path: String,
-    pub(crate) bytes: u64,
-    pub(crate) written: u64,
-    pub(crate) sequence: u64,
-}
-
-/// The files and segments of a cut.
-pub(crate) struct SnapshotContents<F> {
-    pub(crate) files: Vec<CapturedFile<F>>,
-    pub(crate) segments: Vec<CapturedSegment<F>>,
-}
-
-impl<D: Disk> Engine<D> {
-    /// The cut at this moment.
-    fn current_contents(&self) -> SnapshotContents<D::File> {
-        let mut segments = Vec::new();
-        for instance in [SMALL, LARGE] {
-            for number in self.wal.instances[usize::from(instance)].replayed(&self.wal.segments) {
-                let segment = self.wal.segments.get(number);
-                // A segment without a durable frame holds no data.
-                if segment.written <= SEGMENT_HEADER_BYTES as u64 {
-                    continue;
-                }
-                assert!(segment.written <= segment.bytes, "durable frames lie within their segment");
-                segments.push(CapturedSegment {
-                    file: segment.file.clone(),
-                    number,
-                    path: segment.path.clone(),
-                    bytes: segment.bytes,
-                    written: segment.written,
-                    sequence: segment.sequence,
-                });
-            }
-        }
-        let mut files = Vec::new();
-        for (_, set) in self.partition_files.iter() {
-            for (place, file) in set.files() {
-                let runs = set.runs().iter().filter(|run| run.file == place);
-                let counted = runs.filter(|run| !self.is_replayed(run.trailer.drained, &segments));
-                let Some(newest) = counted.map(|run| &run.trailer).max_by_key(|trailer| trailer.end()) else {
-                    continue;
-                };
-                let (bytes, sequence) = (newest.end(), newest.sequence);
-                assert!(bytes <= file.bytes, "a run that counts lies within its file");
-                files.push(CapturedFile { file: file.file.clone(), path: file.path.clone(), bytes, sequence });
-            }
-        }
-        SnapshotContents { files, segments }
-    }
-
-    /// Whether the cut's log has the segments that a run was flushed from. Recovery uses the same rule.
-    fn is_replayed(&self, drained: Option<Replayed>, segments: &[CapturedSegment<D::File>]) -> bool {
-        drained.is_some_and(|drained| {
-            let is_ours = (drained.layout, drained.core) == (self.config.layout, self.config.core);
-            is_ours && segments.iter().any(|segment| segment.sequence == drained.through)
-        })
     }
 }

@@ -168,8 +168,8 @@ impl<D: Disk> Engine<D> {
         if old.is_some_and(|old| old.is_gone() || old.flags.contains(Flags::HIDES)) {
             self.note_shadowed_records(partition, entry.hash);
         }
-        if self.partitions.is_hints(partition) {
-            self.note_oldest_hint(partition, record.dots().next().unwrap_or(record.dot).clock);
+        if let Some(slot) = self.hints.slot_mut(partition) {
+            slot.oldest = slot.oldest.min(record.dots().next().unwrap_or(record.dot).clock);
         }
         (entry, old)
     }
@@ -191,7 +191,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn record_in_memory(&mut self, partition: u16, entry: &Entry, hash: Option<u128>) -> RecordRef<'_> {
         let (actor, floor) = self.keydir.version_of(partition, entry);
         let indexed = Indexed { partition, dot: Dot::new(entry.clock, actor), floor };
-        let hash = hash.or_else(|| self.name_of_hint(partition, entry.hash));
+        let hash = hash.or_else(|| self.hints.name_of(partition, entry.hash));
         self.memory_store
             .get(entry.place.raw(), indexed, |key| hash.unwrap_or_else(|| keyed_hash(&self.config.hash_key, key)))
     }

@@ -343,7 +343,7 @@ impl<D: Disk> Engine<D> {
         }
         if self.partitions.is_hints(key.partition) {
             if !counted.known {
-                self.note_added_hint(key.partition, true);
+                self.hints.note_added(key.partition, true);
             }
         } else {
             self.pending.added_keys += i64::from(!deletes) - i64::from(counted.counts);

@@ -18,6 +18,7 @@ use crate::format::sealed_run::{PartitionFileHeader, RUN_BLOCK_BYTES, Replayed};
 use crate::gc::context_pruning::with_pruned_context;
 use crate::gc::purge::as_tombstone;
 use crate::index::{Flags, IndexHash, Place, class_bytes, size_class};
+use crate::partition_files::PartitionFiles;
 use crate::read::expiries_in;
 
 /// The maximum buffered during ingest.
@@ -29,7 +30,7 @@ const SPILLED_BYTES_MAX: usize = 1 << 20;
 /// Entries of a footer that are sorted and encoded in the time of one [`weight`].
 const SEALED_PER_WEIGHT: usize = 8;
 
-impl<F> Compaction<F> {
+impl<F: Clone> Compaction<F> {
     /// One of the fullest writers, if any holds a whole block. Ranking visits all writers, so the top quarter is
     /// cached.
     fn next_fullest(&mut self) -> Option<RunId> {
@@ -40,6 +41,17 @@ impl<F> Compaction<F> {
             self.fullest.extend(sizes[sizes.len() * 3 / 4..].iter().map(|(_, part)| *part));
         }
         self.fullest.pop()
+    }
+
+    /// Records matching input and output positions of a partition compaction.
+    fn note_relocation(&mut self, reader: &InputReader<F>, files: &PartitionFiles<F>) {
+        let (partition, writers) = (reader.partition, &self.writers);
+        let last = writers.range((partition, 0)..=(partition, u16::MAX)).next_back();
+        if let (CompactionInput::Partitions { .. }, Some((_, writer))) = (&self.input, last) {
+            let set = files.set(partition);
+            let old = (set.file(reader.place_file).number, reader.position());
+            self.relocations.entry(partition).or_default().note(old, (writer.header.number, writer.end()), set.bytes());
+        }
     }
 }
 
@@ -117,7 +129,7 @@ impl<D: Disk> Engine<D> {
             }
         }
         job.has_unfiltered = end.is_none();
-        self.note_relocation(job, &reader);
+        job.note_relocation(&reader, &self.partition_files);
         if !matches!(end, Some(Next::End)) {
             job.readers.push_front(reader);
             return Ok(());
@@ -140,17 +152,6 @@ impl<D: Disk> Engine<D> {
             for record in records.filter(|record| self.partitions.contains(record.partition())) {
                 self.keydir.index.prefetch(record.partition(), IndexHash::of(record.hash()), is_near);
             }
-        }
-    }
-
-    /// Records matching input and output positions of a partition compaction.
-    fn note_relocation(&self, job: &mut Compaction<D::File>, reader: &InputReader<D::File>) {
-        let (partition, writers) = (reader.partition, &job.writers);
-        let last = writers.range((partition, 0)..=(partition, u16::MAX)).next_back();
-        if let (CompactionInput::Partitions { .. }, Some((_, writer))) = (&job.input, last) {
-            let set = self.partition_files.set(partition);
-            let old = (set.file(reader.place_file).number, reader.position());
-            job.relocations.entry(partition).or_default().note(old, (writer.header.number, writer.end()), set.bytes());
         }
     }
 
@@ -199,8 +200,8 @@ impl<D: Disk> Engine<D> {
             CompactionInput::Partitions { .. } | CompactionInput::Received => None,
         };
         if !entry.is_only_tombstone() && !entry.is_gone() {
-            let prunable_up_to =
-                self.prunable_up_to(partition, entry.clock, older_run.into_iter().chain([hidden_from]));
+            let older = older_run.into_iter().chain([hidden_from]);
+            let prunable_up_to = self.gc.prunable_up_to(partition, entry.clock, self.config.is_alone, older);
             return match with_pruned_context(&record, prunable_up_to) {
                 Some(shorter) => self.copy(job, &RecordRef::checked_before(&shorter)),
                 None => self.copy(job, &record),

@@ -13,29 +13,29 @@ use crate::format::record::{self, Kind, RecordFields};
 use crate::index::{Entry, Flags, Place};
 use crate::log::instance::SMALL;
 use crate::log::segments::SegmentState;
-use crate::partition_files::Run;
+use crate::partition_files::{PartitionFiles, Run};
 use crate::work::WorkKind;
 use crate::write::oldest_clock;
 
 /// Index entries that can be repointed in one [`super::weight`].
 const MOVED_PER_WEIGHT: usize = 4;
 
-impl<D: Disk> Engine<D> {
-    /// Syncs all written files.
-    pub(super) fn sync_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
-        assert_eq!(job.buffered, 0, "all that was held is written before it is synced");
-        assert!(job.readers.is_empty(), "all input was read before the runs are synced");
-        let names_changed = job.writers.values().any(|writer| writer.is_new);
-        let names_in = if names_changed { self.partition_directories() } else { Vec::new() };
-        let syncs = job.writers.values().map(|writer| writer.file.clone().expect("a written file is open")).collect();
+impl<F: Clone> Compaction<F> {
+    /// Syncs all written files, and `directories` if any file is new.
+    pub(super) fn sync_step(&self, directories: Vec<String>) -> CompactionStep<F> {
+        assert_eq!(self.buffered, 0, "all that was held is written before it is synced");
+        assert!(self.readers.is_empty(), "all input was read before the runs are synced");
+        let names_changed = self.writers.values().any(|writer| writer.is_new);
+        let names_in = if names_changed { directories } else { Vec::new() };
+        let syncs = self.writers.values().map(|writer| writer.file.clone().expect("a written file is open")).collect();
         CompactionStep { syncs, names_in, ..CompactionStep::default() }
     }
 
     /// Writes each partition's next deferred trailer. A run is valid only if the earlier ones are, and the last run of
     /// a partition compaction invalidates the old files.
-    pub(super) fn trailer_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
+    pub(super) fn trailer_step(&mut self) -> CompactionStep<F> {
         let (mut step, mut last) = (CompactionStep::default(), None);
-        for (part, writer) in job.writers.iter_mut().filter(|(_, writer)| !writer.has_trailer) {
+        for (part, writer) in self.writers.iter_mut().filter(|(_, writer)| !writer.has_trailer) {
             if last.replace(part.0) == Some(part.0) {
                 continue;
             }
@@ -46,29 +46,31 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Adds the runs, which are durable, to their partitions' chains.
-    pub(super) fn adopt_runs(&mut self, job: &mut Compaction<D::File>) {
-        for (partition, relocations) in std::mem::take(&mut job.relocations) {
-            self.partition_files.set_mut(partition).relocations = relocations;
+    pub(super) fn adopt_runs(&mut self, files: &mut PartitionFiles<F>) {
+        for (partition, relocations) in std::mem::take(&mut self.relocations) {
+            files.set_mut(partition).relocations = relocations;
         }
-        for ((partition, _), mut writer) in std::mem::take(&mut job.writers) {
+        for ((partition, _), mut writer) in std::mem::take(&mut self.writers) {
             assert!(writer.has_trailer, "a run counts when a crash would leave all of it");
             let place_file = writer.place_file.or_else(|| {
                 // A file of this compaction may hold the run before this one.
                 let file = writer.file.clone().expect("a written file is open");
                 let header = writer.header;
-                self.partition_files.add_file(partition, file, writer.path.clone(), (header.number, header.node))
+                files.add_file(partition, file, writer.path.clone(), (header.number, header.node))
             });
             let place_file = place_file.expect("the number of files was looked at before one was begun");
             let trailer = writer.trailer.take().expect("it is sealed");
-            let set = self.partition_files.set_mut(partition);
+            let set = files.set_mut(partition);
             assert_eq!(trailer.run_start, set.file(place_file).bytes, "a run begins where the one before it ends");
             set.push_run(Run { file: place_file, trailer, classes: writer.classes });
             let footer = writer.footer;
             assert_eq!(footer.entries(), trailer.entries, "the index moves over to every record of the run");
-            job.sealed.push_back(Sealed { partition, place_file, footer, moved: 0 });
+            self.sealed.push_back(Sealed { partition, place_file, footer, moved: 0 });
         }
     }
+}
 
+impl<D: Disk> Engine<D> {
     /// Repoints a bounded number of index entries to the new runs.
     pub(super) fn move_step(&mut self, job: &mut Compaction<D::File>) -> CompactionStep<D::File> {
         let mut left = self.config.limits.compaction_move_entries.min(MOVED_PER_WEIGHT * self.step_weight());
@@ -162,7 +164,7 @@ impl<D: Disk> Engine<D> {
                 self.counts.compactions += partitions.len() as u64;
                 let mut step = CompactionStep { names_in: self.partition_directories(), ..CompactionStep::default() };
                 for partition in partitions {
-                    self.on_contexts_pruned(*partition);
+                    self.gc.on_contexts_pruned(*partition);
                     let set = self.partition_files.set_mut(*partition);
                     let first = set.runs().last().expect("it was just written").trailer.replaces_below;
                     assert!(first > 0, "the newest run of a set replaces all others");

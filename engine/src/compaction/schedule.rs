@@ -217,7 +217,8 @@ impl<D: Disk> Engine<D> {
         let sets = sets.filter(move |(_, set)| self.set_fits(set, space));
         let has_enough_purged = move |partition, set: &FileSet<D::File>| {
             self.pacing.sweeps && set.purged() > 0
-                || (set.purged() + self.prunable_in_files(partition, replayed_from)) * PURGED_PARTS >= set.live().max(1)
+                || (set.purged() + self.gc.prunable_in_files(partition, replayed_from)) * PURGED_PARTS
+                    >= set.live().max(1)
         };
         sets.map(move |(partition, set)| FileSetState {
             partition,

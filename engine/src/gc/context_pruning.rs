@@ -17,9 +17,8 @@
 
 use annulus_object::Clock;
 
-use crate::disk::Disk;
-use crate::engine::Engine;
 use crate::format::record::{self, Kind, RecordRef};
+use crate::gc::GcState;
 use crate::gc::purge::fields_of_single;
 use crate::index::Entry;
 use crate::index::versions::Versions;
@@ -59,7 +58,7 @@ impl PrunableContexts {
     }
 }
 
-impl<D: Disk> Engine<D> {
+impl GcState {
     /// Prunes the context of a key whose newest version is at or below the GC horizon, so that other nodes do not see
     /// the entries.
     pub(crate) fn prune_context(&self, partition: u16, versions: &mut Versions) {
@@ -67,42 +66,31 @@ impl<D: Disk> Engine<D> {
         if versions.context.entries().len() <= 1 || self.partitions.is_hints(partition) {
             return;
         }
-        if versions.latest().is_some_and(|latest| latest.dot.clock <= self.floor(partition)) {
+        if versions.latest().is_some_and(|latest| latest.dot.clock <= self.horizon(partition)) {
             versions.context.keep_only(versions.siblings.iter().map(|version| version.dot));
         }
     }
 
-    /// Whether `horizon` would prune a context that the current GC horizon does not.
-    pub(crate) fn has_prunable_contexts(&self, partition: u16, horizon: Clock) -> bool {
-        let own_horizon = self.floor(partition);
-        self.keydir.prunable_contexts(partition, horizon).any(|entry| entry.clock > own_horizon)
-    }
-
-    /// Prunes or counts a partition's prunable contexts after its GC horizon has risen.
-    pub(crate) fn prune_contexts(&mut self, partition: u16) {
-        // Siblings are few, and one of them replaces the others soon.
-        let long =
-            self.keydir.prunable_contexts(partition, self.floor(partition)).filter(|entry| !entry.has_siblings());
-        let mut long: Vec<Entry> = long.collect();
-        long.retain(|entry| !self.rewrite_now(partition, entry, |record| with_pruned_context(record, Clock::MAX)));
-        let in_log = long.iter().filter(|entry| !entry.place.is_cold()).count();
-        let slot = self.partitions.slot(partition);
-        self.gc.contexts.0[slot] = PrunableCounts { in_log: in_log as u64, in_files: (long.len() - in_log) as u64 };
+    /// Counts the entries of a partition whose contexts only a compaction can prune.
+    pub(super) fn count_prunable(&mut self, partition: u16, entries: &[Entry]) {
+        let in_files = entries.iter().filter(|entry| entry.place.is_cold()).count() as u64;
+        self.contexts.0[self.partitions.slot(partition)] =
+            PrunableCounts { in_log: entries.len() as u64 - in_files, in_files };
     }
 
     /// The number of contexts that compacting a partition's files would prune. The log has no record older than
     /// `replayed_from`.
     pub(crate) fn prunable_in_files(&self, partition: u16, replayed_from: Clock) -> u64 {
-        match self.partitions.is_hints(partition) || self.floor(partition) >= replayed_from {
+        match self.partitions.is_hints(partition) || self.horizon(partition) >= replayed_from {
             true => 0,
-            false => self.gc.contexts.0[self.partitions.slot(partition)].in_files,
+            false => self.contexts.0[self.partitions.slot(partition)].in_files,
         }
     }
 
     /// Resets the count after a partition's files were compacted.
     pub(crate) fn on_contexts_pruned(&mut self, partition: u16) {
         if !self.partitions.is_hints(partition) {
-            self.gc.contexts.0[self.partitions.slot(partition)].in_files = 0;
+            self.contexts.0[self.partitions.slot(partition)].in_files = 0;
         }
     }
 
@@ -112,10 +100,10 @@ impl<D: Disk> Engine<D> {
         &self,
         partition: u16,
         version: Clock,
+        is_standalone: bool,
         older: impl IntoIterator<Item = Clock>,
     ) -> Clock {
-        let is_settled = |version| self.config.is_alone || version <= self.floor(partition);
-        if self.partitions.is_hints(partition) || !is_settled(version) {
+        if self.partitions.is_hints(partition) || !is_standalone && version > self.horizon(partition) {
             return Clock::ZERO;
         }
         let below = |clock: Clock| Clock::from_raw(clock.raw().saturating_sub(1)).expect("it is no later");

@@ -18,7 +18,6 @@ use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::engine::Engine;
 use crate::format::frame::BLOCK_BYTES;
-use crate::index::Entry;
 use crate::work::WorkKind;
 
 /// The file, beside the core's log.
@@ -49,18 +48,38 @@ pub(crate) struct HintWatermark {
     pub(crate) passed: Clock,
 }
 
+impl HintWatermark {
+    /// Notes that a write of `clock` begins, and returns the block to write.
+    fn begin_write(&mut self, clock: Clock) -> StoredWatermark {
+        self.number += 1;
+        (self.writing, self.tried) = (Some(clock), clock.max(self.tried));
+        StoredWatermark { number: self.number, clock }
+    }
+
+    /// Handles the completion of a write.
+    pub(crate) fn on_stored(&mut self, core: u16, result: Result<(), DiskError>) {
+        let watermark = self.writing.take().expect("a watermark is being written");
+        match result {
+            Ok(()) => self.published = watermark,
+            // It may be on disk anyway: no hint up to it is accepted, so recovery skips no hint that is here now.
+            Err(error) => tracing::warn!(core, %error, "the age of the oldest hint cannot be stored"),
+        }
+    }
+
+    /// Restores the published watermark during recovery.
+    pub(crate) fn restore(&mut self, stored: StoredWatermark) {
+        (self.published, self.number) = (stored.clock, stored.number);
+    }
+}
+
 /// One block of the watermark file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StoredWatermark {
     number: u64,
-    clock: Clock,
+    pub(crate) clock: Clock,
 }
 
 impl StoredWatermark {
-    pub(crate) fn clock(self) -> Clock {
-        self.clock
-    }
-
     fn encode(self) -> AlignedBuffer {
         let mut block = AlignedBuffer::with_capacity(BLOCK_BYTES);
         let mut fields = [0; FIELDS_BYTES];
@@ -150,55 +169,27 @@ impl<D: Disk> Engine<D> {
             self.gc.hint_watermark.published = watermark;
             return;
         }
-        self.gc.hint_watermark.number += 1;
-        (self.gc.hint_watermark.writing, self.gc.hint_watermark.tried) =
-            (Some(watermark), watermark.max(self.gc.hint_watermark.tried));
-        let stored = StoredWatermark { number: self.gc.hint_watermark.number, clock: watermark };
+        let stored = self.gc.hint_watermark.begin_write(watermark);
         self.queue_work(WorkKind::HintWatermark { directory: self.config.directory(), watermark: stored });
-    }
-
-    /// Handles the completion of a watermark write.
-    pub(crate) fn on_hint_watermark_stored(&mut self, result: Result<(), DiskError>) {
-        let watermark = self.gc.hint_watermark.writing.take().expect("a watermark is being written");
-        match result {
-            Ok(()) => self.gc.hint_watermark.published = watermark,
-            // It may be on disk anyway: no hint up to it is accepted, so recovery skips no hint that is here now.
-            Err(error) => {
-                tracing::warn!(core = self.config.core, %error, "the age of the oldest hint cannot be stored")
-            }
-        }
     }
 
     fn oldest_hint(&mut self) -> Option<Clock> {
         let mut oldest = None;
         for partition in self.partitions.hints() {
-            let found = match self.keydir.index.len_in(partition) {
-                0 => {
-                    self.reset_oldest_hint(partition);
-                    None
-                }
+            let slot = self.hints.slot_mut(partition).expect("it is a hint partition");
+            let mut note = |clock: Clock| oldest = Some(clock.min(oldest.unwrap_or(Clock::MAX)));
+            match self.keydir.index.len_in(partition) {
+                0 => slot.oldest = Clock::MAX,
                 1..=SCANNED_HINTS_MAX => {
-                    let mut found: Option<Clock> = None;
-                    let of = |entry: &Entry| {
-                        let extra = self.keydir.extra_of(partition, entry);
-                        extra.and_then(|extra| extra.siblings.first()).map_or(entry.clock, |first| first.dot.clock)
-                    };
                     self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
-                        found = Some(found.map_or(of(&entry), |found| found.min(of(&entry))));
+                        let first = self.keydir.extra_of(partition, &entry).and_then(|extra| extra.siblings.first());
+                        note(first.map_or(entry.clock, |first| first.dot.clock));
                     });
-                    found
                 }
-                _ => Some(self.oldest_hint_since_none(partition)),
-            };
-            oldest = oldest.into_iter().chain(found).min();
+                _ => note(slot.oldest),
+            }
         }
         oldest
-    }
-
-    /// Restores the published watermark during recovery.
-    pub(crate) fn restore_hint_watermark(&mut self, stored: StoredWatermark) {
-        (self.gc.hint_watermark.published, self.gc.hint_watermark.number) = (stored.clock, stored.number);
-        self.dots.clock.observe(stored.clock);
     }
 
     /// Drops recovered hints that were dropped before: their targets have them, and may have deleted them since.

@@ -18,41 +18,34 @@ use annulus_object::{Clock, Version};
 
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
+use crate::gc::context_pruning::with_pruned_context;
 use crate::index::side_table::Extra;
 use crate::index::versions::{SiblingDots, Versions};
 use crate::index::{Entry, Flags, IndexHash};
-use crate::partitions::Partitions;
-
-/// The GC horizons of a core's own partitions, by slot.
-#[derive(Debug)]
-pub(crate) struct GcHorizons(Vec<Clock>);
-
-impl GcHorizons {
-    /// Starts with all horizons at zero.
-    pub(crate) fn new(partitions: &Partitions) -> Self {
-        Self(vec![Clock::ZERO; partitions.owned().len()])
-    }
-}
 
 impl<D: Disk> Engine<D> {
     /// The GC horizon of one of this core's own partitions: a version at or below it that is not here was superseded or
     /// deleted.
     #[inline]
     pub fn floor(&self, partition: u16) -> Clock {
-        self.gc.horizons.0[self.partitions.slot(partition)]
+        self.gc.horizon(partition)
     }
 
     /// Raises a partition's GC horizon (it never falls) and purges the tombstones up to `horizon`.
     pub fn raise_floor(&mut self, partition: u16, horizon: Clock) {
-        let slot = self.partitions.slot(partition);
-        self.gc.horizons.0[slot] = self.gc.horizons.0[slot].max(horizon);
+        self.gc.set_horizon(partition, horizon.max(self.floor(partition)));
         self.leave_out(partition, horizon);
         self.prune_contexts(partition);
     }
 
-    /// Resets the GC horizon of a dropped partition.
-    pub(crate) fn reset_gc_horizon(&mut self, partition: u16) {
-        self.gc.horizons.0[self.partitions.slot(partition)] = Clock::ZERO;
+    /// Prunes or counts a partition's prunable contexts after its GC horizon has risen.
+    fn prune_contexts(&mut self, partition: u16) {
+        // Siblings are few, and one of them replaces the others soon.
+        let long =
+            self.keydir.prunable_contexts(partition, self.floor(partition)).filter(|entry| !entry.has_siblings());
+        let mut long: Vec<Entry> = long.collect();
+        long.retain(|entry| !self.rewrite_now(partition, entry, |record| with_pruned_context(record, Clock::MAX)));
+        self.gc.count_prunable(partition, &long);
     }
 
     /// Purges a partition's tombstones up to `horizon` from its Merkle tree, as other replicas have. Returns whether
@@ -78,7 +71,8 @@ impl<D: Disk> Engine<D> {
     /// Whether raising a partition's GC horizon to `horizon` would purge a tombstone or prune a context that other
     /// nodes still see.
     pub fn has_forgettable(&self, partition: u16, horizon: Clock) -> bool {
-        self.has_purgeable_tombstones(partition, horizon) || self.has_prunable_contexts(partition, horizon)
+        self.has_purgeable_tombstones(partition, horizon)
+            || self.keydir.prunable_contexts(partition, horizon).any(|entry| entry.clock > self.floor(partition))
     }
 
     fn has_purgeable_tombstones(&self, partition: u16, horizon: Clock) -> bool {

@@ -85,7 +85,7 @@ impl<D: Disk> Engine<D> {
             }
             let mut versions = self.keydir.versions_of_entry(partition, &entry);
             marker.into_iter().for_each(|marker| versions.apply_flush_all(marker));
-            self.prune_context(partition, &mut versions);
+            self.gc.prune_context(partition, &mut versions);
             visit(entry.hash.widen(), &versions);
         });
         next.filter(|next| next <= hashes.end())
@@ -106,7 +106,7 @@ impl<D: Disk> Engine<D> {
         };
         let mut versions = self.keydir.versions_of_entry(partition, &entry);
         self.flush_all.newest().into_iter().for_each(|marker| versions.apply_flush_all(marker));
-        self.prune_context(partition, &mut versions);
+        self.gc.prune_context(partition, &mut versions);
         self.object_of_entry((partition, &entry), &versions, fetched, (key_out, object_out))
     }
 

@@ -51,7 +51,7 @@ impl<D: Disk> Engine<D> {
         }
         let after = self.open_commit(key).and_then(|commit| self.wait_for(commit));
         let mut versions = self.stored_versions(key);
-        self.prune_context(key.partition, &mut versions);
+        self.gc.prune_context(key.partition, &mut versions);
         let wanted = live_dots(&versions);
         if wanted.is_empty() {
             encode(&versions, None, out);
@@ -81,7 +81,7 @@ impl<D: Disk> Engine<D> {
         }
         let after = self.open_commit(&key).and_then(|commit| self.wait_for(commit));
         let mut versions = self.stored_versions(&key);
-        self.prune_context(partition, &mut versions);
+        self.gc.prune_context(partition, &mut versions);
         let wanted = live_dots(&versions);
         match self.stored_record((partition, hash), &wanted, fetched) {
             Err(plan) => ObjectFound::OnDisk(plan),

@@ -4,8 +4,8 @@
 
 use super::{Corruption, LogScanner};
 use crate::Error;
-use crate::disk::buffer::AlignedBuffer;
 use crate::disk::Disk;
+use crate::disk::buffer::AlignedBuffer;
 use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameHeader, FrameRef};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 

@@ -41,7 +41,7 @@ impl<D: Disk> Engine<D> {
             let directory = log_directory(layout, core);
             let found =
                 self.log_scanner().list_segments(&directory, (layout, core, cores), SegmentState::Foreign).await?;
-            tails.extend(self.find_tails((layout, core), &found).await?);
+            tails.extend(self.log_scanner().find_tails((layout, core), &found).await?);
             logs.push(found);
         }
         self.recover_partitions(&tails).await?;
@@ -214,8 +214,7 @@ impl<D: Disk> Engine<D> {
     /// Reads an old core's hint watermark.
     async fn hint_watermark_of(&mut self, layout: u32, core: u16) -> Result<Clock, Error> {
         let directory = log_directory(layout, core);
-        let watermark = StoredWatermark::read(&self.disk, &directory).await;
-        let watermark = watermark.map(StoredWatermark::clock).map_err(Error::at(&directory))?;
+        let watermark = StoredWatermark::read(&self.disk, &directory).await.map_err(Error::at(&directory))?.clock;
         // A GC horizon may be this high, and new dots must be above it.
         self.dots.clock.observe(watermark);
         Ok(watermark)

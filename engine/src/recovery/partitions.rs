@@ -7,7 +7,7 @@
 //! Invariant: afterwards a partition's chain is exactly what is on disk.
 
 use super::runs::{FoundFile, FoundRun, Owner, SEQUENCE_UNKNOWN, read_runs};
-use super::{Corruption, RecoveryReport};
+use super::{Corruption, LogScanner, RecoveryReport};
 use crate::Error;
 use crate::base::join;
 use crate::disk::{Disk, File};
@@ -48,7 +48,7 @@ fn is_replayed(tails: &[Tail], drained: Option<Replayed>) -> bool {
     })
 }
 
-impl<D: Disk> Engine<D> {
+impl<D: Disk> LogScanner<'_, D> {
     /// Where both instances of a core's log begin.
     pub(super) async fn find_tails(
         &mut self,
@@ -58,13 +58,15 @@ impl<D: Disk> Engine<D> {
         let mut tails = Vec::new();
         for instance in [SMALL, LARGE] {
             let files: Vec<_> = found.iter().filter(|(_, header)| header.instance == instance).copied().collect();
-            let log_tail = self.log_scanner().find_log_tail(&files).await?;
+            let log_tail = self.find_log_tail(&files).await?;
             let sequences = files.iter().map(|(_, header)| header.sequence).collect();
             tails.push(Tail { layout, core, instance, log_tail, sequences });
         }
         Ok(tails)
     }
+}
 
+impl<D: Disk> Engine<D> {
     /// Reads the files of this core's partitions and merges the valid runs.
     pub(super) async fn recover_partitions(&mut self, tails: &[Tail]) -> Result<(), Error> {
         let disk = self.disk.clone();

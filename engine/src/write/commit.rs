@@ -100,7 +100,7 @@ impl<D: Disk> Engine<D> {
             // Hints that were in flight during the FLUSHALL had been counted as added.
             self.recount_hints();
         }
-        self.prune_dropped_hints();
+        self.hints.prune_dropped(&self.wal.instances);
         self.pending.has_hidden_writes &= !self.pending.is_empty();
         self.pending.writes_databases &= !self.pending.is_empty();
         self.counts.commits += 1;
@@ -150,7 +150,7 @@ impl<D: Disk> Engine<D> {
         self.gained(partition, &entry);
         match old {
             Some(old) => self.lost(partition, &old),
-            None => self.note_added_hint(partition, false),
+            None => self.hints.note_added(partition, false),
         }
         let dead = self.flush_all.cluster.to;
         if entry.has_siblings() && record.oldest_clock() <= dead {
@@ -207,7 +207,7 @@ impl<D: Disk> Engine<D> {
         assert!(self.partitions.owned().contains(&partition), "hints are dropped one by one");
         assert!(!self.is_arriving(partition), "a partition is not dropped while it is being received");
         self.drop_entries(partition, |_| true);
-        self.reset_gc_horizon(partition);
+        self.gc.set_horizon(partition, Clock::ZERO);
         self.note_dropped_partition(partition);
         assert!(!self.has_any(partition), "a partition that was given up is empty");
     }
@@ -247,7 +247,7 @@ impl<D: Disk> Engine<D> {
             "a FLUSHALL that failed hides nothing"
         );
         debug_assert!(self.pending.iter().all(|(_, write)| write.commit != commit), "a failed write is not visible");
-        self.prune_dropped_hints();
+        self.hints.prune_dropped(&self.wal.instances);
         self.recount_pending();
         self.events.push_back(Event::Failed(commit));
     }

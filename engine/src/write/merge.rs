@@ -72,7 +72,7 @@ impl<D: Disk> Engine<D> {
     /// merges (rule S2). Keys with the same 72 bits of hash are not distinguished.
     pub fn versions(&self, key: &Key<'_>) -> Versions {
         let mut versions = self.known_versions(key, false);
-        self.prune_context(key.partition, &mut versions);
+        self.gc.prune_context(key.partition, &mut versions);
         self.waiting_merges.join(key.hash, &mut versions);
         if let Some(marker) = self.flush_all.newest() {
             versions.apply_flush_all(marker);
