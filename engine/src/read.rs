@@ -398,7 +398,7 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-fn plan<F>(segments: &Segments<F>, files: &PartitionFiles<F>, partition: u16, entry: &Entry) -> ReadPlan {
+pub(crate) fn plan<F>(segments: &Segments<F>, files: &PartitionFiles<F>, partition: u16, entry: &Entry) -> ReadPlan {
     ReadPlan {
         file: entry.place.file,
         file_use: file_use(segments, files, partition, entry.place.file).expect("places name files that are there"),

@@ -223,7 +223,7 @@ impl<D: Disk> Engine<D> {
     /// Whether a read may begin. A full-speed cycle or a damage assessment waits only for a compaction step.
     fn may_scrub(&self) -> bool {
         let compacts = self.compaction.as_ref().is_some_and(|job| job.is_busy());
-        if self.is_memory() || self.closing || compacts || self.now_us < self.scrub.not_before_us {
+        if self.closing || compacts || self.now_us < self.scrub.not_before_us {
             return false;
         }
         let is_short = self.disk_state.is_space_short();

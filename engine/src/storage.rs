@@ -7,8 +7,9 @@
 //! Invariant: with files, each index entry is counted once, by the segment or partition that it points into.
 
 use std::borrow::Cow;
+use std::rc::Rc;
 
-use annulus_object::Dot;
+use annulus_object::{Clock, Dot};
 
 use crate::config::Durability;
 use crate::disk::Disk;
@@ -21,6 +22,7 @@ use crate::log::instance::Commit;
 use crate::log::segments::Segments;
 use crate::memory_store::Indexed;
 use crate::partition_files::PartitionFiles;
+use crate::read::{ReadCaches, ReadPlan, Record, plan};
 use crate::write::KeyPresence;
 
 /// The store that has room for a new record.
@@ -98,6 +100,38 @@ impl<D: Disk> Engine<D> {
         self.bytes_in_log_cache(entry).map(RecordRef::checked_before)
     }
 
+    /// As [`Engine::stored_record`], for durable state only. The record cache is used only if the full `hash` is given.
+    pub(crate) fn indexed_record<'a>(
+        &'a mut self,
+        (partition, entry): (u16, &Entry),
+        hash: Option<u128>,
+        wanted: &[Dot],
+        fetched: Option<&'a Rc<Record>>,
+    ) -> Result<RecordRef<'a>, ReadPlan> {
+        if self.is_memory() {
+            return Ok(self.record_in_memory(partition, entry, hash));
+        }
+        let ReadCaches { records: cache, log: log_cache, log_hits } = &mut self.caches;
+        let (segments, partition_files) = (&self.wal.segments, &self.partition_files);
+        let serves = |record: &RecordRef<'_>| {
+            let has = |dot: &Dot| record.siblings().any(|sibling| sibling.dot == *dot && sibling.value.is_some());
+            IndexHash::of(record.hash()) == entry.hash && wanted.iter().all(has)
+        };
+        if let Some(record) = fetched.map(|fetched| fetched.view()).filter(serves) {
+            return Ok(record);
+        }
+        let in_log = (!entry.place.is_cold()).then(|| segments.get(entry.place.file));
+        if let Some((bytes, _)) = in_log.and_then(|segment| log_cache.bytes(&segment.log_cache, entry.place.offset())) {
+            *log_hits += 1;
+            return Ok(RecordRef::checked_before(bytes));
+        }
+        let cached = hash.and_then(|hash| cache.get(hash)).map(|bytes| RecordRef::checked_before(bytes));
+        if let Some(record) = cached.filter(serves) {
+            return Ok(record);
+        }
+        Err(plan(segments, partition_files, partition, entry))
+    }
+
     /// As [`Engine::record_without_io`], but always with a checksum.
     pub(crate) fn checksummed_record(&mut self, partition: u16, entry: &Entry) -> Option<Cow<'_, [u8]>> {
         let has_checksum = !self.is_memory();
@@ -137,6 +171,12 @@ impl<D: Disk> Engine<D> {
     #[inline]
     pub(crate) fn needs_tombstones(&self) -> bool {
         !(self.is_memory() && self.config.is_alone)
+    }
+
+    /// Whether the disk has records that a flush marker deletes, ignoring the segments in `but`.
+    pub(crate) fn hides_anything(&self, marker: Clock, but: &[u16]) -> bool {
+        let in_files = self.partition_files.iter().filter_map(|(_, set)| set.min_clock()).min();
+        !self.is_memory() && (self.wal.replayed_from(but) <= marker || in_files.is_some_and(|min| min <= marker))
     }
 
     /// Removes a key from the key directory, and releases its record.
@@ -234,6 +274,21 @@ impl<D: Disk> Engine<D> {
         self.wal.segments.live_bytes() + self.partition_files.live_bytes()
     }
 
+    /// Drops all data of one of this core's data partitions. No write to it may be in flight (asserted).
+    ///
+    /// Its records are soon removed from disk (`compaction::dropped_partitions`). A restart before that recovers them.
+    pub fn drop_partition(&mut self, partition: u16) {
+        assert!(self.partitions.owned().contains(&partition), "hints are dropped one by one");
+        assert!(!self.is_arriving(partition), "a partition is not dropped while it is being received");
+        self.drop_entries(partition, |_| true);
+        self.gc.set_horizon(partition, Clock::ZERO);
+        if !self.is_memory() {
+            self.note_dropped_partition(partition);
+        }
+        assert!(!self.has_any(partition), "a partition that was given up is empty");
+    }
+
+    /// Removes the entries of a partition that `goes` selects, and releases their records.
     pub(crate) fn drop_entries(&mut self, partition: u16, goes: impl Fn(&Entry) -> bool) {
         let is_memory = self.is_memory();
         let has_dropped = self.keydir.retain(partition, |entry| {

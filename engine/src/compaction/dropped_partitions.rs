@@ -22,11 +22,8 @@ pub(crate) struct DroppedPartitions {
 impl<D: Disk> Engine<D> {
     /// Schedules the removal of a dropped partition's records.
     pub(crate) fn note_dropped_partition(&mut self, partition: u16) {
-        if !self.is_memory() {
-            self.partition_files.set_mut(partition).must_compact = true;
-            self.pacing.dropped_partitions =
-                Some(DroppedPartitions { since_us: self.now_us, through: self.wal.sequence });
-        }
+        self.partition_files.set_mut(partition).must_compact = true;
+        self.pacing.dropped_partitions = Some(DroppedPartitions { since_us: self.now_us, through: self.wal.sequence });
     }
 
     /// Requests the log flushes and compactions that are still needed.

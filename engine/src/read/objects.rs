@@ -10,7 +10,7 @@ use std::rc::Rc;
 use annulus_object::{Dot, SiblingRef, Version, encode_object};
 use smallvec::SmallVec;
 
-use super::{Record, plan};
+use super::Record;
 use crate::ReadPlan;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
@@ -18,7 +18,6 @@ use crate::format::record::RecordRef;
 use crate::index::versions::Versions;
 use crate::index::{Entry, IndexHash};
 use crate::log::instance::Commit;
-use crate::read::ReadCaches;
 use crate::write::merge::without_idle_expiry;
 
 /// The result of looking up a full object without I/O.
@@ -142,38 +141,6 @@ impl<D: Disk> Engine<D> {
         }
         let entry = self.keydir.index.get(partition, IndexHash::of(hash)).expect("the key is there");
         self.indexed_record((partition, &entry), Some(hash), wanted, fetched)
-    }
-
-    /// As [`Engine::stored_record`], for durable state only. The record cache is used only if the full `hash` is given.
-    fn indexed_record<'a>(
-        &'a mut self,
-        (partition, entry): (u16, &Entry),
-        hash: Option<u128>,
-        wanted: &[Dot],
-        fetched: Option<&'a Rc<Record>>,
-    ) -> Result<RecordRef<'a>, ReadPlan> {
-        if self.is_memory() {
-            return Ok(self.record_in_memory(partition, entry, hash));
-        }
-        let ReadCaches { records: cache, log: log_cache, log_hits } = &mut self.caches;
-        let (segments, partition_files) = (&self.wal.segments, &self.partition_files);
-        let serves = |record: &RecordRef<'_>| {
-            let has = |dot: &Dot| record.siblings().any(|sibling| sibling.dot == *dot && sibling.value.is_some());
-            IndexHash::of(record.hash()) == entry.hash && wanted.iter().all(has)
-        };
-        if let Some(record) = fetched.map(|fetched| fetched.view()).filter(serves) {
-            return Ok(record);
-        }
-        let in_log = (!entry.place.is_cold()).then(|| segments.get(entry.place.file));
-        if let Some((bytes, _)) = in_log.and_then(|segment| log_cache.bytes(&segment.log_cache, entry.place.offset())) {
-            *log_hits += 1;
-            return Ok(RecordRef::checked_before(bytes));
-        }
-        let cached = hash.and_then(|hash| cache.get(hash)).map(|bytes| RecordRef::checked_before(bytes));
-        if let Some(record) = cached.filter(serves) {
-            return Ok(record);
-        }
-        Err(plan(segments, partition_files, partition, entry))
     }
 }
 

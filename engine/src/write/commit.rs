@@ -200,18 +200,6 @@ impl<D: Disk> Engine<D> {
         self.caches.records.clear();
     }
 
-    /// Drops all data of one of this core's data partitions. No write to it may be in flight (asserted).
-    ///
-    /// Its records are soon removed from disk (`compaction::dropped_partitions`). A restart before that recovers them.
-    pub fn drop_partition(&mut self, partition: u16) {
-        assert!(self.partitions.owned().contains(&partition), "hints are dropped one by one");
-        assert!(!self.is_arriving(partition), "a partition is not dropped while it is being received");
-        self.drop_entries(partition, |_| true);
-        self.gc.set_horizon(partition, Clock::ZERO);
-        self.note_dropped_partition(partition);
-        assert!(!self.has_any(partition), "a partition that was given up is empty");
-    }
-
     /// Whether the index has any entry of a partition.
     pub fn has_any(&self, partition: u16) -> bool {
         self.keydir.index.len_in(partition) > 0

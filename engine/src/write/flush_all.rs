@@ -69,8 +69,7 @@ impl<D: Disk> Engine<D> {
             return;
         }
         self.dots.clock.observe(clock);
-        self.flush_all.cluster =
-            ClusterFlushAll { to: clock, wants_marker: !self.is_memory() && self.hides_anything(clock, &[]) };
+        self.flush_all.cluster = ClusterFlushAll { to: clock, wants_marker: self.hides_anything(clock, &[]) };
         self.drop_up_to(clock);
         self.recount_pending();
         self.write_flush_marker();
@@ -81,12 +80,6 @@ impl<D: Disk> Engine<D> {
         if self.flush_all.cluster.wants_marker {
             self.flush_all.cluster.wants_marker = !self.append_flush_marker(self.flush_all.cluster.to);
         }
-    }
-
-    /// Whether the disk has records that a flush marker deletes, ignoring the segments in `but`.
-    pub(crate) fn hides_anything(&self, marker: Clock, but: &[u16]) -> bool {
-        let in_files = self.partition_files.iter().filter_map(|(_, set)| set.min_clock()).min();
-        self.wal.replayed_from(but) <= marker || in_files.is_some_and(|min| min <= marker)
     }
 
     /// Removes the siblings that a FLUSHALL deletes from entries that also have newer ones.
