@@ -283,7 +283,7 @@ impl<D: Disk> Engine<D> {
         self.drop_entries(partition, |_| true);
         self.gc.set_horizon(partition, Clock::ZERO);
         if !self.is_memory() {
-            self.note_dropped_partition(partition);
+            self.schedule_cleanup(partition);
         }
         assert!(!self.has_any(partition), "a partition that was given up is empty");
     }

@@ -20,8 +20,9 @@ pub(crate) struct DroppedPartitions {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Schedules the removal of a dropped partition's records.
-    pub(crate) fn note_dropped_partition(&mut self, partition: u16) {
+    /// Schedules a flush of the whole log and a compaction of a partition's files, which leave on disk only the records
+    /// that the index points to. No GC horizon rises until then. Repair also uses this, for the records of purged keys.
+    pub(crate) fn schedule_cleanup(&mut self, partition: u16) {
         self.partition_files.set_mut(partition).must_compact = true;
         self.pacing.dropped_partitions = Some(DroppedPartitions { since_us: self.now_us, through: self.wal.sequence });
     }

@@ -195,7 +195,7 @@ impl<D: Disk> Engine<D> {
                     if entry.is_gone() && (!entry.place.is_cold() || entry.clock >= self.wal.replayed_from(&[])) =>
                 {
                     if may_force_flush && self.pacing.dropped_partitions.is_none() {
-                        self.note_dropped_partition(partition);
+                        self.schedule_cleanup(partition);
                     }
                 }
                 Some(entry) if entry.is_gone() => self.drop_damaged_purged(partition, &entry),
