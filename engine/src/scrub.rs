@@ -227,9 +227,9 @@ impl<D: Disk> Engine<D> {
             return false;
         }
         let is_short = self.disk_state.is_space_short();
-        let judges =
+        let is_assessing =
             self.scrub.assessment.is_some() || self.scrub.walk.as_ref().is_some_and(|walk| !walk.bad.is_empty());
-        self.scrub.is_hurried || judges || (self.scrub.pace.allows() && !is_short && !self.pacing.paused)
+        self.scrub.is_hurried || is_assessing || (self.scrub.pace.allows() && !is_short && !self.pacing.paused)
     }
 
     /// Whether a file still has the same contents and is not being compacted.

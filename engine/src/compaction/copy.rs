@@ -305,12 +305,12 @@ impl<D: Disk> Engine<D> {
             if bytes > bytes_max || entries > SEALED_PER_WEIGHT * self.step_weight() {
                 break;
             }
-            let (sequence, replaces_below, drained) = self.run_identity(job, part);
+            let (sequence, replaces_below, source) = self.run_identity(job, part);
             let writer = job.writers.get_mut(&part).expect("it was just listed");
             job.buffered -= writer.buffer.len();
             entries += writer.footer.entries() as usize;
             job.footer_bytes -= writer.footer.memory_bytes();
-            writer.seal(sequence, replaces_below, drained);
+            writer.seal(sequence, replaces_below, source);
             job.footer_bytes += writer.footer.memory_bytes();
             job.sealed_before = (part.0, part.1 + 1);
             let write = writer.take_blocks(part).expect("a footer, or a trailer, ends with a whole block");

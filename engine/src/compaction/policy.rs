@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn drains_begin_in_time_and_take_half() {
+    fn log_flushes_begin_in_time_and_take_half() {
         let log = LogState { sealed_bytes: 0, segment_bytes: 16, budget_bytes: 128, hurry: false };
         assert_eq!(segments_to_flush(log), None);
         assert_eq!(segments_to_flush(LogState { sealed_bytes: 80, ..log }), None);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_partition_with_most_garbage_goes_first_and_marks_before_all() {
+    fn partitions_hidden_by_flush_all_go_first_then_the_one_with_most_garbage() {
         let set = |partition, file_bytes, garbage_bytes| FileSetState {
             partition,
             file_bytes,

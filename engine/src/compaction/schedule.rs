@@ -159,8 +159,8 @@ impl<D: Disk> Engine<D> {
         let is_wasteful = is_out || policy::is_wasteful(space, self.config.limits.space_per_mille);
         let due = [SMALL, LARGE].into_iter().find_map(|instance| self.log_flush_due(instance));
         // A log flush turns older records in partition files into garbage. If both are due, they alternate by bytes.
-        let is_its_turn = !is_wasteful || (self.pacing.owed_bytes == 0 && !is_out);
-        if let Some((instance, count)) = due.filter(|_| is_its_turn) {
+        let flushes_first = !is_wasteful || (self.pacing.owed_bytes == 0 && !is_out);
+        if let Some((instance, count)) = due.filter(|_| flushes_first) {
             return self.begin_log_flush(instance, count);
         }
         if !is_wasteful && self.flush_all.marker.is_none() && !self.pacing.compacts_purged {

@@ -65,9 +65,9 @@ impl<D: Disk> Engine<D> {
 
     /// Prepares the scan for a flush of these segments. It is empty if reading them whole is cheaper and none is
     /// damaged.
-    pub(super) fn begin_search(&self, drained: &[u16]) -> IndexSearch {
-        let mut segments = self.worth_searching(drained);
-        segments.extend(drained.iter().filter(|file| self.wal.segments.get(**file).damaged));
+    pub(super) fn begin_search(&self, flushed: &[u16]) -> IndexSearch {
+        let mut segments = self.worth_searching(flushed);
+        segments.extend(flushed.iter().filter(|file| self.wal.segments.get(**file).damaged));
         let partitions = self.partitions.all().filter(|_| !segments.is_empty()).collect();
         IndexSearch { segments, partitions, ..IndexSearch::default() }
     }
@@ -97,7 +97,7 @@ impl<D: Disk> Engine<D> {
 
     /// If the scan is complete, creates the log flush's readers in log order and returns true.
     pub(super) fn maybe_end_search(&mut self, job: &mut Compaction<D::File>) -> bool {
-        let CompactionInput::LogFlush { segments: drained, .. } = &job.input else {
+        let CompactionInput::LogFlush { segments: flushed, .. } = &job.input else {
             unreachable!("only a flush searches")
         };
         if !job.search.partitions.is_empty() {
@@ -106,8 +106,8 @@ impl<D: Disk> Engine<D> {
         let IndexSearch { segments: searched, mut found, .. } = std::mem::take(&mut job.search);
         found.sort_unstable();
         // A segment without live records is not read.
-        let drained: Vec<u16> = drained.iter().copied().filter(|file| self.wal.segments.get(*file).live > 0).collect();
-        for file in drained {
+        let flushed: Vec<u16> = flushed.iter().copied().filter(|file| self.wal.segments.get(*file).live > 0).collect();
+        for file in flushed {
             let segment = self.wal.segments.get(file);
             if !searched.contains(&file) {
                 let (layout, all) = (Layout::Frames { sequence: segment.sequence }, SEGMENT_HEADER_BYTES as u64);

@@ -207,7 +207,7 @@ mod tests {
     use crate::disk::memory::{MemoryDisk, block_on};
 
     #[test]
-    fn the_last_low_that_was_stored_is_found_whatever_became_of_the_next() {
+    fn the_last_stored_watermark_is_found_whatever_became_of_the_next() {
         let (disk, clock) = (MemoryDisk::new(1), |ms| Clock::from_unix_ms(1_800_000_000_000 + ms, 0));
         block_on(disk.create_directory("d")).unwrap();
         assert_eq!(block_on(StoredWatermark::read(&disk, "d")), Ok(StoredWatermark::default()));

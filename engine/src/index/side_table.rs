@@ -409,7 +409,7 @@ impl SideTable {
         }
     }
 
-    /// Whether a row's key counts for its database. Like the index, this judges by the latest sibling.
+    /// Whether a row's key counts for its database. Like the index, this is_assessing by the latest sibling.
     fn is_counted(&self, row: Packed) -> bool {
         let latest = self.details_of(row).and_then(|details| details.siblings.last());
         row.database() != Database::ZERO && !row.has(EXPIRED) && !latest.is_some_and(|latest| latest.deletes)

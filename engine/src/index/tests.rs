@@ -101,7 +101,7 @@ fn long_histories_agree_with_a_map() {
 }
 
 #[test]
-fn a_table_changes_its_size_a_stretch_at_a_time_and_is_whole_meanwhile() {
+fn a_table_resizes_incrementally_and_is_complete_meanwhile() {
     for (partition, grows) in (0..4).flat_map(|partition| [(partition, true), (partition, false)]) {
         let mut table: Table<PackedEntry> = Table::new(partition);
         let slot = |key| entry(hash_of(key), 1, Flags::NONE).pack();

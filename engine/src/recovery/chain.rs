@@ -80,12 +80,12 @@ impl<D: Disk> LogScanner<'_, D> {
         let segment = self.wal.segments.get(file);
         let (path, handle, length) = (segment.path.clone(), segment.file.clone(), segment.bytes);
         // Touching fresh memory costs as much as the read, so the buffers are reused.
-        let whole = usize::try_from(length).expect("segments fit memory");
-        let mut bytes = self.recovery.scan_buffers.pop().unwrap_or_else(|| AlignedBuffer::with_capacity(whole));
+        let capacity = usize::try_from(length).expect("segments fit memory");
+        let mut bytes = self.recovery.scan_buffers.pop().unwrap_or_else(|| AlignedBuffer::with_capacity(capacity));
         bytes.clear();
         self.read_segment(&handle, length, &mut bytes).await.map_err(Error::at(&path))?;
         // The last read may have brought a part of a block.
-        bytes.resize(bytes.len().min(whole));
+        bytes.resize(bytes.len().min(capacity));
         let mut scanned =
             Scanned { file, header, bytes, frames: Vec::new(), end: SEGMENT_HEADER_BYTES, previous_crc: None };
         self.find_frames(&mut scanned, &path);

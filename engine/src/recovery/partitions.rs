@@ -40,11 +40,11 @@ pub(super) fn tail_of(tails: &[Tail], core: u16, instance: u8) -> u64 {
 }
 
 /// Whether the log still has the segments that a run was flushed from.
-fn is_replayed(tails: &[Tail], drained: Option<Replayed>) -> bool {
-    drained.is_some_and(|drained| {
-        let of = (drained.layout, drained.core, drained.instance);
+fn is_replayed(tails: &[Tail], source: Option<Replayed>) -> bool {
+    source.is_some_and(|source| {
+        let of = (source.layout, source.core, source.instance);
         let tail = tails.iter().find(|tail| (tail.layout, tail.core, tail.instance) == of);
-        tail.is_some_and(|tail| tail.log_tail <= drained.through && tail.sequences.contains(&drained.through))
+        tail.is_some_and(|tail| tail.log_tail <= source.through && tail.sequences.contains(&source.through))
     })
 }
 

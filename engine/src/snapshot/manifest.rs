@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_changed_one_is_damaged() {
+    fn a_truncated_or_changed_manifest_is_damaged() {
         let text = manifest().encode();
         for end in FIRST_LINE.len()..text.len() {
             assert_eq!(Manifest::parse(&text.as_bytes()[..end]), Err(ManifestError::Damaged), "cut at {end}");

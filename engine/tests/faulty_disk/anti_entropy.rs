@@ -67,14 +67,14 @@ fn check(objects: &mut Objects) -> usize {
         for (hash, (key, visible)) in expected {
             assert_eq!(object(objects, usize::from(core), partition, hash), (key, visible));
             let engine = &objects.node.cores[usize::from(core)];
-            assert_eq!(told_in(engine, partition, hash), vec![hash], "a range of one");
+            assert_eq!(visited_in(engine, partition, hash), vec![hash], "a range of one");
         }
         check_tree(&objects.node.cores[usize::from(core)], partition);
     }
     compared
 }
 
-fn told_in(engine: &Engine<MemoryDisk>, partition: u16, hash: u128) -> Vec<u128> {
+fn visited_in(engine: &Engine<MemoryDisk>, partition: u16, hash: u128) -> Vec<u128> {
     let (high, mut hashes) = (IndexHash::of(hash).high, Vec::new());
     assert_eq!(engine.visit_versions(partition, high..=high, 1, |hash, _| hashes.push(hash)), None);
     hashes
@@ -131,7 +131,7 @@ fn run(seed: u64, durability: Durability) -> usize {
 }
 
 #[test]
-fn what_is_told_is_what_is_there() {
+fn the_visited_versions_are_the_stored_ones() {
     let compared: usize = (0..20).map(|seed| run(seed, Durability::Sync)).sum();
     assert!(compared > 1000, "{compared} keys were compared");
 }

@@ -191,7 +191,7 @@ impl Campaign {
         self.crash_everywhere(&recording, &history, node.incarnation, 0);
     }
 
-    /// Builds and judges the images of every point of a recording.
+    /// Builds and is_assessing the images of every point of a recording.
     fn crash_everywhere(&mut self, recording: &Recording, history: &History, incarnation: u16, depth: usize) {
         let mut replay = Replay::new(recording);
         loop {

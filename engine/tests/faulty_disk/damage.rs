@@ -109,7 +109,7 @@ fn from_every_byte(recycles: bool, what: &str, damage: impl Fn(&MemoryDisk, &str
 }
 
 #[test]
-fn cut_at_every_byte() {
+fn truncated_at_every_byte() {
     for recycles in [false, true] {
         let outcomes = from_every_byte(recycles, "cut", |disk, path, at| disk.cut(path, at));
         assert!(outcomes.named > 1000, "a file that became shorter is named: {outcomes:?}");

@@ -74,8 +74,8 @@ fn what_is_older_is_gone_and_comes_back_from_nowhere() {
 
 /// The mark is on the disk for tools and snapshots as long as there is something that it deletes.
 #[test]
-fn a_store_that_is_not_told_again_has_the_mark() {
-    let (mut starts, mut marks) = (0, 0);
+fn a_store_that_is_not_told_again_has_the_flush_marker() {
+    let (mut starts, mut markers) = (0, 0);
     for seed in 0..40 {
         let mut random = Random(seed + 1);
         let mut node = Node::among_others(Durability::Sync, tiny());
@@ -96,10 +96,10 @@ fn a_store_that_is_not_told_again_has_the_mark() {
         node.settle_all();
         let keys = node.cores[0].keys();
         node.restart(random.one_in(2), 1);
-        (starts, marks) = (starts + 1, marks + u32::from(keys > 0));
+        (starts, markers) = (starts + 1, markers + u32::from(keys > 0));
         assert_eq!(node.cores[0].keys(), keys, "seed {seed}");
     }
-    assert!(starts == 40 && marks > 20);
+    assert!(starts == 40 && markers > 20);
 }
 
 /// Whether they are there already, or on their way.

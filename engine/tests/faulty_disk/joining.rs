@@ -24,7 +24,7 @@ fn churn(node: &mut Node, rounds: std::ops::Range<u32>) -> u64 {
 }
 
 #[test]
-fn tombstones_are_forgotten_only_as_long_as_the_store_is_alone() {
+fn tombstones_are_purged_only_as_long_as_the_store_is_standalone() {
     let mut node = Node::closed(MemoryDisk::new(1), Durability::Sync);
     node.limits = crate::support::tiny();
     node.open(1, None).unwrap();
@@ -51,7 +51,7 @@ fn foreign(clock: Clock, value: &[u8]) -> Vec<u8> {
 
 /// A stamp of a store that is alone covers every clock up to its floor, whoever's; of one that is not it must not.
 #[test]
-fn a_stamp_covers_nothing_that_it_has_not_seen() {
+fn a_new_dot_covers_no_version_that_the_store_has_not_seen() {
     let mut node = Node::new(MemoryDisk::new(2), 1, Durability::Sync);
     node.write(b"old", Some((b"first".to_vec(), 0)));
     node.settle_all();

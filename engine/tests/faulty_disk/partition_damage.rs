@@ -18,7 +18,7 @@ fn closed(disk: MemoryDisk, incarnation: u16) -> Node {
 }
 
 /// A store whose keys are mostly in partition files, at rest.
-fn drained() -> (MemoryDisk, Held) {
+fn flushed() -> (MemoryDisk, Held) {
     let mut node = closed(MemoryDisk::new(3), 1);
     node.open(1, None).unwrap();
     let mut random = Random(7);
@@ -82,7 +82,7 @@ fn judge(disk: MemoryDisk, held: &Held, what: &str, outcomes: &mut Outcomes) {
 
 #[test]
 fn every_flipped_byte() {
-    let (disk, held) = drained();
+    let (disk, held) = flushed();
     let mut outcomes = Outcomes::default();
     for path in disk.paths().iter().filter(|path| path.starts_with("partitions/")) {
         let bytes = disk.contents(path);

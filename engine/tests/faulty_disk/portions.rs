@@ -41,7 +41,7 @@ fn with_expired_keys(count: u64) -> Node {
 }
 
 #[test]
-fn keys_of_one_tick_expire_over_many_turns_and_then_the_core_may_sleep() {
+fn keys_of_one_tick_expire_over_many_iterations_and_then_the_core_may_sleep() {
     let mut node = with_expired_keys(3_000);
     let (core, mut before) = (&mut node.cores[0], 3_000);
     for now_us in 0..64 {
@@ -53,7 +53,7 @@ fn keys_of_one_tick_expire_over_many_turns_and_then_the_core_may_sleep() {
 }
 
 #[test]
-fn a_core_with_few_turns_does_not_fall_behind_with_expiry() {
+fn a_core_with_few_iterations_does_not_fall_behind_with_expiry() {
     let mut node = with_expired_keys(3_000);
     assert!(node.cores[0].is_expiring());
     node.tick();
@@ -61,7 +61,7 @@ fn a_core_with_few_turns_does_not_fall_behind_with_expiry() {
 }
 
 #[test]
-fn the_records_of_one_read_are_drained_over_many_turns() {
+fn the_records_of_one_read_are_flushed_over_many_iterations() {
     // A segment is one read.
     let bytes = 256 << 10;
     let limits =
@@ -77,17 +77,17 @@ fn the_records_of_one_read_are_drained_over_many_turns() {
     }
     let core = &mut node.cores[0];
     core.let_compaction_run(true);
-    let mut turns = 0;
+    let mut iterations = 0;
     for tick in 0..1_000 {
         core.end_turn(node.now_us + tick * 20_000);
         core.tick(node.now_ms);
         while let Some(work) = core.next_work() {
             core.on_work_done(block_on(work.run()), node.now_ms);
-            turns += u64::from(core.statistics().counts.runs_sealed == 0);
+            iterations += u64::from(core.statistics().counts.runs_sealed == 0);
         }
     }
     let moved = core.statistics().counts.records_moved;
-    assert!(moved >= 2_000 && turns >= moved / 112, "{moved} records in {turns} turns");
+    assert!(moved >= 2_000 && iterations >= moved / 112, "{moved} records in {iterations} turns");
     assert_eq!(core.keys(), 14_001);
     node.check_trees();
 }

@@ -25,7 +25,7 @@ fn left(node: &Node) -> (u64, u64, u128) {
 }
 
 #[test]
-fn what_has_ended_leaves_nothing_and_is_not_back_after_a_start() {
+fn a_purged_version_leaves_nothing_and_is_not_back_after_a_restart() {
     for durability in [Durability::Sync, Durability::Memory] {
         let mut node = Node::among_others(durability, tiny());
         let empty = left(&node);
@@ -70,7 +70,7 @@ fn a_hint_in_memory_keeps_its_name_when_its_value_expires() {
 
 /// A session under a name that another one had: its record knows nothing of the one that has left.
 #[test]
-fn a_new_value_replaces_the_record_of_one_that_had_ended() {
+fn a_new_value_replaces_the_record_of_a_purged_one() {
     let mut node = Node::among_others(Durability::Sync, tiny());
     let first = value(&node, 1, 50, (500, 500));
     node.take(b"session", &first);
@@ -88,7 +88,7 @@ fn a_new_value_replaces_the_record_of_one_that_had_ended() {
 
 /// It replaced something that never ends: it protects from that, and costs no more than that.
 #[test]
-fn a_value_that_never_ends_loses_its_bytes_when_it_has_expired() {
+fn a_value_without_a_purge_time_loses_its_bytes_when_it_has_expired() {
     for durability in [Durability::Sync, Durability::Memory] {
         let mut node = Node::among_others(durability, limits());
         let short = value(&node, 3, 20_000, (500, 0));

@@ -82,8 +82,8 @@ impl Replica {
     }
 
     fn purge(&mut self) {
-        let floor = Clock::from_unix_ms(self.node.now_ms, 0);
-        self.node.cores[0].raise_floor(partition_of(KEY), floor);
+        let horizon = Clock::from_unix_ms(self.node.now_ms, 0);
+        self.node.cores[0].raise_floor(partition_of(KEY), horizon);
     }
 
     /// One turn, 10 ms later. Damaged files may go, as on a complete replica.
@@ -170,7 +170,7 @@ fn a_damaged_tombstone_below_the_gc_horizon_hides_older_values_at_every_start() 
 }
 
 #[test]
-fn a_damaged_value_that_has_ended_hides_older_ones_and_ends_again_after_a_start() {
+fn a_damaged_purged_value_hides_older_ones_and_is_purged_again_after_a_restart() {
     let mut replica = Replica::new();
     replica.write(KEY, Some(OLD));
     replica.fill_until(|statistics| statistics.counts.drains > 0);
@@ -217,7 +217,7 @@ fn a_start_never_takes_the_value_before_a_damaged_one_silently() {
 }
 
 #[test]
-fn a_drain_that_fails_after_a_repair_keeps_its_segments_and_is_tried_again() {
+fn a_log_flush_that_fails_after_a_repair_keeps_its_segments_and_is_retried() {
     let mut failed = 0;
     for call in 0..12 {
         let mut replica = Replica::new();

@@ -85,7 +85,7 @@ fn a_tombstone_outlives_a_slow_write_that_it_hides() {
 }
 
 #[test]
-fn a_mark_that_fails_hides_nothing() {
+fn a_flush_marker_that_fails_hides_nothing() {
     let disk = MemoryDisk::new(2);
     let mut node = Node::new(disk.clone(), 1, Durability::Sync);
     put(&mut node, "early", 10);
@@ -120,7 +120,7 @@ fn a_damaged_header_costs_nothing_but_a_report() {
 }
 
 #[test]
-fn stamps_go_on_above_everything_when_the_wall_clock_goes_back() {
+fn new_dots_stay_above_all_others_when_the_wall_clock_goes_back() {
     let mut node = Node::new(MemoryDisk::new(4), 1, Durability::Sync);
     let stamp = |node: &mut Node| {
         let now_ms = node.now_ms;

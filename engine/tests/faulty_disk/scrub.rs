@@ -7,7 +7,7 @@ use annulus_engine::{DamagedPlace, Durability, ScrubStatus, keyed_hash, parse_pa
 
 const BLOCK: usize = 4096;
 
-fn turns(node: &mut Node, count: usize) {
+fn iterate(node: &mut Node, count: usize) {
     for _ in 0..count {
         node.turn(4);
         node.now_ms += 20;
@@ -28,10 +28,10 @@ fn filled(seed: u64) -> Node {
         let is_delete = random.one_in(9);
         let bytes = if random.one_in(12) { 3000 } else { 300 + random.below(600) as usize };
         node.write(&key, (!is_delete).then(|| (vec![step as u8; bytes], 0)));
-        turns(&mut node, usize::from(step % 3 == 0));
+        iterate(&mut node, usize::from(step % 3 == 0));
     }
     node.settle_all();
-    turns(&mut node, 200);
+    iterate(&mut node, 200);
     let statistics = node.cores[0].statistics();
     assert!(statistics.counts.drains > 0 && statistics.partition_files >= 4, "{statistics:?}");
     node
@@ -41,7 +41,7 @@ fn scrub(node: &mut Node) -> ScrubStatus {
     let cycles = node.cores[0].scrub_status().cycles;
     node.cores[0].scrub_now();
     for _ in 0..3000 {
-        turns(node, 1);
+        iterate(node, 1);
         let status = node.cores[0].scrub_status();
         if status.cycles > cycles && !status.is_hurried {
             return status;
@@ -82,7 +82,7 @@ fn unreadable(node: &mut Node) -> Vec<(u64, u16)> {
 
 /// The node gets rid of the damage by itself: a start reports nothing, and has every key.
 fn expect_clean_start(node: &mut Node) {
-    turns(node, 200);
+    iterate(node, 200);
     assert_eq!(node.cores[0].statistics().partitions_damaged, 0);
     node.kill_and_start();
     assert_eq!(node.cores[0].recovery().corruption, []);
@@ -95,7 +95,7 @@ fn only_place(status: &ScrubStatus) -> &DamagedPlace {
 }
 
 #[test]
-fn a_whole_store_is_read_completely_and_found_whole() {
+fn an_intact_store_is_read_completely_and_found_intact() {
     for seed in 0..3 {
         let mut node = filled(seed);
         let status = scrub(&mut node);
@@ -125,7 +125,7 @@ fn every_flip_of_a_record_is_found_and_tells_what_is_lost() {
         let place = only_place(&status).clone();
         assert_eq!((&place.path, place.offset, place.what), (&path, offset, "a record"));
         assert_eq!(place.partitions, Some((partition, partition)));
-        turns(&mut node, 200);
+        iterate(&mut node, 200);
         let is_damaged = node.cores[0].partition_status(partition).damaged;
         if place.keys == 0 {
             garbage += 1;
@@ -216,7 +216,7 @@ fn a_disk_that_fails_for_a_while_is_no_damage() {
     let mut node = filled(0);
     node.disk.fail_call(Some(node.disk.calls()), true);
     node.cores[0].scrub_now();
-    turns(&mut node, 2000);
+    iterate(&mut node, 2000);
     node.disk.fail_call(None, false);
     assert_eq!((scrub(&mut node).damage, node.cores[0].statistics().partitions_damaged), (0, 0));
 }
@@ -245,7 +245,7 @@ fn nothing_is_suspected_while_everything_moves() {
                     node.cores[0].scrub_now();
                 }
                 let count = random.below(4) as usize;
-                turns(&mut node, count);
+                iterate(&mut node, count);
             }
         }
         // One that is under way reads so little in a turn that a store would not be seen to come to rest.
@@ -267,23 +267,23 @@ fn everything_is_read_once_in_a_cycle() {
     node.limits.compaction_read_bytes = BLOCK;
     node.kill_and_start();
     let there = node.cores[0].scrub_status().bytes_there;
-    turns(&mut node, 50 * 50);
+    iterate(&mut node, 50 * 50);
     let half = node.cores[0].scrub_status();
     assert!(half.cycles == 0 && (there / 4..there * 3 / 4).contains(&half.bytes), "{half:?}");
-    turns(&mut node, 60 * 50);
-    let whole = node.cores[0].scrub_status();
-    assert!(whole.cycles == 1 && whole.cycle_bytes < there / 4 && whole.damage == 0, "{whole:?}");
+    iterate(&mut node, 60 * 50);
+    let complete = node.cores[0].scrub_status();
+    assert!(complete.cycles == 1 && complete.cycle_bytes < there / 4 && complete.damage == 0, "{complete:?}");
     // While compaction is held back nothing is read, unless somebody says so.
     node.cores[0].let_compaction_run(false);
-    turns(&mut node, 500);
-    assert_eq!(node.cores[0].scrub_status().bytes, whole.bytes);
+    iterate(&mut node, 500);
+    assert_eq!(node.cores[0].scrub_status().bytes, complete.bytes);
     assert_eq!(scrub(&mut node).cycles, 2);
     // Damage is judged at once, not at the pace of what is whole.
     node.cores[0].let_compaction_run(true);
     let (path, _) = partition_paths(&node)[0].clone();
     let (_, entries) = last_run(&node, &path);
     node.disk.flip_bit(&path, entries[0].0 as usize + 20, 1);
-    turns(&mut node, 110 * 50);
+    iterate(&mut node, 110 * 50);
     assert_eq!(only_place(&node.cores[0].scrub_status()).offset, entries[0].0);
 }
 

@@ -168,7 +168,7 @@ fn what_is_restored_is_what_was_acknowledged() {
 }
 
 #[test]
-fn a_crash_leaves_a_whole_snapshot_or_none() {
+fn a_crash_leaves_a_complete_snapshot_or_none() {
     let (mut whole, mut refused) = (0, 0);
     for seed in seeds() {
         let mut run = Run::new(seed);

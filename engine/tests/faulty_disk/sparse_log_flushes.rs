@@ -69,7 +69,7 @@ fn only_the_records_that_count_are_read_and_all_of_them_survive_a_crash() {
 }
 
 /// Segments that the first drain takes, where so many records count in the oldest and in each later one.
-fn first_drain(oldest: u64, later: u64) -> u64 {
+fn first_flush(oldest: u64, later: u64) -> u64 {
     let mut node = node();
     fill_segment(&mut node, 0..oldest);
     for segment in 0..8 {
@@ -84,7 +84,7 @@ fn first_drain(oldest: u64, later: u64) -> u64 {
 
 #[test]
 fn segments_in_which_much_more_counts_than_in_the_oldest_are_left_for_later() {
-    assert_eq!((first_drain(1, 30), first_drain(30, 30)), (1, 4));
+    assert_eq!((first_flush(1, 30), first_flush(30, 30)), (1, 4));
 }
 
 #[test]

@@ -26,15 +26,15 @@ fn merge(node: &mut Node, key: &[u8], object: &Object) {
 }
 
 /// All owners have everything up to now.
-fn raise_floors(node: &mut Node) {
-    let floor = Clock::from_unix_ms(node.now_ms, u16::MAX >> 2);
+fn raise_horizons(node: &mut Node) {
+    let horizon = Clock::from_unix_ms(node.now_ms, u16::MAX >> 2);
     let partitions = node.cores[0].partitions();
-    partitions.for_each(|partition| node.cores[0].raise_floor(partition, floor));
+    partitions.for_each(|partition| node.cores[0].raise_floor(partition, horizon));
     node.check_trees();
 }
 
 #[test]
-fn a_deleted_key_is_told_to_nobody_below_the_floor_and_then_goes() {
+fn a_tombstone_below_the_gc_horizon_is_hidden_from_replicas_and_then_purged() {
     for durability in [Durability::Sync, Durability::Memory] {
         let mut node = Node::among_others(durability, tiny());
         let empty = node.roots();
@@ -47,7 +47,7 @@ fn a_deleted_key_is_told_to_nobody_below_the_floor_and_then_goes() {
             merge(&mut node, key, &delete);
         }
         assert!(node.roots() != empty && node.cores[0].statistics().tombstones == 60);
-        raise_floors(&mut node);
+        raise_horizons(&mut node);
         assert_eq!(node.roots(), empty);
         let key = node.cores[0].key(&keys[7], partition_of(&keys[7]));
         assert!(node.cores[0].versions(&key).is_empty());
@@ -69,7 +69,7 @@ fn a_deleted_key_is_told_to_nobody_below_the_floor_and_then_goes() {
 }
 
 /// Writes so many keys among others, deletes them, and raises the floors.
-fn write_and_forget(node: &mut Node, keys: u64) {
+fn write_and_purge(node: &mut Node, keys: u64) {
     for number in 0..keys {
         let key = format!("key-{number}").into_bytes();
         let value = version(node, 1, Some(&[1; 400]), (0, 0), &Object::default());
@@ -77,7 +77,7 @@ fn write_and_forget(node: &mut Node, keys: u64) {
         let delete = version(node, 2, None, (0, 0), &value);
         merge(node, &key, &delete);
     }
-    raise_floors(node);
+    raise_horizons(node);
 }
 
 /// An old value in the instance of large records comes before all that was deleted later.
@@ -87,7 +87,7 @@ fn a_quiet_store_lets_its_deleted_keys_go() {
     let large = version(&node, 1, Some(&[7; 5_000]), (0, 0), &Object::default());
     merge(&mut node, b"large", &large);
     // Much of it is in partition files by now.
-    write_and_forget(&mut node, 600);
+    write_and_purge(&mut node, 600);
     assert!(node.cores[0].statistics().index_entries > 100);
     for _ in 0..3 {
         node.now_us += node.limits.log_emptied_every_us;
@@ -115,7 +115,7 @@ fn a_store_at_rest_lets_a_few_deleted_keys_among_many_go() {
         let delete = version(&node, 2, None, (0, 0), &values[number]);
         merge(&mut node, format!("key-{number}").as_bytes(), &delete);
     }
-    raise_floors(&mut node);
+    raise_horizons(&mut node);
     for _ in 0..4 {
         for _ in 0..100 {
             node.now_us += node.limits.log_emptied_every_us / 100;
@@ -149,7 +149,7 @@ fn a_partition_that_was_given_up_leaves_the_disk() {
 
 /// Five nodes have written each key in turn. Once all owners have its last value, nobody needs to know that.
 #[test]
-fn a_quiet_store_forgets_what_its_values_have_replaced() {
+fn an_idle_store_prunes_the_contexts_of_its_values() {
     for durability in [Durability::Sync, Durability::Memory] {
         let mut node = Node::among_others(durability, limits());
         let write = |node: &mut Node, rounds: u64| {
@@ -168,7 +168,7 @@ fn a_quiet_store_forgets_what_its_values_have_replaced() {
         assert!(!node.cores[0].has_forgettable(partition_of(b"key-7"), Clock::ZERO));
         assert!(node.cores[0].has_forgettable(partition_of(b"key-7"), Clock::MAX));
         assert_eq!(node.cores[0].statistics().keys_with_context, 40);
-        raise_floors(&mut node);
+        raise_horizons(&mut node);
         assert_eq!(told(&node, b"key-7").context.entries().len(), 1, "others are told of no more at once");
         assert!(!node.cores[0].has_forgettable(partition_of(b"key-7"), Clock::MAX));
         for _ in 0..3 {
@@ -191,7 +191,7 @@ fn a_quiet_store_forgets_what_its_values_have_replaced() {
 
 /// These are in files of one short run each by then, whose bytes are mostly padding.
 #[test]
-fn what_is_forgotten_after_the_log_was_emptied_goes_as_well() {
+fn keys_purged_after_a_forced_log_flush_are_removed_too() {
     let mut node = Node::among_others(Durability::Sync, limits());
     let empty = |node: &mut Node| {
         node.now_us += node.limits.log_emptied_every_us;
@@ -205,12 +205,12 @@ fn what_is_forgotten_after_the_log_was_emptied_goes_as_well() {
         node.settle_all();
     };
     (0..3).for_each(|round| write(&mut node, &format!("goes-{round}"), None));
-    raise_floors(&mut node);
+    raise_horizons(&mut node);
     write(&mut node, "stays", Some(b"value"));
     write(&mut node, "goes later", None);
     empty(&mut node);
     assert_eq!(node.cores[0].statistics().tombstones, 16, "the log was emptied for the others");
-    raise_floors(&mut node);
+    raise_horizons(&mut node);
     empty(&mut node);
     let statistics = node.cores[0].statistics();
     assert_eq!((statistics.tombstones, statistics.index_entries), (0, 16), "{statistics:?}");
@@ -224,7 +224,7 @@ fn deleted_keys_that_have_to_stay_are_not_compacted_again_and_again() {
     node.restart(true, 1);
     let large = version(&node, 1, Some(&[7; 5_000]), (0, 0), &Object::default());
     merge(&mut node, b"large", &large);
-    write_and_forget(&mut node, 600);
+    write_and_purge(&mut node, 600);
     (0..100).for_each(|_| node.settle_all());
     let before = node.cores[0].statistics();
     assert!(before.tombstones > 0, "the large value holds them back");
@@ -235,17 +235,17 @@ fn deleted_keys_that_have_to_stay_are_not_compacted_again_and_again() {
 
 /// A tombstone leaves by itself, whatever is beside it.
 #[test]
-fn a_tombstone_beside_a_value_leaves_alone() {
+fn a_tombstone_beside_a_value_is_purged_without_it() {
     let mut node = Node::among_others(Durability::Sync, tiny());
     let value = version(&node, 1, Some(b"value"), (0, 0), &Object::default());
     let mut both = version(&node, 2, None, (0, 0), &Object::default());
     merge(&mut node, b"alone", &value);
-    let alone = node.roots();
+    let standalone = node.roots();
     both.merge(value.clone());
     merge(&mut node, b"alone", &both);
-    assert!(node.roots() != alone);
-    raise_floors(&mut node);
-    assert_eq!(node.roots(), alone);
+    assert!(node.roots() != standalone);
+    raise_horizons(&mut node);
+    assert_eq!(node.roots(), standalone);
     assert_eq!(node.read(b"alone").unwrap(), Some(b"value".to_vec()));
 }
 
@@ -265,7 +265,7 @@ fn hand_over(node: &mut Node, key: &[u8], object: &Object) {
 
 /// Forgetting is not written. Once others were told that there is no hint up to some clock, none of those is back.
 #[test]
-fn a_forgotten_hint_is_not_back_once_others_were_told() {
+fn a_dropped_hint_is_not_back_once_the_watermark_was_published() {
     for (is_told, cores) in [(false, 1), (true, 1), (true, 2)] {
         let mut node = Node::among_others(Durability::Sync, tiny());
         let object = version(&node, 1, Some(b"value"), (0, 0), &Object::default());
@@ -288,7 +288,7 @@ fn a_forgotten_hint_is_not_back_once_others_were_told() {
 
 /// What is here, or on its way, is never below the low.
 #[test]
-fn the_low_is_below_every_hint_and_every_write_under_way() {
+fn the_hint_watermark_is_below_every_hint_and_every_pending_write() {
     let mut node = Node::among_others(Durability::Sync, tiny());
     let old = version(&node, 1, Some(b"old"), (0, 0), &Object::default());
     let (oldest, owned) = (old.siblings()[0].dot, node.cores[0].key(b"key", partition_of(b"key")));
@@ -297,7 +297,7 @@ fn the_low_is_below_every_hint_and_every_write_under_way() {
     let view = ObjectView::check(&bytes).unwrap();
     node.now_ms += 2 * node.limits.hint_age_ms;
     node.tick();
-    let low_of = |node: &mut Node| {
+    let watermark_of = |node: &mut Node| {
         node.now_ms += node.limits.low_every_ms;
         let now_ms = node.now_ms;
         node.cores[0].tick(now_ms);
@@ -307,15 +307,15 @@ fn the_low_is_below_every_hint_and_every_write_under_way() {
     };
     let now_ms = node.now_ms;
     node.cores[0].merge(&owned, &view, now_ms).unwrap();
-    assert!(low_of(&mut node) < oldest.clock, "the write is not on the disk");
+    assert!(watermark_of(&mut node) < oldest.clock, "the write is not on the disk");
     node.settle_all();
     node.cores[0].add_hint_partition(9).unwrap();
     let hint = node.cores[0].hint_key(&owned, 9).unwrap();
     node.cores[0].merge(&hint, &view, now_ms).unwrap();
     node.settle_all();
-    assert!(low_of(&mut node) < oldest.clock, "the hint is here");
+    assert!(watermark_of(&mut node) < oldest.clock, "the hint is here");
     assert!(node.cores[0].forget(&hint, oldest));
-    assert!(low_of(&mut node) > oldest.clock);
+    assert!(watermark_of(&mut node) > oldest.clock);
 }
 
 /// What other owners know of a key: they forget it sooner than this disk does.
@@ -344,7 +344,7 @@ impl Elsewhere {
 
 /// Writes, deletes, expiry, floors and starts in any order, on a disk that drains and compacts all the while.
 #[test]
-fn nothing_that_was_forgotten_is_back_after_any_start() {
+fn no_purged_key_is_back_after_any_restart() {
     let (mut forgotten, mut starts, mut hidden) = (0, 0, 0);
     for seed in 0..120 {
         let mut random = Random(seed + 1);
@@ -387,7 +387,7 @@ fn nothing_that_was_forgotten_is_back_after_any_start() {
                     let now_ms = node.now_ms;
                     node.cores[0].settle(now_ms);
                     (0..2).for_each(|_| node.tick());
-                    raise_floors(&mut node);
+                    raise_horizons(&mut node);
                     let passed_ms = node.now_ms - AFTER_MS;
                     let is_over =
                         |sibling: &Sibling| sibling.value.is_none() || (1..=passed_ms).contains(&sibling.expires_at_ms);

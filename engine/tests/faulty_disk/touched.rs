@@ -115,7 +115,7 @@ fn a_store_in_memory_keeps_the_dot_of_a_value() {
 /// A tombstone, or a value that has expired, hides nothing that its writer had not seen: also of a store that is alone
 /// now.
 #[test]
-fn a_store_alone_shows_the_newest_sibling_that_lives() {
+fn a_standalone_store_shows_the_newest_live_sibling() {
     let mut node = Node::among_others(Durability::Sync, tiny());
     let soon = node.now_ms + 1_000;
     let expiring =

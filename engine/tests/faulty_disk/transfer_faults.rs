@@ -275,18 +275,18 @@ fn what_a_flushall_deletes_does_not_come_back_with_a_batch() {
         to.now_ms = from.node.now_ms + 3_600_000;
         to.open(1, None).unwrap();
         let (flushes, mut next) = (1 + random.below(200), Some(0));
-        let mut turns = 0;
+        let mut iterations = 0;
         let mut turn = |to: &mut Node| {
             to.turn(1);
             to.now_ms += 1;
             to.tick();
-            turns += 1;
-            if turns == flushes {
+            iterations += 1;
+            if iterations == flushes {
                 while to.cores[0].flush_all(to.now_ms).is_err() {
                     to.turn(1);
                 }
             }
-            turns
+            iterations
         };
         while let Some(at) = next {
             let records = from.read_records(3, at, 8 << 10).unwrap();
@@ -316,7 +316,7 @@ fn what_a_flushall_deletes_does_not_come_back_with_a_batch() {
 
 /// Some of the dots are an hour ahead: a FLUSHALL must be above those, too.
 #[test]
-fn stamps_are_above_everything_that_came() {
+fn new_dots_are_above_all_received_ones() {
     for durability in [Durability::Sync, Durability::Memory] {
         let mut to = Node::closed(MemoryDisk::new(1), durability);
         configure(&mut to);

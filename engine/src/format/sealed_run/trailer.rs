@@ -3,7 +3,7 @@
 //! ```text
 //! header    0 magic [8] │ 8 crc u32 │ 12 format u32 │ 16 cluster_id [16] │ 32 node u64 │ 40 number u64 │ 48 partition u16
 //! trailer   0 magic [8] │ 8 crc u32 │ 12 format u32 │ 16 cluster_id [16] │ 32 node u64 │ 40 number u64 │ 48 partition u16
-//!          50 core u16 │ 52 layout u32 │ 56 instance u8, zeros │ 64 drained_through u64 │ 72 offset u64 │ 80 run_start u64
+//!          50 core u16 │ 52 layout u32 │ 56 instance u8, zeros │ 64 flushed_through u64 │ 72 offset u64 │ 80 run_start u64
 //!          88 records_bytes u64 │ 96 sequence u64 │ 104 replaces_below u64 │ 112 min_clock u64 │ 120 max_clock u64
 //!         128 entries u32 │ 132 tombstones u32 │ 136 actors u32 │ 140 footer_crc u32 │ 144 extra_bytes u64
 //! ```
@@ -47,7 +47,7 @@ struct RawTrailer {
     layout: u32,
     instance: u8,
     zeros: [u8; 7],
-    drained_through: u64,
+    flushed_through: u64,
     offset: u64,
     run_start: u64,
     records_bytes: u64,
@@ -180,7 +180,7 @@ impl Trailer {
         raw.format = self.format;
         if let Some(drained) = self.drained {
             (raw.core, raw.layout, raw.instance) = (drained.core, drained.layout, drained.instance);
-            raw.drained_through = drained.through;
+            raw.flushed_through = drained.through;
         }
         (raw.offset, raw.run_start, raw.records_bytes) = (self.offset, self.run_start, self.records_bytes);
         (raw.sequence, raw.replaces_below) = (self.sequence, self.replaces_below);
@@ -200,11 +200,11 @@ impl Trailer {
             return Err(RunError::Misplaced { written_for: raw.offset, found_at: offset });
         }
         let clock = |raw| Clock::from_raw(raw).ok_or(RunError::Contents("a clock is out of range"));
-        let drained = (raw.drained_through > 0).then_some(Replayed {
+        let drained = (raw.flushed_through > 0).then_some(Replayed {
             layout: raw.layout,
             core: raw.core,
             instance: raw.instance,
-            through: raw.drained_through,
+            through: raw.flushed_through,
         });
         let trailer = Self {
             file: PartitionFileHeader::of(&raw),

@@ -17,7 +17,7 @@ fn any_object() -> impl Strategy<Value = Object> {
         let entries =
             entries.into_iter().map(|(actor, clock)| (Actor::from_raw(actor), Clock::from_raw(clock).unwrap()));
         let context = Context::from_parts(Clock::from_raw(floor).unwrap(), entries);
-        // Of an object without siblings too much is known for a write, but another one's context may say it.
+        // `live` may be empty: no write creates an object without siblings, but a merge can.
         let mut bytes = Vec::new();
         let mut all = context.clone();
         let siblings: Vec<Sibling> = live

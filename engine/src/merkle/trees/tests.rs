@@ -100,7 +100,7 @@ fn writes() -> impl Strategy<Value = Vec<(Write, [u64; 2])>> {
 proptest! {
     /// At every moment the two are equal at a cut that lags by two epochs, by sums and root; and each is what is there.
     #[test]
-    fn at_a_cut_that_both_have_reached_they_are_equal(writes in writes()) {
+    fn trees_are_equal_at_a_cutoff_that_both_have_reached(writes in writes()) {
         let mut stores = [Store::new(), Store::new()];
         for now_ms in BEGIN_MS..BEGIN_MS + 12 * EPOCH_MS {
             for (index, store) in stores.iter_mut().enumerate() {
@@ -128,9 +128,9 @@ fn write(at_ms: u64, key: u64) -> Write {
 }
 
 #[test]
-fn live_trees_of_healthy_stores_differ_and_trees_at_a_cut_do_not() {
+fn live_trees_of_healthy_stores_differ_and_trees_at_a_cutoff_do_not() {
     let mut stores = [Store::new(), Store::new()];
-    let (mut live, mut at_cut) = (0, 0);
+    let (mut live, mut at_cutoff) = (0, 0);
     for step in 0..200 {
         let now_ms = BEGIN_MS + step;
         stores[0].take(now_ms, write(step, step % 7));
@@ -139,13 +139,13 @@ fn live_trees_of_healthy_stores_differ_and_trees_at_a_cut_do_not() {
         }
         let cutoff = (now_ms >> BITS) - 2;
         live += u32::from(stores[0].trees.tree(0) != stores[1].trees.tree(0));
-        at_cut += u32::from(stores[0].at(cutoff) != stores[1].at(cutoff));
+        at_cutoff += u32::from(stores[0].at(cutoff) != stores[1].at(cutoff));
     }
-    assert_eq!((live, at_cut), (200, 0));
+    assert_eq!((live, at_cutoff), (200, 0));
 }
 
 #[test]
-fn what_is_late_or_impossibly_early_counts_at_every_cut() {
+fn late_and_impossibly_early_versions_count_at_every_cutoff() {
     let mut store = Store::new();
     let now_ms = 10 * EPOCH_MS;
     let cutoff = ((BEGIN_MS + now_ms) >> BITS) - 2;
@@ -160,7 +160,7 @@ fn what_is_late_or_impossibly_early_counts_at_every_cut() {
 }
 
 #[test]
-fn what_came_and_went_leaves_nothing_at_any_cut_and_other_leaves_no_difference() {
+fn removed_versions_leave_nothing_at_any_cutoff_and_other_leaves_no_difference() {
     let mut store = Store::new();
     store.take(BEGIN_MS, write(0, 1));
     let before = store.at(u64::MAX);

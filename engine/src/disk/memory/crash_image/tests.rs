@@ -147,7 +147,7 @@ fn after_the_process_ended_only_a_sync_makes_its_writes_durable() {
 }
 
 #[test]
-fn cuts_and_second_names_are_changes_like_others() {
+fn truncations_and_hard_links_are_changes_like_others() {
     let file = 7;
     let mut recording = Recording::default();
     recording.push(Change::Write { file, offset: 0, bytes: [1; 8192].into(), durable_at_end: false });
