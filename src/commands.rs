@@ -22,6 +22,7 @@ pub mod dynamo;
 pub mod error_replies;
 pub mod expiry;
 pub mod failures;
+mod fields;
 pub mod glob;
 pub mod info;
 pub mod keys;

@@ -9,6 +9,7 @@ use annulus_cluster::data_plane::event::Quorum;
 use annulus_net::resp::{Protocol, writer};
 
 use super::data::parse_integer;
+use super::fields::Fields;
 use super::session::{Answer, SessionCommand, ok};
 use super::{Args, yes_or_no};
 use crate::commands::consistency::{Bounds, Consistency, Count};
@@ -73,22 +74,15 @@ fn parse_consistency(
 fn write_consistency(out: &mut Vec<u8>, protocol: Protocol, quorum: &Quorum, attributes: bool, order: CommandOrder) {
     let Quorum { n, r, w, pr, pw, dw } = *quorum;
     let counts = [("n", n), ("r", r), ("w", w), ("pr", pr), ("pw", pw), ("dw", dw)];
-    writer::map_header(out, protocol, counts.len() + 2);
-    for (name, nodes) in counts {
-        writer::bulk(out, name.as_bytes());
-        writer::integer(out, i64::from(nodes));
-    }
-    writer::bulk(out, b"attributes");
-    writer::bulk(out, if attributes { b"yes" } else { b"no" });
-    writer::bulk(out, b"order");
-    writer::bulk(out, order.name().as_bytes());
+    let fields =
+        counts.into_iter().fold(Fields::new(protocol), |fields, (name, nodes)| fields.number(name, nodes.into()));
+    fields.text("attributes", if attributes { "yes" } else { "no" }).text("order", order.name()).write(out);
 }
 
 /// WAIT: the number of replicas, minus one, that are guaranteed to have all acknowledged writes of this connection.
 pub fn wait(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     if let Err(text) = check_wait(&args[1..]) {
-        writer::error(context.out, text);
-        return Answer::Done;
+        return context.refuse(text);
     }
     let quorum = in_force(context);
     let (w, _) = context.client.promised.at_most(quorum.w, quorum.dw);
@@ -99,8 +93,7 @@ pub fn wait(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
 /// WAITAOF: like WAIT, for stable storage. Reports whether one node has all writes, and how many others do.
 pub fn wait_aof(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     if let Err(text) = check_wait_aof(&args[1..], context.node.config.durability) {
-        writer::error(context.out, text);
-        return Answer::Done;
+        return context.refuse(text);
     }
     let quorum = in_force(context);
     let (_, dw) = context.client.promised.at_most(quorum.w, quorum.dw);

@@ -18,8 +18,7 @@ mod changes;
 mod cluster;
 mod safety;
 
-use std::fmt::Display;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{DamagedPlace, Disk, DiskLevel, PartitionStatus, ScrubStatus, SnapshotReport};
@@ -27,6 +26,7 @@ use annulus_net::resp::{Protocol, writer};
 
 use super::Args;
 use super::data::parse_integer;
+use super::fields::Fields;
 use super::session::{Answer, CorePart, SessionCommand};
 use super::table::{self, Command, Gather};
 use crate::config::Durability;
@@ -66,44 +66,27 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminWeight => changes::run(command, context, args),
         Command::DynAdminPartitions | Command::DynAdminMerkle | Command::DynAdminSync => {
             if args.len() > 4 {
-                let name: &[u8] = match command {
-                    Command::DynAdminMerkle => b"dyn.admin|merkle",
-                    Command::DynAdminSync => b"dyn.admin|sync",
-                    _ => b"dyn.admin|partitions",
-                };
-                let row = table::resolve_full_name(name).expect("it has a row");
+                let row = table::resolve(args[0], Some(args[1])).expect("it has a row");
                 table::wrong_arity(context.out, row);
                 return Answer::Done;
             }
             match partition_range(&args[2..], context.node.map.partitions()) {
                 Ok(_) => Answer::EveryCore(Gather::Concat),
-                Err(text) => {
-                    writer::error(context.out, &text);
-                    Answer::Done
-                }
+                Err(text) => context.refuse(&text),
             }
         }
         Command::DynAdminCompaction => match compaction_switch(args) {
             Some(_) => Answer::EveryCore(Gather::Positions),
-            None => {
-                writer::error(context.out, "ERR compaction can be told to PAUSE or to RESUME");
-                Answer::Done
-            }
+            None => context.refuse("ERR compaction can be told to PAUSE or to RESUME"),
         },
         Command::DynAdminScrub => match scrub_order(args) {
             Some(ScrubOrder::Places) => Answer::EveryCore(Gather::Concat),
             Some(_) => Answer::EveryCore(Gather::Positions),
-            None => {
-                writer::error(context.out, "ERR the scrub can be asked for PLACES, or told NOW");
-                Answer::Done
-            }
+            None => context.refuse("ERR the scrub can be asked for PLACES, or told NOW"),
         },
         Command::DynAdminSnapshot => match may_snapshot(context, args[2]) {
             Ok(()) => Answer::EveryCore(Gather::Positions),
-            Err(text) => {
-                writer::error(context.out, text);
-                Answer::Done
-            }
+            Err(text) => context.refuse(text),
         },
         other => unreachable!("{other:?} is no subcommand of DYN.ADMIN"),
     }
@@ -137,10 +120,13 @@ pub fn part<D: Disk>(command: Command, part: &mut CorePart<'_, D>, args: Args<'_
         Command::DynAdminPartitions | Command::DynAdminMerkle | Command::DynAdminSync => {
             let wanted = partition_range(&args[2..], part.node.map.partitions());
             let wanted = wanted.expect("checked before it was sent to the cores");
+            let owned = part.node.map.owned(part.core);
+            let number = |partition| u16::try_from(partition).expect("at most 16384 partitions");
+            let own = number(owned.start.max(*wanted.start()))..number(owned.end.min(wanted.end() + 1));
             match command {
-                Command::DynAdminMerkle => merkle(part, &wanted),
-                Command::DynAdminSync => cluster::sync(part, &wanted),
-                _ => partitions(part, &wanted),
+                Command::DynAdminMerkle => merkle(part, own),
+                Command::DynAdminSync => cluster::sync(part, own),
+                _ => partitions(part, own),
             }
         }
         Command::DynAdminCompaction => {
@@ -235,13 +221,11 @@ fn disk_level(level: DiskLevel) -> &'static str {
     }
 }
 
-/// Writes the status of this core's partitions in `wanted`, as a list of maps.
-fn partitions<D: Disk>(part: &mut CorePart<'_, D>, wanted: &RangeInclusive<u32>) {
-    let owned = part.node.map.owned(part.core);
-    let partitions = owned.start.max(*wanted.start())..owned.end.min(wanted.end() + 1);
+/// Writes the status of some of this core's partitions, as a list of maps.
+fn partitions<D: Disk>(part: &mut CorePart<'_, D>, partitions: Range<u16>) {
     writer::array_header(part.out, partitions.len());
     for partition in partitions {
-        let status = part.engine.partition_status(u16::try_from(partition).expect("at most 16384 partitions"));
+        let status = part.engine.partition_status(partition);
         partition_fields(part.protocol, part.core, &status).write(part.out);
     }
 }
@@ -303,14 +287,11 @@ fn place_fields(protocol: Protocol, core: u16, place: &DamagedPlace) -> Fields {
         .number("found_unix_ms", place.found_unix_ms)
 }
 
-/// Writes the Merkle roots of this core's partitions in `wanted`. They cover durable data only.
-fn merkle<D: Disk>(part: &mut CorePart<'_, D>, wanted: &RangeInclusive<u32>) {
-    let owned = part.node.map.owned(part.core);
-    let partitions = owned.start.max(*wanted.start())..owned.end.min(wanted.end() + 1);
+/// Writes the Merkle roots of some of this core's partitions. They cover durable data only.
+fn merkle<D: Disk>(part: &mut CorePart<'_, D>, partitions: Range<u16>) {
     writer::array_header(part.out, partitions.len());
     for partition in partitions {
-        let number = u16::try_from(partition).expect("at most 16384 partitions");
-        let tree = part.engine.merkle_tree(number);
+        let tree = part.engine.merkle_tree(partition);
         Fields::new(part.protocol)
             .number("partition", partition.into())
             .number("leaves", tree.leaf_count() as u64)
@@ -335,60 +316,6 @@ fn partition_range(args: Args<'_>, partitions: u32) -> Result<RangeInclusive<u32
             (first, last) if first <= last => Ok(first..=last),
             (first, last) => Err(format!("ERR the range of partitions ends before it begins: {first} to {last}")),
         },
-    }
-}
-
-/// Builds a map reply field by field. The header is written once the number of fields is known.
-struct Fields {
-    protocol: Protocol,
-    count: usize,
-    bytes: Vec<u8>,
-}
-
-impl Fields {
-    fn new(protocol: Protocol) -> Self {
-        Self { protocol, count: 0, bytes: Vec::new() }
-    }
-
-    fn field(mut self, name: &str, write: impl FnOnce(&mut Vec<u8>)) -> Self {
-        self.count += 1;
-        writer::bulk(&mut self.bytes, name.as_bytes());
-        write(&mut self.bytes);
-        self
-    }
-
-    fn text(self, name: &str, value: impl Display) -> Self {
-        self.field(name, |out| writer::bulk(out, value.to_string().as_bytes()))
-    }
-
-    fn optional(self, name: &str, value: Option<impl Display>) -> Self {
-        let protocol = self.protocol;
-        self.field(name, |out| match value {
-            Some(value) => writer::bulk(out, value.to_string().as_bytes()),
-            None => writer::null(out, protocol),
-        })
-    }
-
-    fn number(self, name: &str, value: u64) -> Self {
-        self.field(name, |out| writer::integer(out, i64::try_from(value).unwrap_or(i64::MAX)))
-    }
-
-    fn signed(self, name: &str, value: Option<i64>) -> Self {
-        let protocol = self.protocol;
-        self.field(name, |out| match value {
-            Some(value) => writer::integer(out, value),
-            None => writer::null(out, protocol),
-        })
-    }
-
-    fn flag(self, name: &str, value: bool) -> Self {
-        let protocol = self.protocol;
-        self.field(name, |out| writer::boolean(out, protocol, value))
-    }
-
-    fn write(self, out: &mut Vec<u8>) {
-        writer::map_header(out, self.protocol, self.count);
-        out.extend_from_slice(&self.bytes);
     }
 }
 

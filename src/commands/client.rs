@@ -187,10 +187,7 @@ pub fn list(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
         // Cluster clients ask every core's port, and add up.
         Ok(_) if context.client.on_core_port && context.node.announces_cores() => Answer::ThisCore,
         Ok(_) => Answer::EveryCore(Gather::Text),
-        Err(text) => {
-            writer::error(context.out, &text);
-            Answer::Done
-        }
+        Err(text) => context.refuse(&text),
     }
 }
 
@@ -214,10 +211,7 @@ pub fn kill(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     }
     let filter = match Filter::of_kill(&args[2..], Some(context.client.id)) {
         Ok(filter) => filter,
-        Err(text) => {
-            writer::error(context.out, &text);
-            return Answer::Done;
-        }
+        Err(text) => return context.refuse(&text),
     };
     let is_skipme = |pair: &[&[u8]]| pair[0].eq_ignore_ascii_case(b"SKIPME");
     let pairs = args[2..].chunks_exact(2).filter(|pair| !is_skipme(pair)).flatten();

@@ -3,6 +3,7 @@
 use annulus_net::resp::{Protocol, writer};
 
 use super::Args;
+use super::fields::Fields;
 use super::session::{Answer, SessionCommand};
 use super::table::{Command, Gather};
 use crate::config::Announce;
@@ -15,8 +16,7 @@ const DISABLED: &str = "ERR This instance has cluster support disabled";
 /// CLUSTER's subcommands that any core can answer, and those that every core has a part of.
 pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     if context.node.config.announce == Announce::Off {
-        writer::error(context.out, DISABLED);
-        return Answer::Done;
+        return context.refuse(DISABLED);
     }
     match command {
         Command::ClusterKeySlot => writer::integer(context.out, slot::of_key(args[2]).into()),
@@ -55,24 +55,17 @@ fn tell(command: Command, context: &mut SessionCommand<'_>) {
 pub fn links_part(cluster_id: &[u8; 16], links: &[LinkFact], protocol: Protocol, out: &mut Vec<u8>) {
     writer::array_header(out, links.len());
     for link in links {
-        let text = |out: &mut Vec<u8>, name: &str, value: &str| {
-            writer::bulk(out, name.as_bytes());
-            writer::bulk(out, value.as_bytes());
-        };
-        let number = |out: &mut Vec<u8>, name: &str, value: u64| {
-            writer::bulk(out, name.as_bytes());
-            writer::integer(out, i64::try_from(value).unwrap_or(i64::MAX));
-        };
-        writer::map_header(out, protocol, 8);
-        text(out, "direction", if link.direction == Direction::Dialled { "to" } else { "from" });
-        text(out, "node", &topology::core_id(cluster_id, link.peer.node.raw(), link.peer.core));
-        number(out, "create-time", link.created_unix_ms);
-        text(out, "events", if link.queued_bytes > 0 { "rw" } else { "r" });
-        number(out, "send-buffer-allocated", link.buffer_bytes);
-        number(out, "send-buffer-used", link.queued_bytes);
-        // Not in Redis: the negotiated version and capabilities.
-        number(out, "protocol", link.version.into());
-        text(out, "capabilities", &format!("{:x}", link.capabilities));
+        Fields::new(protocol)
+            .text("direction", if link.direction == Direction::Dialled { "to" } else { "from" })
+            .text("node", topology::core_id(cluster_id, link.peer.node.raw(), link.peer.core))
+            .number("create-time", link.created_unix_ms)
+            .text("events", if link.queued_bytes > 0 { "rw" } else { "r" })
+            .number("send-buffer-allocated", link.buffer_bytes)
+            .number("send-buffer-used", link.queued_bytes)
+            // Not in Redis: the negotiated version and capabilities.
+            .number("protocol", link.version.into())
+            .text("capabilities", format_args!("{:x}", link.capabilities))
+            .write(out);
     }
 }
 

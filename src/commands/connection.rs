@@ -6,9 +6,11 @@ use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 
 use super::astray::Astray;
+use super::call::SYNTAX_ERROR;
 use super::client_state::ReplyMode;
 use super::data::parse_integer;
-use super::session::{Answer, SessionCommand, ok, syntax_error};
+use super::fields::Fields;
+use super::session::{Answer, SessionCommand, ok};
 use super::{Args, client, messages, table};
 use crate::commands::consistency::Consistency;
 use crate::config::{Announce, RuntimeConfig};
@@ -127,14 +129,10 @@ pub fn auth(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
         [_, password] if context.runtime.requirepass.is_some() => (&b"default"[..], password),
         [_, _] => {
             context.client.astray.user = false;
-            writer::error(context.out, NO_PASSWORD_SET);
-            return Answer::Done;
+            return context.refuse(NO_PASSWORD_SET);
         }
         [_, user, password] => (user, password),
-        _ => {
-            syntax_error(context.out);
-            return Answer::Done;
-        }
+        _ => return context.refuse(SYNTAX_ERROR),
     };
     if may_enter(context.runtime, user, password) {
         context.client.authenticated = true;
@@ -233,22 +231,15 @@ fn greet(context: &mut SessionCommand<'_>) {
         Announce::Core | Announce::Node => "cluster",
         Announce::Off => "standalone",
     };
-    let out = &mut *context.out;
-    writer::map_header(out, protocol, 7);
-    for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
-        writer::bulk(out, name.as_bytes());
-        writer::bulk(out, value.as_bytes());
-    }
-    writer::bulk(out, b"proto");
-    writer::integer(out, version);
-    writer::bulk(out, b"id");
-    writer::integer(out, i64::try_from(context.client.id).unwrap_or(i64::MAX));
-    for (name, value) in [("mode", mode), ("role", "master")] {
-        writer::bulk(out, name.as_bytes());
-        writer::bulk(out, value.as_bytes());
-    }
-    writer::bulk(out, b"modules");
-    writer::array_header(out, 0);
+    Fields::new(protocol)
+        .text("server", "redis")
+        .text("version", REDIS_VERSION)
+        .number("proto", version)
+        .number("id", context.client.id)
+        .text("mode", mode)
+        .text("role", "master")
+        .field("modules", |out| writer::array_header(out, 0))
+        .write(context.out);
 }
 
 #[cfg(test)]

@@ -166,9 +166,8 @@ fn list(out: &mut Vec<u8>, filter: Args<'_>) {
     let is = |word: &[u8], expected: &str| word.eq_ignore_ascii_case(expected.as_bytes());
     match *filter {
         [] => listed(out, |_| true),
-        [by, kind, value] if is(by, "FILTERBY") && is(kind, "MODULE") => {
+        [by, kind, _] if is(by, "FILTERBY") && is(kind, "MODULE") => {
             // There are no modules, so every name matches nothing.
-            let _ = value;
             listed(out, |_| false);
         }
         [by, kind, value] if is(by, "FILTERBY") && is(kind, "ACLCAT") => {

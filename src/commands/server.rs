@@ -38,10 +38,7 @@ pub fn config_set(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     };
     match parameters::set(&context.node.config, context.runtime, &pairs) {
         Ok(_) => Answer::EveryCore(Gather::AllOk),
-        Err(text) => {
-            writer::error(context.out, &text);
-            Answer::Done
-        }
+        Err(text) => context.refuse(&text),
     }
 }
 

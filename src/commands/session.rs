@@ -44,6 +44,14 @@ pub struct SessionCommand<'a> {
     pub out: &'a mut Vec<u8>,
 }
 
+impl SessionCommand<'_> {
+    /// Ends the command with an error reply.
+    pub(super) fn refuse(&mut self, text: &str) -> Answer {
+        writer::error(self.out, text);
+        Answer::Done
+    }
+}
+
 /// How a session command continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {

@@ -32,10 +32,7 @@ pub(super) fn run(command: Command, context: &mut SessionCommand<'_>, args: Args
     }
     match parse_request(&view, command, &args[2..]) {
         Ok(request) => Answer::Operate(request),
-        Err(text) => {
-            writer::error(context.out, &text);
-            Answer::Done
-        }
+        Err(text) => context.refuse(&text),
     }
 }
 

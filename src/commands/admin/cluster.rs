@@ -5,7 +5,7 @@
 //! Fair shares are computed from weights alone. Zone constraints can make them unattainable.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::Range;
 
 use annulus_cluster::anti_entropy::pair_status::PairFact;
 use annulus_cluster::base::ids::NodeId;
@@ -172,13 +172,11 @@ fn write_hints(core: u16, protocol: Protocol, hints: &[HintFact], out: &mut Vec<
     }
 }
 
-/// One core's part of SYNC: a row for each other replica of this core's partitions in `wanted`, if this node is a
+/// One core's part of SYNC: a row for each other replica of some of this core's partitions, if this node is a
 /// replica too.
-pub(super) fn sync<D: Disk>(part: &mut CorePart<'_, D>, wanted: &RangeInclusive<u32>) {
+pub(super) fn sync<D: Disk>(part: &mut CorePart<'_, D>, partitions: Range<u16>) {
     let view = part.node.view.get();
-    let owned = part.node.map.owned(part.core);
-    let partitions = owned.start.max(*wanted.start())..owned.end.min(wanted.end() + 1);
-    let partitions = partitions.map(|partition| u16::try_from(partition).expect("at most 16384 partitions"));
+
     let others = |partition: u16| {
         let owners = view.routes.owners(partition);
         let others: &[NodeId] = if owners.contains(&view.own) { owners } else { &[] };

@@ -109,9 +109,8 @@ fn optional(words: &mut &[&str], before: &mut Vec<Argument>) {
     let start = start.expect("repeated arguments come first");
     let same = before[start..].iter().map(|argument| &argument.name);
     assert!(same.eq(repeated.iter().map(|argument| &argument.name)), "{repeated:?}");
-    let mut last = before.split_off(start);
-    let whole = if last.len() == 1 { last.swap_remove(0) } else { block(last) };
-    before.push(Argument { multiple: true, ..whole });
+    let last = single(before.split_off(start));
+    before.push(Argument { multiple: true, ..last });
 }
 
 /// Parses everything up to `close` as one argument.

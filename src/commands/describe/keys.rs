@@ -10,30 +10,22 @@ use crate::commands::{Args, scripts};
 
 /// Answers COMMAND GETKEYS; the arguments are the full command's.
 pub(super) fn keys(out: &mut Vec<u8>, args: Args<'_>) {
-    match row_with_keys(args) {
-        Err(error) => out.extend_from_slice(&error),
-        Ok(row) => {
-            let positions = positions(row, args);
-            write::array_header(out, positions.len());
-            positions.for_each(|at| write::bulk(out, args[at]));
-        }
-    }
+    let Some(row) = row_with_keys(out, args) else { return };
+    let positions = positions(row, args);
+    write::array_header(out, positions.len());
+    positions.for_each(|at| write::bulk(out, args[at]));
 }
 
 /// Answers COMMAND GETKEYSANDFLAGS; the arguments are the full command's.
 pub(super) fn keys_and_flags(out: &mut Vec<u8>, protocol: Protocol, args: Args<'_>) {
-    match row_with_keys(args) {
-        Err(error) => out.extend_from_slice(&error),
-        Ok(row) => {
-            let positions = positions(row, args);
-            let access = access_of(row, args);
-            write::array_header(out, positions.len());
-            for at in positions {
-                write::array_header(out, 2);
-                write::bulk(out, args[at]);
-                statuses(out, protocol, table::names(access, access::NAMES));
-            }
-        }
+    let Some(row) = row_with_keys(out, args) else { return };
+    let positions = positions(row, args);
+    let access = access_of(row, args);
+    write::array_header(out, positions.len());
+    for at in positions {
+        write::array_header(out, 2);
+        write::bulk(out, args[at]);
+        statuses(out, protocol, table::names(access, access::NAMES));
     }
 }
 
@@ -45,27 +37,20 @@ fn positions(row: &Row, args: Args<'_>) -> std::iter::StepBy<std::ops::Range<usi
     (scripts::KEY_ARGUMENT..scripts::KEY_ARGUMENT + declared).step_by(1)
 }
 
-/// The error is the reply.
-fn row_with_keys(args: Args<'_>) -> Result<&'static Row, Vec<u8>> {
-    let error = |text: &str| {
-        let mut reply = Vec::new();
-        write::error(&mut reply, text);
-        reply
-    };
-    let row = args.first().and_then(|name| table::resolve(name, args.get(1).copied()).ok());
-    let row = row.ok_or_else(|| error("ERR Invalid command specified"))?;
-    if row.keys.is_none() && row.command().is_none() {
-        let mut reply = Vec::new();
-        table::refused(&mut reply, row);
-        return Err(reply);
+/// The row of a command that has keys. Otherwise writes the error reply.
+fn row_with_keys(out: &mut Vec<u8>, args: Args<'_>) -> Option<&'static Row> {
+    match args.first().and_then(|name| table::resolve(name, args.get(1).copied()).ok()) {
+        None => write::error(out, "ERR Invalid command specified"),
+        Some(row) if row.keys.is_none() && row.command().is_none() => table::refused(out, row),
+        Some(row) if row.keys.is_none() && row.route != Route::Script || row.access == access::NOT_KEY => {
+            write::error(out, "ERR The command has no key arguments")
+        }
+        Some(row) if !row.check_arity(args.len()) => {
+            write::error(out, "ERR Invalid number of arguments specified for command")
+        }
+        Some(row) => return Some(row),
     }
-    if row.keys.is_none() && row.route != Route::Script || row.access == access::NOT_KEY {
-        return Err(error("ERR The command has no key arguments"));
-    }
-    if !row.check_arity(args.len()) {
-        return Err(error("ERR Invalid number of arguments specified for command"));
-    }
-    Ok(row)
+    None
 }
 
 /// A command's key access flags. Only those of SET depend on an option.
