@@ -25,47 +25,28 @@ const _: () = assert!(!annulus_cluster::base::mutation::mutated(annulus_cluster:
 fn main() -> ExitCode {
     let invocation = match command_line::parse() {
         Ok(invocation) => invocation,
+        Err(refusal) if refusal.code == 0 => return print(&refusal.text, 0),
         Err(refusal) => {
-            if refusal.code == 0 {
-                print(&refusal.text);
-            } else {
-                eprintln!("{}", refusal.text);
-            }
+            eprintln!("{}", refusal.text);
             return ExitCode::from(refusal.code);
         }
     };
     match invocation {
         Invocation::Serve(config) => match annulus::boot::serve(*config) {
             Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("annulus: {error}");
-                ExitCode::from(error.exit_code())
-            }
+            Err(error) => fail(&error, error.exit_code()),
         },
         Invocation::Check(config) => {
             let report = annulus::boot::check::run(&config, annulus::boot::check::Ports::Probe);
-            print(&report.to_string());
-            ExitCode::from(if report.failed() { command_line::EXIT_PREFLIGHT } else { 0 })
+            print(&report.to_string(), if report.failed() { command_line::EXIT_PREFLIGHT } else { 0 })
         }
         Invocation::Admin(question) => match annulus::command_line::admin::run(&question) {
-            Ok(text) => {
-                print(&text);
-                ExitCode::SUCCESS
-            }
-            Err(error) => {
-                eprintln!("annulus: {error}");
-                ExitCode::from(error.exit_code())
-            }
+            Ok(text) => print(&text, 0),
+            Err(error) => fail(&error, error.exit_code()),
         },
         Invocation::CheckStatus(question) => match command_line::admin::check(&question) {
-            Ok((text, is_healthy)) => {
-                print(&text);
-                ExitCode::from(if is_healthy { 0 } else { command_line::EXIT_FAILED })
-            }
-            Err(error) => {
-                eprintln!("annulus: {error}");
-                ExitCode::from(error.exit_code())
-            }
+            Ok((text, is_healthy)) => print(&text, if is_healthy { 0 } else { command_line::EXIT_FAILED }),
+            Err(error) => fail(&error, error.exit_code()),
         },
         Invocation::Restore(restore) => report(command_line::restore::run(&restore)),
         Invocation::RestoreAsNewCluster { snapshot, data, name } => {
@@ -74,10 +55,7 @@ fn main() -> ExitCode {
         Invocation::ForgetMissing(data) => report(command_line::forget_missing::run(&data)),
         Invocation::Dev(request) => match annulus::command_line::dev::run(&request) {
             Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("annulus: {error}");
-                ExitCode::from(error.exit_code())
-            }
+            Err(error) => fail(&error, error.exit_code()),
         },
         Invocation::Man(directory) => match command_line::write_man_pages(&directory) {
             Ok(()) => ExitCode::SUCCESS,
@@ -90,10 +68,7 @@ fn main() -> ExitCode {
             command_line::help::show(&text);
             ExitCode::SUCCESS
         }
-        Invocation::Version => {
-            print(&format!("{} ({COMMIT})", command_line::version_text()));
-            ExitCode::SUCCESS
-        }
+        Invocation::Version => print(&format!("{} ({COMMIT})", command_line::version_text()), 0),
         Invocation::Completions(shell) => {
             let mut script = Vec::new();
             command_line::write_completions(shell, &mut script);
@@ -107,18 +82,18 @@ fn main() -> ExitCode {
 /// Prints what a command has done, or why it has failed.
 fn report(result: Result<String, impl std::fmt::Display>) -> ExitCode {
     match result {
-        Ok(text) => {
-            print(&text);
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("annulus: {error}");
-            ExitCode::from(command_line::EXIT_FAILED)
-        }
+        Ok(text) => print(&text, 0),
+        Err(error) => fail(&error, command_line::EXIT_FAILED),
     }
 }
 
-fn print(text: &str) {
+fn fail(error: &impl std::fmt::Display, exit_code: u8) -> ExitCode {
+    eprintln!("annulus: {error}");
+    ExitCode::from(exit_code)
+}
+
+fn print(text: &str, exit_code: u8) -> ExitCode {
     // A closed pipe is the reader's choice.
     let _ = writeln!(std::io::stdout().lock(), "{text}");
+    ExitCode::from(exit_code)
 }

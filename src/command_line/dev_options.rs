@@ -79,20 +79,14 @@ impl DevFlags {
     /// The request that these flags express.
     pub(super) fn request(self) -> Request {
         let Self { told, nodes, dir, base_port, cores, direct, flags } = self;
-        let Some(told) = told else {
-            let options = Options { nodes, directory: dir, base_port, cores, is_direct: direct, flags };
-            return Request::Run(options);
-        };
-        let (which, command) = match told {
-            Told::Kill(which) => (which, Command::Kill as fn(usize) -> Command),
-            Told::Pause(which) => (which, Command::Pause as fn(usize) -> Command),
-            Told::Heal(which) => (which, Command::Heal as fn(usize) -> Command),
-            Told::Cut { which, way } => return tell(which.dir, Command::Cut(which.node, way)),
-            Told::Slow { which, ms } => {
-                return tell(which.dir, Command::Slow(which.node, Duration::from_millis(ms)));
-            }
-        };
-        tell(which.dir, command(which.node))
+        match told {
+            None => Request::Run(Options { nodes, directory: dir, base_port, cores, is_direct: direct, flags }),
+            Some(Told::Kill(which)) => tell(which.dir, Command::Kill(which.node)),
+            Some(Told::Pause(which)) => tell(which.dir, Command::Pause(which.node)),
+            Some(Told::Heal(which)) => tell(which.dir, Command::Heal(which.node)),
+            Some(Told::Cut { which, way }) => tell(which.dir, Command::Cut(which.node, way)),
+            Some(Told::Slow { which, ms }) => tell(which.dir, Command::Slow(which.node, Duration::from_millis(ms))),
+        }
     }
 }
 

@@ -77,12 +77,8 @@ impl FromStr for Command {
             ["pause", number] => Ok(Self::Pause(node(number)?)),
             ["heal", number] => Ok(Self::Heal(node(number)?)),
             ["cut", number, way] => {
-                let direction = match way {
-                    "both" => Direction::Both,
-                    "out" => Direction::Out,
-                    "in" => Direction::In,
-                    _ => return Err(format!("`{way}` is not both, out or in")),
-                };
+                let direction =
+                    clap::ValueEnum::from_str(way, false).map_err(|_| format!("`{way}` is not both, out or in"))?;
                 Ok(Self::Cut(node(number)?, direction))
             }
             ["slow", number, ms] => match ms.parse() {

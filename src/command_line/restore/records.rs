@@ -3,7 +3,7 @@
 //! Invariant: every record that is returned was verified, by its own checksum or by its frame's.
 
 use std::fs::File;
-use std::io::{BufReader, Read, Write};
+use std::io::{BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -52,8 +52,8 @@ pub(super) fn of_run(
     run: &Trailer,
     take: &mut impl FnMut(&RecordRef<'_>) -> Result<(), RestoreError>,
 ) -> Result<(), RestoreError> {
-    let file = File::open(path).map_err(at(path))?;
-    let mut reader = BufReader::with_capacity(1 << 20, From { file: &file, at: run.run_start });
+    let mut reader = BufReader::with_capacity(1 << 20, File::open(path).map_err(at(path))?);
+    reader.seek(SeekFrom::Start(run.run_start)).map_err(at(path))?;
     let (mut left, mut record) = (run.records_bytes, Vec::new());
     while left > 0 {
         record.resize(RECORD_HEADER_BYTES, 0);
@@ -66,20 +66,6 @@ pub(super) fn of_run(
         left = left.checked_sub(total).ok_or_else(|| damaged(path, "its records are longer than their run"))?;
     }
     Ok(())
-}
-
-/// Reads a file from an offset on.
-struct From<'a> {
-    file: &'a File,
-    at: u64,
-}
-
-impl Read for From<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let read = self.file.read_at(buffer, self.at)?;
-        self.at += read as u64;
-        Ok(read)
-    }
 }
 
 /// The result of scanning a segment's frames.
