@@ -54,7 +54,7 @@ pub struct FlushDb {
     /// Those replicas, and the number of the view that they were taken from.
     coverage: Option<(u64, Arc<Coverage>)>,
     /// The last SCAN reply. `repeats` counts the retries of its deletes.
-    found: Vec<u8>,
+    found: Arc<[u8]>,
     repeats: u8,
 }
 
@@ -70,6 +70,9 @@ enum FlushDbStep {
     /// The deletes of those keys. The walk continues from this position; `None` at the end.
     Deletes(Option<Position>),
 }
+
+/// The destination and the reply of a FLUSHDB that has ended.
+type Ended = (ReplyTo, Vec<u8>);
 
 const TOO_FEW_OWNERS: &[u8] =
     b"-NOQUORUM too few replicas of a partition answer; some keys may have been deleted: send it again\r\n";
@@ -88,7 +91,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let client = &self.requester.client;
         let (protocol, mut asker) = client.reply_as();
         asker.consistency.attributes = false;
-        let (database, step, found) = (client.database, FlushDbStep::Begins, Vec::new());
+        let (database, step, found) = (client.database, FlushDbStep::Begins, Arc::default());
         let flushdb = FlushDb { to, protocol, asker, database, step, replica: 0, coverage: None, found, repeats: 0 };
         let number = self.routing.flushdbs.insert(flushdb);
         self.requester.run_alone(Lone::Emptying(number));
@@ -104,7 +107,7 @@ impl Routing {
         links: &mut Links,
         number: u32,
         reply: &[u8],
-    ) -> Option<(ReplyTo, Vec<u8>)> {
+    ) -> Option<Ended> {
         let flushdb = self.flushdbs.get_mut(number);
         let FlushDb { database, step, .. } = *flushdb;
         if reply.starts_with(b"-INDOUBT ") && matches!(step, FlushDbStep::Deletes(_)) && flushdb.repeats < REPEATS_MAX {
@@ -121,12 +124,11 @@ impl Routing {
             }
             FlushDbStep::Begins | FlushDbStep::AtOnce => self.find_next(core, links, number, Position::at(0)),
             FlushDbStep::Finds => {
-                (flushdb.found, flushdb.repeats) = (reply.to_vec(), 0);
+                (flushdb.found, flushdb.repeats) = (reply.into(), 0);
                 self.delete_found(core, links, number)
             }
             FlushDbStep::Deletes(Some(next)) => self.find_next(core, links, number, next),
             FlushDbStep::Deletes(None) => {
-                let flushdb = self.flushdbs.get_mut(number);
                 (flushdb.replica, flushdb.coverage) = (flushdb.replica + 1, None);
                 match flushdb.replica < core.cluster.view.copies && !core.cluster.is_alone {
                     true => self.find_next(core, links, number, Position::at(0)),
@@ -136,13 +138,13 @@ impl Routing {
         }
     }
 
-    fn end_flushdb(&mut self, number: u32, reply: &[u8]) -> (ReplyTo, Vec<u8>) {
+    fn end_flushdb(&mut self, number: u32, reply: &[u8]) -> Ended {
         (self.flushdbs.remove(number).to, reply.to_vec())
     }
 
     /// Tries the fast path: deletes everything if no other database has keys. The result is 0 or OK on success, and
     /// otherwise another number.
-    fn empty_at_once(&mut self, core: &mut Core, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
+    fn empty_at_once(&mut self, core: &mut Core, number: u32) -> Option<Ended> {
         let flushdb = self.flushdbs.get_mut(number);
         flushdb.step = FlushDbStep::AtOnce;
         let (protocol, asker, database) = (flushdb.protocol, flushdb.asker, flushdb.database);
@@ -169,13 +171,7 @@ impl Routing {
     }
 
     /// Scans for keys from a position on.
-    fn find_next(
-        &mut self,
-        core: &mut Core,
-        links: &mut Links,
-        number: u32,
-        from: Position,
-    ) -> Option<(ReplyTo, Vec<u8>)> {
+    fn find_next(&mut self, core: &mut Core, links: &mut Links, number: u32, from: Position) -> Option<Ended> {
         let flushdb = self.flushdbs.get_mut(number);
         flushdb.step = FlushDbStep::Finds;
         let (protocol, asker, database) = (flushdb.protocol, flushdb.asker, flushdb.database);
@@ -190,21 +186,15 @@ impl Routing {
             return Some(self.end_flushdb(number, TOO_FEW_OWNERS));
         };
         let to = ReplyTo::Emptying { emptying: number };
-        let walk = Walk::new(
-            row(b"scan"),
-            (from, None, limits::SCAN_STEP_KEYS_MAX),
-            coverage,
-            to,
-            (protocol, asker),
-            database,
-        );
+        let range = (from, None, limits::SCAN_STEP_KEYS_MAX);
+        let walk = Walk::new(row(b"scan"), range, coverage, to, (protocol, asker), database);
         self.begin_walk(core, links, walk)
     }
 
     /// Deletes the keys of the last SCAN reply.
-    fn delete_found(&mut self, core: &mut Core, links: &mut Links, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
+    fn delete_found(&mut self, core: &mut Core, links: &mut Links, number: u32) -> Option<Ended> {
         let flushdb = self.flushdbs.get_mut(number);
-        let found = flushdb.found.clone();
+        let found = Arc::clone(&flushdb.found);
         let mut parts = array_items(&found).into_iter().flatten();
         let cursor = parts.next().and_then(read_bulk).and_then(|cursor| str::from_utf8(cursor).ok()?.parse().ok());
         let cursor: u64 = cursor.expect("a walk ends with a cursor");
