@@ -3,7 +3,6 @@
 //!
 //! The diagnosis is a pure function, `classify`, of the error number from [`rings`] and three facts about the machine.
 
-use std::fmt;
 use std::fs;
 
 use io_uring::{IoUring, Probe, opcode};
@@ -11,17 +10,22 @@ use io_uring::{IoUring, Probe, opcode};
 use rustix::io::Errno;
 
 /// The reason why io_uring is unavailable. Each variant has one remedy, whose text the caller supplies.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeError {
     /// A seccomp filter forbids io_uring, as a container's default profile does.
+    #[error("a system-call filter (seccomp) forbids io_uring")]
     Seccomp,
     /// `kernel.io_uring_disabled` has that value.
+    #[error("the sysctl kernel.io_uring_disabled is {0}")]
     Sysctl(u8),
     /// The kernel is older than 6.1.
+    #[error("kernel {0} is older than 6.1")]
     KernelTooOld(String),
     /// The kernel was built without io_uring.
+    #[error("this kernel was built without io_uring")]
     NotBuilt,
     /// Locked memory does not suffice for all rings.
+    #[error("memory for {built} of {wanted} rings only: the locked-memory limit is too small")]
     LockedMemory {
         /// Rings that were wanted at once.
         wanted: usize,
@@ -29,10 +33,13 @@ pub enum ProbeError {
         built: usize,
     },
     /// The descriptor limit is exhausted.
+    #[error("the descriptor limit is exhausted")]
     Descriptors,
     /// The kernel lacks an operation that the core's ring uses.
+    #[error("the kernel lacks the io_uring operation {0}")]
     Operation(&'static str),
     /// Any other error, by errno.
+    #[error("io_uring_setup failed: {}", std::io::Error::from_raw_os_error(*.0))]
     Other(i32),
 }
 
@@ -143,27 +150,6 @@ fn classify(errno: i32, facts: &Facts, wanted: usize, built: usize) -> ProbeErro
         _ => ProbeError::Other(errno),
     }
 }
-
-impl fmt::Display for ProbeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Seccomp => formatter.write_str("a system-call filter (seccomp) forbids io_uring"),
-            Self::Sysctl(value) => write!(formatter, "the sysctl kernel.io_uring_disabled is {value}"),
-            Self::KernelTooOld(release) => write!(formatter, "kernel {release} is older than 6.1"),
-            Self::NotBuilt => formatter.write_str("this kernel was built without io_uring"),
-            Self::LockedMemory { wanted, built } => {
-                write!(formatter, "memory for {built} of {wanted} rings only: the locked-memory limit is too small")
-            }
-            Self::Descriptors => formatter.write_str("the descriptor limit is exhausted"),
-            Self::Operation(name) => write!(formatter, "the kernel lacks the io_uring operation {name}"),
-            Self::Other(errno) => {
-                write!(formatter, "io_uring_setup failed: {}", std::io::Error::from_raw_os_error(*errno))
-            }
-        }
-    }
-}
-
-impl std::error::Error for ProbeError {}
 
 #[cfg(test)]
 mod tests {
