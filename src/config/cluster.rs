@@ -174,18 +174,14 @@ impl QuorumConfig {
         }
         Ok(Self { copies, read, write, durable, deadline })
     }
-}
 
-impl QuorumConfig {
     /// The effective values for `copies` replicas. That number depends on the members, never on which are reachable.
     pub fn capped(self, copies: usize) -> Self {
         let copies = u8::try_from(copies).unwrap_or(u8::MAX).min(self.copies);
         let of = |count: u8| count.min(copies);
         Self { copies, read: of(self.read), write: of(self.write), durable: of(self.durable), ..self }
     }
-}
 
-impl QuorumConfig {
     /// The quorums capped by the number of reachable nodes, including this one.
     pub fn among(self, answering: usize) -> Self {
         let answering = u8::try_from(answering).unwrap_or(u8::MAX).max(1);

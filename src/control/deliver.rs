@@ -13,7 +13,7 @@ use crate::node_meta;
 use crate::peers::core_inbox::CoreEvent;
 
 /// The output that is buffered until the end of the iteration.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Outgoing {
     datagrams: Vec<(SocketAddr, Vec<u8>)>,
     messages: Vec<(NodeId, Option<SocketAddr>, Vec<u8>)>,
@@ -35,18 +35,7 @@ pub(super) struct Outgoing {
 impl Outgoing {
     /// Creates empty buffers. `has_others`: the persisted map lists other nodes.
     pub(super) fn new(has_others: bool) -> Self {
-        Self {
-            datagrams: Vec::new(),
-            messages: Vec::new(),
-            told: VecDeque::new(),
-            unreachable: Vec::new(),
-            is_map_stored: true,
-            are_replica_states_new: true,
-            holdings: Vec::new(),
-            is_view_old: true,
-            has_others,
-            store_from_us: 0,
-        }
+        Self { is_map_stored: true, are_replica_states_new: true, is_view_old: true, has_others, ..Self::default() }
     }
 
     pub(super) fn datagram(&mut self, to: SocketAddr, bytes: &[u8]) {

@@ -259,7 +259,7 @@ impl<H: Host> Control<H> {
     /// Performs the next step of founding.
     fn found(&mut self, now_us: u64, wanted: u8) {
         let own = self.own;
-        match founding::step(self.control.map(), own, wanted, |node| self.is_up(node)) {
+        match founding::step(self.control.map(), own, wanted, |node| self.control.is_up(node)) {
             FoundingStep::Wait { seen } => {
                 self.node.note_founding(Some((seen, wanted)));
                 if now_us >= self.joiner.next_line_us {

@@ -4,7 +4,6 @@
 
 use std::io::ErrorKind;
 
-use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::control_message::health_report;
 use annulus_cluster::control_plane::failure_detector::Twin;
 use annulus_cluster::control_plane::membership::Announced;
@@ -319,10 +318,5 @@ impl<H: Host> Control<H> {
                 tracing::error!(%error, "a new generation number cannot be stored: other members ignore this node")
             }
         }
-    }
-
-    /// Whether requests may go to a node.
-    pub(super) fn is_up(&self, node: NodeId) -> bool {
-        self.control.is_up(node)
     }
 }

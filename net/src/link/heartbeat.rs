@@ -8,7 +8,7 @@
 use super::Standing;
 use crate::limits::LinkLimits;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Heartbeat {
     heard_us: u64,
     /// The time since which a response has been awaited.
@@ -24,15 +24,7 @@ pub(super) struct Heartbeat {
 
 impl Heartbeat {
     pub(super) fn new(now_us: u64) -> Self {
-        Self {
-            heard_us: now_us,
-            awaited_since_us: None,
-            is_asked: false,
-            ping: None,
-            pings: 0,
-            answer: None,
-            sending_since_us: now_us,
-        }
+        Self { heard_us: now_us, sending_since_us: now_us, ..Self::default() }
     }
 
     pub(super) fn has_output(&self) -> bool {

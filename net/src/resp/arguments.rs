@@ -19,9 +19,7 @@ impl Span {
         debug_assert!(start <= end && end <= u32::MAX as usize);
         Self { start: start as u32, end: end as u32 }
     }
-}
 
-impl Span {
     /// Returns the argument, given the buffer that it was parsed from.
     #[inline]
     pub(super) fn of(self, bytes: &[u8]) -> &[u8] {

@@ -280,14 +280,6 @@ pub struct ControlLimits {
     pub replace_after_us: Option<u64>,
 }
 
-impl ControlLimits {
-    /// The time after a ring change by which every node has the new ring and has announced its pending bootstraps.
-    #[must_use]
-    pub const fn owners_settle_us(&self) -> u64 {
-        self.ring_settle_us + self.settle_us
-    }
-}
-
 impl Default for ControlLimits {
     fn default() -> Self {
         const MS: u64 = 1_000;
@@ -328,6 +320,12 @@ impl Default for ControlLimits {
 }
 
 impl ControlLimits {
+    /// The time after a ring change by which every node has the new ring and has announced its pending bootstraps.
+    #[must_use]
+    pub const fn owners_settle_us(&self) -> u64 {
+        self.ring_settle_us + self.settle_us
+    }
+
     /// Entries of a map, tombstones included.
     pub(crate) const fn entries_max(&self) -> usize {
         self.members_max + FORGOTTEN_MAX

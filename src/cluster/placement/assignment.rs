@@ -43,7 +43,7 @@ pub(crate) struct Assignment {
 }
 
 /// A zone's capacity, and the current partition's replicas in it.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Zone {
     least: i64,
     most: i64,
@@ -120,16 +120,8 @@ impl Demand {
 impl Assignment {
     /// An empty assignment. `zone_of` and `caps` are indexed by node, `spreads` by zone.
     pub(crate) fn new(zone_of: Vec<u16>, spreads: &[Spread], caps: &[u32], copies: u32) -> Self {
-        let zone = |spread: &Spread| Zone {
-            least: i64::from(spread.least),
-            most: i64::from(spread.most),
-            above_least: 0,
-            above_most: 0,
-            critical: 0,
-            others: 0,
-            taken: 0,
-            taken_of_others: 0,
-        };
+        let zone =
+            |spread: &Spread| Zone { least: i64::from(spread.least), most: i64::from(spread.most), ..Zone::default() };
         Self {
             copies: i64::from(copies),
             zone_of,

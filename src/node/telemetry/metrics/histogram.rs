@@ -13,7 +13,7 @@ pub struct Histogram {
 }
 
 /// Plain numbers: a core's own form, and what a reader gets.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HistogramSnapshot {
     /// Observations in each bucket, not accumulated.
     pub counts: [u64; BUCKETS],
@@ -74,11 +74,5 @@ impl HistogramSnapshot {
     /// Number of observations.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
-    }
-}
-
-impl Default for HistogramSnapshot {
-    fn default() -> Self {
-        Self::EMPTY
     }
 }

@@ -28,12 +28,8 @@ pub(super) struct NodesText {
 impl NodesText {
     /// The text with `myself` on this node's endpoint number `place`.
     pub(super) fn for_own(&self, place: usize) -> String {
-        let mark = self.marks[place];
-        let mut text = String::with_capacity(self.text.len() + MYSELF.len());
-        text.push_str(&self.text[..mark]);
-        text.push_str(MYSELF);
-        text.push_str(&self.text[mark..]);
-        text
+        let (before, after) = self.text.split_at(self.marks[place]);
+        [before, MYSELF, after].concat()
     }
 }
 
@@ -156,10 +152,7 @@ impl Topology {
             ("cluster_stats_messages_received", "0".to_owned()),
             ("total_cluster_links_buffer_limit_exceeded", "0".to_owned()),
         ];
-        lines.iter().fold(String::new(), |mut text, (name, value)| {
-            write!(text, "{name}:{value}\r\n").expect("writing to a string");
-            text
-        })
+        lines.map(|(name, value)| format!("{name}:{value}\r\n")).concat()
     }
 }
 
