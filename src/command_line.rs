@@ -213,6 +213,9 @@ struct NodeFlags {
     /// While fewer nodes answer than R or W ask for: refuse, or serve with those that do [default: refuse]
     #[arg(long, value_name = "refuse|serve")]
     when_cut_off: Option<String>,
+    /// Leave exact commands and cluster clients to other nodes while most peers find this one slow [default: true]
+    #[arg(long, value_name = "true|false")]
+    demote_when_slow: Option<String>,
     /// Remove a member that does not answer for so long, and rebalance [default: off]
     #[arg(long, value_name = "DURATION")]
     replace_dead_after: Option<String>,
@@ -406,6 +409,7 @@ impl NodeFlags {
             ("durable-quorum", self.durable_quorum),
             ("deadline", self.deadline),
             ("when-cut-off", self.when_cut_off),
+            ("demote-when-slow", self.demote_when_slow),
             ("replace-dead-after", self.replace_dead_after),
             ("log-level", self.log_level),
         ];

@@ -97,6 +97,8 @@ pub struct Config {
     pub quorums: QuorumConfig,
     /// The behaviour while too few nodes are reachable.
     pub when_cut_off: WhenCutOff,
+    /// The node demotes itself when most peers find it slow.
+    pub demotes_when_slow: bool,
     /// Partitions of the key space (Q); fixed when a cluster is founded.
     pub partitions: u32,
     /// How long a graceful shutdown (SIGTERM) may take.
@@ -150,6 +152,7 @@ impl Config {
             cluster: ClusterConfig::build(sources, listen)?,
             quorums: QuorumConfig::build(sources, durability)?,
             when_cut_off: sources.get("when-cut-off", parse::when_cut_off)?.unwrap_or(WhenCutOff::Refuse),
+            demotes_when_slow: sources.get("demote-when-slow", parse::boolean)?.unwrap_or(true),
             partitions: sources.get("partitions", parse::count)?.unwrap_or(Limits::PARTITIONS),
             shutdown_timeout: sources.get("shutdown-timeout", parse::duration)?.unwrap_or(Limits::SHUTDOWN_TIMEOUT),
             unpinned: sources.get("unpinned", parse::boolean)?.unwrap_or(shares_cpus),

@@ -16,6 +16,7 @@
 //! Invariant: the map is persisted before it is exposed in datagrams or messages, or to cores or operators.
 
 mod deliver;
+mod demotion;
 mod flushall;
 mod former;
 mod founding;

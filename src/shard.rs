@@ -166,6 +166,9 @@ impl<D: Disk> Shard<D> {
             let QuorumConfig { write, durable, .. } = self.core.cluster.quorums;
             self.clients.promise_at_most(write, durable);
         }
+        let is_demoted = |view: &ClusterView| view.health.demoted.contains(&view.own);
+        let is_news = self.core.number == 0 && is_demoted(&view) && !is_demoted(&before.view);
+        self.core.counts.add(Metric::Demotions, u64::from(is_news));
         let was_up = |node| before.view.member(node).is_some_and(|member| member.is_up);
         for member in view.members.iter().filter(|member| member.node != view.own) {
             if member.is_up != was_up(member.node) {
@@ -611,6 +614,7 @@ impl<D: Disk> Shard<D> {
         self.awaits_more = more_comes;
         self.maybe_tick();
         if self.execution.maybe_tick_protocol(&self.core) {
+            self.core.round_trip_us = self.execution.round_trip_us();
             self.expire_asked();
         }
         self.begin_flushdbs();
@@ -652,7 +656,7 @@ impl<D: Disk> Shard<D> {
         }
         let is_waiting = self.execution.is_stalled() || !self.execution.engine().is_quiet();
         if is_waiting || self.drain != Drain::No || !self.execution.is_idle() {
-            return limits::TICK / 4;
+            return self.execution.sleep_at_most(&self.core, limits::TICK / 4);
         }
         if !self.core.cluster.is_alone || self.core.unpublished { limits::TICK } else { limits::IDLE_SLEEP }
     }
@@ -667,6 +671,11 @@ impl<D: Disk> Shard<D> {
     pub fn keepalive(&self) -> Option<Duration> {
         let seconds = u64::from(self.core.runtime.tcp_keepalive_s);
         (seconds > 0).then(|| Duration::from_secs(seconds))
+    }
+
+    /// Notes whether this core's thread uses nearly all of a CPU.
+    pub(crate) fn note_saturated(&mut self, is_saturated: bool) {
+        self.core.is_saturated = is_saturated;
     }
 
     /// Counts an event-loop iteration that took too long.

@@ -26,6 +26,7 @@ use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Effect, Effects, Failure};
 use crate::data_plane::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
 use crate::data_plane::event_context::{Common, EventContext, HybridTime, Origin};
+use crate::data_plane::latency::{Latencies, Timing};
 use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{
     ForwardOutcome, ForwardPut, Header, Message, NotCarriedOut, Refusal, Unverified, WriteOutcome, asked_by,
@@ -43,6 +44,10 @@ use crate::replica::{Replica, is_owner};
 
 /// Upper bound on the timeout of a forwarded command, in milliseconds.
 const FORWARD_MS_MAX: u64 = 600_000;
+
+/// How long a node leaves Paxos proposals to others after its demotion has ended. All nodes know of the end by then,
+/// so they return to it at the same moment, and a key never has two proposers.
+const DEMOTION_TAIL_US: u64 = 1_000_000;
 
 /// The startup parameters of a core's data plane.
 #[derive(Debug, Clone)]
@@ -104,6 +109,8 @@ impl Shard {
             repairs: Budget::new(limits.read_repairs_per_second),
             clock: HybridTime::default(),
             silent: AvoidedNodes::default(),
+            latencies: Latencies::default(),
+            demoted_until_us: 0,
             request_bytes: 0,
             retry_budget: RetryBudget::default(),
             dirty: DirtyPairs::default(),
@@ -132,7 +139,8 @@ impl Shard {
         let mut is_release = matches!(event, Event::Release { .. });
         match event {
             Event::Put(put) => self.parts.on_put(turn, &put),
-            Event::Get(get) => self.parts.on_get(turn, &get),
+            Event::Get(get) => self.parts.on_get(turn, &get, false),
+            Event::HotGet(get) => self.parts.on_get(turn, &get, true),
             Event::Claim(get) => self.parts.on_prepare(turn, &get, false),
             Event::PrepareToDelete(get) => self.parts.on_prepare(turn, &get, true),
             Event::ClaimedPut { claim: proposer, put } => {
@@ -154,17 +162,7 @@ impl Shard {
             Event::RecordsTaken { token, is_taken } => self.parts.exchanges.on_records_taken(turn, token, is_taken),
             Event::ClockKept => self.parts.resume_promises(turn),
             Event::TurnEnds => self.parts.requests.send_digest_batches(turn),
-            Event::Tick => {
-                turn.common.acceptor.begin(&*turn.store, now.unix_ms);
-                self.parts.requests.send_digest_batches(turn);
-                // The log write that was to persist the clock may have failed.
-                self.parts.resume_promises(turn);
-                self.parts.clocks.on_tick(turn);
-                self.parts.hints.on_tick(turn);
-                self.parts.exchanges.on_tick(turn);
-                self.parts.horizons.on_tick(turn);
-                turn.with_rebalancer(Rebalancer::on_tick);
-            }
+            Event::Tick => self.parts.on_tick(turn),
             Event::Liveness { node, up: true } => {
                 turn.common.silent.remove(node);
                 self.parts.requests.hurry();
@@ -198,7 +196,26 @@ impl Shard {
     /// The counters so far.
     #[must_use]
     pub fn counters(&self) -> Counters {
-        Counters { incarnations_needed: self.common.dots.needed(), ..self.common.counters }
+        let (incarnations_needed, probations) = (self.common.dots.needed(), self.common.latencies.probations);
+        Counters { incarnations_needed, probations, ..self.common.counters }
+    }
+
+    /// The peers that this core has put on probation, ascending.
+    pub fn on_probation(&self) -> impl Iterator<Item = NodeId> {
+        self.common.latencies.on_probation()
+    }
+
+    /// The typical round trip to the peers when they are idle, in microseconds: at most 500 ms, and 0 while unknown.
+    #[must_use]
+    pub fn round_trip_us(&self) -> u64 {
+        self.common.latencies.typical_us()
+    }
+
+    /// When a read is next due to be hedged, if that is before `until_us`. Any event then does it, such as
+    /// [`Event::TurnEnds`]. Other timers can wait for the next tick.
+    #[must_use]
+    pub fn next_due_us(&self, until_us: u64) -> Option<u64> {
+        self.parts.requests.next_read_due_us(until_us)
     }
 
     /// The numbers of commands, replica operations and hints in flight.
@@ -253,6 +270,7 @@ impl Shard {
         let turn = &mut EventContext { now, store, routes, effects, common: &mut self.common };
         turn.with_rebalancer(|rebalancer, turn| rebalancer.follow(turn, decided));
         turn.common.pair_facts.follow(routes);
+        turn.common.latencies.has_new_routes = true;
         self.parts.requests.hurry();
     }
 
@@ -281,6 +299,22 @@ impl Shard {
 }
 
 impl Parts {
+    fn on_tick(&mut self, turn: &mut EventContext<'_>) {
+        turn.common.acceptor.begin(&*turn.store, turn.now.unix_ms);
+        self.requests.send_digest_batches(turn);
+        // The log write that was to persist the clock may have failed.
+        self.resume_promises(turn);
+        self.clocks.on_tick(turn);
+        probe_peers(turn);
+        if turn.routes.is_demoted(turn.common.node) {
+            turn.common.demoted_until_us = turn.now.steady_us + DEMOTION_TAIL_US;
+        }
+        self.hints.on_tick(turn);
+        self.exchanges.on_tick(turn);
+        self.horizons.on_tick(turn);
+        turn.with_rebalancer(Rebalancer::on_tick);
+    }
+
     fn on_put(&mut self, turn: &mut EventContext<'_>, put: &Put<'_>) {
         assert!(!put.is_repeatable || put.context.is_some(), "a blind write is carried out once");
         let is_repeatable = put.is_repeatable || (put.write.value.is_none() && put.context.is_some());
@@ -308,15 +342,16 @@ impl Parts {
         self.requests.resume_promises();
     }
 
-    fn on_get(&mut self, turn: &mut EventContext<'_>, get: &Get<'_>) {
+    fn on_get(&mut self, turn: &mut EventContext<'_>, get: &Get<'_>, is_hot: bool) {
         let origin = Origin::Client(get.client);
         let Get { key, own_last, quorum, deadline_us, .. } = *get;
         let writes = turn.common.retry_budget.writes(key.hash);
-        self.requests.on_get(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes });
+        self.requests.on_get(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes }, is_hot);
     }
 
     fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         turn.avoid(node);
+        turn.common.latencies.on_unreachable(node);
         self.requests.on_unreachable(turn, node);
         self.hints.on_unreachable(turn, node);
         self.exchanges.on_unreachable(turn, node);
@@ -447,7 +482,9 @@ impl Parts {
                 turn.reply(from, &header, &Message::ClockReply { unix_ms });
             }
             Message::ClockReply { unix_ms } if header.session == turn.common.session => {
-                self.clocks.on_told(turn.now, from, header.request, unix_ms);
+                let latencies = &mut turn.common.latencies;
+                self.clocks.on_told(turn.now, from, header.request, unix_ms, latencies.distance_us(from));
+                latencies.on_probe_reply(from, header.request.0, turn.now.steady_us);
             }
             reply => self.on_reply(turn, from, &header, &reply),
         }
@@ -463,6 +500,9 @@ impl Parts {
             return;
         };
         turn.common.silent.on_answer(from, header.request, turn.now.steady_us);
+        let timing = if matches!(reply, Message::WriteReply(_)) { Timing::Write } else { Timing::Read };
+        let is_refusal = matches!(reply, Message::WriteReply(WriteOutcome::Refused(_)));
+        turn.common.latencies.on_reply(from, header.request, timing, is_refusal, turn.now.steady_us);
         match (id.kind, *reply) {
             (Kind::Put, Message::WriteReply(outcome)) => {
                 self.requests.on_outcome(turn, id, (from, header.fingerprint), outcome);
@@ -581,6 +621,16 @@ impl Parts {
             return None;
         }
         Some(turn.now.steady_us + (deadline_ms - now_ms).min(FORWARD_MS_MAX) * 1000)
+    }
+}
+
+/// Sends the latency probes that are due. Their replies also carry the peers' clocks.
+fn probe_peers(turn: &mut EventContext<'_>) {
+    // Any partition of this core serves to address a core on the peer.
+    let Some(partition) = turn.store.partition_from(0).filter(|_| turn.routes.knows_ends()) else { return };
+    for node in turn.common.latencies.on_tick(turn.common.node, turn.routes, turn.now.steady_us, &turn.common.limits) {
+        let probe = turn.write_message(partition, RequestId(turn.now.steady_us), &Message::ClockRead);
+        turn.send(node, partition, &probe);
     }
 }
 

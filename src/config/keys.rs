@@ -118,13 +118,19 @@ pub(super) const KEYS: &[Key] = &[
         "cluster",
         "deadline",
         "a command is answered by then; one that writes a large value, a second later for every 4 MiB of \
-         it; 10 ms to 60 s",
+         it; across data centres, five round trips later; 10 ms to 60 s",
     ),
     key(
         "cluster",
         "when-cut-off",
         "what a node does while fewer nodes answer than R or W ask for: `refuse`, or `serve` with those \
          that do: see [consistency](consistency.md#a-node-that-is-cut-off)",
+    ),
+    key(
+        "cluster",
+        "demote-when-slow",
+        "a node that most peers find slow leaves exact commands and cluster clients to others: see \
+         [latency](latency.md#demotion)",
     ),
     key(
         "cluster",

@@ -71,6 +71,7 @@ fn value(config: &Config, key: &str) -> String {
         "write-quorum" => config.quorums.write.to_string(),
         "durable-quorum" => config.quorums.durable.to_string(),
         "deadline" => parse::format_duration(config.quorums.deadline),
+        "demote-when-slow" => config.demotes_when_slow.to_string(),
         "when-cut-off" => config.when_cut_off.name().to_owned(),
         "cluster" | "secret-file" | "seeds" | "found" | "zone" | "peer-listen" | "peer-announce"
         | "replace-dead-after" => {

@@ -1,7 +1,7 @@
 //! Health reports: once a second, each member sends its condition to every other member.
 //!
 //! Reports use the TCP links of the data plane, so their arrival proves more than gossip over UDP can. They also carry
-//! the watermarks of `rollback`. Members below protocol version 7 send none, and count as healthy while requests reach
+//! the watermarks of `rollback` and the votes of `demotion`. Members below protocol version 7 send none, and count as healthy while requests reach
 //! them.
 //!
 //! Invariant: no request goes to a member until both nodes have checked each other's watermarks, and this node knows of
@@ -23,6 +23,7 @@ use annulus_cluster::placement::route::Routes;
 use annulus_cluster::rebalance::replica_states::HEALTH_SINCE_VERSION;
 use annulus_object::Clock;
 
+use super::demotion::{self, Demotion};
 use super::rollback::{Watermark, Watermarks};
 use super::{Control, Host};
 use crate::config::WhenCutOff;
@@ -74,6 +75,7 @@ pub(super) struct Reports {
     /// The members for which this node had hints a period ago. A hint that is delivered sooner is not a fault. `None`
     /// until the cores have counted the hints found at startup, which may be old.
     had_hints_for: Option<Vec<NodeId>>,
+    demotion: Demotion,
     pub(super) health: Health,
 }
 
@@ -97,6 +99,19 @@ impl Reports {
 
     fn period_us(&self) -> u64 {
         PERIOD_US.max(PERIOD_PER_MEMBER_US * self.peers.len() as u64)
+    }
+
+    fn is_fresh(&self, peer: &Peer, now_us: u64) -> bool {
+        now_us - peer.reported_us < PERIODS_MISSED_MAX * self.period_us()
+    }
+
+    /// Whether this node is demoted, after counting the peers' votes if it `may_demote` itself.
+    fn is_demoted(&mut self, own: NodeId, may_demote: bool, now_us: u64) -> bool {
+        let fresh = self.peers.values().filter(|peer| may_demote && self.is_fresh(peer, now_us));
+        let votes: Vec<bool> =
+            fresh.flat_map(|peer| &peer.condition).map(|of| of.on_probation.contains(&own)).collect();
+        self.demotion.count_votes(votes.into_iter(), now_us);
+        self.demotion.is_demoted(now_us)
     }
 }
 
@@ -155,6 +170,7 @@ impl<H: Host> Control<H> {
         let health = self.assess(now_us);
         if health != self.reports.health {
             self.tell_health(&health);
+            self.routing.set_demoted(&health.demoted);
             self.reports.health = health;
             self.outgoing.view_is_old();
         }
@@ -227,6 +243,9 @@ impl<H: Host> Control<H> {
             (cores.is_damaged, Fault::Damaged),
         ];
         let fault = faults.into_iter().find(|(applies, _)| *applies).map(|(_, fault)| fault);
+        // The load of a saturated core would only move to another node, and slow that one down.
+        let may_demote = self.node.config.demotes_when_slow && !cores.is_saturated;
+        let is_demoted = self.reports.is_demoted(self.own, may_demote, self.host.now().steady_us);
         let reports = &mut self.reports;
         let known = match &reports.had_hints_for {
             None => &cores.hints_for,
@@ -246,7 +265,7 @@ impl<H: Host> Control<H> {
             true => members.map(|(node, _)| node).filter(|node| !is_reached(*node)).collect(),
             false => reports.own.unreached.iter().copied().filter(|node| !is_reached(*node)).collect(),
         };
-        Condition { fault, hints_for, unreached }
+        Condition { fault, hints_for, unreached, on_probation: cores.on_probation, is_demoted }
     }
 
     fn send_reports(&mut self, to_all: bool) {
@@ -273,15 +292,19 @@ impl<H: Host> Control<H> {
 
     fn assess(&self, now_us: u64) -> Health {
         let (reports, mut health) = (&self.reports, Health::default());
-        let is_fresh = |peer: &Peer| now_us - peer.reported_us < PERIODS_MISSED_MAX * reports.period_us();
         let mut conditions = vec![(self.own, &reports.own)];
         for (&node, peer) in &reports.peers {
             match &peer.condition {
                 _ if !self.sends_reports(node) => {}
-                _ if !is_fresh(peer) => drop(health.faults.insert(node, Fault::Unresponsive)),
+                _ if !reports.is_fresh(peer, now_us) => drop(health.faults.insert(node, Fault::Unresponsive)),
                 Some(condition) => conditions.push((node, condition)),
                 None => health.unreported = Some(node),
             }
+        }
+        // An older member would go on sending Paxos rounds to a demoted one.
+        if self.control.holdings().knows_conflicts() {
+            let demoted = conditions.iter().filter(|(_, condition)| condition.is_demoted).map(|(node, _)| *node);
+            health.demoted = demotion::counted(demoted.collect(), self.routing.ring().loads().count());
         }
         let is_heard = |node: &NodeId| *node == self.own || reports.peers.contains_key(node);
         for (node, condition) in &conditions {
@@ -334,6 +357,7 @@ impl<H: Host> Control<H> {
     /// Logs the changes that an operator has to act on.
     fn tell_health(&self, health: &Health) {
         let before = &self.reports.health;
+        demotion::log_changes(&before.demoted, &health.demoted);
         for (node, fault) in health.faults.iter().filter(|(_, fault)| **fault != Fault::Behind) {
             if before.faults.get(node) != Some(fault) {
                 tracing::warn!(%node, "a member {}", fault.predicate());

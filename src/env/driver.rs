@@ -19,6 +19,7 @@ use annulus_net::ring::{Event, Ring, Wait};
 use annulus_object::{Actor, Clock};
 
 use super::background::{Background, BackgroundDone};
+use super::cpu_share::CpuShare;
 use super::disk::{InFlight, RingDisk, completion};
 use crate::limits;
 use crate::node::shared::admin_request::Operation;
@@ -77,6 +78,7 @@ pub struct Driver {
     has_told_cores: bool,
     /// Start time of the last iteration after which the driver yielded to the executor.
     gave_way: Instant,
+    cpu_share: CpuShare,
 }
 
 impl Driver {
@@ -110,6 +112,7 @@ impl Driver {
             spins_skipped: 0,
             has_told_cores: false,
             gave_way: Instant::now(),
+            cpu_share: CpuShare::new(),
         }
     }
 
@@ -145,6 +148,9 @@ impl Driver {
             self.start_disk()?;
             self.carry_out();
             self.watch_for_stall();
+            if let Some(is_saturated) = self.cpu_share.sample(self.turn_began) {
+                self.shard.note_saturated(is_saturated);
+            }
             match self.shard.progress() {
                 Progress::Serve if self.node.phase() != Phase::Draining => {}
                 Progress::Serve | Progress::Drain => self.drain(),

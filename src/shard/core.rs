@@ -27,6 +27,10 @@ use crate::node::view::coverage::OwnCoverage;
 use crate::peers::DialRequest;
 use crate::shard::listeners::Listeners;
 
+/// From this round trip on, the deadline grows by so many round trips.
+const FAR_US: u64 = 10_000;
+const DEADLINE_ROUND_TRIPS: u64 = 5;
+
 /// The time of an event-loop iteration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Now {
@@ -129,6 +133,10 @@ pub struct Core {
     /// This machine's uncorrected wall clock, in Unix milliseconds. The protocol reports it to other nodes, right or
     /// wrong.
     pub wall_ms: u64,
+    /// The typical round trip to other nodes, in microseconds.
+    pub(crate) round_trip_us: u64,
+    /// This core's thread uses nearly all of a CPU.
+    pub(crate) is_saturated: bool,
     /// The I/O that this iteration requests.
     pub outbox: Outbox,
     /// The subscriptions of this core's clients.
@@ -213,6 +221,8 @@ impl Core {
             cluster: Surroundings::new(node.view.get(), &node.config, (&node.map, number)),
             now: Now::default(),
             wall_ms: 0,
+            round_trip_us: 0,
+            is_saturated: false,
             outbox: Outbox::default(),
             listeners: Listeners::default(),
             emptyings: Vec::new(),
@@ -286,6 +296,14 @@ impl Core {
     #[inline]
     pub fn now_us(&self) -> u64 {
         self.now.steady_ns / 1000
+    }
+
+    /// The time that a command may take, in microseconds: the setting `deadline` and, across data centres, the round
+    /// trips of a forwarded Paxos round.
+    #[inline]
+    pub(crate) fn timeout_us(&self) -> u64 {
+        let deadline_us = u64::try_from(self.node.config.quorums.deadline.as_micros()).expect("checked: seconds");
+        deadline_us + if self.round_trip_us < FAR_US { 0 } else { DEADLINE_ROUND_TRIPS * self.round_trip_us }
     }
 
     /// The time for the protocol: this machine's own clock, which is reported to other nodes.

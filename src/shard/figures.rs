@@ -6,6 +6,7 @@ use annulus_engine::{Disk, DiskLevel};
 use super::core::Core;
 use super::execution::Execution;
 use super::links::Links;
+use crate::node::shared::control_inbox::ControlSender;
 use crate::node::telemetry::metrics::{Metric, replication};
 use crate::node::view::health::CoreCondition;
 
@@ -17,6 +18,7 @@ pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links
     let statistics = engine.statistics();
     let counts = &statistics.counts;
     let view = core.node.view.get();
+    let on_probation = execution.on_probation();
     let figures = [
         (Metric::KeyHits, core.hits),
         (Metric::KeyMisses, core.misses),
@@ -66,6 +68,9 @@ pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links
         (Metric::PartitionsEndangered, view.safety.thin as u64),
         (Metric::MembersDown, view.members_down() as u64),
         (Metric::MembersFaulty, view.health.faults.len() as u64),
+        (Metric::PeersOnProbation, on_probation.len() as u64),
+        (Metric::MembersDemoted, view.health.demoted.len() as u64),
+        (Metric::PeerRoundTripMicroseconds, core.round_trip_us),
         (Metric::ReadOnly, u64::from(statistics.is_read_only || statistics.disk_state >= DiskLevel::NoWrites)),
     ];
     let protocol = replication::figures(&execution.protocol_counters());
@@ -77,8 +82,12 @@ pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links
         refuses_writes: !engine.takes_new_keys(),
         is_damaged: statistics.partitions_damaged > 0,
         hints_for: engine.hint_targets().filter_map(|(target, _)| NodeId::checked(target)).collect(),
+        on_probation,
+        is_saturated: core.is_saturated,
     };
-    core.node.health.note(core.number, condition);
+    if core.node.health.note(core.number, condition) {
+        core.node.control.iter().for_each(ControlSender::ring);
+    }
     core.node.databases.note(core.number, engine.databases());
     core.node.metrics.beat(core.number);
 }

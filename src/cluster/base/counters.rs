@@ -119,4 +119,10 @@ pub struct Counters {
     pub dirty_dropped: u64,
     /// Clients' writes too large for the store, and objects too large for a message.
     pub oversized: u64,
+    /// Reads that were also sent to another replica because the first was late.
+    pub hedges: u64,
+    /// Late reads that were not hedged because the budget was spent.
+    pub hedges_denied: u64,
+    /// Times that a peer was put on probation.
+    pub probations: u64,
 }

@@ -61,9 +61,10 @@ pub struct Limits {
     pub hint_scan_us: u64,
     /// Read repairs that a core sends in a second.
     pub read_repairs_per_second: u32,
-    /// The delay after which a read with a missing reply is also sent to the remaining replicas, in microseconds.
+    /// The delay after which a read is hedged while no round trip has been measured, in microseconds.
     pub ask_all_after_us: u64,
-    /// The delay after which a request is rerouted from a silent node to another, in microseconds.
+    /// The shortest delay after which a request is rerouted from a silent node to another, in microseconds. Measured
+    /// round trips lengthen it.
     pub reroute_after_us: u64,
     /// How long requests avoid a node that did not answer, in microseconds.
     pub avoid_us: u64,

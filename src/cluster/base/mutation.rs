@@ -329,6 +329,12 @@ mutations! {
     CloneIsHeard = "clone-is-heard",
     /// The replicas of a restored node count as complete.
     RestoredReplicaCounts = "restored-replica-counts",
+    /// A write is acknowledged with all its copies in one zone, although a node of another zone may still reply.
+    AckInOneZone = "ack-in-one-zone",
+    /// Timeouts do not grow with the round trip to a peer.
+    TimeoutIgnoresRoundTrip = "timeout-ignores-round-trip",
+    /// A demoted acceptor refuses to propose even when the quorum needs it.
+    DemotedAlwaysYields = "demoted-always-yields",
 
     narrow:
     /// A node with a new disk learns its own role before any other member, and takes its empty replicas for complete.

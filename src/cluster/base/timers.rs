@@ -1,16 +1,16 @@
 //! A hashed timing wheel (Varghese and Lauck 1987) with one deadline per slab slot. The caller supplies the time.
 //!
 //! ```text
-//! bucket = (due / TICK_US) mod 256      each bucket is an intrusive list of entries, oldest first
+//! bucket = (due / TICK_US) mod 1024     each bucket is an intrusive list of entries, oldest first
 //! ```
 //!
-//! A deadline fires when its tick is over: up to 8 ms late, never early. Setting, clearing and firing take constant
+//! A deadline fires when its tick is over: up to 1 ms late, never early. Setting, clearing and firing take constant
 //! time, and only the table of slots is allocated.
 //!
 //! Invariant: an entry is in exactly the list that its `list` names, or in none.
 
-const TICK_US: u64 = 1 << 13;
-const BUCKETS: u32 = 256;
+const TICK_US: u64 = 1 << 10;
+const BUCKETS: u32 = 1024;
 /// The list of deadlines that are already due.
 const AT_ONCE: u32 = BUCKETS;
 const NONE: u32 = u32::MAX;
@@ -38,12 +38,21 @@ pub(crate) struct Timers {
     /// Whether that scan has begun; it resumes at `cursor`.
     is_looking: bool,
     cursor: u32,
+    /// The number of deadlines.
+    len: usize,
 }
 
 impl Timers {
     pub(crate) fn new() -> Self {
         let empty = List { first: NONE, last: NONE };
-        Self { entries: Vec::new(), lists: vec![empty; BUCKETS as usize + 1], tick: 0, is_looking: false, cursor: NONE }
+        Self {
+            entries: Vec::new(),
+            lists: vec![empty; BUCKETS as usize + 1],
+            tick: 0,
+            is_looking: false,
+            cursor: NONE,
+            len: 0,
+        }
     }
 
     /// Sets the slot's deadline to `due_us`; 0 means at once.
@@ -67,6 +76,7 @@ impl Timers {
             last => self.entries[last as usize].next = place,
         }
         self.lists[list as usize].last = place;
+        self.len += 1;
     }
 
     /// Cancels the slot's deadline.
@@ -88,17 +98,32 @@ impl Timers {
             next => self.entries[next as usize].previous = entry.previous,
         }
         self.entries[place as usize].list = NONE;
+        self.len -= 1;
+    }
+
+    /// The time at which [`Timers::pop_due`] may next return a slot, if that is before `until_us`.
+    pub(crate) fn next_due_us(&self, until_us: u64) -> Option<u64> {
+        let has_entries = |list: u64| self.lists[list as usize].first != NONE;
+        if self.len == 0 || has_entries(AT_ONCE.into()) {
+            return (self.len > 0).then_some(0);
+        }
+        let mut ticks = (self.tick..until_us / TICK_US).take(BUCKETS as usize);
+        ticks.find(|tick| has_entries(tick % u64::from(BUCKETS))).map(|tick| (tick + 1) * TICK_US)
     }
 
     /// Returns a slot whose deadline has passed, if any, and clears that deadline.
     pub(crate) fn pop_due(&mut self, now_us: u64) -> Option<u32> {
+        let now = now_us / TICK_US;
+        if self.len == 0 {
+            (self.tick, self.is_looking) = (now.max(self.tick), false);
+            return None;
+        }
         let at_once = self.lists[AT_ONCE as usize].first;
         if at_once != NONE {
             assert!(self.entries[at_once as usize].list == AT_ONCE, "a deadline is in the list that it names");
             self.clear(at_once);
             return Some(at_once);
         }
-        let now = now_us / TICK_US;
         // After a long pause, each bucket is scanned only once.
         if now > self.tick + u64::from(BUCKETS) {
             self.tick = now - u64::from(BUCKETS);
@@ -184,6 +209,10 @@ mod tests {
                 for place in passed(&mut timers, now) {
                     let due = map.remove(&place);
                     prop_assert!(due.is_some_and(|due| due <= now), "{place} passed too early");
+                }
+                if let Some(first) = map.values().min() {
+                    let next = timers.next_due_us(first + 2 * TICK_US);
+                    prop_assert!(next.is_some_and(|next| next > now && next <= first + TICK_US), "{next:?}");
                 }
                 let late = map.values().find(|due| **due + 2 * TICK_US <= now);
                 prop_assert!(late.is_none(), "{late:?} should have passed by {now}");

@@ -57,6 +57,9 @@ pub struct RouteTable {
     is_own_complete: Vec<bool>,
     /// The reachable nodes, ascending, whether or not they are replicas.
     up: Vec<NodeId>,
+    /// The members of the ring, ascending, each with a number for its zone. Empty if there is only one zone.
+    zones: Vec<(NodeId, u16)>,
+    demoted: Vec<NodeId>,
 }
 
 /// A partition's range in `nodes`, and its state.
@@ -121,6 +124,8 @@ impl RouteTable {
             rows: Vec::with_capacity(partitions),
             is_own_complete: Vec::new(),
             up: up.iter().copied().filter(|node| *node != own).collect(),
+            zones: number_zones(ring),
+            demoted: Vec::new(),
         };
         // Indexed by position in the ring.
         let is_up: Vec<bool> = ring.loads().map(|(member, _)| table.is_up(member.node)).collect();
@@ -145,6 +150,12 @@ impl RouteTable {
         assert!(cores.is_sorted(), "nodes are searched for");
         self.cores = cores.to_vec();
         self
+    }
+
+    /// This table with these members demoted.
+    #[must_use]
+    pub fn with_demoted(self, demoted: &[NodeId]) -> Self {
+        Self { demoted: demoted.to_vec(), ..self }
     }
 
     fn copy_row(&mut self, from: &Self, partition: PartitionId) {
@@ -229,6 +240,15 @@ impl RouteTable {
     }
 }
 
+fn number_zones(ring: &Ring) -> Vec<(NodeId, u16)> {
+    let names: Vec<Zone> = ring.loads().map(|(member, _)| member.zone).collect::<BTreeSet<_>>().into_iter().collect();
+    let number = |zone| u16::try_from(names.partition_point(|name| *name < zone)).expect("members are bounded");
+    let members = ring.loads().filter(|_| names.len() > 1);
+    let mut zones: Vec<_> = members.map(|(member, _)| (member.node, number(member.zone))).collect();
+    zones.sort_unstable();
+    zones
+}
+
 impl Routes for RouteTable {
     fn owners(&self, partition: PartitionId) -> &[NodeId] {
         let row = self.place(partition);
@@ -305,6 +325,14 @@ impl Routes for RouteTable {
         &self.keepers
     }
 
+    fn zone(&self, node: NodeId) -> Option<u16> {
+        self.zones.binary_search_by_key(&node, |(node, _)| *node).ok().map(|at| self.zones[at].1)
+    }
+
+    fn is_demoted(&self, node: NodeId) -> bool {
+        self.demoted.contains(&node)
+    }
+
     fn is_up(&self, node: NodeId) -> bool {
         node == self.own || self.up.binary_search(&node).is_ok()
     }
@@ -332,6 +360,7 @@ pub struct Routing {
     own: NodeId,
     ring: Ring,
     up: BTreeSet<NodeId>,
+    demoted: Vec<NodeId>,
     table: Arc<RouteTable>,
     /// The replica states from which `table` was built; `None` once the ring or liveness has changed.
     holdings: Option<ReplicaStates>,
@@ -345,7 +374,7 @@ impl Routing {
     pub fn new(own: NodeId, partitions: u16, copies: u8) -> Self {
         let ring = Ring::of(&Membership::default(), partitions, copies);
         let table = Arc::new(RouteTable::new(own, &ring, &BTreeSet::new()));
-        Self { own, ring, up: BTreeSet::new(), table, holdings: None, is_stale: false }
+        Self { own, ring, up: BTreeSet::new(), demoted: Vec::new(), table, holdings: None, is_stale: false }
     }
 
     /// The current ring.
@@ -395,6 +424,12 @@ impl Routing {
         self.is_stale = true;
     }
 
+    /// Sets the demoted members.
+    pub fn set_demoted(&mut self, demoted: &[NodeId]) {
+        self.is_stale |= self.demoted != demoted;
+        self.demoted = demoted.to_vec();
+    }
+
     /// Invalidates all rows.
     fn forget_rows(&mut self) {
         (self.is_stale, self.holdings) = (true, None);
@@ -407,7 +442,7 @@ impl Routing {
             let earlier = self.holdings.as_ref().map(|holdings| (&*self.table, holdings));
             let table = RouteTable::after(earlier, (self.own, &self.ring, &self.up), holdings);
             debug_assert!(table == RouteTable::with_holdings(self.own, &self.ring, holdings, &self.up));
-            (self.table, self.holdings) = (Arc::new(table), Some(holdings.clone()));
+            (self.table, self.holdings) = (Arc::new(table.with_demoted(&self.demoted)), Some(holdings.clone()));
         }
         assert!(
             self.table.fingerprint == self.ring.fingerprint(),

@@ -7,6 +7,9 @@
 //! count for W, because the coordinator counts already. Under load, the coordinator does this earlier for acknowledged
 //! writes. A copy without even a hint is left to anti-entropy.
 //!
+//! Fallbacks are often nearer than the replica of another zone. So a write whose copies are all in one zone is not
+//! acknowledged while a node of another zone may still reply in time, and fallbacks in other zones are asked first.
+//!
 //! During a rebalance, complete target replicas that do not serve yet (successors) get the object as an unacknowledged
 //! repair; catch-up brings them any that are lost. While all serving replicas are complete, bootstrapping replicas are
 //! sent nothing: the bootstrap brings the write in bulk, and otherwise every write during a rebalance would cost up to
@@ -33,6 +36,7 @@ use crate::base::slab::Handle;
 use crate::data_plane::effect::{Effect, Span};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::EventContext;
+use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{Message, WRITE_KEY_AT};
 use crate::data_plane::quorum::{Keeping, SlotState, Verdict, WriteTally};
 use crate::replica::is_young;
@@ -41,6 +45,8 @@ use crate::replica::is_young;
 pub(crate) const OWN_COPY: u8 = 0x40;
 /// Combined with a slot number: a hint that this node stores in addition to its own copy.
 const OWN_HINT: u8 = 0x80;
+/// The round trip of a write is measured up to about 64 KiB.
+const TIMED_CARRYING_US_MAX: u64 = 16_000;
 
 /// Which replicas' replies count for PW, by their routes fingerprint.
 #[derive(Debug, Default, Clone, Copy)]
@@ -69,9 +75,8 @@ pub(crate) struct Copies {
     strictness: Strictness,
     /// The write is a Paxos accept: only complete replicas count, and they refuse it if they promised a higher ballot.
     is_claimed: bool,
-    /// Per slot: when a node was last asked for it.
-    asked_us: SmallVec<[u64; 5]>,
-    next_fallback: usize,
+    /// Per slot: when its latest request times out.
+    due_us: SmallVec<[u64; 5]>,
     /// Bit sets of slots: those for which this node has tried to store a hint, and those whose hint is still being
     /// stored.
     own_hints: u32,
@@ -127,10 +132,11 @@ impl Copies {
         if is_claimed || quorum.pw > 0 {
             self.count_strictly(turn, quorum.pw);
         }
-        self.asked_us.clear();
-        self.asked_us.resize(self.owners.len(), turn.now.steady_us);
+        self.due_us.clear();
+        let due_us = turn.now.steady_us + turn.common.limits.reroute_after_us + carrying_us(self.object.len());
+        self.due_us.resize(self.owners.len(), due_us);
         assert!(!self.is_storing(), "the write that had this place before has heard of its own copy (rule S1)");
-        (self.next_fallback, self.own_hints, self.open_hints, self.is_own_open) = (0, 0, 0, true);
+        (self.own_hints, self.open_hints, self.is_own_open) = (0, 0, true);
         let message = self.write_message(turn, id, None);
         for (slot, &owner) in list.owners.iter().enumerate() {
             if owner == turn.common.node {
@@ -154,7 +160,7 @@ impl Copies {
             let owner = self.owners[slot];
             let is_missing = !self.tally.was_asked(owner) || turn.is_avoided(owner);
             if !is_missing {
-                turn.wait_for(owner, id.request());
+                self.wait_for(turn, id, owner, slot);
             } else if !self.is_stood_in_for(slot, owner) {
                 self.stand_in(turn, id, slot);
             }
@@ -224,24 +230,26 @@ impl Copies {
         };
         assert!(!self.owners.contains(&node), "a fallback is not one of the replicas");
         self.tally.ask(node, slot, false);
-        self.asked_us[slot] = turn.now.steady_us;
         turn.common.counters.sloppy_copies += 1;
-        turn.wait_for(node, id.request());
+        self.wait_for(turn, id, node, slot);
         let message = self.write_message(turn, id, Some(self.owners[slot]));
         turn.send(node, self.partition, &message);
         true
     }
 
-    /// The next responsive fallback. If none is left and no reply is pending, one that timed out recently.
-    fn next_fallback(&mut self, turn: &EventContext<'_>, slot: usize) -> Option<NodeId> {
+    /// The next responsive fallback, if possible in a second zone. If none is left and no reply is pending, one that timed out recently.
+    fn next_fallback(&self, turn: &EventContext<'_>, slot: usize) -> Option<NodeId> {
         let list = turn.preference_list(self.partition, self.n);
         // The ring may have changed: one of this write's replicas may be listed as a fallback now.
         let is_new = |node: &NodeId| !self.tally.was_asked(*node) && !self.owners.contains(node);
-        while let Some(node) = list.fallback(self.next_fallback) {
-            self.next_fallback += 1;
-            if is_new(&node) && turn.is_usable(node) {
-                return Some(node);
-            }
+        let usable = || list.fallbacks().filter(|node| is_new(node) && turn.is_usable(*node));
+        let own_zone = turn.routes.zone(turn.common.node);
+        let is_elsewhere = |node: &NodeId| turn.routes.zone(*node) != own_zone;
+        let awaited =
+            self.tally.waiting().filter(|(node, of)| *of != slot && turn.is_usable(*node)).map(|(node, _)| node);
+        let has_second_zone = awaited.chain(self.tally.redundant_copies()).any(|node| is_elsewhere(&node));
+        if let Some(node) = usable().find(|node| has_second_zone || is_elsewhere(node)).or_else(|| usable().next()) {
+            return Some(node);
         }
         let is_left = |node: &NodeId| is_new(node) && turn.routes.is_up(*node) && *node != turn.common.node;
         if self.tally.is_waiting(slot) { None } else { list.fallbacks().find(is_left) }
@@ -340,7 +348,7 @@ impl Copies {
 
     /// Asks a replica that stored the write under other routes whether it serves the partition.
     fn ask_if_serving(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) {
-        self.asked_us[slot] = turn.now.steady_us;
+        self.due_us[slot] = turn.now.steady_us + turn.timeout_us(self.owners[slot], Timing::Read);
         if turn.routes.is_up(self.owners[slot]) {
             let read = Message::VersionRead { hash: self.hash, key: &self.key };
             let message = turn.write_message(self.partition, id.request(), &read);
@@ -364,12 +372,12 @@ impl Copies {
     pub(crate) fn send_again(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         for slot in 0..self.owners.len() {
             let owner = self.owners[slot];
-            let is_due = self.due_us(turn, slot) <= turn.now.steady_us;
+            let is_due = self.due_us[slot] <= turn.now.steady_us;
             if is_due && self.tally.is_unconfirmed(slot) {
                 self.ask_if_serving(turn, id, slot);
             } else if is_due && self.tally.is_lost(slot) && !self.tally.is_kept(slot) && turn.routes.is_up(owner) {
                 self.tally.ask_again(slot);
-                self.asked_us[slot] = turn.now.steady_us;
+                self.wait_for(turn, id, owner, slot);
                 turn.common.counters.copies_again += 1;
                 let message = self.write_message(turn, id, None);
                 turn.send(owner, self.partition, &message);
@@ -377,9 +385,27 @@ impl Copies {
         }
     }
 
-    /// When the slot's latest request times out.
-    fn due_us(&self, turn: &EventContext<'_>, slot: usize) -> u64 {
-        self.asked_us[slot] + turn.common.limits.reroute_after_us + carrying_us(self.object.len())
+    /// Notes that a node was asked for a slot, and when that times out.
+    fn wait_for(&mut self, turn: &mut EventContext<'_>, id: Handle, node: NodeId, slot: usize) {
+        let carrying_us = carrying_us(self.object.len());
+        self.due_us[slot] = turn.now.steady_us + turn.timeout_us(node, Timing::Write) + carrying_us;
+        // A large write takes long on a healthy node too.
+        turn.wait_for(node, id.request(), (carrying_us <= TIMED_CARRYING_US_MAX).then_some(Timing::Write));
+    }
+
+    /// The only zone that has stored the write so far, if there are several zones and W asks for several copies.
+    fn only_zone(&self, turn: &EventContext<'_>) -> Option<u16> {
+        let mut zones = self.tally.redundant_copies().map(|node| turn.routes.zone(node));
+        let first = zones.next()??;
+        zones.all(|zone| zone.is_none_or(|zone| zone == first)).then_some(first)
+    }
+
+    /// If the write is stored in one zone only: until when a node of another zone may still store it in time.
+    pub(crate) fn awaits_second_zone_us(&self, turn: &EventContext<'_>) -> Option<u64> {
+        let only = self.only_zone(turn).filter(|_| !mutated(Mutation::AckInOneZone))?;
+        let is_elsewhere = |node| turn.routes.zone(node).is_some_and(|zone| zone != only) && !turn.is_avoided(node);
+        let awaited = self.tally.waiting().filter(|(node, _)| is_elsewhere(*node));
+        awaited.map(|(_, slot)| self.due_us[slot]).filter(|due_us| *due_us > turn.now.steady_us).max()
     }
 
     /// Asks another node for every unstored slot whose reply is overdue. With `hurries`, a local hint replaces a reply
@@ -389,7 +415,7 @@ impl Copies {
             if self.tally.is_kept(slot) || self.own_hints >> slot & 1 == 1 {
                 continue;
             }
-            let is_late = self.due_us(turn, slot) <= turn.now.steady_us;
+            let is_late = self.due_us[slot] <= turn.now.steady_us;
             if self.tally.is_waiting(slot) && !is_late {
                 continue;
             }
@@ -408,7 +434,7 @@ impl Copies {
     pub(crate) fn next_reroute_us(&self, turn: &EventContext<'_>, sends_again: bool) -> Option<u64> {
         let soon_us = turn.now.steady_us + 1;
         let next_us = |(slot, state): (usize, SlotState)| {
-            let due_us = self.due_us(turn, slot);
+            let due_us = self.due_us[slot];
             let (is_lost, is_waiting) = (!state.is_kept && state.is_lost, !state.is_kept && state.is_waiting);
             let can_ask = state.is_unconfirmed || (is_lost && turn.routes.is_up(self.owners[slot]));
             let can_reroute = is_waiting && !self.tally.is_closed(slot) && self.own_hints >> slot & 1 == 0;

@@ -1,9 +1,9 @@
 //! Forwards a client's command to a replica, which coordinates it (Dynamo, section 4.5).
 //!
-//! The command goes to the first responsive replica of the preference list. So one connection's commands for a key
-//! reach one replica, in order.
+//! The command goes to the best-ranked replica (`data_plane::latency`), and among equals to the first of the preference
+//! list. So a key's writes meet at one coordinator and seldom conflict. Reads of a hot key rotate over the replicas.
 //!
-//! On a timeout, a read goes to the next replica. A write does not: the replica may have executed it, and a blind write
+//! A late read is hedged, and on a timeout it goes to the next replica. A write does not: the replica may have executed it, and a blind write
 //! that is executed again later would overwrite newer writes. The client gets an in-doubt error (rule S8). A write goes
 //! to the next replica only if the first replies that it has not executed it and never will.
 //!
@@ -30,6 +30,7 @@ use crate::coordinator::put::{PutCommand, Repetition};
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
+use crate::data_plane::latency::{Responsiveness, Timing};
 use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
 
 pub(crate) mod once;
@@ -62,6 +63,10 @@ pub(crate) struct Forward {
     writes: u32,
     quorum: Quorum,
     deadline_us: u64,
+    /// The place in the preference list at which the choice of a replica begins.
+    rotation: usize,
+    /// When the current replica times out.
+    late_us: u64,
     /// When the current replica's share of the time ends.
     ends_us: u64,
     context: Vec<u8>,
@@ -76,7 +81,7 @@ pub(crate) struct Forward {
 impl Forward {
     /// Initializes the forward for a write.
     pub(crate) fn begin_put(&mut self, command: &PutCommand<'_>) {
-        self.is_put = true;
+        (self.is_put, self.rotation) = (true, 0);
         self.saved.save(&command.write);
         self.begin(command.origin, (command.quorum, command.deadline_us));
         self.own_last = command.write.own;
@@ -84,8 +89,8 @@ impl Forward {
     }
 
     /// Initializes the forward for a read.
-    pub(crate) fn begin_get(&mut self, command: &GetCommand<'_>) {
-        self.is_put = false;
+    pub(crate) fn begin_get(&mut self, command: &GetCommand<'_>, rotation: usize) {
+        (self.is_put, self.rotation) = (false, rotation);
         let write = WriteRef {
             key: command.key,
             wanted: Write::DELETE,
@@ -155,14 +160,31 @@ impl Forward {
         assert!(!self.tried.contains(&owner), "a replica is asked once, or it could apply a write twice (rule S8)");
         self.current = Some(owner);
         self.ends_us = self.deadline_us;
+        let timeout_us = turn.forward_timeout_us(owner, if self.is_put { Timing::Write } else { Timing::Read });
         if self.is_put && self.may_be_repeated() && self.has_time_left(turn) {
-            self.ends_us = turn.now.steady_us + share_us.max(2 * turn.common.limits.reroute_after_us);
+            self.ends_us = self.deadline_us.min(turn.now.steady_us + share_us.max(2 * timeout_us));
         }
-        assert!(self.ends_us <= self.deadline_us, "a replica's timeout ends by the client's deadline");
-        turn.wait_for(owner, id.request());
+        turn.wait_for(owner, id.request(), None);
         self.send(turn, id, owner, number);
-        let timeout_us = turn.common.limits.reroute_after_us + carrying_us(self.bytes);
-        self.wake_us = self.ends_us.min(turn.now.steady_us + timeout_us);
+        self.late_us = self.ends_us.min(turn.now.steady_us + timeout_us + carrying_us(self.bytes));
+        self.wake_us = self.late_us;
+        if !self.is_put && self.tried.is_empty() {
+            // The coordinator hedges its own read first.
+            self.wake_us = self.late_us.min(turn.now.steady_us + 2 * turn.hedge_after_us(owner));
+        }
+        Next::Wait
+    }
+
+    /// Sends a late read to another replica too, if one is responsive and the budget allows. The first reply counts.
+    fn hedge(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
+        assert!(!self.is_put, "a write that may have been executed is not sent again (rule S8)");
+        self.tried.extend(self.current);
+        let is_prompt = |owner| turn.is_usable(owner) && turn.rank(owner).responsiveness == Responsiveness::Normal;
+        if self.next_owner(turn).is_some_and(|(owner, _)| is_prompt(owner)) && turn.take_hedges(1) {
+            return self.send_on(turn, id, number);
+        }
+        self.tried.pop();
+        self.wake_us = self.late_us;
         Next::Wait
     }
 
@@ -174,10 +196,11 @@ impl Forward {
         let left: SmallVec<[NodeId; 4]> = list.owners.iter().copied().filter(is_left).collect();
         let time_us = self.deadline_us.saturating_sub(turn.now.steady_us);
         // A command that cannot be retried elsewhere is not used to probe a node that timed out.
-        let is_sure = |owner: &&NodeId| self.may_be_repeated() || !turn.is_doubted(**owner);
-        let usable = || left.iter().filter(|owner| turn.is_usable(**owner));
-        if let Some(owner) = usable().find(is_sure).or_else(|| usable().next()) {
-            return Some((*owner, time_us / (left.len() as u64 + 1)));
+        let is_unsure = |owner: NodeId| !self.may_be_repeated() && turn.is_doubted(owner);
+        let rotated = left.iter().copied().cycle().skip(self.rotation % left.len().max(1)).take(left.len());
+        let usable = rotated.filter(|owner| turn.is_usable(*owner));
+        if let Some(owner) = usable.min_by_key(|owner| (is_unsure(*owner), turn.rank(*owner))) {
+            return Some((owner, time_us / (left.len() as u64 + 1)));
         }
         // If all have timed out, prefer a slow replica to a silent one. Asking more than two would make a slow link
         // slower.
@@ -202,7 +225,7 @@ impl Forward {
 
     /// Whether enough time is left to ask another replica.
     fn has_time_left(&self, turn: &EventContext<'_>) -> bool {
-        turn.now.steady_us + 2 * turn.common.limits.reroute_after_us <= self.deadline_us
+        turn.now.steady_us + 2 * (turn.common.limits.reroute_after_us + turn.round_trip_us()) <= self.deadline_us
     }
 
     fn send(&self, turn: &mut EventContext<'_>, id: Handle, owner: NodeId, number: &mut u64) {
@@ -338,6 +361,9 @@ impl Forward {
         if turn.now.steady_us >= self.deadline_us {
             self.fail(turn, if self.is_put { Failure::InDoubt } else { Failure::ReadTimeout });
             return Next::Done;
+        }
+        if turn.now.steady_us < self.late_us {
+            return self.hedge(turn, id, number);
         }
         // New commands avoid this replica. This one moves on too, once that is allowed.
         self.current.into_iter().for_each(|owner| turn.avoid(owner));

@@ -6,8 +6,8 @@
 //! more, and merges them before it replies (rule S3). Then it repairs the stale replicas.
 //!
 //! While all replicas reply in time, the coordinator asks only as many as R needs ([`Asked::Enough`]): each further one
-//! would cost two messages and add nothing. It asks the rest as soon as one of the first is late, fails or reports
-//! different versions.
+//! would cost two messages and add nothing. It prefers near and responsive ones (`data_plane::latency`). It asks the
+//! rest as soon as one of the first fails or reports different versions, and within a budget when one is late.
 //!
 //! Most reads take the fast path in `requests/digest_reads.rs`. They continue here only if the replica asked has
 //! different versions or is late.
@@ -26,7 +26,6 @@ use annulus_object::Dot;
 use smallvec::SmallVec;
 
 use crate::base::ids::{Fingerprint, Home, NodeId};
-use crate::base::limits::Limits;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::compose::shrink;
@@ -36,6 +35,7 @@ use crate::coordinator::read_resolver::{Nodes, ReadResolver, encode_versions};
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
+use crate::data_plane::latency::{Rank, Timing};
 use crate::data_plane::message::{DigestReply, Message};
 use crate::data_plane::quorum::{Knowing, ReadTally, Verdict};
 use crate::data_plane::versions::VersionsView;
@@ -101,9 +101,15 @@ impl Begun {
         Self { at_us: turn.now.steady_us, mark: state.mark, owners, are_all: !state.is_elsewhere }
     }
 
-    /// The time at which the read is also sent to the remaining replicas.
-    pub(crate) fn hesitates_us(&self, limits: &Limits) -> u64 {
-        self.at_us + limits.ask_all_after_us.min(limits.reroute_after_us)
+    /// When a read that has asked `peer` times out.
+    pub(crate) fn late_us(&self, turn: &EventContext<'_>, peer: NodeId) -> u64 {
+        self.at_us + turn.timeout_us(peer, Timing::Read)
+    }
+
+    /// When that read is hedged, or times out if there is no other replica to ask.
+    pub(crate) fn hedge_us(&self, turn: &EventContext<'_>, peer: NodeId) -> u64 {
+        let late_us = self.late_us(turn, peer);
+        if self.owners > 2 { late_us.min(self.at_us + turn.hedge_after_us(peer)) } else { late_us }
     }
 }
 
@@ -138,6 +144,8 @@ pub(crate) struct Get {
     asked: Asked,
     /// When all replicas are asked, if the first ones have not replied.
     all_us: u64,
+    /// Its digest batch has already taken the hedge from the budget.
+    pub(crate) has_hedge: bool,
     /// When silent nodes time out, and whether they have.
     late_us: u64,
     is_late: bool,
@@ -159,7 +167,7 @@ impl Get {
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
         (self.own_last, self.quorum, self.deadline_us) = (command.own_last, command.quorum, command.deadline_us);
-        (self.has_object, self.is_cold, self.loads) = (false, false, 0);
+        (self.has_object, self.is_cold, self.has_hedge, self.loads) = (false, false, false, 0);
         (self.asked, self.is_late, self.is_answered) = (Asked::Nobody, false, false);
         (self.retry_us, self.writes) = (NODES_RETRY_US, command.writes);
         turn.common.counters.gets += 1;
@@ -191,7 +199,10 @@ impl Get {
             return;
         }
         // The ring may have changed while the read was queued.
-        self.start_counting(turn, Begun::new(turn, list.owners, &turn.routes.standing(self.partition)));
+        let begun = Begun::new(turn, list.owners, &turn.routes.standing(self.partition));
+        self.start_counting(turn, begun);
+        let late_us = list.owners.iter().map(|owner| begun.late_us(turn, *owner)).max();
+        self.late_us = late_us.unwrap_or(begun.at_us + turn.common.limits.reroute_after_us);
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
         turn.common.held.look_up(&*turn.store, &key);
         self.resolver.start(&turn.common.held.versions, self.own_last);
@@ -225,9 +236,7 @@ impl Get {
     }
 
     fn start_counting(&mut self, turn: &EventContext<'_>, begun: Begun) {
-        let limits = &turn.common.limits;
         self.ring = begun.mark;
-        (self.all_us, self.late_us) = (begun.at_us + limits.ask_all_after_us, begun.at_us + limits.reroute_after_us);
         self.tally.start((begun.owners.into(), begun.are_all, begun.mark), self.quorum.r, self.quorum.pr);
         self.tally.trusts_partial |= turn.trusts_partial(self.partition);
         self.tally.ask(turn.common.node, self.is_owner);
@@ -244,7 +253,8 @@ impl Get {
         self.resolver.start_with(turn.common.node, object, self.own_last);
         self.tally.answer(turn.common.node, if object.is_empty() { Knowing::Absent } else { Knowing::Found }, true);
         self.tally.ask(peer, true);
-        self.wake_us = self.deadline_us.min(begun.hesitates_us(&turn.common.limits));
+        (self.all_us, self.late_us) = (begun.hedge_us(turn, peer), begun.late_us(turn, peer));
+        self.wake_us = self.deadline_us.min(self.all_us);
     }
 
     /// Handles the digest reply about the `own` object. Returns true if the read's timer should fire now.
@@ -269,8 +279,8 @@ impl Get {
         false
     }
 
-    /// Asks `wanted` other replicas for their versions, preferring those that were not late recently. Asks all of them
-    /// if one is unresponsive.
+    /// Asks `wanted` other replicas for their versions, the best ranked first. Asks all of them if one
+    /// is unresponsive.
     fn ask_enough(&mut self, turn: &mut EventContext<'_>, id: Handle, wanted: usize) {
         let list = turn.preference_list(self.partition, self.quorum.n);
         let node = turn.common.node;
@@ -280,11 +290,12 @@ impl Get {
         }
         self.asked = Asked::Enough;
         others.sort_unstable_by_key(|owner| rank(turn, *owner));
+        self.all_us = turn.now.steady_us + turn.hedge_after_us(others[wanted - 1]);
         let read = Message::VersionRead { hash: self.hash, key: &self.key };
         let message = turn.write_message(self.partition, id.request(), &read);
         for &owner in &others[..wanted] {
             self.tally.ask(owner, true);
-            turn.wait_for(owner, id.request());
+            turn.wait_for(owner, id.request(), Some(Timing::Read));
             turn.send(owner, self.partition, &message);
         }
     }
@@ -303,7 +314,9 @@ impl Get {
             missing += usize::from(!turn.is_usable(owner));
             if turn.routes.is_up(owner) && !self.tally.was_asked(owner) {
                 self.tally.ask(owner, are_owners);
-                turn.wait_for(owner, id.request());
+                // A farther replica needs more time than the one that was asked first.
+                self.late_us = self.late_us.max(turn.now.steady_us + 2 * turn.common.latencies.distance_us(owner));
+                turn.wait_for(owner, id.request(), Some(Timing::Read));
                 turn.send(owner, self.partition, &message);
             }
         }
@@ -321,7 +334,7 @@ impl Get {
         let nodes: SmallVec<[NodeId; 4]> = list.fallbacks().filter(is_new).take(most).collect();
         for node in nodes {
             self.tally.ask(node, false);
-            turn.wait_for(node, id.request());
+            turn.wait_for(node, id.request(), Some(Timing::Read));
             turn.send(node, self.partition, &message);
         }
     }
@@ -434,21 +447,17 @@ impl Get {
         } else if !self.is_late {
             self.wake_us = self.deadline_us.min(self.late_us);
             if self.asked == Asked::Enough {
-                self.on_hesitation(turn, id);
+                self.maybe_hedge(turn, id);
             }
         }
         self.proceed(turn, id);
     }
 
-    /// Asks the remaining replicas, because one of the first is slower than usual or unreachable.
-    fn on_hesitation(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        let node = turn.common.node;
-        let late: Nodes = self.tally.waiting().filter(|late| *late != node).collect();
-        if turn.now.steady_us >= self.all_us {
-            late.iter().for_each(|late| turn.note_late(*late));
-        }
+    /// Hedged read: asks the remaining replicas if one of the first is late and the budget allows, or is unreachable.
+    fn maybe_hedge(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         // A read that waits only for the local disk needs no other node.
-        if !late.is_empty() || self.tally.verdict() == Verdict::Impossible {
+        let is_late = turn.now.steady_us >= self.all_us && self.tally.waiting().any(|late| late != turn.common.node);
+        if self.tally.verdict() == Verdict::Impossible || (is_late && (self.has_hedge || turn.take_hedges(1))) {
             self.ask_all(turn, id);
         }
     }
@@ -466,12 +475,12 @@ impl Get {
             self.ask_fallbacks(turn, id, silent.len());
         }
         if !self.has_object {
-            self.hedge(turn, id);
+            self.bypass_disk(turn, id);
         }
     }
 
-    /// Hedged read: fetches the object from another node while the local disk is slow.
-    fn hedge(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    /// Fetches the object from another node while the local disk is slow.
+    fn bypass_disk(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         if let Some(other) = self.resolver.instead_of(turn.common.node) {
             self.fetch(turn, id, other);
         }
@@ -488,7 +497,7 @@ impl Get {
         if !self.has_object {
             // The local disk is late, and another node may have replied since.
             if self.is_late {
-                self.hedge(turn, id);
+                self.bypass_disk(turn, id);
             }
             return;
         }
@@ -625,8 +634,8 @@ fn answers(turn: &EventContext<'_>, owner: NodeId) -> bool {
     turn.is_usable(owner) && !turn.is_doubted(owner)
 }
 
-/// Sort key for the replicas that a read may ask, lowest first: late ones last, the others shuffled in each period.
-fn rank(turn: &EventContext<'_>, owner: NodeId) -> (bool, u64) {
+/// Sort key for the replicas that a read may ask, lowest first. Those of equal rank are shuffled in each period.
+fn rank(turn: &EventContext<'_>, owner: NodeId) -> (Rank, u64) {
     let mixed = (owner.raw() ^ (turn.now.steady_us / PREFERENCE_US)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    (turn.was_late(owner), mixed.rotate_left(32).wrapping_mul(0xbf58_476d_1ce4_e5b9))
+    (turn.rank(owner), mixed.rotate_left(32).wrapping_mul(0xbf58_476d_1ce4_e5b9))
 }

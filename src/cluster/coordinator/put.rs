@@ -444,9 +444,13 @@ impl Put {
             self.copies.give_hints(turn, id);
         }
         let asker = (self.origin, self.partition);
+        let mut until_us = self.deadline_us;
         if !self.is_answered {
             match self.copies.verdict() {
-                Verdict::Met => self.answer_written(turn),
+                Verdict::Met => match self.copies.awaits_second_zone_us(turn).filter(|_| !is_over) {
+                    Some(due_us) => until_us = until_us.min(due_us),
+                    None => self.answer_written(turn),
+                },
                 Verdict::Pending if !is_over => {}
                 _ if mutated(Mutation::TimeoutForgotten) => self.is_answered = true,
                 _ if mutated(Mutation::TimeoutAsSuccess) => self.answer_written(turn),
@@ -461,10 +465,7 @@ impl Put {
             self.phase = Phase::Done;
             return;
         }
-        let next_us = self
-            .copies
-            .next_reroute_us(turn, !self.is_answered)
-            .map_or(self.deadline_us, |due| due.min(self.deadline_us));
+        let next_us = self.copies.next_reroute_us(turn, !self.is_answered).map_or(until_us, |due| due.min(until_us));
         self.wake_us = if is_over { u64::MAX } else { next_us };
     }
 

@@ -45,6 +45,8 @@ pub(crate) struct Requests {
     queue: KeyQueue,
     /// The sequence number of the last forwarded write.
     number: u64,
+    /// The number of forwarded reads of hot keys.
+    hot_reads: u64,
 }
 
 impl Requests {
@@ -62,6 +64,7 @@ impl Requests {
             forward_timers: Timers::new(),
             queue: KeyQueue::default(),
             number: 0,
+            hot_reads: 0,
         }
     }
 
@@ -108,15 +111,19 @@ impl Requests {
         }
     }
 
-    /// A client of this node reads.
-    pub(crate) fn on_get(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
+    /// A client of this node reads. Forwarded reads of a key that `is_hot` rotate over its replicas.
+    pub(crate) fn on_get(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>, is_hot: bool) {
         let list = turn.preference_list(command.key.partition, command.quorum.n);
         if !self.has_room(turn, 0) {
             turn.answer_failed((command.origin, command.key.partition), Failure::Busy);
         } else if list.owners.contains(&turn.common.node) {
             self.coordinate_get(turn, command);
         } else {
-            self.pass_on(turn, command.key.hash, |forward| forward.begin_get(command));
+            turn.common.latencies.earn_hedge();
+            self.hot_reads += u64::from(is_hot);
+            // A plain count would send each of three alternating hot keys to one replica.
+            let rotation = if is_hot { self.hot_reads.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40 } else { 0 };
+            self.pass_on(turn, command.key.hash, |forward| forward.begin_get(command, rotation as usize));
         }
     }
 
@@ -160,6 +167,7 @@ impl Requests {
 
     /// Coordinates a read here.
     pub(crate) fn coordinate_get(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
+        turn.common.latencies.earn_hedge();
         self.make_way(turn, command.key.hash);
         let is_behind = self.queue.is_taken(command.key.hash);
         let Err(why) = (if is_behind { Err(SlowPath::IsUnusual) } else { self.digest_reads.begin(turn, command) })
@@ -438,6 +446,12 @@ impl Requests {
                 self.on_forward_outcome(turn, id, node, &outcome);
             }
         }
+    }
+
+    /// When the timer of a read or a forward is next due, if that is before `until_us`.
+    pub(crate) fn next_read_due_us(&self, until_us: u64) -> Option<u64> {
+        let timers = [&self.digest_reads.timers, &self.get_timers, &self.forward_timers];
+        timers.into_iter().filter_map(|timers| timers.next_due_us(until_us)).min()
     }
 
     /// Fires the due timers, until the effects reach the byte limit for one event.

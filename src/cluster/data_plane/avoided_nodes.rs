@@ -4,10 +4,7 @@
 //! node that stays silent delays one request per period, not all those sent before the next timeout. A request that
 //! cannot be retried elsewhere is never the probe.
 //!
-//! Nodes that were merely late are in a separate list. Requests wait for them, but a read that has a choice asks others
-//! first.
-//!
-//! Invariant: a node is in each list at most once. A timely reply to the probe, or the news that it is up, ends its
+//! Invariant: a node is listed at most once. A timely reply to the probe, or the news that it is up, ends its
 //! avoidance.
 
 use smallvec::SmallVec;
@@ -18,12 +15,10 @@ use crate::base::limits::Limits;
 /// The most nodes avoided at once; beyond that the oldest entry is evicted.
 const NODES_MAX: usize = 64;
 
-/// The nodes that have recently timed out or been late.
+/// The nodes that have recently timed out.
 #[derive(Debug, Default)]
 pub(crate) struct AvoidedNodes {
     silent: SmallVec<[AvoidedNode; 4]>,
-    /// Nodes that were late, and when each entry expires.
-    late: SmallVec<[(NodeId, u64); 4]>,
 }
 
 #[derive(Debug)]
@@ -52,19 +47,6 @@ impl AvoidedNodes {
         self.silent.retain(|silent| silent.node != node);
     }
 
-    /// A node has kept a read waiting for longer than usual.
-    pub(crate) fn note_late(&mut self, node: NodeId, now_us: u64, limits: &Limits) {
-        self.late.retain(|(late, until_us)| *late != node && now_us < *until_us);
-        if self.late.len() < NODES_MAX {
-            self.late.push((node, now_us + limits.avoid_us));
-        }
-    }
-
-    /// Whether a node has kept a read waiting a short while ago.
-    pub(crate) fn was_late(&self, node: NodeId, now_us: u64) -> bool {
-        self.late.iter().any(|(late, until_us)| *late == node && now_us < *until_us)
-    }
-
     /// Whether requests should not wait for the node.
     pub(crate) fn is_avoided(&self, node: NodeId, now_us: u64) -> bool {
         self.silent.iter().any(|silent| silent.node == node && now_us < silent.until_us)
@@ -84,10 +66,10 @@ impl AvoidedNodes {
     }
 
     /// Notes that a request waits for a node. If the node's avoidance period is over, this request becomes the probe.
-    pub(crate) fn on_asked(&mut self, node: NodeId, request: RequestId, now_us: u64, limits: &Limits) {
+    pub(crate) fn on_asked(&mut self, node: NodeId, request: RequestId, now_us: u64, timeout_us: impl Fn() -> u64) {
         if let Some(silent) = self.silent.iter_mut().find(|silent| silent.node == node && silent.until_us <= now_us) {
             // The probe times out before then, and the node is avoided again.
-            (silent.trial, silent.until_us) = (Some(request), now_us + 2 * limits.reroute_after_us);
+            (silent.trial, silent.until_us) = (Some(request), now_us + 2 * timeout_us());
         }
     }
 
@@ -106,18 +88,18 @@ mod tests {
     const NODE: NodeId = NodeId::new(7);
 
     fn limits() -> Limits {
-        Limits { avoid_us: 1000, reroute_after_us: 100, doubt_us: 5000, ..Limits::default() }
+        Limits { avoid_us: 1000, doubt_us: 5000, ..Limits::default() }
     }
 
     #[test]
     fn one_request_tries_a_node_that_was_silent() {
         let (limits, mut nodes) = (limits(), AvoidedNodes::default());
-        nodes.on_asked(NODE, RequestId(1), 0, &limits);
+        nodes.on_asked(NODE, RequestId(1), 0, || 100);
         assert!(!nodes.is_avoided(NODE, 0) && !nodes.is_doubted(NODE, 0, &limits), "it never was silent");
         nodes.add(NODE, 0, &limits);
-        nodes.on_asked(NODE, RequestId(2), 999, &limits);
+        nodes.on_asked(NODE, RequestId(2), 999, || 100);
         assert!(nodes.is_avoided(NODE, 999) && !nodes.is_avoided(NODE, 1000));
-        nodes.on_asked(NODE, RequestId(3), 1000, &limits);
+        nodes.on_asked(NODE, RequestId(3), 1000, || 100);
         assert!(nodes.is_avoided(NODE, 1000), "one is enough");
         nodes.on_answer(NODE, RequestId(2), 1050);
         assert!(nodes.is_avoided(NODE, 1050), "an answer to an old request says that it is slow");
@@ -129,7 +111,7 @@ mod tests {
     fn an_answer_that_comes_late_is_none() {
         let (limits, mut nodes) = (limits(), AvoidedNodes::default());
         nodes.add(NODE, 0, &limits);
-        nodes.on_asked(NODE, RequestId(3), 1000, &limits);
+        nodes.on_asked(NODE, RequestId(3), 1000, || 100);
         nodes.add(NODE, 1100, &limits);
         assert!(!nodes.is_slow(NODE, 1101, &limits));
         nodes.on_answer(NODE, RequestId(3), 1101);

@@ -94,6 +94,8 @@ pub enum Event<'a> {
     Put(Put<'a>),
     /// A client reads.
     Get(Get<'a>),
+    /// A client reads a hot key. If such reads are forwarded, they rotate over the replicas.
+    HotGet(Get<'a>),
     /// CASPaxos prepare: a client reads a key that it is about to change atomically; see `paxos::acceptor`. The reply
     /// is that of a read. [`Event::ClaimedPut`] or [`Event::Release`] follows soon.
     Claim(Get<'a>),

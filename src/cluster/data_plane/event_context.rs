@@ -17,6 +17,7 @@ use crate::data_plane::avoided_nodes::AvoidedNodes;
 use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Answer, Effect, Effects, Failure, Reach, Span};
 use crate::data_plane::event::{Key, Now};
+use crate::data_plane::latency::{Latencies, Rank, Timing};
 use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{ForwardOutcome, Header, Message, NotCarriedOut, Unverified};
 use crate::data_plane::retry_budget::RetryBudget;
@@ -44,6 +45,10 @@ pub(crate) struct Common {
     pub(crate) clock: HybridTime,
     /// Nodes that have timed out.
     pub(crate) silent: AvoidedNodes,
+    /// The peers' round trips.
+    pub(crate) latencies: Latencies,
+    /// Until when this node leaves Paxos proposals to others because it is or was demoted.
+    pub(crate) demoted_until_us: u64,
     /// Bytes held by requests in flight.
     pub(crate) request_bytes: usize,
     /// The budget for requests that wait for more nodes.
@@ -122,19 +127,49 @@ impl<'a> EventContext<'a> {
         self.common.silent.is_slow(node, self.now.steady_us, &self.common.limits)
     }
 
-    /// Whether a node has kept a read waiting a short while ago.
-    pub(crate) fn was_late(&self, node: NodeId) -> bool {
-        self.common.silent.was_late(node, self.now.steady_us)
+    /// Whether a node has demoted itself. For this node that lasts a little longer, until the others know of the end.
+    pub(crate) fn is_demoted(&self, node: NodeId) -> bool {
+        self.routes.is_demoted(node) || (node == self.common.node && self.now.steady_us < self.common.demoted_until_us)
     }
 
-    /// A node keeps a read waiting, not long enough to be avoided.
-    pub(crate) fn note_late(&mut self, node: NodeId) {
-        self.common.silent.note_late(node, self.now.steady_us, &self.common.limits);
+    /// The place of another node in the order in which replicas are asked.
+    pub(crate) fn rank(&self, node: NodeId) -> Rank {
+        self.common.latencies.rank(node, self.routes.is_demoted(node), self.now.steady_us)
     }
 
-    /// Notes that a request waits for a node, and may serve as its probe.
-    pub(crate) fn wait_for(&mut self, node: NodeId, request: RequestId) {
-        self.common.silent.on_asked(node, request, self.now.steady_us, &self.common.limits);
+    /// The typical round trip to the peers, at most 500 ms; 0 while it is unknown.
+    pub(crate) fn round_trip_us(&self) -> u64 {
+        self.common.latencies.typical_us()
+    }
+
+    /// The time after which a request is rerouted from a node.
+    pub(crate) fn timeout_us(&self, node: NodeId, timing: Timing) -> u64 {
+        self.common.latencies.timeout_us(node, timing, &self.common.limits)
+    }
+
+    /// The same for a forwarded command, whose coordinator asks other nodes in turn.
+    pub(crate) fn forward_timeout_us(&self, node: NodeId, timing: Timing) -> u64 {
+        self.timeout_us(node, timing) + 2 * self.round_trip_us()
+    }
+
+    /// The time after which a read that waits for a node is hedged.
+    pub(crate) fn hedge_after_us(&self, node: NodeId) -> u64 {
+        self.common.latencies.hedge_after_us(node, &self.common.limits)
+    }
+
+    /// Whether the budget allows `reads` reads to be hedged now.
+    pub(crate) fn take_hedges(&mut self, reads: usize) -> bool {
+        let Common { latencies, counters, .. } = &mut *self.common;
+        let is_granted = latencies.take_hedges(reads);
+        *if is_granted { &mut counters.hedges } else { &mut counters.hedges_denied } += reads as u64;
+        is_granted
+    }
+
+    /// Notes that a request waits for a node. It may serve as the node's probe and, with a `timing`, be timed.
+    pub(crate) fn wait_for(&mut self, node: NodeId, request: RequestId, timing: Option<Timing>) {
+        let Common { silent, latencies, limits, .. } = &mut *self.common;
+        silent.on_asked(node, request, self.now.steady_us, || latencies.timeout_us(node, Timing::Write, limits));
+        latencies.on_request(node, request, timing, self.now.steady_us);
     }
 
     /// No request waits for this node for a while.

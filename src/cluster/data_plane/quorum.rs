@@ -226,6 +226,13 @@ impl WriteTally {
         waiting.map(|keeper| (keeper.node, usize::from(keeper.slot)))
     }
 
+    /// The nodes that have stored the write, if W asks for more than one.
+    pub(crate) fn redundant_copies(&self) -> impl Iterator<Item = NodeId> {
+        let is_stored =
+            |keeper: &&Keeper| self.need.0 > 1 && matches!(keeper.keeping, Keeping::Stored | Keeping::Durable);
+        self.keepers.iter().filter(is_stored).map(|keeper| keeper.node)
+    }
+
     /// Whether every slot is stored.
     #[must_use]
     pub fn is_complete(&self) -> bool {

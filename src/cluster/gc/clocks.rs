@@ -1,7 +1,7 @@
 //! The cluster time: the median of the members' wall clocks, which decides what has expired everywhere (rule E2).
 //!
-//! A core polls every member's wall clock soon after it starts, and periodically from then on. Between replies it
-//! extrapolates with the monotonic clock, so a silent member blocks nothing. With an even number of clocks the lower
+//! The replies to a core's latency probes (`data_plane::latency`) carry the members' wall clocks. Between replies the
+//! core extrapolates with the monotonic clock, so a silent member blocks nothing. With an even number of clocks the lower
 //! median counts. So one wrong clock can neither purge a version early nor retain it.
 //!
 //! Invariant: there is no cluster time until a majority of members have reported their clocks.
@@ -12,11 +12,8 @@ use crate::base::ids::{NodeId, RequestId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::event::Now;
 use crate::data_plane::event_context::EventContext;
-use crate::data_plane::message::Message;
 
-/// The polling interval while some member has not reported its clock, and afterwards.
-const ASK_EVERY_US: (u64, u64) = (1_000_000, 60_000_000);
-/// Slower replies are ignored: the error can be half the round-trip time.
+/// Replies are ignored that take this much longer than the shortest round trip: the error can be half of that time.
 const ANSWER_US_MAX: u64 = 200_000;
 /// How long after startup CASPaxos rounds wait for the members' clocks. The wait is bounded because a majority of a
 /// key's acceptors may be reachable when a majority of members is not.
@@ -38,14 +35,13 @@ pub(crate) struct MemberClocks {
     is_agreed: bool,
     /// The offset of the local wall clock at the last check.
     own_ms: Option<i64>,
-    asked_us: Option<u64>,
     looked_us: Option<u64>,
     /// The time at which the core first saw another member up.
     began_us: Option<u64>,
 }
 
 impl MemberClocks {
-    /// Passes the cluster time to the store, and polls the members when that is due.
+    /// Passes the cluster time to the store.
     pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         if !turn.routes.knows_ends() {
             *self = Self::default();
@@ -55,29 +51,32 @@ impl MemberClocks {
         }
         if self.looked_us.is_none_or(|looked_us| turn.now.steady_us >= looked_us + LOOK_EVERY_US) {
             self.looked_us = Some(turn.now.steady_us);
-            self.look(turn.now, turn.common.node, turn.routes.members());
+            if self.look(turn.now, turn.common.node, turn.routes.members()) {
+                turn.common.latencies.probe_all();
+            }
         }
         let steady_ms = turn.now.steady_us / 1000;
         let common_ms = self.middle_ms.map_or(0, |middle_ms| steady_ms.saturating_add_signed(middle_ms));
         turn.store.settle(if mutated(Mutation::OwnClockExpires) { turn.now.unix_ms } else { common_ms });
-        self.ask(turn);
         if self.began_us.is_none()
             && turn.routes.members().iter().any(|node| *node != turn.common.node && turn.routes.is_up(*node))
         {
             self.began_us = Some(turn.now.steady_us);
         }
-        let is_young = self.began_us.is_some_and(|began_us| turn.now.steady_us < began_us + AWAITED_US);
+        let is_young =
+            self.began_us.is_some_and(|began_us| turn.now.steady_us < began_us + AWAITED_US + 3 * turn.round_trip_us());
         turn.common.awaits_clocks = is_young && self.middle_ms.is_none();
     }
 
-    fn look(&mut self, now: Now, own: NodeId, members: &[NodeId]) {
+    /// Recomputes the median. Returns true if the members' clocks must be read again at once.
+    fn look(&mut self, now: Now, own: NodeId, members: &[NodeId]) -> bool {
         self.ahead_ms.retain(|node, _| members.contains(node));
         let own_ms = ahead_ms(now, now.unix_ms);
-        if self.own_ms.replace(own_ms).is_some_and(|before_ms| before_ms.abs_diff(own_ms) > APART_MS) {
+        let has_jumped = self.own_ms.replace(own_ms).is_some_and(|before_ms| before_ms.abs_diff(own_ms) > APART_MS);
+        if has_jumped {
             // The wall clock was stepped, or the machine was suspended while its monotonic clock stood still: the
             // offsets are stale.
             self.ahead_ms.clear();
-            self.asked_us = None;
         }
         let mut told: Vec<i64> = self.ahead_ms.values().copied().chain([own_ms]).collect();
         let others = members.iter().filter(|node| **node != own).count();
@@ -87,6 +86,7 @@ impl MemberClocks {
         let agrees = |ahead_ms: &&i64| self.middle_ms.is_some_and(|middle| middle.abs_diff(**ahead_ms) <= APART_MS);
         let has_heard = !self.ahead_ms.is_empty();
         self.is_agreed = has_heard && told.iter().filter(agrees).count() * 2 > others + 1;
+        has_jumped
     }
 
     /// The time by which expiry is judged: the local wall clock, unless a majority of members agree on another time.
@@ -96,30 +96,14 @@ impl MemberClocks {
         common_ms.filter(|common_ms| common_ms.abs_diff(now.unix_ms) > APART_MS).unwrap_or(now.unix_ms)
     }
 
-    fn ask(&mut self, turn: &mut EventContext<'_>) {
-        let own = turn.common.node;
-        let others = turn.routes.members().iter().copied().filter(|node| *node != own);
-        let have_all_told = others.clone().all(|node| self.ahead_ms.contains_key(&node));
-        let every_us = if have_all_told { ASK_EVERY_US.1 } else { ASK_EVERY_US.0 };
-        if self.asked_us.is_some_and(|asked_us| turn.now.steady_us < asked_us + every_us) {
-            return;
-        }
-        // Any partition of this core serves to address a core on the peer.
-        let Some(partition) = turn.store.partition_from(0) else { return };
-        self.asked_us = Some(turn.now.steady_us);
-        let request = turn.write_message(partition, RequestId(turn.now.steady_us), &Message::ClockRead);
-        for node in others.filter(|node| turn.routes.is_up(*node)).collect::<Vec<_>>() {
-            turn.send(node, partition, &request);
-        }
-    }
-
     /// Records a member's wall clock. The request id `asked` is the time at which the request was sent.
-    pub(crate) fn on_told(&mut self, now: Now, node: NodeId, asked: RequestId, unix_ms: u64) {
+    pub(crate) fn on_told(&mut self, now: Now, node: NodeId, asked: RequestId, unix_ms: u64, distance_us: u64) {
         let took_us = now.steady_us.checked_sub(asked.0);
-        if let Some(took_us) = took_us.filter(|took_us| *took_us <= ANSWER_US_MAX) {
+        if let Some(took_us) = took_us.filter(|took_us| *took_us <= distance_us + ANSWER_US_MAX) {
             // Assume that the peer read its clock halfway through the round trip.
-            self.ahead_ms.insert(node, ahead_ms(now, unix_ms.saturating_add(took_us / 2000)));
-            self.looked_us = None;
+            if self.ahead_ms.insert(node, ahead_ms(now, unix_ms.saturating_add(took_us / 2000))).is_none() {
+                self.looked_us = None;
+            }
         }
     }
 }
@@ -150,7 +134,7 @@ mod tests {
         let mut clocks = MemberClocks::default();
         for (node, ahead_ms) in members[1..].iter().zip(told_ahead_ms) {
             if let Some(ahead_ms) = ahead_ms {
-                clocks.on_told(at(7, own_ahead_ms), *node, RequestId(at(7, 0).steady_us), at(7, *ahead_ms).unix_ms);
+                clocks.on_told(at(7, own_ahead_ms), *node, RequestId(at(7, 0).steady_us), at(7, *ahead_ms).unix_ms, 0);
             }
         }
         clocks.look(at(20, own_ahead_ms), members[0], &members);
@@ -177,7 +161,7 @@ mod tests {
             let mut clocks = MemberClocks::default();
             for (node, ahead_ms) in told {
                 let asked = RequestId(at(7, 0).steady_us);
-                clocks.on_told(at(7, own_ms), NodeId::new(*node), asked, at(7, *ahead_ms).unix_ms);
+                clocks.on_told(at(7, own_ms), NodeId::new(*node), asked, at(7, *ahead_ms).unix_ms, 0);
             }
             clocks.look(at(7, own_ms), members[0], &members);
             clocks.judge(at(20, own_ms)) as i64 - at(20, 0).unix_ms as i64
@@ -195,16 +179,15 @@ mod tests {
         let members: Vec<NodeId> = (1..=3).map(NodeId::new).collect();
         let mut clocks = MemberClocks::default();
         let tell = |clocks: &mut MemberClocks, now: Now, unix_ms: u64| {
-            members[1..].iter().for_each(|node| clocks.on_told(now, *node, RequestId(now.steady_us), unix_ms));
+            members[1..].iter().for_each(|node| clocks.on_told(now, *node, RequestId(now.steady_us), unix_ms, 0));
             clocks.look(now, members[0], &members);
         };
         tell(&mut clocks, at(7, 0), at(7, 0).unix_ms);
         assert!(clocks.is_agreed);
-        clocks.asked_us = Some(1);
         // The machine slept for an hour, and its steady clock with it.
         let hour = HOUR_MS as i64;
-        clocks.look(at(8, hour), members[0], &members);
-        assert_eq!((clocks.middle_ms, clocks.asked_us), (None, None), "everybody is asked at once");
+        assert!(clocks.look(at(8, hour), members[0], &members), "all members are asked at once");
+        assert_eq!(clocks.middle_ms, None);
         assert_eq!(clocks.judge(at(8, hour)), at(8, hour).unix_ms, "until then its own clock counts");
         tell(&mut clocks, at(9, hour), at(9, hour).unix_ms);
         assert!(clocks.is_agreed);
@@ -215,8 +198,8 @@ mod tests {
         assert_eq!((common(0, &[None, None]), common(0, &[None, None, Some(0)])), (None, None));
         assert_eq!(common(0, &[None, Some(0)]), Some(20_000));
         let (mut clocks, node) = (MemberClocks::default(), NodeId::new(2));
-        clocks.on_told(at(9, 0), node, RequestId(at(7, 0).steady_us), at(7, 0).unix_ms);
-        clocks.on_told(at(9, 0), node, RequestId(at(10, 0).steady_us), at(9, 0).unix_ms);
+        clocks.on_told(at(9, 0), node, RequestId(at(7, 0).steady_us), at(7, 0).unix_ms, 0);
+        clocks.on_told(at(9, 0), node, RequestId(at(10, 0).steady_us), at(9, 0).unix_ms, 0);
         assert!(clocks.ahead_ms.is_empty());
     }
 }

@@ -12,7 +12,8 @@
 //! of a key wait for each other. Plain commands do not wait for Paxos rounds, so a slow acceptor delays no plain write.
 //!
 //! Dueling proposers would preempt each other. So every node forwards its rounds to the first responsive acceptor, and
-//! then the write too, which gets its dot there. Meanwhile the round keeps its place in this node's queue.
+//! then the write too, which gets its dot there. Meanwhile the round keeps its place in this node's queue. All nodes
+//! must agree on that acceptor, so a core's own latency measurements do not choose it: only a demoted node is skipped.
 //!
 //! Invariant: the result includes everything that a majority of acceptors had when they promised, and all of that is
 //! older than the ballot.
@@ -32,15 +33,15 @@ use crate::data_plane::dot_assignment::NotNow;
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
+use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::acceptor::{Grant, acceptors, is_acceptor};
 
 /// The number of ballots tried back to back before the round backs off.
 const TRIES_MAX: u8 = 8;
-/// A forwarded round times out after this multiple of the timeout for one reply: its proposer asks other nodes, and may
-/// have a queue.
-const SILENT_AFTER: u64 = 3;
+/// A forwarded round may take this many fixed timeouts longer than other forwarded commands: its key may have a queue.
+const QUEUE_TIMEOUTS: u64 = 2;
 /// The retry delay while the round waits for this node's store or clock.
 const STORE_RETRY_US: u64 = 2_000;
 
@@ -160,10 +161,10 @@ impl Proposer {
         // A write below the GC horizon that is not here was replaced or deleted, so no replica is asked for it.
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
         let is_able = is_acceptor(turn, self.partition, self.mark) && self.has_disk(turn);
-        if !is_able && self.origin.is_forward() {
+        let acceptors = acceptors(turn, self.partition, self.quorum.n);
+        if self.origin.is_forward() && (!is_able || self.yields(turn, node, &acceptors)) {
             return self.fail(turn, Failure::NotCoordinating);
         }
-        let acceptors = acceptors(turn, self.partition, self.quorum.n);
         if !is_able || acceptors.len() < self.needed() {
             return self.wait();
         }
@@ -181,12 +182,13 @@ impl Proposer {
         self.read_own(turn, id);
         let prepare = Message::Claim { ballot, hash: self.hash, key: &self.key };
         let message = turn.write_message(self.partition, id.request(), &prepare);
+        let timeouts = acceptors.iter().map(|acceptor| turn.timeout_us(*acceptor, Timing::Write));
+        self.late_us = turn.now.steady_us + timeouts.max().expect("this node is an acceptor");
         for acceptor in acceptors.into_iter().filter(|acceptor| *acceptor != node) {
             self.waiting.push(acceptor);
-            turn.wait_for(acceptor, id.request());
+            turn.wait_for(acceptor, id.request(), None);
             turn.send(acceptor, self.partition, &message);
         }
-        self.late_us = turn.now.steady_us + turn.common.limits.reroute_after_us;
         self.wake_us = self.deadline_us.min(self.late_us);
         self.proceed(turn, id);
     }
@@ -201,8 +203,15 @@ impl Proposer {
         let acceptors = acceptors(turn, self.partition, self.quorum.n);
         let is_able = |acceptor: &NodeId| *acceptor != turn.common.node || self.has_disk(turn);
         let left =
-            || acceptors.iter().copied().filter(|acceptor| !self.refused_by.contains(acceptor) && is_able(acceptor));
-        left().find(|acceptor| !turn.common.silent_acceptors.contains(acceptor)).or_else(|| left().next())
+            acceptors.iter().copied().filter(|acceptor| !self.refused_by.contains(acceptor) && is_able(acceptor));
+        left.min_by_key(|node| (turn.common.silent_acceptors.contains(node), self.yields(turn, *node, &acceptors)))
+    }
+
+    /// Whether an acceptor leaves the round to others: it is demoted, and they have a quorum without it.
+    fn yields(&self, turn: &EventContext<'_>, acceptor: NodeId, acceptors: &Nodes) -> bool {
+        let others = || acceptors.iter().filter(|other| !turn.is_demoted(**other)).count();
+        turn.is_demoted(acceptor)
+            && (mutated(Mutation::DemotedAlwaysYields) || (!self.is_last_resort && others() >= self.needed()))
     }
 
     fn pass_on(&mut self, turn: &mut EventContext<'_>, id: Handle, first: NodeId) {
@@ -219,9 +228,10 @@ impl Proposer {
             is_last_resort: self.is_last_resort,
         };
         let message = turn.write_message(self.partition, id.request(), &prepare);
-        turn.wait_for(first, id.request());
+        turn.wait_for(first, id.request(), None);
         turn.send(first, self.partition, &message);
-        self.late_us = turn.now.steady_us + SILENT_AFTER * turn.common.limits.reroute_after_us;
+        let queue_us = QUEUE_TIMEOUTS * turn.common.limits.reroute_after_us;
+        self.late_us = turn.now.steady_us + turn.forward_timeout_us(first, Timing::Read) + queue_us;
         self.wake_us = self.deadline_us.min(self.late_us);
     }
 
@@ -491,7 +501,8 @@ impl Proposer {
     }
 
     fn hold(&mut self, turn: &EventContext<'_>) {
-        (self.phase, self.wake_us) = (Phase::Held, turn.now.steady_us + turn.common.limits.claim_us);
+        let held_us = turn.common.limits.claim_us + 2 * turn.round_trip_us();
+        (self.phase, self.wake_us) = (Phase::Held, turn.now.steady_us + held_us);
     }
 
     /// Backs off until more or other acceptors may respond.
@@ -618,7 +629,7 @@ impl Proposer {
             is_claimed: true,
         });
         let message = turn.write_message(self.partition, id.request(), &put);
-        turn.wait_for(acceptor, id.request());
+        turn.wait_for(acceptor, id.request(), None);
         turn.send(acceptor, self.partition, &message);
     }
 

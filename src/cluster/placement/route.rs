@@ -114,6 +114,17 @@ pub trait Routes {
         self.members()
     }
 
+    /// A number for a member's zone; `None` if all members are in one zone, or the node is not in the ring.
+    fn zone(&self, _node: NodeId) -> Option<u16> {
+        None
+    }
+
+    /// Whether a member has demoted itself because most peers find it slow. It keeps its data and counts for quorums,
+    /// but comes last as coordinator, proposer and primary.
+    fn is_demoted(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// Whether the failure detector considers a member up.
     fn is_up(&self, node: NodeId) -> bool;
 
@@ -148,13 +159,6 @@ impl<'a> PreferenceList<'a> {
             "a replica used as a fallback would count twice"
         );
         Self { owners, others, fallbacks }
-    }
-
-    /// The fallback at `index`.
-    pub(crate) fn fallback(&self, index: usize) -> Option<NodeId> {
-        let behind = index.checked_sub(self.others.len());
-        let node = behind.map_or(self.others.get(index), |index| self.fallbacks.get(index));
-        node.copied()
     }
 
     /// All fallbacks, in order.

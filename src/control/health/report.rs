@@ -1,12 +1,13 @@
 //! The wire format of a health report.
 //!
 //! ```text
-//!  1  flags: 1 wants a reply, 2 a core hangs, 4 refuses writes, 8 has damaged data
+//!  1  flags: 1 wants a reply, 2 a core hangs, 4 refuses writes, 8 has damaged data, 16 is demoted
 //! 48  three watermarks: the sender's, the receiver's as the sender knows it, the last one that the receiver has told
 //!  2  the greatest incarnation of the receiver that the sender knows
 //!  8  the clock of the last FLUSHALL that the sender knows
 //!  2  count, then the members for which the sender keeps hints (6 each)
 //!  2  count, then the members that the sender does not reach (6 each)
+//!  2  count, then the members that the sender has put on probation (6 each)
 //! ```
 //!
 //! A reader ignores unknown flags and further bytes, so that later versions can add to a report.
@@ -19,6 +20,7 @@ use crate::control::rollback::Watermark;
 use crate::node::view::health::Fault;
 
 const WANTS_REPLY: u8 = 1;
+const IS_DEMOTED: u8 = 16;
 const FAULTS: [(u8, Fault); 3] = [(2, Fault::CoreHangs), (4, Fault::RefusesWrites), (8, Fault::Damaged)];
 
 /// The part of a report that is the same for all receivers.
@@ -27,6 +29,8 @@ pub(super) struct Condition {
     pub(super) fault: Option<Fault>,
     pub(super) hints_for: Vec<NodeId>,
     pub(super) unreached: Vec<NodeId>,
+    pub(super) on_probation: Vec<NodeId>,
+    pub(super) is_demoted: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,11 +51,13 @@ pub(super) struct Report {
 impl Report {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let fault = FAULTS.iter().find(|(_, fault)| Some(*fault) == self.condition.fault);
-        out.push(fault.map_or(0, |(flag, _)| *flag) | if self.wants_reply { WANTS_REPLY } else { 0 });
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        let flags = flag(self.wants_reply, WANTS_REPLY) | flag(self.condition.is_demoted, IS_DEMOTED);
+        out.push(flags | fault.map_or(0, |(flag, _)| *flag));
         [self.own, self.seen, self.checked].into_iter().for_each(|mark| mark.write(out));
         out.extend(self.incarnation.to_le_bytes());
         out.extend(self.flushed.raw().to_le_bytes());
-        for nodes in [&self.condition.hints_for, &self.condition.unreached] {
+        for nodes in [&self.condition.hints_for, &self.condition.unreached, &self.condition.on_probation] {
             out.extend(u16::try_from(nodes.len()).expect("members are bounded").to_le_bytes());
             nodes.iter().for_each(|node| write_node(*node, out));
         }
@@ -64,7 +70,8 @@ impl Report {
         let (incarnation, flushed) = (bytes.u16()?, Clock::from_raw(bytes.u64()?)?);
         let mut nodes = || (0..bytes.u16()?).map(|_| bytes.node()).collect::<Option<Vec<NodeId>>>();
         let fault = FAULTS.iter().find(|(flag, _)| flags & flag != 0).map(|(_, fault)| *fault);
-        let condition = Condition { fault, hints_for: nodes()?, unreached: nodes()? };
+        let (hints_for, unreached, on_probation) = (nodes()?, nodes()?, nodes()?);
+        let condition = Condition { fault, hints_for, unreached, on_probation, is_demoted: flags & IS_DEMOTED != 0 };
         Some(Self { wants_reply: flags & WANTS_REPLY != 0, own, seen, checked, incarnation, flushed, condition })
     }
 }
@@ -76,7 +83,13 @@ mod tests {
     #[test]
     fn a_report_is_read_as_written_and_a_cut_one_not_at_all() {
         let nodes = |numbers: &[u64]| numbers.iter().map(|number| NodeId::new(*number)).collect();
-        let condition = Condition { fault: Some(Fault::Damaged), hints_for: nodes(&[3]), unreached: nodes(&[4, 9]) };
+        let condition = Condition {
+            fault: Some(Fault::Damaged),
+            hints_for: nodes(&[3]),
+            unreached: nodes(&[4, 9]),
+            on_probation: nodes(&[5]),
+            is_demoted: true,
+        };
         let flushed = Clock::from_unix_ms(7, 0);
         let (report, mut bytes) =
             (Report { wants_reply: true, incarnation: 5, flushed, condition, ..Report::default() }, Vec::new());

@@ -61,6 +61,8 @@ pub(crate) struct Health {
     pub(crate) broken_link: Option<(NodeId, NodeId)>,
     /// A member that gossip hears, and whose first report has not come yet.
     pub(crate) unreported: Option<NodeId>,
+    /// The members that have demoted themselves, ascending.
+    pub(crate) demoted: Vec<NodeId>,
     /// Since when too few members answer for this node to serve commands, in Unix milliseconds.
     pub(crate) cut_off_since_ms: Option<u64>,
 }
@@ -79,6 +81,10 @@ pub(crate) struct CoreCondition {
     pub(crate) is_damaged: bool,
     /// The members for which it keeps hints.
     pub(crate) hints_for: Vec<NodeId>,
+    /// The peers that it has put on probation.
+    pub(crate) on_probation: Vec<NodeId>,
+    /// It uses nearly all of a CPU.
+    pub(crate) is_saturated: bool,
 }
 
 /// The health state that the cores and the control plane share.
@@ -93,8 +99,10 @@ impl SharedHealth {
         Self { cores: (0..cores).map(|_| Mutex::default()).collect(), sentinel_hosts: Mutex::default() }
     }
 
-    pub(crate) fn note(&self, core: u16, condition: CoreCondition) {
-        *self.cores[usize::from(core)].lock().expect("a panic ends the process") = condition;
+    /// Records a core's condition. Returns true if its probations have changed, which peers must learn at once.
+    pub(crate) fn note(&self, core: u16, condition: CoreCondition) -> bool {
+        let mut noted = self.cores[usize::from(core)].lock().expect("a panic ends the process");
+        std::mem::replace(&mut *noted, condition).on_probation != noted.on_probation
     }
 
     /// The conditions of all cores together.
@@ -104,10 +112,14 @@ impl SharedHealth {
             let core = core.lock().expect("a panic ends the process");
             all.refuses_writes |= core.refuses_writes;
             all.is_damaged |= core.is_damaged;
+            all.is_saturated |= core.is_saturated;
             all.hints_for.extend(&core.hints_for);
+            all.on_probation.extend(&core.on_probation);
         }
-        all.hints_for.sort_unstable();
-        all.hints_for.dedup();
+        for nodes in [&mut all.hints_for, &mut all.on_probation] {
+            nodes.sort_unstable();
+            nodes.dedup();
+        }
         all
     }
 

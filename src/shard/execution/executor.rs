@@ -13,7 +13,6 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
 use super::key_queue::{Mode, Position, QueueId, Waiting};
-use super::quorum::timeout_us;
 use super::request::{Parked, Reply, ReplyTo, Request};
 use super::{Answers, Execution, Fetched};
 use crate::commands::call::{self, NotLoaded, ReplyWriter};
@@ -189,7 +188,7 @@ impl<D: Disk> Execution<D> {
         failure: Failure,
     ) {
         self.finish(core, answers, id, to, &failures::reply(failure));
-        let overdue_us = core.now_us().saturating_sub(2 * timeout_us(core));
+        let overdue_us = core.now_us().saturating_sub(2 * core.timeout_us());
         while self.queues.waiting(id).next().is_some_and(|first| first.since_us < overdue_us) {
             let refused = self.queues.take_first(id).expect("it waits");
             answers.reply(core, refused.command.to, &failures::reply(Failure::NoReplicas));

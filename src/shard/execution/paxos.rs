@@ -31,7 +31,7 @@ use super::executor::run_handler;
 use super::object::ReadObject;
 use super::own_writes::OwnWrite;
 use super::proposers::{Job, Task, take_batch};
-use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, quorum, timeout_us};
+use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, quorum};
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
 use super::{Answers, Execution};
 use crate::commands::draft::{Change, Draft, NewValue, Source};
@@ -162,13 +162,13 @@ impl<D: Disk> Execution<D> {
         let is_bypass = deletes && mutated(Mutation::DeleteWithoutPaxos);
         let is_paxos = (has_majority || first.needs_majority) && !is_bypass;
         if proposer.tries == 0 {
-            proposer.deadline_us = core.now_us() + timeout_us(core);
+            proposer.deadline_us = core.now_us() + core.timeout_us();
         }
         proposer.tries += 1;
         let deadline_us = match (is_paxos, has_majority) {
             (true, true) => proposer.deadline_us,
             (true, false) => proposer.deadline_us.min(core.now_us() + TRY_WITHOUT_MAJORITY_US),
-            (false, _) => core.now_us() + timeout_us(core),
+            (false, _) => core.now_us() + core.timeout_us(),
         };
         let tasks = take_batch(&mut proposer.waiting, is_paxos);
         let own = self.own_write(core, tasks[0].command.asker.client, hash);

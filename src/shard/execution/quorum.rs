@@ -396,7 +396,7 @@ pub(super) fn get_request<'a>(
 ) -> Get<'a> {
     // Replicas drop a value that has expired, so the read would wait in vain for one that has it.
     let own_last = own.filter(|own| !own.has_expired(core.now.unix_ms)).map(|own| own.dot);
-    let (quorum, deadline_us) = (quorum(core, request.asker), core.now_us() + timeout_us(core));
+    let (quorum, deadline_us) = (quorum(core, request.asker), core.now_us() + core.timeout_us());
     Get { client: token, key: *request.the_key(), own_last, quorum, deadline_us }
 }
 
@@ -418,7 +418,7 @@ pub(super) fn put_request<'a>(
         own_is_alone: false,
         is_repeatable: false,
         quorum: quorum(core, asker),
-        deadline_us: core.now_us() + timeout_us(core) + carrying_us(write.value_bytes()),
+        deadline_us: core.now_us() + core.timeout_us() + carrying_us(write.value_bytes()),
     }
 }
 
@@ -428,12 +428,4 @@ pub(super) fn quorum(core: &Core, asker: Asker) -> Quorum {
     assert!(quorum.r > 0 && quorum.w > 0, "a read and a write need a replica");
     assert!(quorum.r <= quorum.n && quorum.w <= quorum.n, "no request waits for more replicas than the key has");
     quorum
-}
-
-/// The setting `deadline`.
-#[inline]
-pub(super) fn timeout_us(core: &Core) -> u64 {
-    let timeout_us = u64::try_from(core.node.config.quorums.deadline.as_micros()).expect("checked: seconds");
-    assert!(timeout_us > 0, "a command that is late before it begins would never be carried out");
-    timeout_us
 }

@@ -9,6 +9,8 @@
 //! Invariant: effects on the store are carried out before the next event goes in, and all effects before the core
 //! sleeps.
 
+use std::time::Duration;
+
 use annulus_cluster::base::counters::Counters;
 use annulus_cluster::base::ids::{Home, NodeId, Session};
 use annulus_cluster::base::limits::Limits;
@@ -218,8 +220,26 @@ impl<D: Disk> Execution<D> {
         if ticks {
             self.replication.last_tick_us = now_us;
             self.tell(core, Event::Tick);
+        } else if has_work && self.replication.shard.next_due_us(now_us).is_some() {
+            self.tell(core, Event::TurnEnds);
         }
         ticks
+    }
+
+    /// How long the core may sleep, up to `most`, before a read is due to be hedged.
+    pub(in crate::shard) fn sleep_at_most(&self, core: &Core, most: Duration) -> Duration {
+        let due_us = self.replication.shard.next_due_us(core.now_us() + most.as_micros() as u64);
+        due_us.map_or(most, |due_us| Duration::from_micros(due_us.saturating_sub(core.now_us())))
+    }
+
+    /// The peers that this core has put on probation.
+    pub(in crate::shard) fn on_probation(&self) -> Vec<NodeId> {
+        self.replication.shard.on_probation().collect()
+    }
+
+    /// The typical round trip to other nodes, in microseconds.
+    pub(in crate::shard) fn round_trip_us(&self) -> u64 {
+        self.replication.shard.round_trip_us()
     }
 
     /// Carries out the pending effects early if they have grown large.

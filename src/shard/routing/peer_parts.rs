@@ -8,6 +8,8 @@
 //!
 //! Invariant: every requested part ends with its reply, or with an error when it times out or its node is lost.
 
+use std::time::Duration;
+
 use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::{Parser, writer};
 
@@ -102,10 +104,9 @@ impl PeerParts {
         to: ReplyTo,
     ) {
         assert_ne!(peer.node, core.cluster.view.own, "cores of this node are asked through the mesh");
-        let deadline = core.node.config.quorums.deadline;
-        let within = if takes_long(command) { deadline.max(limits::REMOTE_KEYS_WITHIN) } else { deadline };
+        let least = if takes_long(command) { limits::REMOTE_KEYS_WITHIN } else { Duration::ZERO };
         let since_us = core.now_us();
-        let deadline_us = since_us + u64::try_from(within.as_micros()).expect("checked: seconds");
+        let deadline_us = since_us + core.timeout_us().max(u64::try_from(least.as_micros()).expect("seconds"));
         let token = self.asked.insert(Given { peer, to, expected, since_us, deadline_us });
         self.message.clear();
         remote::encode_command(&mut self.message, token, flags, args);

@@ -29,6 +29,7 @@ use crate::coordinator::get::{Begun, GetCommand, first_to_ask};
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
+use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{DigestReplies, DigestReply, DigestRequest, DigestRequests, Message, QUESTIONS_MAX};
 use crate::data_plane::store::Targets;
 
@@ -40,7 +41,7 @@ const KEEP_BYTES: usize = 32 << 10;
 /// The digest batches of a core.
 pub(super) struct DigestReads {
     all: Slab<DigestBatch>,
-    timers: Timers,
+    pub(super) timers: Timers,
     /// The unsent batches, each with its destination node and core.
     open: SmallVec<[(NodeId, u16, Handle); 4]>,
     /// The number of batched reads that have no `Get`.
@@ -196,10 +197,10 @@ impl DigestReads {
         let Some(first) = batch.reads.first() else { return self.release(id) };
         let digest_requests = Message::BundleRead(DigestRequests::written(&batch.digest_requests));
         let message = turn.write_message(first.partition, id.request(), &digest_requests);
-        turn.wait_for(peer, id.request());
+        turn.wait_for(peer, id.request(), Some(Timing::Read));
         turn.send(peer, first.partition, &message);
         turn.common.counters.bundles += 1;
-        let late_us = first.begun.hesitates_us(&turn.common.limits);
+        let late_us = first.begun.hedge_us(turn, peer);
         self.timers.set(id.slot(), batch.reads.iter().map(|read| read.deadline_us).fold(late_us, u64::min));
     }
 
@@ -311,7 +312,7 @@ impl Requests {
         self.digest_reads.release(id);
     }
 
-    /// Moves the reads of overdue batches to the slow path.
+    /// Moves the reads of overdue batches to the slow path: early if the budget allows hedging them all.
     pub(super) fn digest_batches_on_time(&mut self, turn: &mut EventContext<'_>) {
         while let Some(slot) = self.digest_reads.timers.pop_due(turn.now.steady_us) {
             let id = self.digest_reads.all.at(slot).expect("a deadline is of a batch in flight");
@@ -320,12 +321,21 @@ impl Requests {
                 self.digest_reads.release(id);
                 continue;
             }
-            let mut batch = std::mem::take(batch);
             let peer = batch.peer.expect("a batch is for a node");
+            let deadlines = batch.reads.iter().map(|read| read.deadline_us);
+            let timeout_us = deadlines.fold(batch.reads[0].begun.late_us(turn, peer), u64::min);
+            if turn.now.steady_us < timeout_us && !turn.take_hedges(batch.reads.len()) {
+                self.digest_reads.timers.set(slot, timeout_us);
+                continue;
+            }
+            let mut batch = std::mem::take(batch);
             batch.is_late = true;
             for read in &mut batch.reads {
                 read.get = self.make_get(turn, (read, peer), &batch.bytes);
-                read.get.into_iter().for_each(|get| self.after_get(turn, get));
+                if let Some(id) = read.get {
+                    self.gets.get(id).expect("just allocated").has_hedge = true;
+                    self.after_get(turn, id);
+                }
             }
             self.digest_reads.timers.set(slot, batch.reads.iter().map(|read| read.deadline_us).fold(0, u64::max));
             *self.digest_reads.all.get(id).expect("it is there") = batch;

@@ -71,6 +71,9 @@ const FIGURES: [Figure; REPLICATION_METRICS] = [
     (Metric::BatchTakenBytes, |counters| counters.batch_bytes_taken),
     (Metric::DirtyDropped, |counters| counters.dirty_dropped),
     (Metric::Oversized, |counters| counters.oversized),
+    (Metric::Hedges, |counters| counters.hedges),
+    (Metric::HedgesDenied, |counters| counters.hedges_denied),
+    (Metric::Probations, |counters| counters.probations),
 ];
 
 /// The values to be published.

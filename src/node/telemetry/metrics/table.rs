@@ -185,6 +185,13 @@ metrics! {
     Counter Stalls "stalls" "Turns that took more than 100 ms";
     Gauge MembersDown "members_down" "Members that own partitions and that gossip does not hear; the same for every core";
     Gauge MembersFaulty "members_faulty" "Members that gossip hears and whose replicas do not count: unresponsive, refusing writes, damaged or behind; the same for every core";
+    Counter Hedges "hedges" "Reads that were also sent to another replica because the first was late";
+    Counter HedgesDenied "hedges_denied" "Late reads that were not hedged because the budget was spent";
+    Counter Probations "probations" "Times that a slow peer was put on probation";
+    Gauge PeersOnProbation "peers_on_probation" "Slow peers that reads and forwarded commands avoid";
+    Counter Demotions "demotions" "Times that this node was demoted because most peers found it slow; counted by core 0";
+    Gauge MembersDemoted "members_demoted" "Members that have demoted themselves; the same for every core";
+    Gauge PeerRoundTripMicroseconds "peer_round_trip_microseconds" "The median over the peers of their shortest recent round trip";
 }
 
 /// Commands by what they are about.
