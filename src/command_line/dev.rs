@@ -7,8 +7,8 @@
 //!               └─ control ◀──────── annulus dev kill|pause|cut|slow|heal N, annulus-load torture --faults
 //! ```
 //!
-//! [`plan`] assigns the nodes' addresses, `supervisor` runs them, [`relay`] injects network faults, `control` accepts
-//! commands, and `state` is the file that records the running cluster.
+//! [`plan`] assigns the nodes' addresses and [`zones`] their zones, `supervisor` runs them, [`relay`] injects network
+//! faults, `control` accepts commands, and `state` is the file that records the running cluster.
 //!
 //! Invariant: only processes that `annulus dev` started are stopped. None outlives it unless it is killed itself; the
 //! next run in the same directory stops those.
@@ -21,11 +21,13 @@ pub mod relay;
 mod state;
 mod status;
 mod supervisor;
+pub mod zones;
 
 use std::path::{Path, PathBuf};
 
-use command::Command;
+use command::{Command, Order, Scope};
 use plan::Options;
+use zones::Zones;
 
 /// Why a local cluster could not be started or controlled.
 #[derive(Debug, thiserror::Error)]
@@ -66,13 +68,28 @@ pub enum Request {
         /// The command.
         command: Command,
     },
+    /// Run a local cluster with zones until Ctrl-C.
+    RunInZones(Options, Zones),
+    /// Send a command for a whole zone to a running one.
+    TellZone {
+        /// Its directory.
+        directory: PathBuf,
+        /// The command, with the zone's number in place of a node's.
+        command: Command,
+    },
 }
 
 /// Carries out a request, and prints its progress to standard output.
 pub fn run(request: &Request) -> Result<(), DevError> {
     match request {
-        Request::Run(options) => supervisor::run(options),
-        Request::Tell { directory, command } => control::tell(directory, *command),
+        Request::Run(options) => supervisor::run(options, None),
+        Request::RunInZones(options, zones) => supervisor::run(options, Some(zones)),
+        Request::Tell { directory, command } => {
+            control::tell(directory, Order { scope: Scope::Node, command: *command })
+        }
+        Request::TellZone { directory, command } => {
+            control::tell(directory, Order { scope: Scope::Zone, command: *command })
+        }
     }
 }
 

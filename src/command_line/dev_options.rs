@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use crate::command_line::dev::Request;
 use crate::command_line::dev::command::{Command, Direction};
 use crate::command_line::dev::plan::Options;
+use crate::command_line::dev::zones::Zones;
 
 /// The default directory of a local cluster.
 const DIRECTORY: &str = "./annulus-dev";
@@ -31,6 +32,13 @@ pub(super) struct DevFlags {
     /// Cores of each node
     #[arg(long, value_name = "N", default_value_t = 1)]
     cores: u16,
+    /// How many zones; node i is in zone i mod N
+    #[arg(long, value_name = "N")]
+    zones: Option<u16>,
+    /// The round trip between zones; or one for each pair, with commas, in the order 0-1, 0-2, 1-2
+    #[arg(long, value_name = "MS", value_delimiter = ',', requires = "zones", conflicts_with = "direct")]
+    #[arg(value_parser = clap::value_parser!(u64).range(..=1_000))]
+    rtt: Vec<u64>,
     /// Nodes talk without relays between them: faster, and nothing can be cut
     #[arg(long)]
     direct: bool,
@@ -68,8 +76,11 @@ enum Told {
 #[derive(Debug, Args)]
 struct Which {
     /// The node, from 0
-    #[arg(value_name = "N")]
-    node: usize,
+    #[arg(value_name = "N", required_unless_present = "zone")]
+    node: Option<usize>,
+    /// All nodes of this zone, from 0; cut and slow spare the links within the zone
+    #[arg(long, value_name = "Z", conflicts_with = "node")]
+    zone: Option<usize>,
     /// Where the cluster was started
     #[arg(long, value_name = "DIR", default_value = DIRECTORY)]
     dir: PathBuf,
@@ -78,20 +89,32 @@ struct Which {
 impl DevFlags {
     /// The request that these flags express.
     pub(super) fn request(self) -> Request {
-        let Self { told, nodes, dir, base_port, cores, direct, flags } = self;
-        match told {
-            None => Request::Run(Options { nodes, directory: dir, base_port, cores, is_direct: direct, flags }),
-            Some(Told::Kill(which)) => tell(which.dir, Command::Kill(which.node)),
-            Some(Told::Pause(which)) => tell(which.dir, Command::Pause(which.node)),
-            Some(Told::Heal(which)) => tell(which.dir, Command::Heal(which.node)),
-            Some(Told::Cut { which, way }) => tell(which.dir, Command::Cut(which.node, way)),
-            Some(Told::Slow { which, ms }) => tell(which.dir, Command::Slow(which.node, Duration::from_millis(ms))),
+        let Self { told, nodes, dir, base_port, cores, zones, rtt, direct, flags } = self;
+        let options = Options { nodes, directory: dir, base_port, cores, is_direct: direct, flags };
+        let round_trips = rtt.into_iter().map(Duration::from_millis).collect();
+        match (told, zones) {
+            (None, None) => Request::Run(options),
+            (None, Some(count)) => Request::RunInZones(options, Zones::new(count.into(), round_trips)),
+            (Some(Told::Kill(which)), _) => which.tell(Command::Kill),
+            (Some(Told::Pause(which)), _) => which.tell(Command::Pause),
+            (Some(Told::Heal(which)), _) => which.tell(Command::Heal),
+            (Some(Told::Cut { which, way }), _) => which.tell(|number| Command::Cut(number, way)),
+            (Some(Told::Slow { which, ms }), _) => {
+                which.tell(|number| Command::Slow(number, Duration::from_millis(ms)))
+            }
         }
     }
 }
 
-fn tell(directory: PathBuf, command: Command) -> Request {
-    Request::Tell { directory, command }
+impl Which {
+    fn tell(self, command: impl FnOnce(usize) -> Command) -> Request {
+        match self.zone {
+            Some(zone) => Request::TellZone { directory: self.dir, command: command(zone) },
+            None => {
+                Request::Tell { directory: self.dir, command: command(self.node.expect("clap requires N or --zone")) }
+            }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -127,6 +150,17 @@ mod tests {
         assert_eq!(told("annulus dev heal 1"), "./annulus-dev heal 1");
         for line in ["annulus dev kill", "annulus dev kill x", "annulus dev --nodes 3 kill 1", "annulus dev burn 1"] {
             assert!(request(line).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn zones_are_run_or_told() {
+        let Ok(Request::RunInZones(_, zones)) = request("annulus dev --zones 3 --rtt 20,80,150") else { panic!("run") };
+        assert_eq!(zones, Zones::new(3, [20, 80, 150].map(Duration::from_millis).to_vec()));
+        let kill = Request::TellZone { directory: DIRECTORY.into(), command: Command::Kill(2) };
+        assert_eq!(request("annulus dev kill --zone 2"), Ok(kill));
+        for line in ["--rtt 80", "--zones 3 --rtt 80 --direct", "--zones 3 --rtt 1001", "kill 1 --zone 1"] {
+            assert!(request(&format!("annulus dev {line}")).is_err(), "{line}");
         }
     }
 }

@@ -26,6 +26,7 @@ fn what_cannot_be_is_refused() {
     failed("--nodes 0", 2, "--nodes: 0 is outside 1 to 16");
     failed("--nodes 17", 2, "--nodes: 17");
     failed("--base-port 65000", 2, "--base-port");
+    failed("--zones 4", 2, "--zones: 4 is outside 1 to 3");
     failed("--cores 0", 2, "--cores");
     failed(&format!("kill 0 --dir {path}"), 1, "no `annulus dev` runs in");
     failed("burn 0", 2, "burn");
@@ -46,6 +47,7 @@ fn a_local_cluster_is_hurt_and_healed() {
     assert!(ready.contains("nodes=3") && ready.contains(&format!("redis-cli -c -p {port}")), "{ready}");
     failed(&format!("--dir {dir}"), 1, "in use by process");
     failed(&format!("kill 3 --dir {dir}"), 1, "there is no node 3; nodes are 0 to 2");
+    failed(&format!("kill --zone 0 --dir {dir}"), 1, "started without --zones");
     let tell = |command: &str| local.tell(command);
     let set = |node: u16, value: &str| {
         Client::connect(port + 100 * node).words(&format!("SET key {value}")).error().map(str::to_owned)
@@ -71,4 +73,30 @@ fn a_local_cluster_is_hurt_and_healed() {
     wait_until("every node to have ended", || {
         (0..3).all(|node| std::net::TcpStream::connect(("127.0.0.1", port + 100 * node)).is_err())
     });
+}
+
+#[test]
+fn a_stretched_cluster_survives_the_loss_of_a_zone() {
+    let _alone = machine::alone();
+    let directory = Directory::new("dev-zones");
+    let (path, port) = (directory.path().join("cluster"), free_ports());
+    let local = LocalCluster::start_with(&path, port, 4, "--zones 3 --rtt 20");
+    failed(&format!("kill --zone 3 --dir {}", path.display()), 1, "there is no zone 3; zones are 0 to 2");
+    let ask = |node: u16, command: &str| Client::connect(port + 100 * node).words(command);
+    assert_eq!(ask(3, "DYN.ADMIN MEMBERS").to_string().matches("zone-0").count(), 2);
+    for key in 0..8 {
+        wait_until("a write in zone 0", || ask(3, &format!("SET key{key} kept")).error().is_none());
+    }
+    // The cut holds back the copies that are still on their way.
+    local.tell("cut --zone 0");
+    local.tell("kill --zone 0");
+    assert!([0, 300].iter().all(|offset| std::net::TcpStream::connect(("127.0.0.1", port + offset)).is_err()));
+    let is_read_at = |node: u16| {
+        let replies = (0..8).map(|key| ask(node, &format!("GET key{key}")));
+        replies.take_while(|reply| reply.error().is_none()).inspect(|reply| assert_eq!(reply.bytes(), b"kept")).count()
+            == 8
+    };
+    wait_until("zone 1 to serve every key", || is_read_at(1));
+    local.tell("heal --zone 0");
+    wait_until("zone 0 to serve again", || is_read_at(0));
 }

@@ -19,8 +19,14 @@ pub struct LocalCluster {
 impl LocalCluster {
     /// Starts nodes, the first at this port and each next one 100 higher; they serve when this returns.
     pub fn start(directory: &Path, port: u16, nodes: usize) -> Self {
+        Self::start_with(directory, port, nodes, "")
+    }
+
+    /// The same with further arguments of `annulus dev`.
+    pub fn start_with(directory: &Path, port: u16, nodes: usize, arguments: &str) -> Self {
         let mut command = Command::new(binary());
         command.args(["dev", "--base-port", &port.to_string(), "--nodes", &nodes.to_string(), "--dir"]).arg(directory);
+        command.args(arguments.split_whitespace());
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the binary can be started");
         let stdout = child.stdout.take().expect("stdout is piped");
         let mut cluster = Self { child, directory: directory.into(), ready: String::new() };

@@ -32,6 +32,21 @@ pub enum Command {
     Heal(usize),
 }
 
+/// Whether a command's number is that of a node or of a zone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    Node,
+    /// All nodes of the zone. Its network faults spare the links within the zone.
+    Zone,
+}
+
+/// A command and its scope: `kill 2`, or `zone kill 2`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Order {
+    pub scope: Scope,
+    pub command: Command,
+}
+
 /// The maximum added latency.
 const SLOW_MS_MAX: u64 = 60_000;
 
@@ -90,6 +105,21 @@ impl FromStr for Command {
     }
 }
 
+impl fmt::Display for Order {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}{}", if self.scope == Scope::Zone { "zone " } else { "" }, self.command)
+    }
+}
+
+impl FromStr for Order {
+    type Err = String;
+
+    fn from_str(line: &str) -> Result<Self, String> {
+        let (scope, command) = line.strip_prefix("zone ").map_or((Scope::Node, line), |rest| (Scope::Zone, rest));
+        Ok(Self { scope, command: command.parse()? })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,6 +131,9 @@ mod tests {
         all.extend([Direction::Both, Direction::Out, Direction::In].map(|direction| Command::Cut(3, direction)));
         for command in all {
             assert_eq!(command.to_string().parse(), Ok(command));
+            for order in [Scope::Node, Scope::Zone].map(|scope| Order { scope, command }) {
+                assert_eq!(order.to_string().parse(), Ok(order));
+            }
         }
         for line in ["", "kill", "kill x", "kill 1 2", "cut 1 up", "cut 1", "slow 1 -5", "slow 1 99999999", "burn 1"] {
             assert!(line.parse::<Command>().is_err(), "{line}");

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! TOKEN kill 2          ok
+//! TOKEN zone heal 1     ok
 //! TOKEN cut 9 both      error: no node 9; nodes are 0 to 2
 //! ```
 //!
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::DevError;
-use super::command::Command;
+use super::command::Order;
 use super::state::State;
 
 /// The timeouts of a request and its reply. A reply may have to wait for a healed node to start.
@@ -27,7 +28,7 @@ const LINE_BYTES_MAX: u64 = 4096;
 pub(super) fn serve(
     listener: TcpListener,
     token: String,
-    carry_out: Arc<dyn Fn(Command) -> Result<(), String> + Send + Sync>,
+    carry_out: Arc<dyn Fn(Order) -> Result<(), String> + Send + Sync>,
 ) -> io::Result<()> {
     let body = move || {
         for stream in listener.incoming().map_while(Result::ok) {
@@ -37,7 +38,7 @@ pub(super) fn serve(
     std::thread::Builder::new().name("dev-control".into()).spawn(body).map(drop)
 }
 
-fn answer(mut stream: TcpStream, token: &str, carry_out: &dyn Fn(Command) -> Result<(), String>) -> io::Result<()> {
+fn answer(mut stream: TcpStream, token: &str, carry_out: &dyn Fn(Order) -> Result<(), String>) -> io::Result<()> {
     stream.set_read_timeout(Some(ASK_TIMEOUT))?;
     stream.set_write_timeout(Some(ASK_TIMEOUT))?;
     let mut line = String::new();
@@ -53,13 +54,13 @@ fn answer(mut stream: TcpStream, token: &str, carry_out: &dyn Fn(Command) -> Res
 }
 
 /// Sends a command to the local cluster of a directory, and waits until it is done.
-pub(super) fn tell(directory: &Path, command: Command) -> Result<(), DevError> {
+pub(super) fn tell(directory: &Path, order: Order) -> Result<(), DevError> {
     let none = || DevError::NotRunning(directory.to_owned());
     let state = State::read(directory).map_err(|error| DevError::Failed(error.to_string()))?.ok_or_else(none)?;
     if !state.parent.is_alive() {
         return Err(none());
     }
-    let answer = exchange(state.control, &format!("{} {command}\n", state.token));
+    let answer = exchange(state.control, &format!("{} {order}\n", state.token));
     let answer = answer.map_err(|error| DevError::Failed(format!("`annulus dev` does not answer: {error}")))?;
     match answer.strip_prefix("error: ") {
         None if answer == "ok" => Ok(()),

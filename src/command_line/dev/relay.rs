@@ -16,12 +16,13 @@
 //!
 //! * **cut** on TCP holds back bytes and the end of the stream, as lost packets would. They arrive when the link is
 //!   healed. Datagrams are dropped.
-//! * **slow** delays bytes by one to two times the delay, because a waiting stream does not read ahead, and datagrams
-//!   by exactly the delay.
+//! * **slow**, and the distance between two zones, delay bytes and datagrams in a timed queue. A stream reads ahead, so
+//!   a delay does not limit its throughput.
 //!
 //! Invariant: a relay changes neither the bytes of a stream nor their order.
 
 mod datagrams;
+mod delay;
 mod faults;
 mod streams;
 #[cfg(test)]
@@ -33,6 +34,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use super::command::Scope;
+use super::zones::Zones;
 use faults::Faults;
 
 /// How often a waiting thread checks whether it should stop.
@@ -65,6 +68,11 @@ struct Shared {
 impl Relay {
     /// Binds every front address and starts relaying. An error names the address that cannot be bound.
     pub fn start(nodes: &[RelayedNode]) -> io::Result<Self> {
+        Self::start_in_zones(nodes, Zones::single())
+    }
+
+    /// The same, with the delays between zones.
+    pub(super) fn start_in_zones(nodes: &[RelayedNode], zones: Zones) -> io::Result<Self> {
         let named = |address: SocketAddr| {
             move |error: io::Error| io::Error::new(error.kind(), format!("relay at {address}: {error}"))
         };
@@ -80,7 +88,7 @@ impl Relay {
         }
         let shared = Arc::new(Shared {
             nodes: nodes.to_vec(),
-            faults: Faults::none(nodes.len()),
+            faults: Faults::none(nodes.len(), zones),
             fronts,
             streams: AtomicUsize::new(0),
             stopped: AtomicBool::new(false),
@@ -96,6 +104,10 @@ impl Relay {
         Ok(relay)
     }
 
+    pub(super) fn faults(&self) -> &Faults {
+        &self.shared.faults
+    }
+
     /// Cuts or heals the direction from one node to another.
     pub fn cut_link(&self, from: usize, to: usize, is_cut: bool) {
         self.shared.faults.cut_link(from, to, is_cut);
@@ -103,12 +115,12 @@ impl Relay {
 
     /// Cuts a node's outgoing traffic, its incoming traffic, or both.
     pub fn cut_node(&self, node: usize, outwards: bool, inwards: bool) {
-        self.shared.faults.cut_node(node, outwards, inwards);
+        self.shared.faults.of(Scope::Node, node).cut(outwards, inwards);
     }
 
     /// Delays all traffic to and from a node.
     pub fn slow_node(&self, node: usize, delay: Duration) {
-        self.shared.faults.slow_node(node, delay);
+        self.shared.faults.of(Scope::Node, node).slow(delay);
     }
 
     /// Undoes [`Relay::cut_node`], [`Relay::slow_node`] and [`Relay::cut_link`] for a node. Cuts of other nodes stay.

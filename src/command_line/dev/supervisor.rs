@@ -3,7 +3,8 @@
 //! Order: lock the directory → stop an earlier run's leftover nodes → check that the ports are free → relay → nodes →
 //! control → wait until all are Active → monitor until Ctrl-C → stop the nodes.
 //!
-//! Invariant: a fault that was reported as done is in force, and `heal` undoes every fault of its node.
+//! Invariant: a fault that was reported as done is in force, and `heal` undoes every fault of its node or zone. A zone's
+//! network fault ends only when the zone is healed.
 
 mod directory;
 
@@ -17,12 +18,13 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::command::{Command, Direction};
+use super::command::{Command, Direction, Order, Scope};
 use super::plan::{self, NodePlan, Options};
 use super::process::NodeProcess;
 use super::relay::Relay;
 use super::state::{NodeState, ProcessMark, State};
 use super::status::{Row, Standing, Watch, table};
+use super::zones::Zones;
 use super::{DevError, control, failed};
 use crate::boot::check::DataLock;
 use crate::config::Environment;
@@ -40,6 +42,7 @@ const REFRESH: Duration = Duration::from_secs(1);
 struct Cluster {
     options: Options,
     plan: Vec<NodePlan>,
+    zones: Option<Zones>,
     environment: Environment,
     secret: PathBuf,
     relay: Option<Relay>,
@@ -51,14 +54,16 @@ struct Cluster {
 struct Member {
     process: Option<NodeProcess>,
     is_paused: bool,
-    links: Vec<Command>,
+    /// The network faults of the node and of its zone.
+    links: Vec<Order>,
     /// Its exit was already reported, or was intended.
     is_mourned: bool,
 }
 
 /// Runs a local cluster until Ctrl-C or SIGTERM.
-pub fn run(options: &Options) -> Result<(), DevError> {
+pub fn run(options: &Options, zones: Option<&Zones>) -> Result<(), DevError> {
     let plan = plan::nodes(options)?;
+    zones.map_or(Ok(()), |zones| zones.check(options))?;
     let environment = Environment::detect().map_err(DevError::Failed)?;
     let _lock = DataLock::acquire(&options.directory).map_err(|error| DevError::Held(error.to_string()))?;
     directory::take_over(&options.directory, plan.len(), STOP_TIMEOUT)?;
@@ -69,7 +74,8 @@ pub fn run(options: &Options) -> Result<(), DevError> {
         true => None,
         false => {
             let nodes: Vec<_> = plan.iter().map(|node| node.peers).collect();
-            Some(Relay::start(&nodes).map_err(|error| DevError::Failed(error.to_string()))?)
+            let relay = Relay::start_in_zones(&nodes, zones.cloned().unwrap_or_else(Zones::single));
+            Some(relay.map_err(|error| DevError::Failed(error.to_string()))?)
         }
     };
     let stop = Arc::new(AtomicBool::new(false));
@@ -87,7 +93,8 @@ pub fn run(options: &Options) -> Result<(), DevError> {
             .collect(),
     };
     let nodes = plan.iter().map(|_| Member::default()).collect();
-    let cluster = Cluster { options: options.clone(), plan, environment, secret, relay, nodes, state };
+    let cluster =
+        Cluster { options: options.clone(), plan, zones: zones.cloned(), environment, secret, relay, nodes, state };
     cluster.run(listener, &stop)
 }
 
@@ -101,7 +108,7 @@ impl Cluster {
         let token = self.state.token.clone();
         let shared = Arc::new(Mutex::new(self));
         let told = Arc::clone(&shared);
-        let carry_out = move |command: Command| told.lock().expect("no thread panics with it").carry_out(command);
+        let carry_out = move |order: Order| told.lock().expect("no thread panics with it").carry_out(order);
         let watch = Watch::start(&endpoints);
         let served = control::serve(listener, token, Arc::new(carry_out));
         let result = match (watch, served) {
@@ -117,7 +124,8 @@ impl Cluster {
 
     fn start(&mut self, number: usize) -> io::Result<()> {
         let machine = (self.environment.memory_bytes, self.environment.default_cores().len());
-        let arguments = plan::arguments(&self.options, &self.plan, number, &self.secret, machine);
+        let mut arguments = plan::arguments(&self.options, &self.plan, number, &self.secret, machine);
+        arguments.extend(self.zones.as_ref().map(|zones| format!("--zone=zone-{}", zones.of(number))));
         self.nodes[number].process = Some(NodeProcess::start(&arguments, &self.plan[number].log)?);
         self.nodes[number].is_mourned = false;
         self.store()
@@ -130,44 +138,83 @@ impl Cluster {
         self.state.write(&self.options.directory)
     }
 
+    /// The nodes that an order is about.
+    fn targets(&self, order: Order) -> Result<Vec<usize>, String> {
+        let (number, nodes) = (order.command.node(), self.nodes.len());
+        match (order.scope, &self.zones) {
+            (Scope::Node, _) if number < nodes => Ok(vec![number]),
+            (Scope::Node, _) => Err(format!("there is no node {number}; nodes are 0 to {}", nodes - 1)),
+            (Scope::Zone, Some(zones)) if number < zones.count() => {
+                Ok((0..nodes).filter(|node| zones.of(*node) == number).collect())
+            }
+            (Scope::Zone, Some(zones)) => {
+                Err(format!("there is no zone {number}; zones are 0 to {}", zones.count() - 1))
+            }
+            (Scope::Zone, None) => Err("this cluster was started without --zones".to_owned()),
+        }
+    }
+
     /// Carries out a fault command.
-    fn carry_out(&mut self, command: Command) -> Result<(), String> {
-        let node = command.node();
-        if node >= self.nodes.len() {
-            return Err(format!("there is no node {node}; nodes are 0 to {}", self.nodes.len() - 1));
-        }
-        let text = |error: io::Error| format!("node {node}: {error}");
+    fn carry_out(&mut self, order: Order) -> Result<(), String> {
+        let (Order { scope, command }, nodes) = (order, self.targets(order)?);
         match command {
-            Command::Kill(_) => self.kill(node).map_err(text)?,
-            Command::Pause(_) => {
-                let process = self.nodes[node].running().ok_or_else(|| format!("node {node} is down"))?;
-                process.signal(Signal::STOP).map_err(text)?;
-                self.nodes[node].is_paused = true;
+            Command::Kill(_) => {
+                // The nodes of a zone die at the same moment.
+                self.for_each(&nodes, |cluster, node| {
+                    cluster.nodes[node].running().map_or(Ok(()), |process| process.signal(Signal::KILL))
+                })?;
+                self.for_each(&nodes, Self::reap)?;
             }
-            Command::Cut(_, direction) => {
-                let (out, into) = (direction != Direction::In, direction != Direction::Out);
-                self.relay()?.cut_node(node, out, into);
-                self.nodes[node].links.retain(|link| !matches!(link, Command::Cut(..)));
-                self.nodes[node].links.push(command);
+            Command::Pause(_) => self.for_each(&nodes, Self::pause)?,
+            Command::Cut(number, direction) => {
+                self.relay()?.faults().of(scope, number).cut(direction != Direction::In, direction != Direction::Out);
+                self.note_link_fault(&nodes, order);
             }
-            Command::Slow(_, delay) => {
-                self.relay()?.slow_node(node, delay);
-                self.nodes[node].links.retain(|link| !matches!(link, Command::Slow(..)));
-                self.nodes[node].links.push(command);
+            Command::Slow(number, delay) => {
+                self.relay()?.faults().of(scope, number).slow(delay);
+                self.note_link_fault(&nodes, order);
             }
-            Command::Heal(_) => self.heal(node).map_err(text)?,
+            Command::Heal(number) => {
+                if let Some(relay) = &self.relay {
+                    relay.faults().of(scope, number).heal();
+                }
+                for node in &nodes {
+                    self.nodes[*node].links.retain(|link| link.scope == Scope::Zone && scope == Scope::Node);
+                }
+                self.for_each(&nodes, Self::heal)?;
+            }
         }
-        say(&format!("done: {command}"));
+        say(&format!("done: {order}"));
         Ok(())
+    }
+
+    /// Stops at the first error, and names its node.
+    fn for_each(&mut self, nodes: &[usize], act: impl Fn(&mut Self, usize) -> io::Result<()>) -> Result<(), String> {
+        nodes.iter().try_for_each(|node| act(self, *node).map_err(|error| format!("node {node}: {error}")))
+    }
+
+    /// Records a network fault for the status table, in place of an earlier one of its kind.
+    fn note_link_fault(&mut self, nodes: &[usize], order: Order) {
+        let kind = |order: &Order| (order.scope, std::mem::discriminant(&order.command));
+        for node in nodes {
+            self.nodes[*node].links.retain(|link| kind(link) != kind(&order));
+            self.nodes[*node].links.push(order);
+        }
     }
 
     fn relay(&self) -> Result<&Relay, String> {
         self.relay.as_ref().ok_or_else(|| "this cluster was started with --direct, so no link can be cut".to_owned())
     }
 
-    fn kill(&mut self, node: usize) -> io::Result<()> {
+    fn pause(&mut self, node: usize) -> io::Result<()> {
+        self.nodes[node].running().ok_or_else(|| io::Error::other("it is down"))?.signal(Signal::STOP)?;
+        self.nodes[node].is_paused = true;
+        Ok(())
+    }
+
+    /// Waits for the end of a node that was killed.
+    fn reap(&mut self, node: usize) -> io::Result<()> {
         if let Some(process) = self.nodes[node].running() {
-            process.signal(Signal::KILL)?;
             process.wait(STOP_TIMEOUT)?;
         }
         self.nodes[node].is_paused = false;
@@ -181,7 +228,6 @@ impl Cluster {
         if let Some(relay) = &self.relay {
             relay.heal_node(node);
         }
-        self.nodes[node].links.clear();
         if std::mem::take(&mut self.nodes[node].is_paused)
             && let Some(process) = self.nodes[node].running()
         {

@@ -8,8 +8,9 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use super::delay::{DelayQueue, is_readable_within};
 use super::{LOOK, Shared, spawn};
 
 /// Maximum number of connections over all relays. Further ones are closed.
@@ -67,23 +68,28 @@ fn join(shared: &Arc<Shared>, dialled: TcpStream, from: Option<usize>, to: usize
 
 /// Carries one direction to its end.
 fn carry(shared: &Shared, mut source: TcpStream, mut target: TcpStream, from: Option<usize>, to: Option<usize>) {
-    let mut part = vec![0; PART_BYTES];
+    let (mut part, mut queue) = (vec![0; PART_BYTES], DelayQueue::default());
+    // The end of the stream waits in the queue as an empty packet.
+    let (mut has_ended, mut is_broken) = (false, false);
     while shared.wait_passage(from, to) {
-        let count = match source.read(&mut part) {
-            Ok(count) => count,
-            Err(error) if may_go_on(&error) => continue,
-            Err(_) => break,
-        };
-        std::thread::sleep(shared.faults.delay(from, to));
-        if !shared.wait_passage(from, to) {
-            break;
+        let delay = shared.faults.delay(from, to);
+        match &queue.pop_due(Instant::now(), delay) {
+            Some(bytes) if bytes.is_empty() && is_broken => break,
+            Some(bytes) if bytes.is_empty() => return drop(target.shutdown(Shutdown::Write)),
+            Some(bytes) if write_all(shared, &mut target, bytes).is_err() => break,
+            _ => {}
         }
-        if count == 0 {
-            let _ = target.shutdown(Shutdown::Write);
-            return;
-        }
-        if write_all(shared, &mut target, &part[..count]).is_err() {
-            break;
+        let wait = queue.wait(Instant::now(), delay);
+        if has_ended || !queue.has_room() {
+            std::thread::sleep(wait);
+        } else if is_readable_within(&source, wait) {
+            let read = source.read(&mut part);
+            if !read.as_ref().is_err_and(may_go_on) {
+                is_broken = read.is_err();
+                let count = read.unwrap_or(0);
+                has_ended = count == 0;
+                queue.push(Instant::now(), &part[..count]);
+            }
         }
     }
     let _ = source.shutdown(Shutdown::Both);

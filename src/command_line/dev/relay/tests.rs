@@ -124,6 +124,22 @@ fn slow_links_are_late() {
 }
 
 #[test]
+fn a_delayed_stream_reads_ahead() {
+    let pair = pair();
+    let (mut dialled, mut accepted) = pair.dial();
+    pair.relay.slow_node(1, Duration::from_secs(60));
+    // More than the kernel's buffers hold.
+    let bytes: Vec<u8> = (0..=250).cycle().take(12 << 20).collect();
+    dialled.set_write_timeout(Some(TIMEOUT)).unwrap();
+    dialled.write_all(&bytes).unwrap();
+    drop(dialled);
+    assert!(!arrives(&mut accepted, &bytes[..1], SOON));
+    pair.relay.heal_node(1);
+    assert!(arrives(&mut accepted, &bytes, TIMEOUT));
+    assert_eq!(accepted.read(&mut [0; 8]).unwrap(), 0, "the end follows the bytes");
+}
+
+#[test]
 fn datagrams_come_from_who_sent_them_and_are_dropped_one_way() {
     let pair = pair();
     let [first, second] = &pair.sockets[..] else { panic!("two nodes") };
