@@ -83,6 +83,8 @@ pub static PAGES: &[Page] = pages! {
         "firewall, port, dns, hostname, password, secret, security, tls, encryption";
     "sizing" "How much memory and disk do 100 million keys need?"
         "memory, ram, size, capacity, million, hardware";
+    "zones" "How do I spread a cluster over racks or data centres? What if one of them fails?"
+        "zone, rack, data centre, data center, datacenter, availability zone, wan, region, stretched cluster, failure domain";
     "machines" "Is my data safe now? May I take a node down? A machine burnt down: what now?"
         "safe, safety, down, burnt, burned, fire, dead, died, replace, add, remove, join, leave, \
          restart, reboot, maintenance, scale, decommission";

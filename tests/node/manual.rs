@@ -103,6 +103,7 @@ const TERMS: &[(&str, &str)] = &[
     ),
     ("consistency", "linearizable, network partition, quorum, context, sibling"),
     ("promises", "guarantee"),
+    ("zones", "zone, rack, data centre, data center, availability zone, WAN"),
     ("machines", "decommission"),
     ("operations", "disk watermark, shutdown"),
     ("messages", "subscribers"),

@@ -137,11 +137,11 @@ impl Reader {
                 self.cluster = None;
                 self.serve();
             }
-            ["annulus", "dev", "--nodes", nodes] => {
+            ["annulus", "dev", "--nodes", nodes, more @ ..] => {
                 self.stop();
                 let (path, nodes) = (self.directory.path().join("annulus-dev"), nodes.parse().expect("a number"));
                 self.hurt.clear();
-                self.cluster = Some(LocalCluster::start(&path, self.port, nodes));
+                self.cluster = Some(LocalCluster::start_with(&path, self.port, nodes, &more.join(" ")));
             }
             ["annulus", "check", ..] => self.run(&words, &["--listen", &address]),
             ["annulus", "admin", "restore", ..] => {
@@ -157,7 +157,7 @@ impl Reader {
                 self.run(&words, &[]);
                 self.hurt.push((*node).to_owned());
             }
-            ["annulus", "dev", "heal", node] => {
+            ["annulus", "dev", "heal", node, ..] => {
                 self.run(&words, &[]);
                 self.hurt.retain(|hurt| hurt != node);
                 self.wait_if_healed();
