@@ -51,6 +51,9 @@ pub static PAGES: &[Page] = pages! {
          former holder, tombstone, tombstone gc, garbage collection, gc horizon, hint watermark, purge, purge time, \
          flush marker, write-ahead log, wal, commit log, group commit, log flush, compaction, storage engine, \
          event loop, event-loop iteration, prefetch, watchdog";
+    "latency" "One node is slow: what do clients notice, and how do I find it?"
+        "slow node, tail latency, p99, hedged read, hedging, probation, demotion, demoted, outlier, gray failure, \
+         snitch, speculative retry, round trip";
     "clients" "How do I use it from Django, or with another framework or client library?"
         "django, python, javascript, nodejs, java, go, php, ruby, rust, rails, laravel, spring, library, \
          framework, sentinel";

@@ -11,6 +11,7 @@ mod digest_reads;
 mod exchanges;
 mod facts;
 mod horizons;
+mod latency;
 mod merging;
 mod once;
 mod oracle;

@@ -1,11 +1,12 @@
 //! Writes that a non-replica forwards to a replica that fails: the next replica tried, and the client's reply.
 
 use annulus_cluster::base::counters::Counters;
+use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::data_plane::event::Event;
 use annulus_object::Context;
 
-use crate::data_plane::world::{ClientReply, Packet, World, WriteOptions, node, values};
+use crate::data_plane::world::{ClientReply, Packet, World, WriteOptions, node, quiet_limits, values};
 
 /// The node that the client asked, of four.
 const ASKED: usize = 3;
@@ -168,7 +169,8 @@ fn once_an_owner_may_have_carried_it_out_it_is_not_refused() {
 
 #[test]
 fn a_write_that_cannot_be_repeated_keeps_away_from_an_owner_that_was_silent_until_another_request_was_answered() {
-    let mut world = World::new(4);
+    // Without a hedge, the read times out.
+    let mut world = World::with_limits(4, Limits { ask_all_after_us: 100_000, ..quiet_limits() });
     world.cuts.insert((0, ASKED));
     let get = world.get(ASKED, b"k", None);
     world.wait(120);

@@ -151,6 +151,9 @@ impl World {
             successors: 0,
             has_bundles: false,
             knows_conflicts: false,
+            members: Vec::new(),
+            zones: Vec::new(),
+            demoted: None,
         };
         let mut world = World {
             nodes: Vec::new(),
@@ -304,7 +307,7 @@ impl World {
         self.read(index, key_bytes, None, Event::PrepareToDelete)
     }
 
-    fn read<'a>(
+    pub fn read<'a>(
         &mut self,
         index: usize,
         key_bytes: &'a [u8],

@@ -27,6 +27,11 @@ pub struct Ring {
     pub has_bundles: bool,
     /// Whether replicas report conflicts.
     pub knows_conflicts: bool,
+    /// The members whose round trips are measured.
+    pub members: Vec<NodeId>,
+    /// The zone of each node; empty for one zone.
+    pub zones: Vec<u16>,
+    pub demoted: Option<NodeId>,
 }
 
 impl Routes for Ring {
@@ -73,6 +78,18 @@ impl Routes for Ring {
 
     fn knows_conflicts(&self) -> bool {
         self.knows_conflicts
+    }
+
+    fn members(&self) -> &[NodeId] {
+        &self.members
+    }
+
+    fn zone(&self, node: NodeId) -> Option<u16> {
+        self.zones.get(super::place(node)).copied()
+    }
+
+    fn is_demoted(&self, node: NodeId) -> bool {
+        self.demoted == Some(node)
     }
 
     fn is_up(&self, node: NodeId) -> bool {
