@@ -306,6 +306,7 @@ impl<H: Host> Control<H> {
     /// Publishes the current view and wakes the cores.
     fn publish(&mut self) {
         let number = self.node.view.get().number + 1;
+        self.routing.set_members(self.control.map(), &self.reports.health.demoted);
         let mut routes = Arc::clone(self.routing.table(self.control.holdings()));
         // After losing its disk, a node may learn its own role first. It must not serve as a single-node cluster, as it
         // also would without any published view.

@@ -106,6 +106,7 @@ write-quorum = 4
 durable-quorum = 1
 deadline = "2s"
 when-cut-off = "serve"
+demote-when-slow = false
 replace-dead-after = "2h"
 "#,
     )

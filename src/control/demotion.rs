@@ -1,8 +1,8 @@
 //! Self-demotion of a slow node.
 //!
 //! Each core avoids slow peers by its own measurements. That cannot choose a key's Paxos proposer or its primary, on
-//! which all nodes must agree. So health reports name the peers that a node has put on probation, and a node that most
-//! of its peers name sets a flag in its own reports. One node decides, and all others follow within a round trip.
+//! which all nodes must agree. So a health report tells its receiver whether it is on probation, and a node that most
+//! of its peers tell so sets a flag in its own reports. One node decides, and all others follow within a round trip.
 //!
 //! Invariant: a demoted node keeps its data and counts for every quorum.
 
@@ -10,18 +10,25 @@ use annulus_cluster::base::ids::NodeId;
 
 /// How long a demotion lasts after the last majority. Without traffic a node may look healthier than it is.
 const LASTS_US: u64 = 30_000_000;
+/// How long votes can outlast their cause: the longest probation, and the delay of a report.
+const VOTES_LAST_US: u64 = 7_000_000;
 
 /// This node's demotion.
 #[derive(Debug, Default)]
 pub(super) struct Demotion {
     until_us: u64,
+    ignores_until_us: u64,
 }
 
 impl Demotion {
-    /// Takes one vote per peer on whether this node is slow. One peer alone may be the slow one itself.
-    pub(super) fn count_votes(&mut self, votes: impl Iterator<Item = bool>, now_us: u64) {
-        let (slow, all) = votes.fold((0, 0), |(slow, all), vote| (slow + usize::from(vote), all + 1));
-        if slow >= 2 && 2 * slow > all {
+    /// Takes one vote per peer on whether this node is slow. One peer alone may be the slow one itself. A node that
+    /// `is_saturated` ignores the votes: its load would only move to another node.
+    pub(super) fn count_votes(&mut self, votes: &[bool], is_saturated: bool, now_us: u64) {
+        if is_saturated {
+            self.ignores_until_us = now_us + VOTES_LAST_US;
+        }
+        let slow = votes.iter().filter(|vote| **vote).count();
+        if slow >= 2 && 2 * slow > votes.len() && now_us >= self.ignores_until_us {
             self.until_us = now_us + LASTS_US;
         }
     }
@@ -56,10 +63,19 @@ mod tests {
     fn a_majority_of_at_least_two_peers_demotes_for_half_a_minute() {
         for (slow, all, is_demoted) in [(1, 1, false), (1, 2, false), (2, 2, true), (2, 4, false), (3, 4, true)] {
             let mut demotion = Demotion::default();
-            demotion.count_votes((0..all).map(|peer| peer < slow), 5);
-            demotion.count_votes(std::iter::empty(), 6);
+            demotion.count_votes(&(0..all).map(|peer| peer < slow).collect::<Vec<_>>(), false, 5);
+            demotion.count_votes(&[], false, 6);
             assert_eq!(demotion.is_demoted(4 + LASTS_US), is_demoted, "{slow} of {all}");
             assert!(!demotion.is_demoted(5 + LASTS_US));
+        }
+    }
+
+    #[test]
+    fn votes_that_a_saturated_core_has_caused_do_not_count() {
+        let mut demotion = Demotion::default();
+        for (is_saturated, now_us) in [(true, 0), (false, VOTES_LAST_US - 1), (false, VOTES_LAST_US)] {
+            demotion.count_votes(&[true, true], is_saturated, now_us);
+            assert_eq!(demotion.is_demoted(now_us), now_us == VOTES_LAST_US);
         }
     }
 

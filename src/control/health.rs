@@ -27,7 +27,7 @@ use super::demotion::{self, Demotion};
 use super::rollback::{Watermark, Watermarks};
 use super::{Control, Host};
 use crate::config::WhenCutOff;
-use crate::node::view::health::{Fault, Health};
+use crate::node::view::health::{CoreCondition, Fault, Health};
 use report::{Condition, Report};
 
 /// The report interval in a small cluster, and its share per member in a large one: a node sends at most 100 a second.
@@ -57,6 +57,9 @@ struct Peer {
     is_report_due: bool,
     /// Its current process has sent a report, so it accepts reports, even if the map still has its older version.
     has_reported: bool,
+    /// Some core of this node has it on probation, and some core of it has this node on probation.
+    is_slow: bool,
+    finds_slow: bool,
 }
 
 /// The state of the reports.
@@ -104,15 +107,6 @@ impl Reports {
     fn is_fresh(&self, peer: &Peer, now_us: u64) -> bool {
         now_us - peer.reported_us < PERIODS_MISSED_MAX * self.period_us()
     }
-
-    /// Whether this node is demoted, after counting the peers' votes if it `may_demote` itself.
-    fn is_demoted(&mut self, own: NodeId, may_demote: bool, now_us: u64) -> bool {
-        let fresh = self.peers.values().filter(|peer| may_demote && self.is_fresh(peer, now_us));
-        let votes: Vec<bool> =
-            fresh.flat_map(|peer| &peer.condition).map(|of| of.on_probation.contains(&own)).collect();
-        self.demotion.count_votes(votes.into_iter(), now_us);
-        self.demotion.is_demoted(now_us)
-    }
 }
 
 impl<H: Host> Control<H> {
@@ -136,7 +130,7 @@ impl<H: Host> Control<H> {
             *seen = report.own;
         }
         peer.is_report_due |= report.wants_reply || !passes;
-        (peer.has_reported, peer.flushed) = (true, report.flushed);
+        (peer.has_reported, peer.flushed, peer.finds_slow) = (true, report.flushed, report.finds_slow);
         (peer.reported_us, peer.told, peer.condition) = (now_us, report.seen, Some(report.condition));
     }
 
@@ -170,7 +164,6 @@ impl<H: Host> Control<H> {
         let health = self.assess(now_us);
         if health != self.reports.health {
             self.tell_health(&health);
-            self.routing.set_demoted(&health.demoted);
             self.reports.health = health;
             self.outgoing.view_is_old();
         }
@@ -234,6 +227,21 @@ impl<H: Host> Control<H> {
         true
     }
 
+    /// Tells the peers whose probation has begun or ended, and counts their votes. Returns whether this node is demoted.
+    fn exchange_votes(&mut self, cores: &CoreCondition) -> bool {
+        let (now_us, reports) = (self.now().steady_us, &mut self.reports);
+        for (node, peer) in &mut reports.peers {
+            let is_slow = cores.on_probation.binary_search(node).is_ok();
+            peer.is_report_due |= std::mem::replace(&mut peer.is_slow, is_slow) != is_slow;
+        }
+        if self.node.config.demotes_when_slow {
+            let voters = reports.peers.values().filter(|peer| peer.has_reported && reports.is_fresh(peer, now_us));
+            let votes: Vec<bool> = voters.map(|peer| peer.finds_slow).collect();
+            reports.demotion.count_votes(&votes, cores.is_saturated, now_us);
+        }
+        reports.demotion.is_demoted(now_us)
+    }
+
     fn own_condition(&mut self, is_new_period: bool) -> Condition {
         let has_counted = self.node.have_cores_looked();
         let cores = self.node.health.condition();
@@ -243,9 +251,7 @@ impl<H: Host> Control<H> {
             (cores.is_damaged, Fault::Damaged),
         ];
         let fault = faults.into_iter().find(|(applies, _)| *applies).map(|(_, fault)| fault);
-        // The load of a saturated core would only move to another node, and slow that one down.
-        let may_demote = self.node.config.demotes_when_slow && !cores.is_saturated;
-        let is_demoted = self.reports.is_demoted(self.own, may_demote, self.host.now().steady_us);
+        let is_demoted = self.exchange_votes(&cores);
         let reports = &mut self.reports;
         let known = match &reports.had_hints_for {
             None => &cores.hints_for,
@@ -265,7 +271,7 @@ impl<H: Host> Control<H> {
             true => members.map(|(node, _)| node).filter(|node| !is_reached(*node)).collect(),
             false => reports.own.unreached.iter().copied().filter(|node| !is_reached(*node)).collect(),
         };
-        Condition { fault, hints_for, unreached, on_probation: cores.on_probation, is_demoted }
+        Condition { fault, hints_for, unreached, is_demoted }
     }
 
     fn send_reports(&mut self, to_all: bool) {
@@ -279,10 +285,18 @@ impl<H: Host> Control<H> {
             let Some(peer) = peers.get_mut(&member.node()) else { continue };
             if std::mem::take(&mut peer.is_report_due) || to_all {
                 let seen = marks.members.get(&member.node()).copied().unwrap_or_default();
-                let (wants_reply, condition) = (!peer.is_checked, own.clone());
+                let (wants_reply, finds_slow, condition) = (!peer.is_checked, peer.is_slow, own.clone());
                 let incarnation = self.control.map().get(member.node()).map_or(0, |entry| entry.incarnation_most());
-                let report =
-                    Report { wants_reply, own: *stored, seen, checked: peer.told, incarnation, flushed, condition };
+                let report = Report {
+                    wants_reply,
+                    finds_slow,
+                    own: *stored,
+                    seen,
+                    checked: peer.told,
+                    incarnation,
+                    flushed,
+                    condition,
+                };
                 let mut bytes = Vec::new();
                 write_health(&mut bytes, |out| report.write(out));
                 self.outgoing.message(member.node(), Some(member.address()), &bytes);

@@ -168,6 +168,26 @@ fn on_slow_links() {
     cluster.wait_converged();
 }
 
+#[test]
+fn a_node_behind_a_slow_link_demotes_itself_and_proposes_no_rounds() {
+    let mut cluster =
+        Cluster::start_with("cluster-demoted", 3, |options, _| options.argument("--demote-when-slow").argument("true"));
+    expect_writes(&cluster, &[0]);
+    cluster.relay.slow_node(1, Duration::from_millis(100));
+    let figure = |node: usize, name: &str| Figures::of(&mut cluster.client(node)).get(name);
+    let mut client = cluster.client(0);
+    let mut round = 0;
+    // Another node may be demoted for a while too, because tests share the CPUs.
+    wait_until("counters that only the other nodes propose", || {
+        let (is_demoted, rounds) = (figure(1, "demotions") > 0 && figure(0, "members_demoted") == 1, figure(1, "claims"));
+        round += 1;
+        let counted = (0..12).filter(|key| client.words(&format!("INCR n{round}-{key}")).error().is_none()).count();
+        is_demoted && counted == 12 && figure(1, "claims") == rounds
+    });
+    assert!(figure(0, "probations") > 0);
+    assert!(cluster.node(2).said().contains("a member is demoted"));
+}
+
 /// Whoever was away when a FLUSHALL was wanted has it refused; whoever goes just after it brings nothing back.
 #[test]
 fn everything_deleted_at_once_stays_so() {

@@ -115,6 +115,10 @@ impl Options {
             command.args(["--cores", &self.cores.to_string()]);
         }
         command.args(["--durability", self.durability]);
+        // Tests share the CPUs, so any node may be slow at any time, and primaries and proposers would move.
+        if !is_given("--demote-when-slow") {
+            command.args(["--demote-when-slow", "false"]);
+        }
         if !is_given("--http") {
             command.args(["--http", "off"]);
         }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
-use crate::control_plane::membership::{Membership, Zone};
+use crate::control_plane::membership::{Membership, Role, Zone};
 use crate::control_plane::node::NodeEffect;
 use crate::placement::ring::{Move, Ring};
 use crate::placement::route::{PartitionState, Routes, serves_complete};
@@ -57,7 +57,7 @@ pub struct RouteTable {
     is_own_complete: Vec<bool>,
     /// The reachable nodes, ascending, whether or not they are replicas.
     up: Vec<NodeId>,
-    /// The members of the ring, ascending, each with a number for its zone. Empty if there is only one zone.
+    /// See [`number_zones`].
     zones: Vec<(NodeId, u16)>,
     demoted: Vec<NodeId>,
 }
@@ -124,7 +124,7 @@ impl RouteTable {
             rows: Vec::with_capacity(partitions),
             is_own_complete: Vec::new(),
             up: up.iter().copied().filter(|node| *node != own).collect(),
-            zones: number_zones(ring),
+            zones: Vec::new(),
             demoted: Vec::new(),
         };
         // Indexed by position in the ring.
@@ -240,13 +240,12 @@ impl RouteTable {
     }
 }
 
-fn number_zones(ring: &Ring) -> Vec<(NodeId, u16)> {
-    let names: Vec<Zone> = ring.loads().map(|(member, _)| member.zone).collect::<BTreeSet<_>>().into_iter().collect();
+/// The members that serve partitions, ascending, each with a number for its zone. Empty if there is only one zone.
+fn number_zones(map: &Membership) -> Vec<(NodeId, u16)> {
+    let serving = || map.iter().filter(|(_, entry)| matches!(entry.role(), Role::Active | Role::Leaving));
+    let names: Vec<Zone> = serving().map(|(_, entry)| entry.zone()).collect::<BTreeSet<_>>().into_iter().collect();
     let number = |zone| u16::try_from(names.partition_point(|name| *name < zone)).expect("members are bounded");
-    let members = ring.loads().filter(|_| names.len() > 1);
-    let mut zones: Vec<_> = members.map(|(member, _)| (member.node, number(member.zone))).collect();
-    zones.sort_unstable();
-    zones
+    serving().filter(|_| names.len() > 1).map(|(node, entry)| (node, number(entry.zone()))).collect()
 }
 
 impl Routes for RouteTable {
@@ -360,6 +359,7 @@ pub struct Routing {
     own: NodeId,
     ring: Ring,
     up: BTreeSet<NodeId>,
+    zones: Vec<(NodeId, u16)>,
     demoted: Vec<NodeId>,
     table: Arc<RouteTable>,
     /// The replica states from which `table` was built; `None` once the ring or liveness has changed.
@@ -374,7 +374,16 @@ impl Routing {
     pub fn new(own: NodeId, partitions: u16, copies: u8) -> Self {
         let ring = Ring::of(&Membership::default(), partitions, copies);
         let table = Arc::new(RouteTable::new(own, &ring, &BTreeSet::new()));
-        Self { own, ring, up: BTreeSet::new(), demoted: Vec::new(), table, holdings: None, is_stale: false }
+        Self {
+            own,
+            ring,
+            up: BTreeSet::new(),
+            zones: Vec::new(),
+            demoted: Vec::new(),
+            table,
+            holdings: None,
+            is_stale: false,
+        }
     }
 
     /// The current ring.
@@ -424,10 +433,11 @@ impl Routing {
         self.is_stale = true;
     }
 
-    /// Sets the demoted members.
-    pub fn set_demoted(&mut self, demoted: &[NodeId]) {
-        self.is_stale |= self.demoted != demoted;
-        self.demoted = demoted.to_vec();
+    /// Sets the members' zones, and the demoted members.
+    pub fn set_members(&mut self, map: &Membership, demoted: &[NodeId]) {
+        let zones = number_zones(map);
+        self.is_stale |= self.zones != zones || self.demoted != demoted;
+        (self.zones, self.demoted) = (zones, demoted.to_vec());
     }
 
     /// Invalidates all rows.
@@ -442,7 +452,8 @@ impl Routing {
             let earlier = self.holdings.as_ref().map(|holdings| (&*self.table, holdings));
             let table = RouteTable::after(earlier, (self.own, &self.ring, &self.up), holdings);
             debug_assert!(table == RouteTable::with_holdings(self.own, &self.ring, holdings, &self.up));
-            (self.table, self.holdings) = (Arc::new(table.with_demoted(&self.demoted)), Some(holdings.clone()));
+            let table = RouteTable { zones: self.zones.clone(), ..table.with_demoted(&self.demoted) };
+            (self.table, self.holdings) = (Arc::new(table), Some(holdings.clone()));
         }
         assert!(
             self.table.fingerprint == self.ring.fingerprint(),

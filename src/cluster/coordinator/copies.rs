@@ -70,6 +70,8 @@ pub(crate) struct Copies {
     pub(crate) object: Vec<u8>,
     n: u8,
     deadline_us: u64,
+    /// Halfway to the deadline: the latest end of the wait for a second zone.
+    zones_until_us: u64,
     owners: SmallVec<[NodeId; 5]>,
     tally: WriteTally,
     strictness: Strictness,
@@ -122,6 +124,7 @@ impl Copies {
     ) {
         let list = turn.preference_list(key.partition, quorum.n);
         (self.partition, self.hash, self.n, self.deadline_us) = (key.partition, key.hash, quorum.n, deadline_us);
+        self.zones_until_us = turn.now.steady_us.midpoint(deadline_us);
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
         self.owners.clear();
@@ -161,7 +164,10 @@ impl Copies {
             let is_missing = !self.tally.was_asked(owner) || turn.is_avoided(owner);
             if !is_missing {
                 self.wait_for(turn, id, owner, slot);
-            } else if !self.is_stood_in_for(slot, owner) {
+                continue;
+            }
+            self.due_us[slot] += turn.common.latencies.distance_us(owner);
+            if !self.is_stood_in_for(slot, owner) {
                 self.stand_in(turn, id, slot);
             }
         }
@@ -395,17 +401,23 @@ impl Copies {
 
     /// The only zone that has stored the write so far, if there are several zones and W asks for several copies.
     fn only_zone(&self, turn: &EventContext<'_>) -> Option<u16> {
-        let mut zones = self.tally.redundant_copies().map(|node| turn.routes.zone(node));
-        let first = zones.next()??;
-        zones.all(|zone| zone.is_none_or(|zone| zone == first)).then_some(first)
+        // One lookup decides for a cluster with one zone.
+        turn.routes.zone(self.owners[0]).or_else(|| turn.routes.zone(turn.common.node))?;
+        let mut zones = self.tally.redundant_copies().filter_map(|node| turn.routes.zone(node));
+        let first = zones.next()?;
+        zones.all(|zone| zone == first).then_some(first)
     }
 
     /// If the write is stored in one zone only: until when a node of another zone may still store it in time.
     pub(crate) fn awaits_second_zone_us(&self, turn: &EventContext<'_>) -> Option<u64> {
         let only = self.only_zone(turn).filter(|_| !mutated(Mutation::AckInOneZone))?;
-        let is_elsewhere = |node| turn.routes.zone(node).is_some_and(|zone| zone != only) && !turn.is_avoided(node);
-        let awaited = self.tally.waiting().filter(|(node, _)| is_elsewhere(*node));
-        awaited.map(|(_, slot)| self.due_us[slot]).filter(|due_us| *due_us > turn.now.steady_us).max()
+        // A node that has timed out is waited for again once it replies to anything.
+        let answers = |node| turn.routes.is_up(node) && (!turn.is_avoided(node) || turn.is_slow(node));
+        let is_elsewhere = |node| turn.routes.zone(node).is_some_and(|zone| zone != only) && answers(node);
+        let lost = self.owners.iter().copied().zip(0..).filter(|(_, slot)| self.tally.is_lost(*slot));
+        let awaited = self.tally.waiting().chain(lost).filter(|(node, _)| is_elsewhere(*node));
+        let due_us = awaited.map(|(_, slot)| self.due_us[slot]).max()?;
+        Some(due_us.min(self.zones_until_us)).filter(|until_us| *until_us > turn.now.steady_us)
     }
 
     /// Asks another node for every unstored slot whose reply is overdue. With `hurries`, a local hint replaces a reply

@@ -170,7 +170,8 @@ impl Forward {
         self.wake_us = self.late_us;
         if !self.is_put && self.tried.is_empty() {
             // The coordinator hedges its own read first.
-            self.wake_us = self.late_us.min(turn.now.steady_us + 2 * turn.hedge_after_us(owner));
+            self.wake_us =
+                self.late_us.min(turn.now.steady_us + 2 * (turn.hedge_after_us(owner) + turn.round_trip_us()));
         }
         Next::Wait
     }
@@ -199,7 +200,9 @@ impl Forward {
         let is_unsure = |owner: NodeId| !self.may_be_repeated() && turn.is_doubted(owner);
         let rotated = left.iter().copied().cycle().skip(self.rotation % left.len().max(1)).take(left.len());
         let usable = rotated.filter(|owner| turn.is_usable(*owner));
-        if let Some(owner) = usable.min_by_key(|owner| (is_unsure(*owner), turn.rank(*owner))) {
+        // While a member does not resolve conflicting writes (rule S16), writes keep to one coordinator.
+        let is_ranked = !self.is_put || turn.routes.knows_conflicts();
+        if let Some(owner) = usable.min_by_key(|owner| (is_unsure(*owner), is_ranked.then(|| turn.rank(*owner)))) {
             return Some((owner, time_us / (left.len() as u64 + 1)));
         }
         // If all have timed out, prefer a slow replica to a silent one. Asking more than two would make a slow link

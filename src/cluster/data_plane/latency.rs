@@ -39,11 +39,12 @@ const DECAY_US: u64 = 2_885_000;
 const REVIEW_EVERY_US: u64 = 100_000;
 /// A longer gap between two ticks is a stall of this core, for which it blames no peer.
 const STALL_US: u64 = 30_000;
-/// A peer that is in use or was late recently is timed at least this often.
+/// A peer that gets requests or was late recently is timed at least this often.
 const PROBE_BUSY_US: u64 = 30_000;
-/// Every peer is probed this often. A large cluster takes longer, so that a core sends at most 100 probes a second.
+/// Every peer is probed this often. A large cluster takes longer, so that an idle core sends 100 probes a second.
 const PROBE_IDLE_US: u64 = 1_000_000;
 const PROBE_PER_PEER_US: u64 = 10_000;
+const PROBES_PER_TICK_MAX: usize = 8;
 /// A peer's distance is the shortest round trip of the last one or two such periods.
 const DISTANCE_WINDOW_US: u64 = 10_000_000;
 const DISTANCE_US_MAX: u64 = 500_000;
@@ -103,9 +104,14 @@ struct Peer {
     tier: u8,
     /// The decaying sum of the time by which replies were late.
     score_us: u64,
+    /// When the score last grew. A request that was sent before has waited for the same pause.
+    scored_us: u64,
     is_on_probation: bool,
-    /// When a request was last sent, a request was last timed, and a probe was last sent.
-    asked_us: Option<u64>,
+    /// Replies to probes since the peer came up. The first includes the time to connect.
+    probe_replies: u32,
+    /// A request was sent since one was last timed.
+    has_untimed: bool,
+    /// When a request was last timed, and a probe was last sent.
     timed_us: u64,
     probed_us: Option<u64>,
 }
@@ -121,8 +127,10 @@ impl Peer {
             window_us: 0,
             tier: 0,
             score_us: 0,
+            scored_us: 0,
             is_on_probation: false,
-            asked_us: None,
+            probe_replies: 0,
+            has_untimed: false,
             timed_us: 0,
             probed_us: None,
         }
@@ -143,21 +151,26 @@ impl Peer {
     fn start(&mut self, timing: Timing, request: RequestId, now_us: u64) {
         let timed = &mut self.stopwatches[timing as usize].timed;
         if timed.is_none() {
-            (*timed, self.timed_us) = (Some((request, now_us)), now_us);
+            (*timed, self.timed_us, self.has_untimed) = (Some((request, now_us)), now_us, false);
         }
     }
 
-    fn note_round_trip(&mut self, timing: Timing, took_us: u64) {
+    fn note_round_trip(&mut self, timing: Timing, sent_us: u64, now_us: u64) {
+        let took_us = now_us - sent_us;
         let Stopwatch { smoothed_us, limit_us, .. } = &mut self.stopwatches[timing as usize];
         // The gain of TCP's estimator (RFC 6298).
         *smoothed_us = Some(smoothed_us.map_or(took_us, |before_us| (7 * before_us + took_us) / 8));
         let late_us = limit_us.map_or(0, |limit_us| took_us.saturating_sub(limit_us));
-        self.score_us = SCORE_US_MAX.min(self.score_us + late_us.min(SCORE_STEP_US_MAX));
+        if late_us > 0 && sent_us >= self.scored_us {
+            self.score_us = SCORE_US_MAX.min(self.score_us + late_us.min(SCORE_STEP_US_MAX));
+            self.scored_us = now_us;
+        }
     }
 
     fn is_probe_due(&self, now_us: u64, idle_us: u64, limits: &Limits) -> bool {
         let Some(probed_us) = self.probed_us else { return true };
-        let is_busy = self.score_us > PROBATION_US / 10 || self.asked_us.is_some_and(|at| now_us < at + PROBE_IDLE_US);
+        let is_busy = self.score_us > PROBATION_US / 10 || self.has_untimed;
+        let idle_us = if self.probe_replies < 2 { PROBE_IDLE_US } else { idle_us };
         now_us >= probed_us + idle_us
             || match self.stopwatches[Timing::Read as usize].timed {
                 // The reply may be lost, and only a later one ends the wait.
@@ -176,7 +189,8 @@ impl Peer {
 pub(crate) struct Latencies {
     /// Ascending by node.
     peers: Vec<Peer>,
-    /// The lower median of the peers' distances.
+    own_zone: Option<u16>,
+    /// The lower median of the peers' distances, and at least the distance of the nearest other zone: a write needs it.
     typical_us: u64,
     ticked_us: u64,
     reviewed_us: u64,
@@ -199,6 +213,7 @@ impl Latencies {
 
     /// Adopts the members, their zones and their liveness.
     fn follow(&mut self, own: NodeId, routes: &dyn Routes) {
+        self.own_zone = routes.zone(own);
         let mut before = std::mem::take(&mut self.peers).into_iter().peekable();
         let mut members: Vec<NodeId> = [routes.members(), routes.keepers()].concat();
         members.sort_unstable();
@@ -217,7 +232,7 @@ impl Latencies {
     /// Notes a request to a peer, and times it if it has a `timing` and no other request is being timed.
     pub(crate) fn on_request(&mut self, node: NodeId, request: RequestId, timing: Option<Timing>, now_us: u64) {
         let Some(peer) = self.peer_mut(node) else { return };
-        peer.asked_us = Some(now_us);
+        peer.has_untimed = true;
         timing.into_iter().for_each(|timing| peer.start(timing, request, now_us));
     }
 
@@ -227,7 +242,7 @@ impl Latencies {
         let Some(peer) = self.peer_mut(node) else { return };
         let timed = peer.stopwatches[timing as usize].timed.take_if(|(timed, _)| *timed == request);
         if let Some((_, sent_us)) = timed.filter(|_| !is_refusal && !has_stalled) {
-            peer.note_round_trip(timing, now_us - sent_us);
+            peer.note_round_trip(timing, sent_us, now_us);
         }
     }
 
@@ -236,9 +251,10 @@ impl Latencies {
         let has_stalled = self.has_stalled(now_us);
         let (Some(peer), Some(took_us)) = (self.peer_mut(node), now_us.checked_sub(sent_us)) else { return };
         peer.note_distance(took_us, now_us);
+        peer.probe_replies = peer.probe_replies.saturating_add(1);
         let timed = peer.stopwatches[Timing::Read as usize].timed.take_if(|(_, timed_us)| *timed_us <= sent_us);
         if timed.is_some() && !has_stalled {
-            peer.note_round_trip(Timing::Read, took_us);
+            peer.note_round_trip(Timing::Read, sent_us, now_us);
         }
     }
 
@@ -261,18 +277,20 @@ impl Latencies {
         self.ticked_us = now_us;
         if std::mem::take(&mut self.has_new_routes) || now_us >= self.reviewed_us + REVIEW_EVERY_US {
             self.follow(own, routes);
-            self.review_limits();
             self.review_distances();
+            self.review_limits();
             self.review_probations(now_us);
         }
         let idle_us = PROBE_IDLE_US.max(PROBE_PER_PEER_US * self.peers.len() as u64);
         let due = self.peers.iter_mut().filter(|peer| peer.is_up && peer.is_probe_due(now_us, idle_us, limits));
+        let mut due: Vec<&mut Peer> = due.collect();
+        due.sort_by_key(|peer| peer.probed_us);
         let probe = |peer: &mut Peer| {
             peer.probed_us = Some(now_us);
             peer.start(Timing::Read, RequestId(now_us), now_us);
             peer.node
         };
-        due.map(probe).collect()
+        due.into_iter().take(PROBES_PER_TICK_MAX).map(probe).collect()
     }
 
     /// Makes the next tick probe every peer.
@@ -287,17 +305,22 @@ impl Latencies {
             let usual_us = lower_median(all.iter().map(|(_, us)| *us));
             all.sort_unstable();
             for peer in &mut self.peers {
-                // Peers that are as slow as the rest of their zone are far away, not faulty.
+                // A peer as slow as the rest of its zone, or as the nearest other zone, is far away, not faulty.
                 let zone =
                     &all[all.partition_point(|of| of.0 < peer.zone)..all.partition_point(|of| of.0 <= peer.zone)];
                 let of_zone_us = if zone.len() > 1 { zone[(zone.len() - 1) / 2].1 } else { 0 };
-                peer.stopwatches[timing].limit_us = usual_us.map(|us| least_us.max(OUTLIER * us.max(of_zone_us)));
+                let far_us = if peer.zone == self.own_zone { of_zone_us } else { of_zone_us.max(self.typical_us) };
+                peer.stopwatches[timing].limit_us = usual_us.map(|us| least_us.max(OUTLIER * us.max(far_us)));
             }
         }
     }
 
     fn review_distances(&mut self) {
-        self.typical_us = lower_median(self.peers.iter().filter_map(Peer::distance_us)).unwrap_or(0);
+        let elsewhere =
+            self.peers.iter().filter(|peer| peer.is_up && peer.zone.is_some() && peer.zone != self.own_zone);
+        let second_zone_us = elsewhere.filter_map(Peer::distance_us).min();
+        self.typical_us =
+            lower_median(self.peers.iter().filter_map(Peer::distance_us)).max(second_zone_us).unwrap_or(0);
         let mut zones: Vec<(u16, u64)> =
             self.peers.iter().filter_map(|peer| peer.zone.zip(peer.distance_us())).collect();
         // A zone is as near as its nearest member.
@@ -324,7 +347,7 @@ impl Latencies {
         for peer in &mut self.peers {
             let is_unanswered = |(_, sent_us): &mut (RequestId, u64)| now_us > *sent_us + 2 * DISTANCE_US_MAX;
             if let Some((_, sent_us)) = peer.stopwatches[Timing::Write as usize].timed.take_if(is_unanswered) {
-                peer.note_round_trip(Timing::Write, now_us - sent_us);
+                peer.note_round_trip(Timing::Write, sent_us, now_us);
             }
             let was_on_probation = peer.is_on_probation;
             peer.is_on_probation = peer.score_us > if was_on_probation { threshold_us / 2 } else { threshold_us };

@@ -162,7 +162,7 @@ impl Proposer {
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
         let is_able = is_acceptor(turn, self.partition, self.mark) && self.has_disk(turn);
         let acceptors = acceptors(turn, self.partition, self.quorum.n);
-        if self.origin.is_forward() && (!is_able || self.yields(turn, node, &acceptors)) {
+        if self.origin.is_forward() && (!is_able || self.yields(turn, &acceptors)) {
             return self.fail(turn, Failure::NotCoordinating);
         }
         if !is_able || acceptors.len() < self.needed() {
@@ -204,13 +204,13 @@ impl Proposer {
         let is_able = |acceptor: &NodeId| *acceptor != turn.common.node || self.has_disk(turn);
         let left =
             acceptors.iter().copied().filter(|acceptor| !self.refused_by.contains(acceptor) && is_able(acceptor));
-        left.min_by_key(|node| (turn.common.silent_acceptors.contains(node), self.yields(turn, *node, &acceptors)))
+        left.min_by_key(|node| (turn.common.silent_acceptors.contains(node), turn.is_demoted(*node)))
     }
 
-    /// Whether an acceptor leaves the round to others: it is demoted, and they have a quorum without it.
-    fn yields(&self, turn: &EventContext<'_>, acceptor: NodeId, acceptors: &Nodes) -> bool {
+    /// Whether this node leaves a forwarded round to others: it is demoted, and they have a quorum without it.
+    fn yields(&self, turn: &EventContext<'_>, acceptors: &Nodes) -> bool {
         let others = || acceptors.iter().filter(|other| !turn.is_demoted(**other)).count();
-        turn.is_demoted(acceptor)
+        turn.is_demoted(turn.common.node)
             && (mutated(Mutation::DemotedAlwaysYields) || (!self.is_last_resort && others() >= self.needed()))
     }
 

@@ -114,7 +114,7 @@ pub trait Routes {
         self.members()
     }
 
-    /// A number for a member's zone; `None` if all members are in one zone, or the node is not in the ring.
+    /// A number for a member's zone; `None` if all members are in one zone, or the node is neither Active nor Leaving.
     fn zone(&self, _node: NodeId) -> Option<u16> {
         None
     }

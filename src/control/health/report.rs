@@ -1,13 +1,13 @@
 //! The wire format of a health report.
 //!
 //! ```text
-//!  1  flags: 1 wants a reply, 2 a core hangs, 4 refuses writes, 8 has damaged data, 16 is demoted
+//!  1  flags: 1 wants a reply, 2 a core hangs, 4 refuses writes, 8 has damaged data, 16 is demoted,
+//!     32 has the receiver on probation
 //! 48  three watermarks: the sender's, the receiver's as the sender knows it, the last one that the receiver has told
 //!  2  the greatest incarnation of the receiver that the sender knows
 //!  8  the clock of the last FLUSHALL that the sender knows
 //!  2  count, then the members for which the sender keeps hints (6 each)
 //!  2  count, then the members that the sender does not reach (6 each)
-//!  2  count, then the members that the sender has put on probation (6 each)
 //! ```
 //!
 //! A reader ignores unknown flags and further bytes, so that later versions can add to a report.
@@ -21,6 +21,7 @@ use crate::node::view::health::Fault;
 
 const WANTS_REPLY: u8 = 1;
 const IS_DEMOTED: u8 = 16;
+const FINDS_SLOW: u8 = 32;
 const FAULTS: [(u8, Fault); 3] = [(2, Fault::CoreHangs), (4, Fault::RefusesWrites), (8, Fault::Damaged)];
 
 /// The part of a report that is the same for all receivers.
@@ -29,13 +30,14 @@ pub(super) struct Condition {
     pub(super) fault: Option<Fault>,
     pub(super) hints_for: Vec<NodeId>,
     pub(super) unreached: Vec<NodeId>,
-    pub(super) on_probation: Vec<NodeId>,
     pub(super) is_demoted: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Report {
     pub(super) wants_reply: bool,
+    /// The sender has put the receiver on probation.
+    pub(super) finds_slow: bool,
     pub(super) own: Watermark,
     /// The receiver's newest watermark that the sender has persisted or is about to.
     pub(super) seen: Watermark,
@@ -53,11 +55,11 @@ impl Report {
         let fault = FAULTS.iter().find(|(_, fault)| Some(*fault) == self.condition.fault);
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         let flags = flag(self.wants_reply, WANTS_REPLY) | flag(self.condition.is_demoted, IS_DEMOTED);
-        out.push(flags | fault.map_or(0, |(flag, _)| *flag));
+        out.push(flags | flag(self.finds_slow, FINDS_SLOW) | fault.map_or(0, |(flag, _)| *flag));
         [self.own, self.seen, self.checked].into_iter().for_each(|mark| mark.write(out));
         out.extend(self.incarnation.to_le_bytes());
         out.extend(self.flushed.raw().to_le_bytes());
-        for nodes in [&self.condition.hints_for, &self.condition.unreached, &self.condition.on_probation] {
+        for nodes in [&self.condition.hints_for, &self.condition.unreached] {
             out.extend(u16::try_from(nodes.len()).expect("members are bounded").to_le_bytes());
             nodes.iter().for_each(|node| write_node(*node, out));
         }
@@ -70,9 +72,10 @@ impl Report {
         let (incarnation, flushed) = (bytes.u16()?, Clock::from_raw(bytes.u64()?)?);
         let mut nodes = || (0..bytes.u16()?).map(|_| bytes.node()).collect::<Option<Vec<NodeId>>>();
         let fault = FAULTS.iter().find(|(flag, _)| flags & flag != 0).map(|(_, fault)| *fault);
-        let (hints_for, unreached, on_probation) = (nodes()?, nodes()?, nodes()?);
-        let condition = Condition { fault, hints_for, unreached, on_probation, is_demoted: flags & IS_DEMOTED != 0 };
-        Some(Self { wants_reply: flags & WANTS_REPLY != 0, own, seen, checked, incarnation, flushed, condition })
+        let condition =
+            Condition { fault, hints_for: nodes()?, unreached: nodes()?, is_demoted: flags & IS_DEMOTED != 0 };
+        let (wants_reply, finds_slow) = (flags & WANTS_REPLY != 0, flags & FINDS_SLOW != 0);
+        Some(Self { wants_reply, finds_slow, own, seen, checked, incarnation, flushed, condition })
     }
 }
 
@@ -87,12 +90,13 @@ mod tests {
             fault: Some(Fault::Damaged),
             hints_for: nodes(&[3]),
             unreached: nodes(&[4, 9]),
-            on_probation: nodes(&[5]),
             is_demoted: true,
         };
         let flushed = Clock::from_unix_ms(7, 0);
-        let (report, mut bytes) =
-            (Report { wants_reply: true, incarnation: 5, flushed, condition, ..Report::default() }, Vec::new());
+        let (report, mut bytes) = (
+            Report { wants_reply: true, finds_slow: true, incarnation: 5, flushed, condition, ..Report::default() },
+            Vec::new(),
+        );
         report.write(&mut bytes);
         assert!((0..bytes.len()).all(|length| Report::read(&bytes[..length]).is_none()));
         bytes.push(7);

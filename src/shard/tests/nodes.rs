@@ -177,7 +177,16 @@ impl Fleet {
         any
     }
 
+    /// Closes the links that an end has given up; the other end then sees the connection end.
     fn close(&mut self) {
+        let is_closing = |&(node, link): &(usize, usize)| self.nodes[node].links[link].closing;
+        let gone: Vec<Wire> = self.wires.extract_if(.., |wire| wire.iter().any(is_closing)).collect();
+        for (node, link) in gone.into_iter().flatten() {
+            let LinkEnd { core, connection, closing, .. } = self.nodes[node].links[link];
+            if !closing {
+                self.nodes[node].cores[core].shard.on_ended(connection, false);
+            }
+        }
         for cluster in &mut self.nodes {
             for link in &mut cluster.links {
                 if std::mem::take(&mut link.closing) {

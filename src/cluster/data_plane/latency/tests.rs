@@ -23,7 +23,7 @@ impl Routes for Members {
     }
 
     fn zone(&self, node: NodeId) -> Option<u16> {
-        self.zones.get(node.raw() as usize - 1).copied()
+        self.zones.get(if node == OWN { 0 } else { node.raw() as usize - 1 }).copied()
     }
 
     fn is_up(&self, node: NodeId) -> bool {
@@ -120,6 +120,7 @@ fn one_long_pause_is_overdue_but_no_probation() {
     let mut core = Core::new(2, &[]);
     core.run(3_000, healthy);
     let until_ms = core.now_us / 1_000 + 900;
+    core.latencies.peers[1].score_us = 9_000;
     let paused = |peer, ms, _| 1 + if peer == 1 { until_ms.saturating_sub(ms) } else { 0 };
     core.run(100, paused);
     assert_eq!(core.rank(1).responsiveness, Responsiveness::Overdue);
@@ -159,6 +160,22 @@ fn far_zones_are_asked_last_and_waited_for_longer_but_are_not_slow() {
     assert!(core.rank(0) == core.rank(2) && core.rank(0) == core.rank(6) && core.rank(0) < core.rank(4));
     assert_eq!(core.latencies.timeout_us(node(4), Timing::Read, &limits), 450_000);
     assert_eq!(core.latencies.timeout_us(node(0), Timing::Read, &limits), 101_000);
+}
+
+#[test]
+fn small_zones_beside_a_large_one_are_far_but_not_slow() {
+    let mut core = Core::new(4, &[0, 0, 1, 2]);
+    core.run(5_000, |peer, _, _| [1, 1, 150, 150][peer]);
+    assert_eq!((core.latencies.probations, core.latencies.typical_us()), (0, 150_000));
+}
+
+#[test]
+fn probes_are_bounded_in_a_large_cluster() {
+    let mut core = Core::new(90, &[]);
+    core.run(10, healthy);
+    assert_eq!(core.probes, PROBES_PER_TICK_MAX);
+    core.run(110, healthy);
+    assert_eq!(core.probes, 90);
 }
 
 #[test]

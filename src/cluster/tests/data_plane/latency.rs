@@ -11,7 +11,7 @@ const FORWARDER: usize = 3;
 fn world_with(count: usize, change: impl Fn(&mut Ring)) -> World {
     let mut world = World::new(count);
     for one in &mut world.nodes {
-        (one.ring.has_bundles, one.store.is_in_memory) = (true, true);
+        (one.ring.has_bundles, one.ring.knows_conflicts, one.store.is_in_memory) = (true, true, true);
         change(&mut one.ring);
     }
     world.wait(300);
@@ -132,6 +132,8 @@ fn sole_proposer() -> Option<usize> {
 fn a_demoted_acceptor_proposes_if_the_quorum_needs_it() {
     assert_eq!(sole_proposer(), Some(0));
     let mut world = world_with(4, |ring| (ring.demoted, ring.down) = (Some(node(0)), [node(2)].into()));
+    assert_eq!(proposer(&mut world), Some(1), "it is still the last choice");
+    world.cuts.insert((1, FORWARDER));
     assert_eq!(proposer(&mut world), Some(0));
 }
 
@@ -156,6 +158,17 @@ fn is_acknowledged_in_one_zone() -> bool {
 #[test]
 fn a_write_waits_for_a_second_zone_that_is_slower_than_a_fallback() {
     assert!(!is_acknowledged_in_one_zone());
+}
+
+#[test]
+fn a_write_waits_for_a_second_zone_whose_link_was_full() {
+    let mut world = zoned(4);
+    let put = set(&mut world, 0);
+    let far = world.packets.iter().position(|packet| packet.to == 2).unwrap();
+    let far = world.packets.remove(far).unwrap();
+    world.handle(0, Event::Unsent { to: node(2), message: &far.bytes });
+    assert!(took_ms(&mut world, put) >= 100);
+    assert!(!world.owned(2, b"k").is_empty(), "the copy was sent again");
 }
 
 #[cfg(feature = "mutations")]

@@ -78,7 +78,8 @@ impl Server {
         let flags = ["--nodes", &nodes, "--base-port", &port, "--cores", &cores].map(OsStr::new);
         let mut command = Command::new(binary);
         command.args(["dev", "--dir"]).arg(directory).args(flags);
-        Self::start(command.args(["--", "--deadline", DEADLINE]))
+        // The nodes share the CPUs, and a demotion would move primaries under the checks.
+        Self::start(command.args(["--", "--deadline", DEADLINE, "--demote-when-slow", "false"]))
     }
 
     /// Starts a process and waits for its line that begins with `ready`.
