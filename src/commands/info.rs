@@ -241,9 +241,14 @@ fn replication(lines: &mut Lines, context: &SessionCommand<'_>) {
         ("exchanges_failed", Metric::ExchangesFailed),
         ("exchange_objects_sent", Metric::ExchangeObjectsSent),
         ("exchange_objects_received", Metric::ExchangeObjectsReceived),
+        ("hedges", Metric::Hedges),
+        ("hedges_denied", Metric::HedgesDenied),
+        ("probations", Metric::Probations),
+        ("demotions", Metric::Demotions),
     ] {
         lines.add(name, node.metrics.sum(metric));
     }
+    lines.add("members_demoted", view.health.demoted.len());
 }
 
 fn cpu(lines: &mut Lines, _: &SessionCommand<'_>) {

@@ -179,13 +179,14 @@ fn a_node_behind_a_slow_link_demotes_itself_and_proposes_no_rounds() {
     let mut round = 0;
     // Another node may be demoted for a while too, because tests share the CPUs.
     wait_until("counters that only the other nodes propose", || {
-        let (is_demoted, rounds) = (figure(1, "demotions") > 0 && figure(0, "members_demoted") == 1, figure(1, "claims"));
+        let (is_demoted, rounds) =
+            (figure(1, "demotions") > 0 && figure(0, "members_demoted") == 1, figure(1, "claims"));
         round += 1;
         let counted = (0..12).filter(|key| client.words(&format!("INCR n{round}-{key}")).error().is_none()).count();
         is_demoted && counted == 12 && figure(1, "claims") == rounds
     });
     assert!(figure(0, "probations") > 0);
-    assert!(cluster.node(2).said().contains("a member is demoted"));
+    wait_until("a log line of another member", || cluster.node(2).said().contains("a member is demoted"));
 }
 
 /// Whoever was away when a FLUSHALL was wanted has it refused; whoever goes just after it brings nothing back.

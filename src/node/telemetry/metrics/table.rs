@@ -169,6 +169,13 @@ metrics! {
     Gauge PartitionsEndangered "partitions_endangered" "Partitions of the cluster that have too few complete replicas that answer; the same for every core";
     Counter DirtyDropped "dirty_dropped" "Pairs known to differ that were left to the regular exchanges";
     Counter Oversized "oversized" "Writes and objects that are too large";
+    Counter Hedges "hedges" "Reads that were also sent to another replica because the first was late";
+    Counter HedgesDenied "hedges_denied" "Late reads that were not hedged because the budget was spent";
+    Counter Probations "probations" "Times that a slow peer was put on probation";
+    Gauge PeersOnProbation "peers_on_probation" "Slow peers that reads and forwarded commands avoid";
+    Counter Demotions "demotions" "Times that this node was demoted because most peers found it slow; counted by core 0";
+    Gauge MembersDemoted "members_demoted" "Members that have demoted themselves; the same for every core";
+    Gauge PeerRoundTripMicroseconds "peer_round_trip_microseconds" "The typical round trip to an idle peer; with zones, at least that to the nearest other zone";
     Gauge LinksOpen "links_open" "Connections to cores of other nodes";
     Gauge LinkQueuedBytes "link_queued_bytes" "Bytes that wait to be sent to other nodes";
     Counter LinkFramesSent "link_frames_sent" "Frames sent to other nodes";
@@ -185,13 +192,6 @@ metrics! {
     Counter Stalls "stalls" "Turns that took more than 100 ms";
     Gauge MembersDown "members_down" "Members that own partitions and that gossip does not hear; the same for every core";
     Gauge MembersFaulty "members_faulty" "Members that gossip hears and whose replicas do not count: unresponsive, refusing writes, damaged or behind; the same for every core";
-    Counter Hedges "hedges" "Reads that were also sent to another replica because the first was late";
-    Counter HedgesDenied "hedges_denied" "Late reads that were not hedged because the budget was spent";
-    Counter Probations "probations" "Times that a slow peer was put on probation";
-    Gauge PeersOnProbation "peers_on_probation" "Slow peers that reads and forwarded commands avoid";
-    Counter Demotions "demotions" "Times that this node was demoted because most peers found it slow; counted by core 0";
-    Gauge MembersDemoted "members_demoted" "Members that have demoted themselves; the same for every core";
-    Gauge PeerRoundTripMicroseconds "peer_round_trip_microseconds" "The median over the peers of their shortest recent round trip";
 }
 
 /// Commands by what they are about.
