@@ -144,6 +144,7 @@ impl<D: Disk> Shard<D> {
     /// Begins an event-loop iteration.
     pub fn begin_turn(&mut self, now: Now) {
         assert!(now.steady_ns >= self.core.now.steady_ns, "the steady clock never goes back");
+        self.time_requests(Duration::ZERO);
         self.core.set_time(now, self.execution.judge_time(now));
         self.core.counts.add(Metric::Turns, 1);
         self.clients.begin_turn();
@@ -239,6 +240,7 @@ impl<D: Disk> Shard<D> {
         session.requester.client.bytes_in += bytes.len() as u64;
         session.requester.client.last_ms = self.core.now.unix_ms;
         session.requester.replies.begin_burst();
+        session.begin_timing(&self.core);
         if session.is_over() {
             return;
         }
@@ -676,6 +678,14 @@ impl<D: Disk> Shard<D> {
     /// Notes whether this core's thread uses nearly all of a CPU.
     pub(crate) fn note_saturated(&mut self, is_saturated: bool) {
         self.core.is_saturated = is_saturated;
+    }
+
+    /// Records the durations of the requests that this iteration, which `took` so long, has answered. Without this call
+    /// they count as answered when the iteration began.
+    #[inline]
+    pub(crate) fn time_requests(&mut self, took: Duration) {
+        let Core { completed, counts, now, .. } = &mut self.core;
+        completed.record(counts, now.steady_ns + took.as_nanos() as u64);
     }
 
     /// Counts an event-loop iteration that took too long.

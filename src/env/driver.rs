@@ -21,6 +21,7 @@ use annulus_object::{Actor, Clock};
 use super::background::{Background, BackgroundDone};
 use super::cpu_share::CpuShare;
 use super::disk::{InFlight, RingDisk, completion};
+use crate::commands::scripts::thread_cpu_time;
 use crate::limits;
 use crate::node::shared::admin_request::Operation;
 use crate::node::shared::control_inbox::ToControl;
@@ -68,6 +69,7 @@ pub struct Driver {
     drain_began: Option<Instant>,
     turn_began: Instant,
     accepts_tried: Instant,
+    busy_published: Instant,
     handovers: Vec<(u16, OwnedFd)>,
     /// Consecutive iterations that ended with more requests waiting.
     gathered_turns: u32,
@@ -106,6 +108,7 @@ impl Driver {
             drain_began: None,
             turn_began: Instant::now(),
             accepts_tried: Instant::now(),
+            busy_published: Instant::now(),
             handovers: Vec::new(),
             gathered_turns: 0,
             spin_credit: 0,
@@ -147,7 +150,7 @@ impl Driver {
             self.shard.end_turn(more_comes);
             self.start_disk()?;
             self.carry_out();
-            self.watch_for_stall();
+            self.time_turn();
             if let Some(is_saturated) = self.cpu_share.sample(self.turn_began) {
                 self.shard.note_saturated(is_saturated);
             }
@@ -468,8 +471,14 @@ impl Driver {
         }
     }
 
-    fn watch_for_stall(&mut self) {
+    /// Updates the request durations and the CPU time, and reports an iteration that took too long.
+    fn time_turn(&mut self) {
         let took = self.turn_began.elapsed();
+        self.shard.time_requests(took);
+        if self.turn_began - self.busy_published >= limits::TICK {
+            self.busy_published = self.turn_began;
+            self.node.metrics.cores()[usize::from(self.core)].publish_busy(thread_cpu_time());
+        }
         if took > limits::STALL {
             self.shard.count_stall();
             let millis = took.as_millis();

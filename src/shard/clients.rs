@@ -13,6 +13,7 @@ pub mod replies;
 pub mod session;
 pub mod sessions;
 mod subscribers;
+pub(crate) mod timing;
 
 #[doc(hidden)]
 pub use crate::compat::in_clients::*;
@@ -157,6 +158,7 @@ impl Clients {
         let Some(says) = replies.fill(slot, |out| write(core, out)) else { return };
         core.counts.add(Metric::CommandErrors, u64::from(says != Says::Done));
         pending_acks.on_reply(replies, says);
+        core.completed.take_from(&mut replies.completed);
         core.begin(session.requester.begin_alone());
         if session.connection.is_none() {
             return self.maybe_forget(core, index);
@@ -195,6 +197,7 @@ impl Clients {
         self.count_input(index);
         let session = self.sessions.get_mut(index);
         session.needed_bytes = needed;
+        session.end_timing(core, blocked);
         if blocked != Blocked::No {
             if blocked == Blocked::Busy && session.blocked != Blocked::Busy {
                 self.busy.push(index);

@@ -25,6 +25,7 @@ use crate::node::telemetry::metrics::{CoreCounts, Family};
 use crate::node::view::cluster_view::ClusterView;
 use crate::node::view::coverage::OwnCoverage;
 use crate::peers::DialRequest;
+use crate::shard::clients::timing::Completed;
 use crate::shard::listeners::Listeners;
 
 /// From this round trip on, the deadline grows by so many round trips.
@@ -159,6 +160,8 @@ pub struct Core {
     pub latency: Latency,
     /// Its slowest commands.
     pub slowlog: SlowLog,
+    /// The requests whose replies became ready in this iteration.
+    pub(crate) completed: Completed,
     stopwatch: SteadyClock,
     /// When the current command began.
     command_started_ns: u64,
@@ -232,6 +235,7 @@ impl Core {
             unpublished: true,
             latency: node.latency[usize::from(number)].clone(),
             slowlog,
+            completed: Completed::default(),
             stopwatch,
             command_started_ns: stopwatch(),
             random: u64::from(number) + 1,

@@ -21,6 +21,7 @@ mod paxos;
 mod pipelines;
 mod random;
 mod support;
+mod timing;
 mod transactions;
 mod two_cores;
 mod wide;

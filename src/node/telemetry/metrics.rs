@@ -10,18 +10,20 @@ mod export;
 mod histogram;
 mod rates;
 pub mod replication;
+mod requests;
 mod table;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub use export::{CONTENT_TYPE, render};
 pub use histogram::{BUCKETS, Histogram, HistogramSnapshot, bucket_of, bucket_upper_us};
 pub use rates::{Counted, Rates};
 pub use replication::{REPLICATION_METRICS, figures};
+use requests::{PublishedDurations, RequestDurations};
 pub use table::{Family, Kind, METRICS, Metric};
 
 /// Number of metrics.
@@ -46,6 +48,9 @@ pub struct CoreMetrics {
     /// The last watchdog beat, in milliseconds since the node started, plus one; 0 for none.
     last_turn: AtomicU64,
     latencies: [Histogram; FAMILY_COUNT],
+    requests: PublishedDurations,
+    /// The CPU time of the core's thread, in microseconds.
+    busy_us: AtomicU64,
     /// The values at the last CONFIG RESETSTAT. INFO subtracts them; exported counters are never reset.
     forgotten: [AtomicU64; METRIC_COUNT],
 }
@@ -55,6 +60,8 @@ pub struct CoreMetrics {
 pub struct CoreCounts {
     values: [u64; METRIC_COUNT],
     latencies: [HistogramSnapshot; FAMILY_COUNT],
+    /// The durations of its clients' requests, from arrival to the ready reply.
+    pub(crate) requests: RequestDurations,
 }
 
 impl NodeMetrics {
@@ -67,7 +74,7 @@ impl NodeMetrics {
 
     /// As if the node had started that long ago.
     #[cfg(test)]
-    pub(crate) fn started_ago(cores: u16, ago: std::time::Duration) -> Arc<Self> {
+    pub(crate) fn started_ago(cores: u16, ago: Duration) -> Arc<Self> {
         let mut metrics = Arc::into_inner(Self::new(cores)).expect("the only one");
         metrics.started = Instant::now().checked_sub(ago).expect("the machine runs for longer");
         Arc::new(metrics)
@@ -137,6 +144,8 @@ impl CoreMetrics {
             values: [const { AtomicU64::new(0) }; METRIC_COUNT],
             last_turn: AtomicU64::new(0),
             latencies: std::array::from_fn(|_| Histogram::new()),
+            requests: PublishedDurations::new(),
+            busy_us: AtomicU64::new(0),
             forgotten: [const { AtomicU64::new(0) }; METRIC_COUNT],
         }
     }
@@ -161,13 +170,23 @@ impl CoreMetrics {
         for (published, own) in self.latencies.iter().zip(&counts.latencies) {
             published.write(own);
         }
+        self.requests.write(&counts.requests);
+    }
+
+    /// Publishes the CPU time of the core's thread. Only the owning core may call this.
+    pub(crate) fn publish_busy(&self, cpu_time: Duration) {
+        self.busy_us.store(u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 }
 
 impl CoreCounts {
     /// Creates zeroed counts.
     pub fn new() -> Self {
-        Self { values: [0; METRIC_COUNT], latencies: [const { HistogramSnapshot::EMPTY }; FAMILY_COUNT] }
+        Self {
+            values: [0; METRIC_COUNT],
+            latencies: [const { HistogramSnapshot::EMPTY }; FAMILY_COUNT],
+            requests: RequestDurations::EMPTY,
+        }
     }
 
     /// Counts `more`.

@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 
+use super::timing::Completed;
 use crate::shard::execution::request::Reply;
 
 /// The slack in the held bytes above which they are compacted.
@@ -38,9 +39,12 @@ impl Says {
 /// A reply's slot, with the position of its held bytes once it is filled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Slot {
-    Missing,
-    /// Missing, and dropped when it comes: the client wants none (`CLIENT REPLY`).
-    Muted,
+    Missing {
+        /// When the request arrived, steady nanoseconds.
+        arrived_ns: u64,
+        /// The reply is dropped when it comes: the client wants none (`CLIENT REPLY`).
+        is_muted: bool,
+    },
     Held {
         start: usize,
         bytes: usize,
@@ -66,6 +70,12 @@ pub struct Replies {
     burst_has_direct: bool,
     /// Bytes of the send in flight.
     sending_bytes: usize,
+    /// When the commands that run now arrived, steady nanoseconds.
+    pub(crate) arrived_ns: u64,
+    /// Replies that were ever deferred.
+    pub(crate) deferred: u64,
+    /// The deferred replies that have come, until the core takes them.
+    pub(crate) completed: Completed,
 }
 
 impl Replies {
@@ -95,9 +105,7 @@ impl Replies {
         let start = target.len();
         if write(slot, target) == Reply::Later {
             target.truncate(start);
-            self.slots.push_back(Slot::Missing);
-            self.outstanding += 1;
-            assert!(self.outstanding <= self.slots.len(), "every reply that is outstanding has its place");
+            self.defer(false);
             return Says::Done;
         }
         let bytes = target.len() - start;
@@ -136,9 +144,16 @@ impl Replies {
         if write(self.next_slot(), &mut unsent) == Reply::Ready {
             return Says::of(&unsent);
         }
-        self.slots.push_back(Slot::Muted);
-        self.outstanding += 1;
+        self.defer(true);
         Says::Done
+    }
+
+    #[inline]
+    fn defer(&mut self, is_muted: bool) {
+        self.slots.push_back(Slot::Missing { arrived_ns: self.arrived_ns, is_muted });
+        self.outstanding += 1;
+        self.deferred += 1;
+        assert!(self.outstanding <= self.slots.len(), "every reply that is outstanding has its place");
     }
 
     /// The number of the next slot.
@@ -158,8 +173,7 @@ impl Replies {
     pub fn fill(&mut self, slot: u32, write: impl FnOnce(&mut Vec<u8>) -> Reply) -> Option<Says> {
         let index = slot.wrapping_sub(self.first_slot) as usize;
         assert!(index < self.slots.len(), "a slot leaves only after it was filled");
-        let is_muted = self.slots[index] == Slot::Muted;
-        assert!(is_muted || self.slots[index] == Slot::Missing, "a slot is filled once");
+        let Slot::Missing { arrived_ns, is_muted } = self.slots[index] else { panic!("a slot is filled once") };
         if index > 0 {
             self.maybe_close_gaps();
         }
@@ -176,6 +190,7 @@ impl Replies {
         let bytes = target.len() - start;
         assert!(self.outstanding > 0, "a slot that is filled was outstanding");
         self.outstanding -= 1;
+        self.completed.add(arrived_ns, 1);
         if index > 0 {
             self.held_bytes += bytes;
             self.slots[index] = Slot::Held { start, bytes };

@@ -11,9 +11,10 @@ use annulus_net::ring::ConnectionId;
 
 use super::pending_acks::{PendingAck, PendingAcks};
 use super::replies::{Replies, Says};
+use super::timing::Arrivals;
 use crate::commands::client_state::{Buffers, ClientState, Listed};
 use crate::limits;
-use crate::shard::core::Lone;
+use crate::shard::core::{Core, Lone};
 use crate::shard::execution::request::{Reply, ReplyTo};
 
 /// Why a session cannot run its next command.
@@ -156,6 +157,10 @@ pub struct Session {
     pub input: Vec<u8>,
     /// Bytes at the start of `input` that were run already. Only a blocked session keeps any.
     pub(crate) input_start: usize,
+    /// When the commands in `input` arrived.
+    pub(crate) arrivals: Arrivals,
+    /// The commands that were answered at once and are counted in the request durations.
+    pub(crate) timed_at_once: u64,
     /// The input's memory, as last counted.
     pub counted_bytes: usize,
     /// The minimum number of bytes that the incomplete command still needs.
@@ -204,6 +209,8 @@ impl Session {
             passing: None,
             input: Vec::new(),
             input_start: 0,
+            arrivals: Arrivals::default(),
+            timed_at_once: 0,
             counted_bytes: 0,
             needed_bytes: 0,
             sending: false,
@@ -227,6 +234,25 @@ impl Session {
     /// Bytes of the input that were not run. The input of a closing session is empty, wherever it had stopped.
     pub(crate) fn unparsed_bytes(&self) -> usize {
         self.input.len().saturating_sub(self.input_start)
+    }
+
+    /// Prepares the timing of the commands that run next.
+    #[inline]
+    pub(crate) fn begin_timing(&mut self, core: &Core) {
+        self.requester.replies.arrived_ns = self.arrivals.first_ns().unwrap_or(core.now.steady_ns);
+    }
+
+    /// Hands the requests that were answered since [`Session::begin_timing`] to the core, and keeps the arrival of
+    /// those that wait. An incomplete command arrives with its last byte.
+    #[inline]
+    pub(crate) fn end_timing(&mut self, core: &mut Core, blocked: Blocked) {
+        let waiting = if blocked == Blocked::No { 0 } else { self.unparsed_bytes() };
+        let Requester { client, replies, .. } = &mut self.requester;
+        self.arrivals.keep(client.bytes_in, waiting, core.now.steady_ns);
+        let at_once = client.commands.saturating_sub(replies.deferred + self.timed_at_once);
+        self.timed_at_once += at_once;
+        core.completed.add(replies.arrived_ns, at_once);
+        core.completed.take_from(&mut replies.completed);
     }
 
     /// Drops the first `consumed` bytes of the input.

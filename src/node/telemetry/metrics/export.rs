@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, text};
@@ -11,7 +12,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use super::histogram::{HistogramSnapshot, bucket_upper_us};
+use super::histogram::bucket_upper_us;
 use super::{Family, Kind, METRICS, NodeMetrics};
 
 /// Content type of [`render`]'s text.
@@ -40,17 +41,50 @@ impl Collector for Exporter {
         let silence: Vec<u64> = self.metrics.silence_ms().collect();
         let help = "Milliseconds since the core's loop last turned";
         encode_cores(&mut encoder, "last_turn_ms", help, Kind::Gauge, &silence)?;
+        self.encode_busy(&mut encoder)?;
+        self.encode_requests(&mut encoder)?;
+        self.encode_commands(&mut encoder)
+    }
+}
+
+impl Exporter {
+    fn encode_busy(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let help = "CPU time of the core's thread, background work included; its rate is the core's utilisation";
+        let mut metric = encoder.encode_descriptor("core_busy_seconds", help, None, MetricType::Counter)?;
+        for (number, core) in self.metrics.cores().iter().enumerate() {
+            let busy = ConstCounter::new(seconds(core.busy_us.load(Ordering::Relaxed)));
+            busy.encode(metric.encode_family(&[("core", number.to_string())])?)?;
+        }
+        Ok(())
+    }
+
+    fn encode_requests(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let help = "Time from a request's arrival to its ready reply, with all waits, by the client's core";
+        let mut metric = encoder.encode_descriptor("request_duration_seconds", help, None, MetricType::Histogram)?;
+        for (number, core) in self.metrics.cores().iter().enumerate() {
+            let durations = core.requests.read();
+            metric.encode_family(&[("core", number.to_string())])?.encode_histogram::<[(&str, &str); 1]>(
+                seconds(durations.sum_us),
+                durations.count(),
+                &buckets(durations.buckets()),
+                None,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn encode_commands(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let name = "command_duration_seconds";
-        let help = "Time from a command's parsing to its reply, by family";
+        let help = "Time for which a command ran on its core, without waits for the disk or other nodes, by family";
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for family in Family::ALL {
             let latency = self.metrics.latency(family);
             let labels = [("family", family.name())];
-            let sum_seconds = latency.sum_us as f64 / 1e6;
+            let counts = latency.counts.iter().enumerate().map(|(bucket, count)| (bucket_upper_us(bucket), *count));
             metric.encode_family(&labels)?.encode_histogram::<[(&str, &str); 1]>(
-                sum_seconds,
+                seconds(latency.sum_us),
                 latency.count(),
-                &buckets(&latency),
+                &buckets(counts),
                 None,
             )?;
         }
@@ -83,7 +117,10 @@ fn encode_cores(
 
 /// Buckets as (upper bound in seconds, observations in it); the encoder accumulates, and writes the largest number as
 /// +Inf.
-fn buckets(snapshot: &HistogramSnapshot) -> Vec<(f64, u64)> {
-    let upper = |bucket| bucket_upper_us(bucket).map_or(f64::MAX, |upper_us| upper_us as f64 / 1e6);
-    snapshot.counts.iter().enumerate().map(|(bucket, count)| (upper(bucket), *count)).collect()
+fn buckets(by_upper_us: impl Iterator<Item = (Option<u64>, u64)>) -> Vec<(f64, u64)> {
+    by_upper_us.map(|(upper_us, count)| (upper_us.map_or(f64::MAX, seconds), count)).collect()
+}
+
+fn seconds(microseconds: u64) -> f64 {
+    microseconds as f64 / 1e6
 }

@@ -70,6 +70,8 @@ fn the_export_is_openmetrics() {
     counts.set(Metric::Keys, u64::MAX);
     counts.command(Family::Read, 3);
     counts.command(Family::Read, u64::MAX / 2);
+    counts.requests.record(4900, 3);
+    metrics.cores()[1].publish_busy(Duration::from_millis(1500));
     metrics.cores()[1].publish(&counts);
     let text = render(&metrics);
     for line in [
@@ -77,6 +79,11 @@ fn the_export_is_openmetrics() {
         "annulus_commands_read_total{core=\"0\"} 0",
         "annulus_commands_read_total{core=\"1\"} 2",
         "annulus_keys{core=\"1\"} 9223372036854775807",
+        "annulus_core_busy_seconds_total{core=\"1\"} 1.5",
+        "annulus_request_duration_seconds_bucket{le=\"0.004096\",core=\"1\"} 0",
+        "annulus_request_duration_seconds_bucket{le=\"0.00512\",core=\"1\"} 3",
+        "annulus_request_duration_seconds_sum{core=\"1\"} 0.0147",
+        "annulus_request_duration_seconds_count{core=\"0\"} 0",
         "# TYPE annulus_command_duration_seconds histogram",
         "annulus_command_duration_seconds_bucket{le=\"0.000004\",family=\"read\"} 1",
         "annulus_command_duration_seconds_bucket{le=\"+Inf\",family=\"read\"} 2",
