@@ -89,6 +89,7 @@ Questions:
   plan CHANGES              the rebalance that several changes would cause: join NODE... leave NODE... weight NODE WEIGHT
   apply NUMBER CHANGES      make the changes of a plan
   hints                     the hints that each core keeps for unreachable nodes
+  hotkeys                   the keys that the node's clients use most, and their rates
   sync [FIRST [LAST]]       anti-entropy: since when replicas are known to be equal, and the repairs
   partitions [FIRST [LAST]] all partitions, one, or some
   merkle [FIRST [LAST]]     the Merkle roots of all partitions, of one, or of some

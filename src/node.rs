@@ -27,6 +27,7 @@ use crate::node::shared::scripts::KnownScripts;
 use crate::node::shared::startup::Startup;
 use crate::node::shared::subscriptions::NodeSubscriptions;
 use crate::node::telemetry::databases::Databases;
+use crate::node::telemetry::hot_keys::FrequentKeys;
 use crate::node::telemetry::latency::Latency;
 use crate::node::telemetry::metrics::NodeMetrics;
 use crate::node::view::bootstrap_progress::BootstrapProgress;
@@ -95,6 +96,8 @@ pub struct Node {
     pub databases: Databases,
     /// Remembers which clients the log has reported for not speaking the Redis protocol.
     pub foreigners: RefusalLog,
+    /// The cores' most frequent keys.
+    pub(crate) frequent_keys: FrequentKeys,
     /// The cores' health reports.
     pub(crate) health: SharedHealth,
     /// Set only on the placeholder that answers clients while the real node loads: the real node's startup status.
@@ -169,6 +172,7 @@ impl Node {
             scripts: Arc::new(KnownScripts::within(config.memory_limit_bytes)),
             databases: Databases::new(map.cores()),
             foreigners: RefusalLog::default(),
+            frequent_keys: FrequentKeys::new(map.cores()),
             health: SharedHealth::new(map.cores()),
             loading: None,
             founding: [AtomicU8::new(0), AtomicU8::new(0)],

@@ -57,6 +57,10 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             Answer::Done
         }
         Command::DynAdminHints => Answer::EveryCore(Gather::Concat),
+        Command::DynAdminHotKeys => {
+            write_hot_keys(context);
+            Answer::Done
+        }
         Command::DynAdminApply
         | Command::DynAdminForget
         | Command::DynAdminJoin
@@ -89,6 +93,24 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             Err(text) => context.refuse(text),
         },
         other => unreachable!("{other:?} is no subcommand of DYN.ADMIN"),
+    }
+}
+
+/// HOTKEYS. A name is escaped here, so that no program prints a user's control characters on an operator's terminal.
+fn write_hot_keys(context: &mut SessionCommand<'_>) {
+    let keys = context.node.frequent_keys.of_node();
+    writer::array_header(context.out, keys.len());
+    for key in keys {
+        Fields::new(context.client.protocol)
+            .text("key", key.name.prefix.escape_ascii())
+            .number("key_bytes", key.name.bytes as u64)
+            .number("database", key.name.database.number().into())
+            .number("core", key.core.into())
+            .number("per_second", key.per_second)
+            .number("error_per_second", key.error_per_second)
+            .number("percent_of_core", key.percent)
+            .flag("hot", key.is_hot)
+            .write(context.out);
     }
 }
 

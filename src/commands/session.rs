@@ -146,6 +146,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminMerkle
         | Command::DynAdminCompaction
         | Command::DynAdminHints
+        | Command::DynAdminHotKeys
         | Command::DynAdminApply
         | Command::DynAdminForget
         | Command::DynAdminJoin

@@ -3,6 +3,7 @@
 pub mod control_counts;
 pub mod core_facts;
 pub mod databases;
+pub(crate) mod hot_keys;
 pub mod http;
 pub mod latency;
 pub mod logging;

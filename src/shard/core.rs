@@ -20,6 +20,7 @@ use crate::node::core_map::CoreMap;
 use crate::node::files::snapshot::Task;
 use crate::node::shared::admin_request::Operation;
 use crate::node::shared::control_inbox::ToControl;
+use crate::node::telemetry::hot_keys::HotKeys;
 use crate::node::telemetry::latency::{COMMANDS_MAX, Latency};
 use crate::node::telemetry::metrics::{CoreCounts, Family};
 use crate::node::view::cluster_view::ClusterView;
@@ -160,6 +161,8 @@ pub struct Core {
     pub latency: Latency,
     /// Its slowest commands.
     pub slowlog: SlowLog,
+    /// Its most frequent keys.
+    pub(crate) hot_keys: HotKeys,
     /// The requests whose replies became ready in this iteration.
     pub(crate) completed: Completed,
     stopwatch: SteadyClock,
@@ -235,6 +238,7 @@ impl Core {
             unpublished: true,
             latency: node.latency[usize::from(number)].clone(),
             slowlog,
+            hot_keys: HotKeys::default(),
             completed: Completed::default(),
             stopwatch,
             command_started_ns: stopwatch(),

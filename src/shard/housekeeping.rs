@@ -68,6 +68,7 @@ impl<D: Disk> Shard<D> {
                 self.core.node.metrics.look();
             }
             self.look_at_skews();
+            self.publish_hot_keys();
         }
     }
 
@@ -97,6 +98,12 @@ impl<D: Disk> Shard<D> {
         let view = &self.core.cluster.view;
         let farthest_ms = self.core.node.skews.farthest_ms(|node| view.member(node).is_some());
         self.core.counts.set(Metric::ClockSkewMilliseconds, farthest_ms);
+    }
+
+    fn publish_hot_keys(&mut self) {
+        let core = &mut self.core;
+        core.node.frequent_keys.note(core.number, core.hot_keys.end_second(core.number));
+        core.counts.set(Metric::HotKeys, core.hot_keys.hot_count() as u64);
     }
 
     fn start_drain(&mut self) {

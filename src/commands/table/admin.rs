@@ -30,6 +30,10 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdminHints, Session, "", "O(N) for N nodes and cores",
             "Returns the hints that each core keeps for unreachable nodes.")
         .tips(FIGURES);
+    "dyn.admin|hotkeys" 2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminHotKeys, Session, "", "O(N) for N cores",
+            "Returns the keys that this node's clients use most, with their estimated rates.")
+        .tips(FIGURES);
     "dyn.admin|join" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminJoin, Session, "[node]", "O(N) for N partitions",
             "Bootstraps a node into the ring: this one, or the one with that id or address.");

@@ -57,6 +57,10 @@ impl<D: Disk> Execution<D> {
     ) -> Reply {
         // Two cores that assign dots for one partition could give the same dot to two writes.
         assert_eq!(core.map.core_of(request.partition), core.number, "one core runs the commands of a partition");
+        if core.hot_keys.is_sample_due() {
+            let (key, random) = (request.the_key(), core.next_random());
+            core.hot_keys.sample(key.hash, key.bytes, random);
+        }
         match self.start(core, request, Position::Last, None, to, out) {
             Ok(reply) => reply,
             Err(Blocked::Behind) if self.has_room_to_wait() => {

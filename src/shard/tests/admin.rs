@@ -106,3 +106,24 @@ fn what_cannot_be_meant_is_refused() {
     cluster.expect(stranger, "DYN.ADMIN STATUS", &["-NOAUTH Authentication required.|"]);
     assert!(cluster.ask(stranger, "AUTH secret; DYN.ADMIN STATUS")[1].starts_with("*8|$4|node|"));
 }
+
+#[test]
+fn hot_keys_of_all_cores_are_listed_by_rate_with_escaped_and_shortened_names() {
+    let mut cluster = Cluster::new(2, 1 << 20);
+    let client = cluster.connect(0);
+    cluster.expect(client, "DYN.ADMIN HOTKEYS", &["*0|"]);
+    let (short, long) = (key_of(0, 0), format!("\x1b{{{}}}{}", key_of(1, 0), "x".repeat(200)));
+    cluster.ask(client, &format!("GET {short};").repeat(1000));
+    cluster.ask(client, &format!("SELECT 3;{}", format!("GET {long};").repeat(3000)));
+    let mut after_a_second = || {
+        cluster.now.steady_ns += 1_000_000_000;
+        cluster.settle();
+        cluster.ask(client, "DYN.ADMIN HOTKEYS").remove(0)
+    };
+    let reply = after_a_second();
+    assert_eq!(values(&reply, "key"), [format!("\\x1b{}", &long[1..128]), short.clone()]);
+    assert_eq!(values(&reply, "key_bytes"), [long.len(), short.len()].map(|bytes| format!(":{bytes}")));
+    assert_eq!((values(&reply, "database"), values(&reply, "core")), (vec![":3", ":0"], vec![":1", ":0"]));
+    assert_eq!((values(&reply, "percent_of_core"), values(&reply, "hot")), (vec![":100"; 2], vec![":1"; 2]));
+    assert_eq!((0..8).map(|_| after_a_second()).last().unwrap(), "*0|");
+}

@@ -188,6 +188,7 @@ metrics! {
     Counter LinkMessagesDropped "link_messages_dropped" "Messages given up because too much waited for their node";
     Gauge ClockSkewMilliseconds "clock_skew_milliseconds" "By how much the clock of any member was off at most, when it connected; the same for every core";
     Gauge HintsKept "hints_kept" "Keys that are kept for nodes that did not answer";
+    Gauge HotKeys "hot_keys" "Keys that each get at least 5 % of the commands on the core's keys";
     Counter Turns "turns" "Turns of the core's loop";
     Counter Stalls "stalls" "Turns that took more than 100 ms";
     Gauge MembersDown "members_down" "Members that own partitions and that gossip does not hear; the same for every core";
