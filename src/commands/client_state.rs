@@ -40,6 +40,8 @@ pub struct ClientState {
     pub on_core_port: bool,
     /// When it was last sent MOVED, in Unix milliseconds.
     pub last_moved_ms: u64,
+    /// `READONLY`: it may read at any replica without MOVED.
+    pub(crate) reads_at_replicas: bool,
     /// RESP2 or RESP3.
     pub protocol: Protocol,
     /// `SELECT`.
@@ -97,6 +99,7 @@ impl ClientState {
             local,
             on_core_port: false,
             last_moved_ms: 0,
+            reads_at_replicas: false,
             protocol: Protocol::Resp2,
             database: Database::ZERO,
             consistency: Consistency::default(),

@@ -57,6 +57,7 @@ pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
     client.database = Database::ZERO;
     client.consistency = Consistency::default();
     client.order = None;
+    client.reads_at_replicas = false;
     client.authenticated = context.runtime.requirepass.is_none();
     client.astray = Astray::default();
     client.transaction = None;

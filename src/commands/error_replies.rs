@@ -47,7 +47,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply {
         begins: "MOVED",
-        why: "you are on a core's port, and the core does not own the key",
+        why: "you are on a core's port, and the core is not the key's primary",
         remedy: "use a cluster client, or the base port",
     },
     ErrorReply {

@@ -172,7 +172,11 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
 fn reply(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
     match command {
         Command::Echo => writer::bulk(context.out, args[1]),
-        Command::ReadOnly | Command::ReadWrite | Command::Asking => ok(context.out),
+        Command::ReadOnly | Command::ReadWrite => {
+            context.client.reads_at_replicas = command == Command::ReadOnly;
+            ok(context.out);
+        }
+        Command::Asking => ok(context.out),
         Command::ClientId => client::id(context),
         Command::ClientGetName => client::get_name(context),
         Command::ClientSetName => client::set_name(context, args),

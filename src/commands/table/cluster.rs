@@ -12,10 +12,10 @@ pub(super) static ROWS: &[Row] = rows! { Cluster:
         => served(Cluster, Session, "", "Depends on the subcommand.", "A container for Redis Cluster commands.")
         .container(CLUSTER);
     "readonly" 1 () [LOADING STALE FAST] "3.0.0"
-        => served(ReadOnly, Session, "", "O(1)", "Accepted; every node reads for every client.")
+        => served(ReadOnly, Session, "", "O(1)", "Lets the connection read at any replica of a key without MOVED.")
         .categories_instead(CONNECTION);
     "readwrite" 1 () [LOADING STALE FAST] "3.0.0"
-        => served(ReadWrite, Session, "", "O(1)", "Accepted; undoes READONLY.")
+        => served(ReadWrite, Session, "", "O(1)", "Undoes READONLY.")
         .categories_instead(CONNECTION);
     "asking" 1 () [FAST] "3.0.0"
         => served(Asking, Session, "", "O(1)", "Accepted; no slot is ever half moved.")

@@ -114,7 +114,7 @@ impl<D: Disk> Dispatch<'_, D> {
         match row.route {
             Route::OneKey => match known.key {
                 // A SELECT may have run since the look-ahead.
-                Some(key) if self.requester.client.database == Database::ZERO && !self.may_move(key.partition) => {
+                Some(key) if self.requester.client.database == Database::ZERO && !self.may_move(row, key.partition) => {
                     self.run_here(row, key, args);
                 }
                 _ => self.route_key(row, args, known.raw),
@@ -186,7 +186,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let slot = slot::of_key(key);
         let partition = slot::partition(slot, self.core.map.partitions());
-        if self.may_move(partition) {
+        if self.may_move(row, partition) {
             let (core, client) = (&mut *self.core, &mut self.requester.client);
             if let Some(target) = topology::advice(&core.cluster.view, &core.node, client.local, slot, core.number) {
                 client.last_moved_ms = core.now.unix_ms;
@@ -227,14 +227,19 @@ impl<D: Disk> Dispatch<'_, D> {
         }
     }
 
-    /// Whether the client may get a MOVED redirect: it came to the wrong core for the partition, and had none recently.
+    /// Whether the client may get a MOVED redirect: this core is not the partition's primary, and the client had none
+    /// recently. Replicas redirect too, or a client would never return to a primary that has recovered.
     #[inline]
-    fn may_move(&self, partition: u16) -> bool {
+    fn may_move(&self, row: &Row, partition: u16) -> bool {
         let (core, client) = (&*self.core, &self.requester.client);
         client.on_core_port
             && core.node.announces_cores()
             && core.now.unix_ms.saturating_sub(client.last_moved_ms) >= limits::MOVED_EVERY_MS
-            && !topology::is_owner(&core.cluster.view, &core.map, partition, core.number)
+            && match &core.cluster.coverage {
+                Some(coverage) if coverage.covers(partition) => false,
+                Some(_) if !client.reads_at_replicas || !row.has(flag::READONLY) => true,
+                _ => !topology::is_owner(&core.cluster.view, &core.map, partition, core.number),
+            }
     }
 
     /// The key of a single-key command, if this core owns it and stores it without a prefix.

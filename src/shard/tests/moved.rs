@@ -39,15 +39,28 @@ fn a_client_at_a_node_that_does_not_own_its_key_is_told_once_a_second() {
 }
 
 #[test]
-fn a_client_at_any_owner_is_right() {
+fn a_replica_redirects_to_the_primary_except_for_reads_after_readonly() {
     let mut fleet = Fleet::new(4, 2);
-    for node in 0..4 {
-        let (key, slot, _) = key(&fleet, node, true);
-        let core = usize::from(fleet.nodes[node].node.map.core_of(slot::partition(slot, 1024)));
-        let right = (node, fleet.connect_to_core(node, core));
-        assert_eq!(fleet.ask(right, &format!("SET {key} v; GET {key}")), ["+OK|", &bulk("v")]);
-        let wrong = (node, fleet.connect_to_core(node, 1 - core));
-        let said = fleet.ask(wrong, &format!("GET {key}; GET {key}"));
-        assert!(said[0].starts_with(&format!("-MOVED {slot} ")) && said[1] == bulk("v"), "{said:?}");
+    let (key, slot, primary) = key(&fleet, 0, true);
+    let partition = slot::partition(slot, 1024);
+    let view = fleet.nodes[0].node.view.get();
+    let [first, second] = [0, 1].map(|rank| view.routes.owners(partition)[rank].raw() as usize - 1);
+    let core = usize::from(fleet.nodes[0].node.map.core_of(partition));
+    let (moved, value) = (format!("-MOVED {slot} {primary}|"), bulk("v"));
+    let mut last_reply = |node, core, commands: &str| {
+        let at = (node, fleet.connect_to_core(node, core));
+        fleet.ask(at, &commands.replace("KEY", &key)).pop().unwrap()
+    };
+    assert_eq!(last_reply(first, core, "SET KEY v"), "+OK|");
+    for (commands, expected) in [
+        ("GET KEY", &moved),
+        ("GET KEY; GET KEY", &value),
+        ("READONLY; GET KEY", &value),
+        ("READONLY; SET KEY v", &moved),
+        ("READONLY; READWRITE; GET KEY", &moved),
+        ("READONLY; RESET; GET KEY", &moved),
+    ] {
+        assert_eq!(&last_reply(second, core, commands), expected, "{commands}");
     }
+    assert!(last_reply(first, 1 - core, "READONLY; GET KEY").starts_with(&format!("-MOVED {slot} ")));
 }

@@ -37,18 +37,18 @@ pub(super) fn host_of(member: &MemberView, announced: &Announced) -> Option<Stri
     told.or_else(|| address.map(|ip| ip.to_string()))
 }
 
-/// Whether a core of this node has a replica of a partition, and so serves its keys without MOVED. `map` is this
+/// Whether a core of this node has a replica of a partition, and so serves its reads after READONLY. `map` is this
 /// node's.
 pub fn is_owner(view: &ClusterView, map: &CoreMap, partition: PartitionId, core: u16) -> bool {
     map.core_of(partition) == core && view.routes.owners(partition).contains(&view.own)
 }
 
-/// The MOVED target for a slot, as `HOST:PORT`. `None` if this core is the right one, or cores are not announced.
+/// The MOVED target for a slot, as `HOST:PORT`. `None` if this core is the primary, or cores are not announced.
 /// `local` is the address that the client connected to.
 pub fn advice(view: &ClusterView, node: &Node, local: SocketAddr, slot: u16, core: u16) -> Option<String> {
     let partitions = node.map.partitions();
     let partition = slot::partition(slot, partitions);
-    if node.config.announce != Announce::Core || is_owner(view, &node.map, partition, core) {
+    if node.config.announce != Announce::Core {
         return None;
     }
     let target = first_up_core(view, &node.map, partition);

@@ -277,9 +277,9 @@ fn advice_is_to_go_to_a_core_that_owns_the_slot() {
     for slot in (0..SLOTS).step_by(16) {
         for core in 0..2 {
             let told = advice(&three, &node, local, slot, core);
-            assert_eq!(told.is_none(), is_owner(&three, &node.map, slot / 16, core) || told.is_none());
-            let Some(told) = told else { continue };
             let PeerCore { node: target, core: target_core } = coverage::first_up_core(&three, &node.map, slot / 16);
+            assert_eq!(told.is_none(), (target.raw(), target_core) == (1, core));
+            let Some(told) = told else { continue };
             let host = if target.raw() == 1 { REACHED } else { "10.0.0.2" };
             assert_eq!(told, format!("{host}:{}", 7380 + target_core));
             elsewhere += u32::from(target.raw() == 2);
