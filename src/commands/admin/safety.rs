@@ -99,6 +99,8 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
     };
     let faults = view.health.faults.iter().take(NAMES_MAX);
     lines.extend(faults.map(|(node, fault)| format!("{} {}.", name_of(view, *node), fault.predicate())));
+    let slow = view.active().filter(|member| member.is_up && view.routes.is_demoted(member.node)).take(NAMES_MAX);
+    lines.extend(slow.map(|member| format!("{} is slow: requests avoid it.", name_of(view, member.node))));
     lines.extend(not_restored(view));
     if thin > 0 {
         lines.extend(what_helps(view));

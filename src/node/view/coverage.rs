@@ -1,9 +1,9 @@
 //! Picks one core of the cluster to cover each partition: for SCAN, KEYS, DBSIZE and RANDOMKEY, and as the primary that
 //! is announced to cluster clients.
 //!
-//! The covering node is the first reachable replica, or else the first reachable fallback node. An announced endpoint
-//! covers only the partitions of which it is primary, so that clients can query every endpoint and add up the results.
-//! Any other port covers the whole cluster: see [`Extent`].
+//! The covering node is the first reachable replica, with demoted ones last, or else the first reachable fallback node.
+//! An announced endpoint covers only the partitions of which it is primary, so that clients can query every endpoint
+//! and add up the results. Any other port covers the whole cluster: see [`Extent`].
 //!
 //! SCAN visits partitions in numerical order, whichever core covers them at the time, so a rebalance cannot make it
 //! skip one. Consecutive partitions are usually on different nodes; [`BaseScan`] follows a limited number of such hops
@@ -61,7 +61,10 @@ pub fn reachable(member: &MemberView, partitions: u32) -> Option<&Announced> {
 
 /// The node that covers a partition. This node always counts as reachable, whatever the view says.
 pub fn first_up(view: &ClusterView, partitions: u32, partition: PartitionId) -> NodeId {
-    let mut candidates = view.routes.owners(partition).iter().chain(view.routes.fallbacks(partition)).copied();
+    let owners = view.routes.owners(partition);
+    let fast = owners.iter().filter(|owner| !view.routes.is_demoted(**owner));
+    // A demoted replica precedes the fallbacks, which lack the data.
+    let mut candidates = fast.chain(owners).chain(view.routes.fallbacks(partition)).copied();
     candidates.find(|node| answers(view, partitions, *node)).unwrap_or(view.own)
 }
 

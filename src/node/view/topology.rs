@@ -6,8 +6,10 @@
 //!              └─▶ advice: one slot's primary, for MOVED
 //! ```
 //!
-//! A slot's primary is its first reachable replica, so that clients move away from a failed node. The others are
-//! announced as its replicas. A [`Topology`] depends only on the view, so nodes with the same view report the same one.
+//! A slot's primary is its first reachable replica that is not demoted, so that clients leave a failed or slow node.
+//! The others are announced as its replicas.
+//!
+//! A [`Topology`] depends only on the view, so nodes with the same view report the same one.
 //! The exceptions are `myself`, and the host of a node that announces none: that node reports the host by which the
 //! client reached it, and other nodes report its address.
 //!

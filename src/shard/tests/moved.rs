@@ -64,3 +64,36 @@ fn a_replica_redirects_to_the_primary_except_for_reads_after_readonly() {
     }
     assert!(last_reply(first, 1 - core, "READONLY; GET KEY").starts_with(&format!("-MOVED {slot} ")));
 }
+
+#[test]
+fn a_demoted_node_is_no_primary_and_every_key_is_still_counted_once() {
+    let mut fleet = Fleet::new(3, 1);
+    let base = (0, fleet.nodes[0].connect(0));
+    fleet.ask(base, &(0..60).map(|number| format!("SET key:{number} v;")).collect::<String>());
+    let look = |fleet: &mut Fleet, command: &str| {
+        [0, 1, 2].map(|node| {
+            let at = (node, fleet.connect_to_core(node, 0));
+            fleet.ask(at, command).remove(0)
+        })
+    };
+    let (key, slot, _) = key(&fleet, 0, true);
+    let (get, before) = (format!("GET {key}"), look(&mut fleet, "CLUSTER SLOTS"));
+    let primary = |fleet: &mut Fleet| {
+        let replies = look(fleet, &get);
+        assert_eq!(replies.iter().filter(|reply| reply.starts_with(&format!("-MOVED {slot} "))).count(), 2);
+        replies.iter().position(|reply| *reply == bulk("v")).unwrap()
+    };
+    let first = primary(&mut fleet);
+    fleet.demoted = Some(first);
+    fleet.publish();
+    assert_ne!(primary(&mut fleet), first);
+    assert!(look(&mut fleet, "CLUSTER SLOTS").iter().zip(&before).all(|(now, before)| now != before));
+    let sizes = look(&mut fleet, "DBSIZE").map(|size| size.trim_matches([':', '|']).parse::<u32>().unwrap());
+    assert_eq!((sizes[first], sizes.iter().sum::<u32>()), (0, 60));
+    assert_eq!(fleet.ask(base, "DBSIZE"), [":60|"]);
+    let status = fleet.ask(base, "DYN.ADMIN STATUS; DYN.ADMIN MEMBERS");
+    assert!(status.iter().all(|reply| reply.matches("|slow|:1|").count() == 1), "{status:?}");
+    fleet.demoted = None;
+    fleet.publish();
+    assert_eq!((primary(&mut fleet), look(&mut fleet, "CLUSTER SLOTS")), (first, before));
+}

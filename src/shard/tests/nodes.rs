@@ -35,6 +35,8 @@ pub(super) struct Fleet {
     pub(super) silent: BTreeSet<usize>,
     /// A node that speaks the version before databases.
     pub(super) old: Option<usize>,
+    /// A node that has demoted itself.
+    pub(super) demoted: Option<usize>,
     views: u64,
 }
 
@@ -67,6 +69,7 @@ impl Fleet {
             cut: BTreeSet::new(),
             silent: BTreeSet::new(),
             old: None,
+            demoted: None,
             views: 1,
         };
         fleet.publish();
@@ -102,7 +105,8 @@ impl Fleet {
         for (at, cluster) in self.nodes.iter().enumerate() {
             let reaches = |other: &usize| *other == at || !self.cut.contains(other) && !self.cut.contains(&at);
             let up: BTreeSet<NodeId> = (0..self.nodes.len()).filter(reaches).map(node_id).collect();
-            let routes = Arc::new(RouteTable::new(node_id(at), &ring, &up));
+            let demoted = self.demoted.map(node_id);
+            let routes = Arc::new(RouteTable::new(node_id(at), &ring, &up).with_demoted(demoted.as_slice()));
             cluster.node.view.publish(ClusterView::of(self.views, node_id(at), &map, routes, &ring, |_| None));
         }
     }
