@@ -93,6 +93,8 @@ pub const NEW_KEYS_MAX: usize = 10_000;
 pub(crate) const QUEUED_COMMAND_BYTES_MAX: usize = 64 << 20;
 /// Milliseconds without a reachable quorum after which a node closes the connections of Sentinel clients.
 pub(crate) const CUT_OFF_GRACE_MS: u64 = 1_000;
+/// Milliseconds between two referrals of one Sentinel client to the same master.
+pub(crate) const REFERRAL_EVERY_MS: u64 = 1_000;
 /// The read-your-writes window: for this long after a connection's write, its reads that miss the write fail. Later the
 /// write may be gone legitimately: another client deleted it, and the tombstone was purged.
 pub(crate) const OWN_WRITE_CHECKED: Duration = Duration::from_secs(60);

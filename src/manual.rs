@@ -56,7 +56,9 @@ pub static PAGES: &[Page] = pages! {
          snitch, speculative retry, round trip";
     "clients" "How do I use it from Django, or with another framework or client library?"
         "django, python, javascript, nodejs, java, go, php, ruby, rust, rails, laravel, spring, library, \
-         framework, sentinel";
+         framework";
+    "sentinel" "Which node does a client in Sentinel mode use, and when does that change?"
+        "master, switch-master";
     "consistency" "What does `OK` guarantee? Two clients wrote at once: what do I read?"
         "sibling, conflict, concurrent, two clients, at once, quorum, context, stale, clock, durability, \
          durable, strict quorum, linearizable, linearizability, network partition, split brain";

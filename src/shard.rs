@@ -37,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::control_message::referral;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::data_plane::event::Event;
 use annulus_engine::{Completion, Disk, Engine, Work, WorkDone};
@@ -179,6 +180,7 @@ impl<D: Disk> Shard<D> {
                 }
             }
         }
+        self.clients.tell_of_new_masters(&mut self.core, &before.view);
         for member in before.view.members.iter().filter(|member| member.role != Role::Removed) {
             let now = view.member(member.node);
             if now.is_none() && member.is_up {
@@ -520,7 +522,10 @@ impl<D: Disk> Shard<D> {
         let Self { core, execution, links, gathered, .. } = self;
         links.peers.on_received(connection, bytes, core.now_us(), &mut |peer, channel, bytes| match channel {
             Channel::Data => gathered.push(core, execution, peer.node, bytes),
-            Channel::Control => core.tell_control(ToControl::Message { from: peer.node, bytes: bytes.to_vec() }),
+            Channel::Control => match referral(bytes) {
+                Some(host) => core.node.health.note_sentinel_client(host),
+                None => core.tell_control(ToControl::Message { from: peer.node, bytes: bytes.to_vec() }),
+            },
             Channel::Command | Channel::Reply => later.push((peer, channel, bytes.to_vec())),
         });
         gathered.tell(core, execution);

@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 
+use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::Protocol;
 use annulus_object::Database;
 
@@ -40,6 +41,8 @@ pub struct ClientState {
     pub on_core_port: bool,
     /// When it was last sent MOVED, in Unix milliseconds.
     pub last_moved_ms: u64,
+    /// The master that was last told of this Sentinel client, and when, in Unix milliseconds.
+    pub(crate) last_referral: Option<(NodeId, u64)>,
     /// `READONLY`: it may read at any replica without MOVED.
     pub(crate) reads_at_replicas: bool,
     /// RESP2 or RESP3.
@@ -99,6 +102,7 @@ impl ClientState {
             local,
             on_core_port: false,
             last_moved_ms: 0,
+            last_referral: None,
             reads_at_replicas: false,
             protocol: Protocol::Resp2,
             database: Database::ZERO,

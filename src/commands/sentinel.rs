@@ -1,23 +1,32 @@
 //! SENTINEL: emulates Redis Sentinel, so that clients without cluster support find a live node.
 //!
-//! Redis Sentinel tells clients the current master. Here every node accepts every command, so each node names itself.
-//! When it dies, its clients ask the next node in their list, which names itself. A joining or leaving node names
-//! another one. A node that cannot serve names none, so that the client asks the next. It also closes the connections
-//! of hosts that have asked it before (`clients::close_idle`), as Redis Sentinel kills the clients of a demoted master.
+//! Redis Sentinel tells clients the current master. Here every node accepts every command, so each client gets its own
+//! master, by rendezvous hashing of its IP address (Thaler and Ravishankar, 1998). The answer changes only when that
+//! node is lost or demoted, or a node with a higher score appears: redis-py drops its connections on every change.
 //!
-//! Some clients (Jedis, Lettuce) ask only once, and then wait for a `+switch-master` message. Every surviving node
-//! publishes one when another node is lost.
+//! A node that cannot serve names none, so that the client asks the next. It also closes the connections of the hosts
+//! of Sentinel clients (`clients::close_idle`), as Redis Sentinel kills the clients of a former master. It knows these
+//! hosts because they have asked it, or because the node that they asked has sent it a referral.
+//!
+//! Some clients (Jedis, Lettuce) ask only once, and then wait for a `+switch-master` message.
 //!
 //! Invariant: clients are sent only to nodes that are known to be reachable.
 
-use std::net::SocketAddr;
+use std::cmp::Reverse;
+use std::hash::Hasher;
+use std::net::{IpAddr, SocketAddr};
 
+use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Role;
+use annulus_cluster::placement::route::Routes;
 use annulus_net::resp::{Protocol, writer};
+use siphasher::sip::SipHasher13;
 
 use super::Args;
+use super::client_state::ClientState;
 use super::session::SessionCommand;
 use super::table::Command;
+use crate::config::runtime::SentinelMaster;
 use crate::node::Node;
 use crate::node::view::cluster_view::{ClusterView, MemberView};
 use crate::node::view::topology;
@@ -39,16 +48,15 @@ struct Instance {
 pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
     let (node, protocol) = (context.node, context.client.protocol);
     let view = node.view.get();
-    let mut living: Vec<Instance> =
-        living(&view).filter_map(|member| instance(node, &view, member, context.client.local)).collect();
-    if living.is_empty() || view.cannot_serve().is_some() {
+    let local = context.client.local;
+    let describe = |member: &MemberView| instance(node, &view, member, local);
+    let chosen = master(&view, context.runtime.sentinel_master, context.client.peer.ip());
+    let Some((chosen, master)) = chosen.and_then(|member| Some((member.node, describe(member)?))) else {
         return write_no_master(command, context, args, &view);
-    }
-    if matches!(command, Command::SentinelGetMasterAddrByName | Command::SentinelMaster | Command::SentinelMasters) {
-        node.health.note_sentinel_client(context.client.peer.ip());
-    }
+    };
+    let all_but = |except| living(&view).filter(|member| member.node != except).filter_map(describe).collect();
+    let others: Vec<Instance> = all_but(chosen);
     let out = &mut *context.out;
-    let (master, others) = (living.remove(0), living);
     // Every master name means this cluster.
     let asked = args.get(2).map(|name| String::from_utf8_lossy(name).into_owned()).unwrap_or_default();
     match command {
@@ -64,8 +72,8 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
             names.into_iter().for_each(|name| write_master(out, protocol, (&master, name), others.len()));
         }
         Command::SentinelReplicas | Command::SentinelSlaves => write_others(out, protocol, &others, "slave"),
-        Command::SentinelSentinels => write_others(out, protocol, &others, "sentinel"),
-        Command::SentinelMyId => writer::bulk(out, master.id.as_bytes()),
+        Command::SentinelSentinels => write_others(out, protocol, &all_but(view.own), "sentinel"),
+        Command::SentinelMyId => writer::bulk(out, topology::core_id(&node.cluster_id, view.own.raw(), 0).as_bytes()),
         Command::SentinelCkQuorum => {
             let count = 1 + others.len();
             let text = format!("OK {count} usable Sentinels. Quorum and failover authorization can be reached");
@@ -105,16 +113,67 @@ fn write_no_master(command: Command, context: &mut SessionCommand<'_>, args: Arg
     }
 }
 
-/// The `+switch-master` messages about a lost member, for a client connected to `local`: one per master name, with the
-/// old and the new address. There are none unless a majority is reachable, because this node may be the partitioned
-/// one.
+/// The master of the clients on a host; `None` if this node cannot serve, or knows no node that does.
+pub(crate) fn master(view: &ClusterView, preferred: SentinelMaster, host: IpAddr) -> Option<&MemberView> {
+    let own_zone = view.member(view.own).map(|own| own.zone);
+    let rank = |member: &&MemberView| {
+        let is_own = preferred == SentinelMaster::Own && member.node == view.own;
+        let is_far = preferred != SentinelMaster::Any && Some(member.zone) != own_zone;
+        (!is_own, view.routes.is_demoted(member.node), is_far, Reverse(score(member.node, host)))
+    };
+    living(view).min_by_key(rank).filter(|_| view.cannot_serve().is_none())
+}
+
+/// The rendezvous score of a node for a host. It is the same on all nodes.
+fn score(node: NodeId, host: IpAddr) -> u64 {
+    let address = match host {
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
+    };
+    let mut hasher = SipHasher13::new_with_keys(node.raw(), 0);
+    hasher.write(&address.octets());
+    hasher.finish()
+}
+
+/// Whether a client may have another master in one view than in the other.
+pub(crate) fn may_switch(before: &ClusterView, view: &ClusterView) -> bool {
+    let candidates = |view: &ClusterView| -> Vec<_> {
+        living(view).map(|member| (member.node, member.zone, view.routes.is_demoted(member.node))).collect()
+    };
+    candidates(before) != candidates(view)
+}
+
+/// The `+switch-master` messages that send a client from the member `old` to its master.
+pub(crate) fn switched_from(
+    node: &Node,
+    view: &ClusterView,
+    preferred: SentinelMaster,
+    old: &MemberView,
+    client: &ClientState,
+) -> Vec<String> {
+    switch_messages(node, view, old, master(view, preferred, client.peer.ip()), client.local)
+}
+
+/// The `+switch-master` messages about a lost member under `sentinel-master = "self"`, for a client connected to
+/// `local`.
 pub fn switched(node: &Node, view: &ClusterView, lost: &MemberView, local: SocketAddr) -> Vec<String> {
+    switch_messages(node, view, lost, master(view, SentinelMaster::Own, local.ip()), local)
+}
+
+/// One message per master name, with the old and the new address. There are none unless a majority is reachable,
+/// because this node may be the partitioned one.
+fn switch_messages(
+    node: &Node,
+    view: &ClusterView,
+    old: &MemberView,
+    new: Option<&MemberView>,
+    local: SocketAddr,
+) -> Vec<String> {
     let answering = view.active().filter(|member| member.is_up).count();
-    let before = instance(node, view, lost, local);
-    let now = living(view).find_map(|member| instance(node, view, member, local));
-    match (before, now) {
-        (Some(before), Some(now)) if 2 * answering > view.active().count() => {
-            let text = |name| format!("{name} {} {} {} {}", before.host, before.port, now.host, now.port);
+    let new = new.filter(|new| new.node != old.node).and_then(|new| instance(node, view, new, local));
+    match (instance(node, view, old, local), new) {
+        (Some(old), Some(new)) if 2 * answering > view.active().count() => {
+            let text = |name| format!("{name} {} {} {} {}", old.host, old.port, new.host, new.port);
             names(node).into_iter().map(text).collect()
         }
         _ => Vec::new(),
@@ -133,14 +192,12 @@ fn instance(node: &Node, view: &ClusterView, member: &MemberView, local: SocketA
     Some(Instance { host, port, id: topology::core_id(&node.cluster_id, member.node.raw(), 0) })
 }
 
-/// The reachable serving members, in node id order from this node on, wrapping around. So non-serving nodes do not all
-/// name the same master.
+/// The reachable serving members whose address for clients is known.
 fn living(view: &ClusterView) -> impl Iterator<Item = &MemberView> {
-    let behind = view.members.partition_point(|member| member.node < view.own);
-    let (before, from_own) = view.members.split_at(behind);
     let owns = |member: &MemberView| member.role == Role::Active || (view.is_alone() && view.has_owners());
-    let serves = move |member: &&MemberView| member.is_up && view.health.answers(member.node) && owns(member);
-    from_own.iter().chain(before).filter(serves)
+    let has_address = |member: &MemberView| member.node == view.own || member.announced.is_some();
+    let answers = |member: &MemberView| member.is_up && view.health.answers(member.node);
+    view.members.iter().filter(move |member| answers(member) && owns(member) && has_address(member))
 }
 
 fn write_master(out: &mut Vec<u8>, protocol: Protocol, (master, name): (&Instance, &str), others: usize) {
@@ -169,5 +226,50 @@ fn write_instance(
     for (field, value) in fields.iter().chain(more) {
         writer::bulk(out, field.as_bytes());
         writer::bulk(out, value.as_bytes());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_cluster::control_plane::membership::Zone;
+
+    use super::*;
+    use crate::node::view::cluster_view::example;
+
+    /// The masters of 1,000 hosts, as node `own` of five names them while node `down` is down.
+    fn masters(own: u8, down: u8, preferred: SentinelMaster) -> Vec<u64> {
+        let member = |number: u8| MemberView {
+            zone: Zone::new(if number <= 2 { "a" } else { "b" }).unwrap(),
+            ..example::member(number, 1, Role::Active, number != down)
+        };
+        let view = example::view(own, 1, 64, 3, &(1..=5).map(member).collect::<Vec<_>>());
+        let hosts = (0..1000).map(|host| IpAddr::V4((0x0a01_0000 + host).into()));
+        hosts.map(|host| master(&view, preferred, host).unwrap().node.raw()).collect()
+    }
+
+    fn shares(masters: &[u64]) -> [usize; 5] {
+        [1, 2, 3, 4, 5].map(|node| masters.iter().filter(|master| **master == node).count())
+    }
+
+    #[test]
+    fn hosts_spread_evenly_and_only_those_of_a_lost_node_move() {
+        let all = masters(1, 0, SentinelMaster::Any);
+        assert!(shares(&all).iter().all(|share| (160..240).contains(share)), "{:?}", shares(&all));
+        assert_eq!(masters(4, 0, SentinelMaster::Any), all, "every node gives the same answer");
+        let without = masters(1, 3, SentinelMaster::Any);
+        assert!(all.iter().zip(&without).all(|(before, now)| (before == now) == (*before != 3)));
+    }
+
+    #[test]
+    fn the_setting_keeps_clients_in_the_zone_or_at_the_node() {
+        let in_zone = shares(&masters(1, 0, SentinelMaster::Zone));
+        assert!(in_zone[0] > 400 && in_zone[1] > 400 && in_zone[2..] == [0; 3], "{in_zone:?}");
+        assert_eq!(shares(&masters(2, 0, SentinelMaster::Own)), [0, 1000, 0, 0, 0]);
+    }
+
+    #[test]
+    fn a_host_has_one_score_on_both_kinds_of_socket() {
+        let score_of = |host: &str| score(NodeId::new(1), host.parse().unwrap());
+        assert_eq!(score_of("10.0.0.9"), score_of("::ffff:10.0.0.9"));
     }
 }

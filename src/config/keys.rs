@@ -174,6 +174,11 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key(
         "clients",
+        "sentinel-master",
+        "the [master that SENTINEL names](sentinel.md): `any` node, one of this node's `zone`, or `self`",
+    ),
+    key(
+        "clients",
         "busy-reply-threshold",
         "milliseconds of CPU time after which a [script](transactions.md#scripts) is ended, up to 250",
     ),

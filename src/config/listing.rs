@@ -85,6 +85,7 @@ fn value(config: &Config, key: &str) -> String {
         "subscriber-output-buffer-limit" => output_limit(runtime.subscriber_limit),
         "relaxed-commands" => runtime.relaxed_commands.to_string(),
         "command-order" => runtime.command_order.name().to_owned(),
+        "sentinel-master" => runtime.sentinel_master.name().to_owned(),
         "busy-reply-threshold" => runtime.script_ms_max.to_string(),
         "cores" => cores::format(&config.cores),
         "unpinned" => config.unpinned.to_string(),

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::runtime::{CommandOrder, LogLevel, OutputLimit};
+use super::runtime::{CommandOrder, LogLevel, OutputLimit, SentinelMaster};
 use super::source::Raw;
 use super::{Announce, Durability, WhenCutOff};
 
@@ -211,6 +211,11 @@ pub(super) fn when_cut_off(raw: &Raw) -> Result<WhenCutOff, String> {
 /// key or strict.
 pub(super) fn command_order(raw: &Raw) -> Result<CommandOrder, String> {
     one_of(raw, &CommandOrder::ALL, CommandOrder::name)
+}
+
+/// any, zone or self.
+pub(super) fn sentinel_master(raw: &Raw) -> Result<SentinelMaster, String> {
+    one_of(raw, &SentinelMaster::ALL, SentinelMaster::name)
 }
 
 /// error, warn, info, debug or trace.

@@ -33,6 +33,8 @@ pub struct RuntimeConfig {
     pub relaxed_commands: bool,
     /// The order of a connection's commands, unless the connection asks for another.
     pub(crate) command_order: CommandOrder,
+    /// The nodes that SENTINEL prefers as a client's master.
+    pub(crate) sentinel_master: SentinelMaster,
     /// The timeout of a script, in milliseconds.
     pub script_ms_max: u32,
     /// Commands that took at least this many microseconds are kept in the slow log; below 0 = none.
@@ -83,6 +85,30 @@ impl CommandOrder {
     }
 }
 
+/// The nodes that SENTINEL prefers as a client's master.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SentinelMaster {
+    /// Clients spread over all nodes.
+    Any,
+    /// Clients spread over the zone of the node that they ask.
+    Zone,
+    /// The node that is asked, because the client may reach no other.
+    Own,
+}
+
+impl SentinelMaster {
+    pub(crate) const ALL: [Self; 3] = [Self::Any, Self::Zone, Self::Own];
+
+    /// As written in the configuration.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Any => "any",
+            Self::Zone => "zone",
+            Self::Own => "self",
+        }
+    }
+}
+
 /// The least severity that is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogLevel {
@@ -118,6 +144,7 @@ impl Default for RuntimeConfig {
             },
             relaxed_commands: false,
             command_order: CommandOrder::Key,
+            sentinel_master: SentinelMaster::Any,
             script_ms_max: Limits::SCRIPT_MS,
             slowlog_slower_than_us: Limits::SLOWLOG_US,
             slowlog_entries_max: Limits::SLOWLOG_ENTRIES,
@@ -151,6 +178,7 @@ impl RuntimeConfig {
                 .unwrap_or(default.subscriber_limit),
             relaxed_commands: sources.get("relaxed-commands", parse::boolean)?.unwrap_or(default.relaxed_commands),
             command_order: sources.get("command-order", parse::command_order)?.unwrap_or(default.command_order),
+            sentinel_master: sources.get("sentinel-master", parse::sentinel_master)?.unwrap_or(default.sentinel_master),
             script_ms_max: sources.get("busy-reply-threshold", parse::count)?.unwrap_or(default.script_ms_max),
             slowlog_slower_than_us: sources
                 .get("slowlog-log-slower-than", parse::integer)?

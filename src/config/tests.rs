@@ -85,6 +85,7 @@ busy-reply-threshold = 20
 latency-tracking = "no"
 relaxed-commands = true
 command-order = "strict"
+sentinel-master = "zone"
 announce-host = "db-1.example.org"
 announce-port = 17379
 announce = "node"
@@ -128,6 +129,7 @@ replace-dead-after = "2h"
     assert_eq!((runtime.latency_tracking, runtime.log_level), (false, LogLevel::Debug));
     assert!(runtime.relaxed_commands);
     assert_eq!(runtime.command_order.name(), "strict");
+    assert_eq!(runtime.sentinel_master.name(), "zone");
     let output = OutputLimit { hard_bytes: 128 << 20, soft_bytes: 64 << 20, soft_seconds: 10 };
     assert_eq!(runtime.output_limit, output);
     let subscriber = OutputLimit { hard_bytes: 64 << 20, soft_bytes: 16 << 20, soft_seconds: 5 };

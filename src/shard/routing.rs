@@ -24,6 +24,7 @@ pub mod mesh;
 pub mod messages;
 mod ordering;
 pub mod peer_parts;
+mod referral;
 pub mod remote;
 pub mod rounds;
 pub mod wide;

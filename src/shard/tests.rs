@@ -20,6 +20,7 @@ mod ordering;
 mod paxos;
 mod pipelines;
 mod random;
+mod sentinel;
 mod support;
 mod timing;
 mod transactions;

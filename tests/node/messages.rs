@@ -65,7 +65,8 @@ fn subscribers_of_all_nodes_hear_of_it_while_one_dies_and_comes_back() {
     let switched = watcher.read_reply().expect("a message in time").items()[2].clone();
     let words: Vec<String> = String::from_utf8_lossy(switched.bytes()).split(' ').map(str::to_owned).collect();
     let port = |number: usize| cluster.ports()[number].to_string();
-    assert_eq!((words.len(), &words[2], &words[4]), (5, &port(2), &port(1)), "{words:?}");
+    assert_eq!((words.len(), &words[2]), (5, &port(2)), "{words:?}");
+    assert!([port(0), port(1)].contains(&words[4]), "{words:?}");
     let lost = subscribers.pop().expect("one for each node");
     publish_until_heard(&mut publisher, &mut next, &mut subscribers);
     cluster.restart(2);

@@ -231,17 +231,20 @@ fn a_node_that_is_cut_off_is_not_ready_and_sends_sentinel_clients_away() {
         options.argument("--http").argument(&address)
     };
     let cluster = Cluster::start_with("cut-off", 3, with_http);
-    let port = cluster.ports()[0];
+    wait_healthy(cluster.ports()[0]);
+    let master_at = |node| cluster.client(node).words("SENTINEL GET-MASTER-ADDR-BY-NAME any");
+    let named = master_at(0).items()[1].clone();
+    let node = cluster.ports().iter().position(|port| named == Reply::Bulk(port.to_string().into())).expect("a node");
+    let (port, master) = (cluster.ports()[node], || master_at(node));
     wait_healthy(port);
-    let master = || cluster.client(0).words("SENTINEL GET-MASTER-ADDR-BY-NAME any");
-    assert!(is_ready(http_of(port)) && master().items()[1] == Reply::Bulk(port.to_string().into()));
-    let mut stranded = cluster.client(0);
-    cluster.relay.cut_node(0, true, true);
+    assert!(is_ready(http_of(port)));
+    let mut stranded = cluster.client(node);
+    cluster.relay.cut_node(node, true, true);
     wait_until("the Sentinel client to be closed", || stranded.try_command(&[b"PING"]).is_err());
     assert!(!is_ready(http_of(port)) && master().is_null() && !check(port).1);
-    let masters = cluster.client(0).words("SENTINEL MASTERS");
+    let masters = cluster.client(node).words("SENTINEL MASTERS");
     assert_eq!(fields(&masters.items()[0])["flags"], Reply::Bulk(b"master,s_down,o_down".into()));
-    assert!(is_ready(http_of(cluster.ports()[1])));
-    cluster.relay.heal_node(0);
+    assert!(is_ready(http_of(cluster.ports()[(node + 1) % 3])));
+    cluster.relay.heal_node(node);
     wait_until("the node to serve again", || is_ready(http_of(port)) && !master().is_null());
 }

@@ -1,4 +1,4 @@
-// Runs a smoke test against one node, or against three of which node 0 dies. `failover.py` explains the steps and limits.
+// Runs a smoke test against one node, or against three of which one dies. `failover.py` explains the steps and limits.
 import { execFile } from "node:child_process";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
@@ -11,7 +11,8 @@ const patienceMs = 60_000;
 const steps = 100;
 const errorsMax = 2;
 
-const dev = (command) => promisify(execFile)(process.env.ANNULUS_BINARY, ["dev", command, "0", "--dir", process.env.ANNULUS_DIR]);
+const dev = (command) =>
+  promisify(execFile)(process.env.ANNULUS_BINARY, ["dev", command, process.env.ANNULUS_MASTER, "--dir", process.env.ANNULUS_DIR]);
 
 export async function eventually(condition) {
   const deadline = performance.now() + patienceMs;

@@ -1,5 +1,5 @@
 <?php
-// Counts checks, and runs a smoke test against one node, or against three of which node 0 dies.
+// Counts checks, and runs a smoke test against one node, or against three of which one dies.
 // `failover.py` explains the steps and limits.
 
 $ports = explode(',', getenv('ANNULUS_PORTS') ?: getenv('ANNULUS_PORT'));
@@ -37,7 +37,7 @@ function finish(): void
 
 function dev(string $command)
 {
-    return proc_open([getenv('ANNULUS_BINARY'), 'dev', $command, '0', '--dir', getenv('ANNULUS_DIR')], [], $pipes);
+    return proc_open([getenv('ANNULUS_BINARY'), 'dev', $command, getenv('ANNULUS_MASTER'), '--dir', getenv('ANNULUS_DIR')], [], $pipes);
 }
 
 function eventually(callable $condition): bool

@@ -1,6 +1,6 @@
 """Runs an application's smoke test against one node ($ANNULUS_PORT), or against three ($ANNULUS_PORTS) of which one dies.
 
-Node 0 dies, because a client in Sentinel mode uses the first node of its list. `failover.mjs`, `failover.rb` and
+The node $ANNULUS_MASTER dies, because a client in Sentinel mode uses that one. `failover.mjs`, `failover.rb` and
 `failover.php` do the same in their languages.
 """
 
@@ -13,6 +13,7 @@ from checks import attempt, check
 PORTS = os.environ.get("ANNULUS_PORTS") or os.environ["ANNULUS_PORT"]
 NODES = [("127.0.0.1", int(port)) for port in PORTS.split(",")]
 IS_CLUSTER = len(NODES) > 1
+MASTER = os.environ.get("ANNULUS_MASTER")
 PATIENCE_S = 60
 # Requests that must succeed before the kill, and again after it.
 STEPS = 100
@@ -46,7 +47,7 @@ def count_through_kill(count):
                 errors.append(repr(error))
 
     count_until(lambda: len(numbers) >= STEPS)
-    kill = dev("kill", 0)
+    kill = dev("kill", MASTER)
     count_until(lambda: kill.poll() is not None)
     check(kill.wait() == 0, "the node is killed")
     wanted = len(numbers) + STEPS
@@ -70,5 +71,5 @@ def run(parts, count):
     if IS_CLUSTER:
         attempt("the kill", lambda: count_through_kill(count))
         smoke("killed")
-        check(dev("heal", 0).wait() == 0, "the node comes back")
+        check(dev("heal", MASTER).wait() == 0, "the node comes back")
         smoke("healed")

@@ -1,4 +1,4 @@
-# Counts checks, and runs a smoke test against one node, or against three of which node 0 dies.
+# Counts checks, and runs a smoke test against one node, or against three of which one dies.
 # `failover.py` explains the steps and limits.
 
 NODES = (ENV["ANNULUS_PORTS"] || ENV.fetch("ANNULUS_PORT")).split(",").map { |port| { host: "127.0.0.1", port: port.to_i } }
@@ -28,7 +28,7 @@ end
 
 def now = Process.clock_gettime(Process::CLOCK_MONOTONIC)
 
-def dev(command) = system(ENV.fetch("ANNULUS_BINARY"), "dev", command, "0", "--dir", ENV.fetch("ANNULUS_DIR"))
+def dev(command) = system(ENV.fetch("ANNULUS_BINARY"), "dev", command, ENV.fetch("ANNULUS_MASTER"), "--dir", ENV.fetch("ANNULUS_DIR"))
 
 def eventually
   deadline = now + PATIENCE_S

@@ -23,7 +23,8 @@ HOST = "127.0.0.1"
 PORTS = [int(port) for port in os.environ["ANNULUS_PORTS"].split(",")]
 CORES = int(os.environ["ANNULUS_CORES"])
 SLOTS = 16_384
-VICTIM = 2
+# The node that Sentinel clients use.
+VICTIM = int(os.environ["ANNULUS_MASTER"])
 # While the dead node is announced every attempt fails at once: more of them than it takes the others to notice.
 RETRIES = 5_000
 # Commands that a plain client may lose with its connection: it asks who leads only before the next one.
@@ -39,10 +40,11 @@ def connect(protocol):
 
 
 def found_by_sentinel():
-    """A plain client that asks every node who leads, first the one that will die; each names itself."""
+    """A plain client that asks the nodes for its master, which is the node that will die."""
     nodes = [(HOST, port) for port in PORTS[VICTIM:] + PORTS[:VICTIM]]
     sentinel = Sentinel(nodes, sentinel_kwargs={"retry": None, "socket_timeout": 10})
-    check(sentinel.discover_master("mymaster") == nodes[0], "the node that is asked names itself")
+    named = {Sentinel([node]).discover_master("mymaster") for node in nodes}
+    check(named == {nodes[0]}, f"all nodes name the same master: {named}")
     check(len(sentinel.discover_slaves("mymaster")) == len(PORTS) - 1, "and the others")
     return sentinel.master_for("mymaster", retry=Retry(NoBackoff(), 1), socket_timeout=10)
 
@@ -340,7 +342,7 @@ def failures(label):
     go_on(loads, f"{label} before the kill")
     for command, up in [("kill", len(PORTS) - 1), ("heal", len(PORTS))]:
         dev(command)
-        wait_members(0, up)
+        wait_members((VICTIM + 1) % len(PORTS), up)
         go_on(loads, f"{label} after {command}")
     wait_members(VICTIM, len(PORTS))
     for load in loads:

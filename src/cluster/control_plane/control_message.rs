@@ -19,13 +19,16 @@
 //! | 8 AskHoldings | request a node's newer replica states | node (6), epoch (8), newest (8) |
 //! | 9 Holdings | a node's replica states | see [`crate::rebalance::replica_states`] |
 //! | 10 Health | the sender's health report | opaque here; the server extracts it with [`health_report`] |
+//! | 11 Referral | the sender has named the receiver as a Sentinel client's master | its IP address (16); see [`referral`] |
 //!
-//! Kinds 8 and 9 are sent only to nodes of protocol version 2 or later, and kind 10 from version 7 on: older nodes drop
+//! Kinds 8 and 9 are sent only to nodes of protocol version 2 or later, and kinds 10 and 11 from version 7 on: older nodes drop
 //! the connection on an unknown kind.
 //!
 //! Integers are little-endian. The transport frames the messages and identifies their sender.
 //!
 //! Invariant: a [`ControlMessage`] comes from fully validated bytes, so iterating over its parts cannot fail.
+
+use std::net::{IpAddr, Ipv6Addr};
 
 use annulus_object::Clock;
 use bytemuck::{Pod, Zeroable};
@@ -52,6 +55,7 @@ const PROBE_REPLY: u8 = 7;
 const ASK_REPLICA_STATES: u8 = 8;
 const REPLICA_STATES: u8 = 9;
 const HEALTH: u8 = 10;
+const REFERRAL: u8 = 11;
 
 /// The header in wire format.
 #[derive(Debug, Clone, Copy, Pod, Zeroable)]
@@ -266,6 +270,23 @@ pub fn write_health(out: &mut Vec<u8>, report: impl FnOnce(&mut Vec<u8>)) {
 pub fn health_report(message: &[u8]) -> Option<&[u8]> {
     let (header, body) = message.split_at_checked(HEADER_BYTES)?;
     header.starts_with(&[FORMAT, HEALTH]).then_some(body)
+}
+
+/// Appends the referral of a Sentinel client on this host.
+pub fn write_referral(out: &mut Vec<u8>, host: IpAddr) {
+    let address = match host {
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
+    };
+    write(REFERRAL, 0, out, |out| out.extend_from_slice(&address.octets()));
+}
+
+/// Returns the client's host if the message is a referral. The core that receives it handles it.
+#[must_use]
+pub fn referral(message: &[u8]) -> Option<IpAddr> {
+    let (header, body) = message.split_at_checked(HEADER_BYTES)?;
+    let octets: [u8; 16] = body.try_into().ok().filter(|_| header.starts_with(&[FORMAT, REFERRAL]))?;
+    Some(Ipv6Addr::from(octets).to_canonical())
 }
 
 /// Appends [`ControlMessage::AskMembers`].

@@ -31,15 +31,15 @@ static SENTINEL: &[Row] = rows! { Cluster:
         => served(SentinelCkQuorum, Session, "master-name", "O(N) for N nodes", "Tells how many nodes answer.");
     "sentinel|get-master-addr-by-name" 3 () [] "2.8.4"
         => served(SentinelGetMasterAddrByName, Session, "master-name", "O(N) for N nodes",
-            "Returns the address of a node that answers: this one, if it serves.");
+            "Returns the address of the client's master: a node that answers.");
     "sentinel|help" 2 () [] "6.2.0" => help();
     "sentinel|master" 3 () [] "2.8.4"
-        => served(SentinelMaster, Session, "master-name", "O(N) for N nodes", "Describes a node that answers.");
+        => served(SentinelMaster, Session, "master-name", "O(N) for N nodes", "Describes the client's master.");
     "sentinel|masters" 2 () [] "2.8.4"
         => served(SentinelMasters, Session, "", "O(N) for N nodes",
-            "Describes a node that answers, under the cluster's name and as mymaster.");
+            "Describes the client's master, under the cluster's name and as mymaster.");
     "sentinel|myid" 2 () [] "6.2.0"
-        => served(SentinelMyId, Session, "", "O(1)", "Returns the id of a node that answers.");
+        => served(SentinelMyId, Session, "", "O(1)", "Returns the id of this node.");
     "sentinel|replicas" 3 () [] "5.0.0"
         => served(SentinelReplicas, Session, "master-name", "O(N) for N nodes", "Describes the other nodes that answer.");
     "sentinel|sentinels" 3 () [] "2.8.4"

@@ -8,7 +8,7 @@ use annulus_object::Database;
 
 use super::super::limits::ConfigLimits as Limits;
 use super::super::{Announce, Config, Durability, Password, parse};
-use super::{CommandOrder, LogLevel, OutputLimit, RuntimeConfig};
+use super::{CommandOrder, LogLevel, OutputLimit, RuntimeConfig, SentinelMaster};
 
 /// How a parameter can be changed.
 #[derive(Clone, Copy)]
@@ -94,6 +94,7 @@ const PARAMETERS: &[Parameter] = &[
     ),
     hot("requirepass", |_, runtime| password_text(runtime), set_password),
     fixed("save", |_, _| String::new(), "there are no snapshots by time: the log itself is the data"),
+    hot("sentinel-master", |_, runtime| runtime.sentinel_master.name().to_owned(), set_sentinel_master),
     hot(
         "slowlog-log-slower-than",
         |_, runtime| runtime.slowlog_slower_than_us.to_string(),
@@ -261,6 +262,12 @@ fn password_text(runtime: &RuntimeConfig) -> String {
 fn set_command_order(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String> {
     runtime.command_order =
         CommandOrder::named(value.as_bytes()).ok_or("argument(s) must be one of the following: key, strict")?;
+    Ok(())
+}
+
+fn set_sentinel_master(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String> {
+    let named = SentinelMaster::ALL.into_iter().find(|choice| choice.name().eq_ignore_ascii_case(value));
+    runtime.sentinel_master = named.ok_or("argument(s) must be one of the following: any, zone, self")?;
     Ok(())
 }
 

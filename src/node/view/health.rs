@@ -123,15 +123,15 @@ impl SharedHealth {
         all
     }
 
-    /// A client on this host has asked for the master.
+    /// A client on this host has asked for the master, or another node has sent it here.
     pub(crate) fn note_sentinel_client(&self, host: IpAddr) {
         let mut hosts = self.sentinel_hosts.lock().expect("a panic ends the process");
         if hosts.len() < SENTINEL_HOSTS_MAX {
-            hosts.insert(host);
+            hosts.insert(host.to_canonical());
         }
     }
 
     pub(crate) fn has_sentinel_client(&self, host: IpAddr) -> bool {
-        self.sentinel_hosts.lock().expect("a panic ends the process").contains(&host)
+        self.sentinel_hosts.lock().expect("a panic ends the process").contains(&host.to_canonical())
     }
 }

@@ -6,6 +6,11 @@
 //! Invariant: publishers wait for a subscriber only until [`limits::SUBSCRIBER_SEND_TIMEOUT`] after its last send
 //! began.
 
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use annulus_cluster::control_plane::membership::Role;
+
 use super::session::{Blocked, Requester};
 use super::{Clients, output_limit};
 use crate::commands::messages::Message;
@@ -13,7 +18,7 @@ use crate::commands::sentinel;
 use crate::limits;
 use crate::node::shared::subscriptions::Kind;
 use crate::node::telemetry::metrics::Metric;
-use crate::node::view::cluster_view::MemberView;
+use crate::node::view::cluster_view::{ClusterView, MemberView};
 use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
 
@@ -32,13 +37,32 @@ impl Clients {
     }
 
     /// Publishes Redis Sentinel's failover event to its subscribers: a member is lost, and which node to use instead.
+    /// All of them get it, because a node of another version or setting may have named the lost member.
     pub fn tell_of_lost(&mut self, core: &mut Core, lost: &MemberView) {
-        let mut slow = Vec::new();
+        self.publish_switch(core, |_| Some(lost));
+    }
+
+    /// Publishes that event to the subscribers whose master has changed for another reason since the view `before`:
+    /// a node was demoted, has recovered, has joined or leaves.
+    pub(crate) fn tell_of_new_masters(&mut self, core: &mut Core, before: &ClusterView) {
+        let (view, preferred) = (Arc::clone(&core.cluster.view), core.runtime.sentinel_master);
+        if sentinel::may_switch(before, &view) {
+            let is_lost = |node| view.member(node).is_some_and(|now| !now.is_up && now.role == Role::Active);
+            self.publish_switch(core, |host| {
+                sentinel::master(before, preferred, host).filter(|old| !is_lost(old.node))
+            });
+        }
+    }
+
+    /// Sends each subscriber of `+switch-master` from the member that `old_master` gives for its host to its master.
+    fn publish_switch<'a>(&mut self, core: &mut Core, old_master: impl Fn(IpAddr) -> Option<&'a MemberView>) {
+        let (mut slow, preferred) = (Vec::new(), core.runtime.sentinel_master);
         let watched = Message { is_sharded: false, channel: sentinel::SWITCHED, payload: b"" };
         for (kind, name, clients) in core.listeners.of(watched) {
             for &index in clients {
-                let local = self.sessions.get_mut(index).requester.client.local;
-                for text in sentinel::switched(&core.node, &core.cluster.view, lost, local) {
+                let client = &self.sessions.get_mut(index).requester.client;
+                let Some(old) = old_master(client.peer.ip()) else { continue };
+                for text in sentinel::switched_from(&core.node, &core.cluster.view, preferred, old, client) {
                     let message = Message { payload: text.as_bytes(), ..watched };
                     self.push_message(core, index, message, (kind, name), &mut slow);
                 }

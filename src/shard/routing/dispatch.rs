@@ -394,6 +394,9 @@ impl<D: Disk> Dispatch<'_, D> {
         out.clear();
         match command {
             Command::Info => figures::publish(self.core, self.execution, self.links),
+            Command::SentinelGetMasterAddrByName | Command::SentinelMaster | Command::SentinelMasters => {
+                self.refer_sentinel_client();
+            }
             Command::Reset => {
                 self.core.forget_subscriptions((self.requester.index, &mut self.requester.client));
             }

@@ -222,23 +222,6 @@ fn a_message_reaches_every_node_that_answers() {
 }
 
 #[test]
-fn who_waits_for_another_master_hears_of_it_when_a_node_is_lost() {
-    let mut fleet = Fleet::new(3, 1);
-    let watchers: Vec<(usize, usize)> = (0..3).map(|node| (node, fleet.nodes[node].connect(0))).collect();
-    for at in &watchers {
-        fleet.ask(*at, "SUBSCRIBE +switch-master");
-    }
-    fleet.cut_off(2);
-    fleet.publish();
-    fleet.settle();
-    let heard: Vec<Vec<String>> = watchers.iter().map(|(node, client)| fleet.nodes[*node].replies(*client)).collect();
-    let told =
-        |to: u16| message('*', &["message", "+switch-master", &format!("mymaster 127.0.0.1 7579 127.0.0.1 {to}")]);
-    // All nodes of this test listen at the same port, and announce others. The one that is cut off says nothing.
-    assert_eq!(heard, [vec![told(7379)], vec![told(7379)], vec![]]);
-}
-
-#[test]
 fn cluster_clients_name_sharded_channels_of_one_slot() {
     let mut fleet = Fleet::announcing(crate::config::Announce::Node, 1, 1);
     let client = (0, fleet.nodes[0].connect(0));

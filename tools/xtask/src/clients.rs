@@ -145,7 +145,7 @@ pub fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, String> {
 fn with_node(binary: &Path, data: &Path, mut script: Command) -> Result<String, String> {
     let port = server::free_port()?;
     script.env("ANNULUS_PORT", port.to_string()).env_remove("ANNULUS_PORTS");
-    checked(data, || Server::node(binary, data, port), script)
+    checked(data, |_| Server::node(binary, data, port), script)
 }
 
 /// Runs a script against a fresh cluster, in which the script may inject faults.
@@ -154,13 +154,22 @@ fn with_cluster(binary: &Path, data: &Path, nodes: u16, mut script: Command) -> 
     script.env("ANNULUS_PORTS", ports.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
     script.env("ANNULUS_CORES", server::cores().to_string());
     script.env("ANNULUS_BINARY", binary).env("ANNULUS_DIR", data);
-    checked(data, || Server::cluster(binary, data, &ports), script)
+    let start = |script: &mut Command| {
+        let server = Server::cluster(binary, data, &ports)?;
+        script.env("ANNULUS_MASTER", server::sentinel_master(&ports)?.to_string());
+        Ok(server)
+    };
+    checked(data, start, script)
 }
 
 /// Starts a server on an empty directory, runs a script and stops the server; returns the script's line of counts.
-fn checked(data: &Path, start: impl FnOnce() -> Result<Server, String>, mut script: Command) -> Result<String, String> {
+fn checked(
+    data: &Path,
+    start: impl FnOnce(&mut Command) -> Result<Server, String>,
+    mut script: Command,
+) -> Result<String, String> {
     let _ = std::fs::remove_dir_all(data);
-    let mut server = start()?;
+    let mut server = start(&mut script)?;
     let result = shell::run(&mut script);
     let stopped = server.stop();
     let lines = result?;

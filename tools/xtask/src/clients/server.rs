@@ -5,8 +5,8 @@
 
 use crate::shell;
 use std::ffi::OsStr;
-use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
@@ -56,6 +56,19 @@ pub fn free_ports_of_cluster(nodes: u16) -> Result<Vec<u16>, String> {
     let base = (0..blocks).map(|step| 8_000 + (first + step) % blocks * nodes * NODE_STEP).find(all_free);
     let base = base.ok_or("no free blocks of ports for a cluster on 127.0.0.1")?;
     Ok((0..nodes).map(|node| base + node * NODE_STEP).collect())
+}
+
+/// The number of the node that Sentinel clients on this machine use. The scripts kill that one.
+pub fn sentinel_master(ports: &[u16]) -> Result<usize, String> {
+    let ask = || {
+        let mut stream = TcpStream::connect(("127.0.0.1", ports[0]))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.write_all(b"SENTINEL GET-MASTER-ADDR-BY-NAME mymaster\r\nQUIT\r\n")?;
+        std::io::read_to_string(stream)
+    };
+    let reply = ask().map_err(|error| format!("SENTINEL: {error}"))?;
+    let is_named = |port: &u16| reply.lines().any(|line| line == port.to_string());
+    ports.iter().position(is_named).ok_or_else(|| format!("SENTINEL names no node: {reply:?}"))
 }
 
 /// A running node, or a running `annulus dev` with its nodes.
