@@ -162,7 +162,7 @@ impl Host for Caller<'_, '_> {
 }
 
 /// This clock stands still while the thread waits for a CPU, so a busy machine or a CPU quota ends no script.
-pub(crate) fn thread_cpu_time() -> Duration {
+fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 

@@ -20,6 +20,11 @@ impl CpuShare {
         Self { since: Instant::now(), used: thread_time() }
     }
 
+    /// The thread's CPU time at the last sample.
+    pub(super) fn used(&self) -> Duration {
+        self.used
+    }
+
     /// Once a period: whether the thread was saturated in it.
     pub(super) fn sample(&mut self, now: Instant) -> Option<bool> {
         let passed = Some(now.saturating_duration_since(self.since)).filter(|passed| *passed >= PERIOD)?;

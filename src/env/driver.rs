@@ -21,7 +21,6 @@ use annulus_object::{Actor, Clock};
 use super::background::{Background, BackgroundDone};
 use super::cpu_share::CpuShare;
 use super::disk::{InFlight, RingDisk, completion};
-use crate::commands::scripts::thread_cpu_time;
 use crate::limits;
 use crate::node::shared::admin_request::Operation;
 use crate::node::shared::control_inbox::ToControl;
@@ -69,7 +68,6 @@ pub struct Driver {
     drain_began: Option<Instant>,
     turn_began: Instant,
     accepts_tried: Instant,
-    busy_published: Instant,
     handovers: Vec<(u16, OwnedFd)>,
     /// Consecutive iterations that ended with more requests waiting.
     gathered_turns: u32,
@@ -108,7 +106,6 @@ impl Driver {
             drain_began: None,
             turn_began: Instant::now(),
             accepts_tried: Instant::now(),
-            busy_published: Instant::now(),
             handovers: Vec::new(),
             gathered_turns: 0,
             spin_credit: 0,
@@ -151,9 +148,6 @@ impl Driver {
             self.start_disk()?;
             self.carry_out();
             self.time_turn();
-            if let Some(is_saturated) = self.cpu_share.sample(self.turn_began) {
-                self.shard.note_saturated(is_saturated);
-            }
             match self.shard.progress() {
                 Progress::Serve if self.node.phase() != Phase::Draining => {}
                 Progress::Serve | Progress::Drain => self.drain(),
@@ -475,9 +469,9 @@ impl Driver {
     fn time_turn(&mut self) {
         let took = self.turn_began.elapsed();
         self.shard.time_requests(took);
-        if self.turn_began - self.busy_published >= limits::TICK {
-            self.busy_published = self.turn_began;
-            self.node.metrics.cores()[usize::from(self.core)].publish_busy(thread_cpu_time());
+        if let Some(is_saturated) = self.cpu_share.sample(self.turn_began) {
+            self.shard.note_saturated(is_saturated);
+            self.node.metrics.cores()[usize::from(self.core)].publish_busy(self.cpu_share.used());
         }
         if took > limits::STALL {
             self.shard.count_stall();
