@@ -171,7 +171,8 @@ impl<D: Disk> Execution<D> {
     fn begin_read(&mut self, core: &Core, request: &Request<'_>, reader: Reader, to: ReplyTo) -> Reply {
         let own = self.own_write(core, request.asker.client, request.the_key().hash);
         let token = self.operations.insert(request, to, WriteFacts::default(), Purpose::Read(reader, own));
-        self.tell(core, Event::Get(get_request(core, token, request, own)));
+        let get = get_request(core, token, request, own);
+        self.tell(core, if core.hot_keys.is_hot(get.key.hash) { Event::HotGet(get) } else { Event::Get(get) });
         Reply::Later
     }
 

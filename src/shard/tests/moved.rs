@@ -1,4 +1,4 @@
-//! MOVED redirects: which clients get them, their targets, and how often.
+//! MOVED redirects: which clients get them, their targets, and how often. Also how demotions and hot keys move load.
 
 use annulus_cluster::placement::route::Routes;
 
@@ -96,4 +96,24 @@ fn a_demoted_node_is_no_primary_and_every_key_is_still_counted_once() {
     fleet.demoted = None;
     fleet.publish();
     assert_eq!((primary(&mut fleet), look(&mut fleet, "CLUSTER SLOTS")), (first, before));
+}
+
+#[test]
+fn forwarded_reads_of_a_key_rotate_over_its_replicas_once_it_is_hot() {
+    let mut fleet = Fleet::new(4, 1);
+    let at = (3, fleet.nodes[3].connect(0));
+    let (key, ..) = key(&fleet, 3, false);
+    assert_eq!(fleet.ask(at, &format!("SET {key} v")), ["+OK|"]);
+    let mut coordinated = |reads: usize| {
+        let totals =
+            |fleet: &Fleet| [0, 1, 2].map(|node| fleet.nodes[node].cores[0].shard.execution.protocol_counters().gets);
+        let before = totals(&fleet);
+        assert_eq!(fleet.ask(at, &format!("GET {key};").repeat(reads)), vec![bulk("v"); reads]);
+        let after = totals(&fleet);
+        [0, 1, 2].map(|node| after[node] - before[node])
+    };
+    assert_eq!(coordinated(6).iter().filter(|reads| **reads > 0).count(), 1);
+    coordinated(300);
+    let shares = coordinated(300);
+    assert!(shares.iter().all(|reads| (90..=130).contains(reads)), "{shares:?}");
 }
