@@ -28,7 +28,7 @@ def in_threads(times_each, &call) = Array.new(8) { Thread.new { Array.new(times_
 
 def connection(phase)
   port = CACHE.redis.with { |redis| redis.ping && redis.connection[:port].to_i }
-  check((port == NODES[0][:port]) == (phase == "whole"), "redis-rb uses port #{port}") unless phase == "healed"
+  check((port == NODES[ENV["ANNULUS_MASTER"].to_i][:port]) == (phase == "whole"), "redis-rb uses port #{port}") unless phase == "healed"
 end
 
 def values(phase)

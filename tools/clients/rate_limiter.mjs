@@ -16,7 +16,7 @@ const passes = (limiter, key) => limiter.consume(key).then(() => true, (why) => 
 async function connection(phase) {
   await storeClient.ping();
   const port = storeClient.stream.remotePort;
-  check((port === nodes[0].port) === (phase === "whole"), `ioredis uses port ${port}`);
+  check((port === nodes[process.env.ANNULUS_MASTER ?? 0].port) === (phase === "whole"), `ioredis uses port ${port}`);
 }
 
 async function points(phase) {
