@@ -59,6 +59,7 @@ use crate::node::view::cluster_view::{ClusterView, Progress};
 use crate::node::{Node, Phase};
 use crate::node_meta::SharedMeta;
 use deliver::Outgoing;
+use demotion::Demotion;
 use flushall::Flushing;
 use former::Former;
 use gathering::Gathering;
@@ -232,7 +233,7 @@ impl<H: Host> Control<H> {
         let is_newcomer = was_introduced && !has_others && !cluster.seeds.is_empty();
         let holdings = replica_states::stored(&mut host, &node, &map, routing.ring(), &meta, is_newcomer);
         let is_refilling = meta.lock().expect("a panic ends the process").1.cluster.is_refilling;
-        let reports = Reports::new(&mut host, is_refilling);
+        let reports = Reports::new(&mut host, is_refilling, Demotion::lasting(limits.stall_memory_us));
         let summary = holdings.summary();
         node.refilling.note(summary.pending > 0);
         let node_setup =

@@ -8,19 +8,23 @@
 
 use annulus_cluster::base::ids::NodeId;
 
-/// How long a demotion lasts after the last majority. Without traffic a node may look healthier than it is.
-const LASTS_US: u64 = 30_000_000;
 /// How long votes can outlast their cause: the longest probation, and the delay of a report.
 const VOTES_LAST_US: u64 = 7_000_000;
 
 /// This node's demotion.
 #[derive(Debug, Default)]
 pub(super) struct Demotion {
+    /// How long a demotion lasts after the last majority. Without traffic a node may look healthier than it is.
+    lasts_us: u64,
     until_us: u64,
     ignores_until_us: u64,
 }
 
 impl Demotion {
+    pub(super) fn lasting(lasts_us: u64) -> Self {
+        Self { lasts_us, ..Self::default() }
+    }
+
     /// Takes one vote per peer on whether this node is slow. One peer alone may be the slow one itself. A node that
     /// `is_saturated` ignores the votes: its load would only move to another node.
     pub(super) fn count_votes(&mut self, votes: &[bool], is_saturated: bool, now_us: u64) {
@@ -29,7 +33,7 @@ impl Demotion {
         }
         let slow = votes.iter().filter(|vote| **vote).count();
         if slow >= 2 && 2 * slow > votes.len() && now_us >= self.ignores_until_us {
-            self.until_us = now_us + LASTS_US;
+            self.until_us = now_us + self.lasts_us;
         }
     }
 
@@ -59,10 +63,12 @@ pub(super) fn log_changes(before: &[NodeId], now: &[NodeId]) {
 mod tests {
     use super::*;
 
+    const LASTS_US: u64 = 30_000_000;
+
     #[test]
     fn a_majority_of_at_least_two_peers_demotes_for_half_a_minute() {
         for (slow, all, is_demoted) in [(1, 1, false), (1, 2, false), (2, 2, true), (2, 4, false), (3, 4, true)] {
-            let mut demotion = Demotion::default();
+            let mut demotion = Demotion::lasting(LASTS_US);
             demotion.count_votes(&(0..all).map(|peer| peer < slow).collect::<Vec<_>>(), false, 5);
             demotion.count_votes(&[], false, 6);
             assert_eq!(demotion.is_demoted(4 + LASTS_US), is_demoted, "{slow} of {all}");
@@ -72,7 +78,7 @@ mod tests {
 
     #[test]
     fn votes_that_a_saturated_core_has_caused_do_not_count() {
-        let mut demotion = Demotion::default();
+        let mut demotion = Demotion::lasting(LASTS_US);
         for (is_saturated, now_us) in [(true, 0), (false, VOTES_LAST_US - 1), (false, VOTES_LAST_US)] {
             demotion.count_votes(&[true, true], is_saturated, now_us);
             assert_eq!(demotion.is_demoted(now_us), now_us == VOTES_LAST_US);

@@ -84,7 +84,7 @@ pub(super) struct Reports {
 
 impl Reports {
     /// Resumes from the persisted watermarks. A node that `is_refilling` bootstraps anyway, whatever it has lost.
-    pub(super) fn new(host: &mut impl Host, is_refilling: bool) -> Self {
+    pub(super) fn new(host: &mut impl Host, is_refilling: bool, demotion: Demotion) -> Self {
         let mut marks = host.read_watermarks().and_then(|bytes| Watermarks::decode(&bytes)).unwrap_or_default();
         let (stored, unix_ms) = (marks.own(), host.now().unix_ms);
         if is_refilling {
@@ -93,7 +93,7 @@ impl Reports {
         } else {
             marks.begin_run(unix_ms);
         }
-        Self { storing: is_refilling.then(|| marks.own()), marks, stored, ..Self::default() }
+        Self { storing: is_refilling.then(|| marks.own()), marks, stored, demotion, ..Self::default() }
     }
 
     pub(super) fn next_due_us(&self) -> Option<u64> {

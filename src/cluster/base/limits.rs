@@ -243,7 +243,8 @@ pub struct ControlLimits {
     pub announce_every_us: u64,
     /// A timer that fires later than this indicates a local stall.
     pub stall_us: u64,
-    /// How long after a stall members get twice the time to refute a suspicion.
+    /// How long after a stall members get twice the time to refute a suspicion, and how long a node stays demoted after
+    /// its peers last found it slow.
     pub stall_memory_us: u64,
     /// After this long a member that is down is forgotten.
     pub forget_down_us: u64,
