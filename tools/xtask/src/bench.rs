@@ -37,6 +37,7 @@ mod torture;
 mod training;
 mod verdict;
 mod wire;
+mod zones;
 
 use crate::{pgo, shell};
 use machine::Machine;
@@ -247,6 +248,7 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
             Part::Outage(plan) => outage::run(context, &plan),
             Part::Moving(plan) => moving::run(context, &plan),
             Part::Copying => copying::run(context),
+            Part::Zones => zones::run(context),
             Part::Exchange(plan) => exchange::run(context, &plan),
             Part::Floor { part, bytes } => {
                 let ended = floor::run(context, part, bytes);

@@ -36,6 +36,8 @@ pub enum Metric {
     GapMedianMs,
     Acknowledged,
     Lost,
+    Errors,
+    Hints,
     HintsGoneS,
     EqualS,
     ShownS,
@@ -81,6 +83,8 @@ impl Metric {
             Metric::GapMedianMs => "longest gap, median client",
             Metric::Acknowledged => "acknowledged",
             Metric::Lost => "lost",
+            Metric::Errors => "errors",
+            Metric::Hints => "hints",
             Metric::HintsGoneS => "no hint kept after",
             Metric::EqualS => "equal after",
             Metric::ShownS => "shown by exchanges after",
@@ -117,6 +121,8 @@ impl Metric {
             | Metric::SpaceMax
             | Metric::Acknowledged
             | Metric::Lost
+            | Metric::Errors
+            | Metric::Hints
             | Metric::ObjectsSent
             | Metric::CopiedShare
             | Metric::BytesPerKey

@@ -19,6 +19,7 @@ use super::results::Metric::{
 use super::results::Results;
 use super::server::{Product, Setup};
 use super::verdict;
+use super::zones;
 
 /// The default workload.
 pub const VALUE_BYTES: u64 = 100;
@@ -83,6 +84,7 @@ pub enum Part {
     Outage(Outage),
     Moving(Moving),
     Copying,
+    Zones,
     Exchange(Exchange),
 }
 
@@ -90,7 +92,7 @@ impl Part {
     /// Whether the part runs in rounds, and the seconds per run; `None` if runs end when their work is done.
     pub fn pace(&self, options: &Options) -> (bool, Option<u32>) {
         match self {
-            Part::Loads(_) | Part::Restart { .. } | Part::Floor { .. } => (true, Some(options.seconds)),
+            Part::Loads(_) | Part::Restart { .. } | Part::Floor { .. } | Part::Zones => (true, Some(options.seconds)),
             Part::Overwrite(_) => (false, None),
             Part::Compaction(plan) => (true, Some(plan.seconds)),
             Part::Outage(plan) => (true, Some(plan.seconds)),
@@ -233,6 +235,10 @@ pub const SUITES: &[Suite] = &[
     Suite {
         verdict: exchange::verdict,
         ..suite("exchange", "What finding and mending differences among three nodes costs", exchange::parts)
+    },
+    Suite {
+        verdict: zones::verdict,
+        ..suite("zones", "A cluster stretched over three data centres, and the loss of one", |_| vec![Part::Zones])
     },
     suite("floor", "What the raw machine can do, beside a node", floor),
 ];

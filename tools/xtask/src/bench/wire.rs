@@ -9,6 +9,9 @@ use std::time::Duration;
 /// Longest reply that is read: INFO is the longest that is asked for.
 const REPLY_BYTES_MAX: u64 = 1 << 20;
 
+/// The end of the error for a null reply.
+pub const NO_VALUE: &str = "there is no value";
+
 /// Sends a command and returns the reply's text: a simple or bulk string, a number, or an array's items, one per line.
 /// A null item is an empty line.
 pub fn ask(port: u16, words: &[&str], deadline: Duration) -> Result<String, String> {
@@ -23,7 +26,7 @@ fn exchange(port: u16, words: &[&str], deadline: Duration) -> Result<String, Str
     stream.set_read_timeout(Some(deadline)).and_then(|()| stream.set_write_timeout(Some(deadline))).map_err(text)?;
     stream.write_all(&encode(words)).map_err(text)?;
     let reply = read_reply(&mut BufReader::new(stream.take(REPLY_BYTES_MAX)))?;
-    reply.ok_or_else(|| "there is no value".into())
+    reply.ok_or_else(|| NO_VALUE.into())
 }
 
 /// A command as RESP.
