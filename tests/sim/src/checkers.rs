@@ -71,6 +71,12 @@ pub enum Promise {
     History,
     /// Stopping a node that the status allows to stop refuses no command.
     Status,
+    /// While two zones answer in time, an acknowledged write is stored in two zones.
+    TwoZones,
+    /// A stretched cluster without faults makes no hints and no errors.
+    Distance,
+    /// A slow node is demoted only while it is slow, and its demotion refuses no command.
+    Demotion,
 }
 
 impl Promise {
@@ -115,6 +121,9 @@ impl Promise {
             Promise::Assertions => "the product's own assertions hold",
             Promise::History => "the clients' history is legal",
             Promise::Status => "the status line is true",
+            Promise::TwoZones => "an acknowledged write is in two zones",
+            Promise::Distance => "distance alone causes no hints and no errors",
+            Promise::Demotion => "demotion refuses no command, and ends",
             Promise::Ends => "what has ended leaves by itself",
             Promise::Claims => "of any two Paxos writes one has seen the other",
             Promise::Rot => "I8: damaged bytes are neither returned nor replicated",

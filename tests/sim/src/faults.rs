@@ -110,6 +110,18 @@ kinds! {
     Clone = "members cloned",
     /// All nodes are restored from snapshots, one after the other. Only whole nodes meet this.
     ClusterRestore = "clusters restored",
+    /// The cluster has three zones with long round trips between them. Only whole nodes meet this and the kinds below.
+    Stretch = "clusters stretched",
+    /// A zone is cut off from the others.
+    ZoneCut = "zones cut off",
+    /// All nodes of a zone lose power and their disks.
+    ZoneLoss = "zones destroyed",
+    /// All links of a node are slow, for seconds.
+    LastingDelay = "nodes behind a slow link",
+    /// A node stands still for 50 ms of every 100, for seconds.
+    Stutter = "nodes that stutter",
+    /// A node's disk is slow, for seconds.
+    LastingSlowDisk = "nodes with a slow disk",
 }
 
 /// A set of fault kinds, one bit each.
@@ -118,13 +130,7 @@ pub struct Kinds(pub u64);
 
 impl Kinds {
     /// Every kind that applies to protocol-only runs.
-    pub const ALL: Kinds = Kinds((1 << Kind::ALL.len()) - 1)
-        .without(Kind::Reset)
-        .without(Kind::AimedCut)
-        .without(Kind::Rollback)
-        .without(Kind::Restore)
-        .without(Kind::Clone)
-        .without(Kind::ClusterRestore);
+    pub const ALL: Kinds = Kinds((1 << Kind::Reset as u32) - 1);
     /// Membership changes.
     pub const MOVES: Kinds = Kinds(
         1 << Kind::Join as u32
@@ -344,9 +350,6 @@ impl Faults {
             }
             Kind::Split => self.split(length),
             Kind::OneWay => Action::Cut(vec![(node, other)], self.cut(), length),
-            Kind::Reset | Kind::AimedCut | Kind::Rollback | Kind::Restore | Kind::Clone | Kind::ClusterRestore => {
-                unreachable!("the protocol alone has no connections")
-            }
             Kind::Clog => Action::Clog(node, other, length),
             Kind::Pause => Action::Pause(node, length),
             Kind::Slow => Action::Slow(node, self.random.between(100, 20_000), length),
@@ -394,6 +397,7 @@ impl Faults {
             Kind::Weigh => Action::Weigh(node, *self.random.pick(&[50, 100, 200, 400])),
             Kind::Remove => Action::Remove(node, length),
             Kind::Forget => Action::Forget(node),
+            _ => unreachable!("only whole nodes meet {kind:?}"),
         }
     }
 

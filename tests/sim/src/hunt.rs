@@ -86,6 +86,9 @@ fn options_for(mutation: Mutation, options: &Options) -> Options {
             Mutation::RollbackUnnoticed => Kinds::of(&[Kind::Rollback, Kind::Split]),
             Mutation::CloneIsHeard => Kinds::of(&[Kind::Clone]),
             Mutation::RestoredReplicaCounts => Kinds::of(&[Kind::ClusterRestore]),
+            Mutation::AckInOneZone => Kinds::of(&[Kind::ZoneCut]),
+            Mutation::TimeoutIgnoresRoundTrip => Kinds::of(&[Kind::Stretch]),
+            Mutation::DemotedAlwaysYields => Kinds::of(&[Kind::LastingDelay]),
             _ => whole.kinds,
         };
         return Options { kinds, ..whole };

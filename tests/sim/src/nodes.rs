@@ -19,13 +19,16 @@ mod host;
 mod machine;
 mod network;
 mod phases;
+mod probes;
 mod recovery;
 mod shape;
+mod slow_nodes;
 mod status_check;
 mod tally;
 #[cfg(test)]
 mod tests;
 mod wiretap;
+mod zones;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -42,6 +45,7 @@ use cores::{CoreId, Input};
 use faults::Faults;
 use machine::Machine;
 use network::{Dial, Network, SocketId};
+use probes::Probes;
 use shape::Shape;
 use wiretap::Wiretap;
 
@@ -75,6 +79,10 @@ enum Event {
     Burst,
     /// A client sends its next pipeline.
     Send(usize),
+    /// The next probe write is due.
+    Probe,
+    /// A stuttering node stands still once more.
+    Stutter { node: usize, until: Instant },
 }
 
 /// The cluster, its network and its clients.
@@ -91,6 +99,7 @@ struct World {
     network: Network,
     wiretap: Wiretap,
     clients: Clients,
+    probes: Probes,
     faults: Faults,
     /// Draws the durations of turns and disk operations.
     timing: Random,
@@ -135,6 +144,7 @@ impl World {
             network: Network::new(seed, &shape),
             wiretap: Wiretap::default(),
             clients: Clients::new(seed, &shape),
+            probes: Probes::default(),
             faults: Faults::new(seed),
             timing: Random::new(seed, Consumer::Turns, 0),
             trace: Trace::new(options.keeps_story),
@@ -155,6 +165,9 @@ impl World {
                 return Err(Violation::new(Promise::Bounded, None, format!("more than {EVENTS_MAX} events")));
             }
             self.handle(event);
+            if let Some(violation) = self.probes.violation.take() {
+                return Err(violation);
+            }
         }
         self.now = end;
         Ok(())
@@ -173,6 +186,8 @@ impl World {
             Event::Fault(kind) => self.inject(kind),
             Event::Burst => self.burst(),
             Event::Send(client) => self.send_pipeline(client),
+            Event::Probe => self.probe(),
+            Event::Stutter { node, until } => self.stutter(node, until),
         }
     }
 

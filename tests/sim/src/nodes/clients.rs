@@ -35,7 +35,7 @@ enum Role {
 
 /// The use of a request's replies.
 #[derive(Debug, Clone, Copy)]
-enum Purpose {
+pub(super) enum Purpose {
     History,
     /// The connection's settings, which must be accepted.
     Setup,
@@ -43,6 +43,9 @@ enum Purpose {
     Admin(Kind),
     /// A write outside the workload, of which only errors count.
     Probe,
+    /// The probe write of this number, and its read after healing.
+    Trickle(usize),
+    TrickleRead(usize),
 }
 
 struct Pending {
@@ -100,6 +103,10 @@ impl Clients {
     pub fn unanswered(&self) -> Option<String> {
         let mut connections = self.all.iter().filter_map(|client| client.connection.as_ref());
         connections.find_map(|connection| Some(format!("{} {}", connection.label, connection.pending.front()?.text)))
+    }
+
+    pub fn is_connected(&self, client: usize) -> bool {
+        self.all[client].connection.is_some()
     }
 
     pub fn failures(&self, client: usize) -> u64 {
@@ -162,6 +169,7 @@ impl World {
         let (now, mut bytes) = (self.true_time(), Vec::new());
         let connection = self.clients.all[client].connection.as_mut().expect("the client is connected");
         for request in requests {
+            self.probes.has_seen_flush |= request.commands.iter().any(|command| command[0].starts_with(b"FLUSH"));
             let mut pending =
                 Pending { purpose, missing_replies: request.commands.len(), key: None, text: String::new() };
             if self.trace.tells() {
@@ -175,7 +183,7 @@ impl World {
             connection.pending.push_back(pending);
             bytes.extend(match purpose {
                 Purpose::History => self.clients.history.send(connection.recorded, request, now),
-                Purpose::Setup | Purpose::Admin(_) | Purpose::Probe => request.encode(),
+                _ => request.encode(),
             });
         }
         let socket = connection.socket;
@@ -255,16 +263,20 @@ impl World {
         self.after(delay, Event::Send(client));
     }
 
-    fn add_visitor(&mut self, node: usize) -> (usize, ConnectionId) {
+    pub(super) fn add_visitor(&mut self, node: usize) -> (usize, ConnectionId) {
         self.clients.all.push(Client::new(Role::Visitor));
         let client = self.clients.all.len() - 1;
         (client, self.connect(client, node))
     }
 
+    pub(super) fn send_command(&mut self, client: usize, command: &str, purpose: Purpose) {
+        self.send_requests(client, vec![Request::parse(command)], purpose);
+    }
+
     /// An operator sends a command that changes the membership. It counts as a fault of `kind` once it is accepted.
     pub(super) fn send_admin(&mut self, node: usize, command: &str, kind: Kind) {
         let (client, _) = self.add_visitor(node);
-        self.send_requests(client, vec![Request::parse(command)], Purpose::Admin(kind));
+        self.send_command(client, command, Purpose::Admin(kind));
     }
 
     /// A new client reads every key through a node. Returns that client.
@@ -339,6 +351,8 @@ impl World {
             Purpose::Setup => assert!(!is_error, "the connection's settings were refused: {}", words()),
             Purpose::Admin(kind) => self.injected.add(kind, u64::from(!is_error)),
             Purpose::Probe => {}
+            Purpose::Trickle(number) => self.on_probe_reply(number, is_error),
+            Purpose::TrickleRead(number) => self.on_probe_read(number, reply),
             Purpose::History => {
                 for message in self.clients.history.receive(connection.recorded, reply, now) {
                     self.follow_message(&message);

@@ -6,7 +6,7 @@ use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::control_plane::membership::Role;
 
 use super::machine::{client_address, node_id};
-use super::shape::{COPIES, CORES_MAX};
+use super::shape::{COPIES, CORES_MAX, Scenario, zone_of};
 use super::{Event, World};
 use crate::clock::{Instant, MILLISECOND};
 use crate::faults::{Kind, Kinds};
@@ -39,6 +39,12 @@ pub const KINDS: Kinds = Kinds::of(&[
     Kind::Weigh,
     Kind::Clone,
     Kind::ClusterRestore,
+    Kind::Stretch,
+    Kind::ZoneCut,
+    Kind::ZoneLoss,
+    Kind::LastingDelay,
+    Kind::Stutter,
+    Kind::LastingSlowDisk,
 ]);
 
 pub(super) struct Faults {
@@ -97,7 +103,9 @@ impl World {
 
     pub(super) fn inject(&mut self, kind: Kind) {
         let mut serving = self.serving_nodes();
-        if self.faults.random.one_in(2) {
+        if let Scenario::FailingZone(zone) = self.shape.scenario {
+            serving.retain(|node| zone_of(*node) == zone);
+        } else if self.faults.random.one_in(2) {
             serving.truncate(self.shape.client_nodes);
         }
         let remaining = self.clients.active.end.saturating_sub(self.now);
@@ -108,6 +116,7 @@ impl World {
         let length = match kind {
             Kind::Late | Kind::Slow | Kind::SlowDisk | Kind::FullDisk | Kind::Loss => self.faults.around(&[300, 3000]),
             Kind::AimedCut => self.faults.around(&[1000, 3000]),
+            Kind::ZoneCut | Kind::ZoneLoss => self.faults.around(&[200, 1000, 3000]),
             _ => self.faults.around(&[5, 40, 200, 200, 600, 2000]),
         };
         let length = length.min(remaining);
@@ -121,12 +130,15 @@ impl World {
             Kind::Crash | Kind::Stop | Kind::Recore => Some(self.restart(kind, node, length)),
             Kind::Wipe | Kind::Rollback | Kind::Rot => self.lose_disk(kind, node, length),
             Kind::Restore => self.snapshot_or_restore(node, length),
+            Kind::ZoneCut => Some(self.cut_zone(zone_of(node), length)),
+            Kind::ZoneLoss => self.may_lose_disk().then(|| self.destroy_zone(zone_of(node), length)),
             Kind::Jump => Some(self.set_clock(node)),
             Kind::Join | Kind::Leave | Kind::Weigh => self.change_members(kind, node),
             _ => self.disturb_machine(kind, node, length),
         };
         if let Some(text) = effect {
             self.injected.add(kind, 1);
+            self.probes.has_seen_fault = true;
             self.tell(|| format!("FAULT {text}"));
         }
         // Clients are busy soon after the fault begins, and when it ends.
@@ -276,8 +288,8 @@ impl World {
         None
     }
 
-    /// Replaces a disk, damages it or sets it back: once in a run, and only while every replica is complete. Each acknowledged write then has another copy.
-    fn lose_disk(&mut self, kind: Kind, node: usize, downtime: Instant) -> Option<String> {
+    /// Data is lost once in a run, and only while every replica is complete. Each acknowledged write then has another copy.
+    fn may_lose_disk(&self) -> bool {
         let is_complete = |machine: &super::Machine| {
             machine.serving().is_some_and(|node| {
                 let view = node.view.get();
@@ -288,11 +300,15 @@ impl World {
                     && node.metrics.sum(Metric::PartitionsFilling) == 0
             })
         };
-        let has_lost =
-            [Kind::Wipe, Kind::Rollback, Kind::Restore, Kind::Rot].iter().any(|kind| self.injected.of(*kind) > 0);
+        let losses = [Kind::Wipe, Kind::Rollback, Kind::Restore, Kind::Rot, Kind::ZoneLoss];
+        losses.iter().all(|kind| self.injected.of(*kind) == 0) && self.machines.iter().all(is_complete)
+    }
+
+    /// Replaces a disk, damages it or sets it back.
+    fn lose_disk(&mut self, kind: Kind, node: usize, downtime: Instant) -> Option<String> {
         // That image is too young for a witness.
         let is_unwitnessed = kind == Kind::Rollback && self.faults.snapshot_of == Some(node);
-        if has_lost || is_unwitnessed || !self.machines.iter().all(is_complete) {
+        if is_unwitnessed || !self.may_lose_disk() {
             return None;
         }
         if kind == Kind::Rot {

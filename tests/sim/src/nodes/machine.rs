@@ -10,7 +10,7 @@ use annulus::config::{Config, Environment, Raw, Sources};
 use annulus::control::{Control, ControlStart};
 use annulus::node::files::secrets::{ClusterSecrets, name_hash};
 use annulus::node::shared::control_inbox;
-use annulus::node::telemetry::metrics::NodeMetrics;
+use annulus::node::telemetry::metrics::{Metric, NodeMetrics};
 use annulus::node::{Node, PEERS_PORT_OFFSET, Phase};
 use annulus::node_meta::{self, ClusterMeta, CoreMap, MetaFile, NodeMeta, SharedMeta};
 use annulus::shard::routing::mesh::Mesh;
@@ -24,7 +24,7 @@ use annulus_object::{Actor, Clock};
 use super::cores::{Core, CoreId, stopwatch_ns};
 use super::host::{ControlFiles, SimulatedHost};
 use super::network::Ending;
-use super::shape::{COPIES, CORES_MAX, Shape, control_limits};
+use super::shape::{CORES_MAX, Shape, control_limits, zone_of};
 use super::{Event, World};
 use crate::clock::{Instant, MILLISECOND, NodeClock};
 use crate::engine_store::{Sizes, flip_bits, remove_layouts_but};
@@ -82,6 +82,8 @@ pub(super) struct Machine {
     pub fails_next_write: bool,
     /// Not even the control plane's files fit on the disk.
     pub has_no_space: bool,
+    /// The metrics of the processes that have ended.
+    ended: Vec<Arc<Node>>,
 }
 
 /// A running server.
@@ -121,6 +123,7 @@ impl Machine {
             slow_disk: (0, 0),
             fails_next_write: false,
             has_no_space: false,
+            ended: Vec::new(),
             random,
         }
     }
@@ -171,6 +174,12 @@ impl Machine {
             Phase::Loading => Some("loads".to_owned()),
             Phase::Draining => Some(format!("does not finish its shutdown; its cores are at {:?}", progress())),
         }
+    }
+
+    /// A counter, summed over all processes that the machine has run.
+    pub fn count(&self, metric: Metric) -> u64 {
+        let nodes = self.ended.iter().chain(self.process.as_ref().map(|process| &process.node));
+        nodes.map(|node| node.metrics.sum(metric)).sum()
     }
 
     pub fn used_bytes(&self) -> u64 {
@@ -276,6 +285,7 @@ impl Machine {
     fn end_process(&mut self) {
         self.end_control();
         let Some(process) = self.process.take() else { return };
+        self.ended.push(Arc::clone(&process.node));
         self.meta = Some(process.meta.lock().expect("a panic ends the run").1.clone());
     }
 }
@@ -294,12 +304,18 @@ fn engine_sizes(random: &mut Random) -> Sizes {
     sizes
 }
 
-fn config(shape: &Shape, cluster_name: &str, node: usize, cores: u16) -> Config {
+fn config(shape: &Shape, cluster_name: &str, machine: &Machine) -> Config {
+    let (node, cores) = (machine.index, machine.cores);
     let mut flags = vec![("listen", client_address(node).to_string()), ("partitions", shape.partitions.to_string())];
     if !shape.is_standalone() {
         let seeds: Vec<String> = (0..shape.founders).map(|seed| client_address(seed).to_string()).collect();
         flags.extend([("cluster", cluster_name.to_owned()), ("secret-file", "unread".to_owned())]);
-        flags.push(("seeds", seeds.join(",")));
+        flags.extend([("seeds", seeds.join(",")), ("copies", shape.copies.to_string())]);
+    }
+    if shape.scenario.is_stretched() {
+        // A clone has the configuration of its original.
+        let original = usize::try_from(machine.id.raw() - 1).expect("nodes are few");
+        flags.push(("zone", format!("zone-{}", zone_of(original))));
     }
     let mut sources = Sources::none();
     flags.into_iter().for_each(|(key, value)| sources.flag(key, Raw::Text(value)));
@@ -327,7 +343,7 @@ impl World {
         self.trace.tell(self.now, None, || format!("n{index} starts: {cores} cores, incarnation {}", meta.incarnation));
 
         let (config, identity) =
-            (config(&self.shape, self.cluster_name, index, cores), (meta.cluster_id, meta.node_id, meta.incarnation));
+            (config(&self.shape, self.cluster_name, machine), (meta.cluster_id, meta.node_id, meta.incarnation));
         let (map, listen) = (CoreMap::new(meta.partitions, cores), config.listen);
         let mut node = Node::new(config, identity, "0".repeat(40), map, listen, now.unix_ms, NodeMetrics::new(cores));
         node.refilling.note(meta.cluster.is_refilling);
@@ -343,7 +359,7 @@ impl World {
                 address: SocketAddr::new(listen.ip(), BASE_PORT + PEERS_PORT_OFFSET),
                 inbox,
                 map: machine.files.members.clone(),
-                limits: control_limits(),
+                limits: control_limits(&self.shape),
                 on_fatal: Box::new(move |fatal| assert!(is_clone, "n{index} gives up: {fatal}")),
             };
             let host = SimulatedHost::new(now, machine.random.bits(), machine.files.clone());
@@ -390,7 +406,7 @@ impl World {
         if self.shape.is_standalone() {
             return Some(meta);
         }
-        (meta.cluster.copies, meta.cluster.name_hash) = (COPIES as u8, name_hash(self.cluster_name));
+        (meta.cluster.copies, meta.cluster.name_hash) = (self.shape.copies as u8, name_hash(self.cluster_name));
         let is_new = machine.life == 0;
         if is_new && index < self.shape.founders {
             meta.cluster.founding = u8::try_from(self.shape.founders).expect("nodes are few");
@@ -419,7 +435,8 @@ impl World {
         let Some(process) = &mut machine.process else { return };
         match process.node.phase() {
             Phase::Loading => {
-                let timeout = (machine.started + HEARING_TIMEOUT).saturating_sub(self.now);
+                let timeout =
+                    (machine.started + HEARING_TIMEOUT + 2 * self.shape.round_trip()).saturating_sub(self.now);
                 if timeout > 0 && process.node.view.get().active().any(|member| !member.is_up) {
                     return self.wake_control(index, timeout);
                 }

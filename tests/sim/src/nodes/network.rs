@@ -95,7 +95,7 @@ pub(super) struct Dial {
 
 pub(super) struct Network {
     random: Random,
-    latency: Instant,
+    shape: Shape,
     /// By sender and receiver.
     pub links: Vec<Vec<Link>>,
     /// Until then, a third of all datagrams is lost.
@@ -108,7 +108,7 @@ impl Network {
     pub fn new(seed: u64, shape: &Shape) -> Self {
         Self {
             random: Random::new(seed, Consumer::Network, 0),
-            latency: shape.latency,
+            shape: shape.clone(),
             links: vec![vec![Link::default(); shape.machines]; shape.machines],
             lossy_until: 0,
             sockets: Vec::new(),
@@ -158,9 +158,10 @@ impl Network {
     fn delay(&mut self, from: usize, to: usize, now: Instant) -> Instant {
         let link = self.links[from][to];
         let extra = if link.slow_until > now { link.slow_delay } else { 0 };
+        let latency = self.shape.latency;
         // One packet in fifty meets a queue.
-        let jitter = if self.random.one_in(50) { 10 * self.latency } else { self.latency / 2 };
-        extra + self.latency / 2 + self.random.waiting(jitter)
+        let jitter = if self.random.one_in(50) { 10 * latency } else { latency / 2 };
+        self.shape.distance(from, to) + extra + latency / 2 + self.random.waiting(jitter)
     }
 }
 

@@ -8,6 +8,7 @@ use annulus_cluster::placement::route::Routes;
 use annulus_history::{Level, Statistics};
 
 use super::World;
+use super::shape::Scenario;
 use crate::checkers::{Promise, Violation};
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::faults::Kind;
@@ -29,26 +30,47 @@ impl World {
         self.found()?;
         if shape.kinds.contains(&Kind::Rollback) {
             self.machines.iter_mut().for_each(super::Machine::take_image);
-            self.run_until(self.now + WITNESSED)?;
+            self.run_until(self.now + WITNESSED + shape.round_trip())?;
         }
         self.start_clients(shape.duration);
         self.schedule_faults();
+        self.injected.add(Kind::Stretch, u64::from(shape.scenario.is_stretched()));
+        match shape.scenario {
+            Scenario::Local | Scenario::Stretched => {}
+            Scenario::SlowNode(kind) => self.begin_slow_node(kind),
+            Scenario::Healthy | Scenario::FailingZone(_) => self.start_probes(self.clients.active.end),
+        }
         self.run_until(self.clients.active.end)?;
         // A wrong answer says more than a cluster that does not heal, so the history is checked in any case.
         let mut healed = self.heal();
         if shape.checks_status {
             healed = healed.and_then(|()| self.check_status()).and_then(|()| self.heal());
         }
+        if let Scenario::SlowNode(_) = shape.scenario {
+            if shape.kinds.is_empty() {
+                healed = healed.and_then(|()| self.check_demotion()).and_then(|()| self.heal());
+            }
+            healed = healed.and_then(|()| self.wait_for_reinstatement());
+        }
         healed = match shape.last_fault {
             Some(Kind::Clone) => healed.and_then(|()| self.run_clone()).and_then(|()| self.heal()),
             Some(_) => healed.and_then(|()| self.run_cluster_restore()).and_then(|()| self.heal()),
             None => healed,
         };
-        let healed = healed.and_then(|()| self.read_everywhere());
+        healed = healed.and_then(|()| self.read_everywhere());
+        if self.tally.two_zone_writes > 0 && !self.probes.has_seen_flush {
+            healed = healed.and_then(|()| self.read_probes());
+        }
         self.tally.virtual_ms = self.now / MILLISECOND;
+        self.tally.hedges = self.count(Metric::Hedges);
+        self.tally.hedges_denied = self.count(Metric::HedgesDenied);
+        self.tally.probations = self.count(Metric::Probations);
+        self.tally.demotions = self.count(Metric::Demotions);
         self.tally.count_run(&shape, self.level());
-        self.tally.count_history(&self.check_history()?);
-        healed
+        let statistics = self.check_history()?;
+        self.tally.count_history(&statistics);
+        healed?;
+        if shape.scenario == Scenario::Healthy { self.check_healthy(&statistics) } else { Ok(()) }
     }
 
     pub(super) fn serving_nodes(&self) -> Vec<usize> {
@@ -69,6 +91,15 @@ impl World {
             self.run_until(self.now + POLL)?;
         }
         Ok(())
+    }
+
+    pub(super) fn wait_for_replies(&mut self) -> Result<(), Violation> {
+        self.wait(Promise::Answers, |world| Some(format!("no reply to {}", world.clients.unanswered()?)))
+    }
+
+    /// A counter, summed over all machines.
+    pub(super) fn count(&self, metric: Metric) -> u64 {
+        self.machines.iter().map(|machine| machine.count(metric)).sum()
     }
 
     fn found(&mut self) -> Result<(), Violation> {
@@ -119,7 +150,7 @@ impl World {
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.tell(|| "the faults are over".to_owned());
         self.machines.iter_mut().for_each(|machine| machine.fails_next_write = false);
-        self.wait(Promise::Answers, |world| Some(format!("no reply to {}", world.clients.unanswered()?)))?;
+        self.wait_for_replies()?;
         self.restart_read_only_nodes()?;
         self.wait(Promise::Convergence, |world| world.unsettled(world.shape.machines))
     }
@@ -159,7 +190,7 @@ impl World {
     fn read_through(&mut self, node: usize) -> Result<(), Violation> {
         for _ in 0..READ_ATTEMPTS {
             let client = self.read_every_key(node);
-            self.wait(Promise::Answers, |world| Some(format!("no reply to {}", world.clients.unanswered()?)))?;
+            self.wait_for_replies()?;
             if self.clients.failures(client) == 0 {
                 return Ok(());
             }

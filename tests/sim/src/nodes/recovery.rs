@@ -95,7 +95,7 @@ impl World {
         self.run_until(self.now + duration)?;
         if let Some(node) = self.serving_nodes().pop().filter(|_| duration > WORK) {
             self.delete_some_keys(node);
-            self.wait(Promise::Answers, |world| Some(format!("no reply to {}", world.clients.unanswered()?)))?;
+            self.wait_for_replies()?;
         }
         Ok(())
     }

@@ -80,7 +80,7 @@ impl World {
 
     fn expect_service(&mut self, node: usize, stopped: usize) -> Result<(), Violation> {
         let clients = [self.read_every_key(node), self.write_new_keys(node)];
-        self.wait(Promise::Answers, |world| Some(format!("no reply to {}", world.clients.unanswered()?)))?;
+        self.wait_for_replies()?;
         match clients.into_iter().map(|client| self.clients.failures(client)).sum() {
             0 => Ok(()),
             count => {

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use annulus_history::{Level, Statistics};
 
-use super::shape::{COPIES, Shape};
+use super::shape::{COPIES, Scenario, Shape};
 use crate::faults::{Injected, Kinds};
 
 macro_rules! tally {
@@ -34,6 +34,13 @@ tally! {
     primary_quorum_runs = "of these on more than three nodes with PR 2 and PW 2",
     default_quorum_runs = "of these on more than three nodes at the default quorums",
     sloppy_runs = "runs checked as sloppy, because a fallback stood in or a restore was incomplete",
+    healthy_runs = "runs of a stretched cluster without faults",
+    two_zone_writes = "acknowledged writes that had to be in two zones",
+    hedges = "reads hedged",
+    hedges_denied = "hedges denied",
+    probations = "peers put on probation",
+    demotions = "nodes that demoted themselves",
+    demotion_checks = "runs in which exact commands needed a demoted node",
     virtual_ms = "milliseconds of virtual time",
     events = "events",
     turns = "turns of cores",
@@ -49,6 +56,7 @@ tally! {
 
 impl NodeTally {
     pub(super) fn count_run(&mut self, shape: &Shape, level: Level) {
+        self.healthy_runs += u64::from(shape.scenario == Scenario::Healthy);
         if level == Level::Sloppy {
             self.sloppy_runs += 1;
             return;
@@ -92,6 +100,9 @@ impl NodeTally {
             (self.primary_quorum_runs > 0, "no client asked for PR 2 and PW 2"),
             (self.default_quorum_runs > 0, "no large cluster was checked as strict at the default quorums"),
             (self.acknowledged > self.refused + self.in_doubt, "most operations failed"),
+            (self.two_zone_writes > 0 || kinds != super::KINDS, "no write had to be in two zones"),
+            (self.hedges > 0 || kinds != super::KINDS, "no read was hedged"),
+            (self.demotions > 0 || kinds != super::KINDS, "no node demoted itself"),
             (self.messages > 0, "no subscriber received a message"),
             (self.undecided * 20 <= self.keys, "the checker left more than one key in twenty undecided"),
         ];

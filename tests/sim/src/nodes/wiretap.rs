@@ -1,4 +1,5 @@
-//! Decodes the data-plane messages between nodes: to notice a fallback that stands in for a replica, to aim faults, and for the story.
+//! Decodes the data-plane messages between nodes: to notice a fallback that stands in for a replica, to aim faults, to follow probe
+//! writes, and for the story.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,7 @@ use super::World;
 use super::cores::CoreId;
 use super::machine::node_id;
 use super::network::SocketId;
+use super::shape::Scenario;
 use crate::clock::START_UNIX_MS;
 use crate::model::KeyIndex;
 
@@ -89,6 +91,11 @@ impl World {
         let Some((_, to)) = self.network.cores_towards(socket.other_end()) else { return };
         if self.shape.may_use_fallbacks() && !self.wiretap.has_seen_fallback {
             self.look_for_fallback(from, to, bytes);
+        }
+        if matches!(self.shape.scenario, Scenario::Healthy | Scenario::FailingZone(_)) {
+            visit_messages(&mut FrameDecoder::new(), bytes, |header, message, _| {
+                self.probes.on_sent(from.node, header, message);
+            });
         }
         if self.faults.aimed_cuts_until > self.now {
             let mut has_accept = false;
