@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use annulus_object::Clock;
 
-use crate::compaction::policy::CommitLatency;
+use crate::admission::Task;
 use crate::disk::{Disk, DiskError};
 use crate::engine::Engine;
 use crate::format::sealed_run::FooterBuilder;
@@ -122,16 +122,16 @@ pub(crate) struct Compaction<F> {
     began_us: u64,
 }
 
-/// Compaction's rate limit, and the conditions that suspend it.
+/// Compaction's backlog, and the conditions that suspend it.
 #[derive(Debug, Default)]
 pub(crate) struct Pacing {
-    /// Bytes that may be read before the next tick.
-    pub(crate) tokens: u64,
-    pub(crate) refilled_us: u64,
-    pub(crate) latency: CommitLatency,
+    /// The share of time that compaction needs to keep up, whatever the admission controller grants.
+    pub(crate) needed_share: u64,
+    /// The time of the last tick.
+    pub(crate) measured_us: u64,
     /// When each instance's last log write began.
     pub(crate) write_began_us: [u64; 2],
-    /// Bytes written to the log at the last refill, and the rate since, in bytes a second.
+    /// Bytes written to the log at the last tick, and the rate since, in bytes a second.
     pub(crate) log_bytes: u64,
     pub(crate) write_rate: u64,
     /// Back-pressure: the minimum interval between log writes while compaction is behind.
@@ -149,7 +149,7 @@ pub(crate) struct Pacing {
     pub(crate) sweeps: bool,
     pub(crate) swept_us: u64,
     pub(crate) dropped_partitions: Option<dropped_partitions::DroppedPartitions>,
-    /// Clients are writing and space is sufficient, so background work takes small steps.
+    /// The core has clients, and log and disk have room, so background work takes small steps.
     pub(crate) is_gentle: bool,
     /// The [`weight`] of the last log write. Clients that write large batches hardly notice longer steps, and
     /// compaction must keep up with them.
@@ -174,7 +174,7 @@ pub(crate) struct Pacing {
 }
 
 impl Pacing {
-    /// The size of one step: `most`, capped at `gentle` while clients write.
+    /// The size of one step: `most`, capped at `gentle` while work is gentle.
     pub(crate) fn portion(&self, most: usize, gentle: usize) -> usize {
         if self.is_gentle { most.min(gentle) } else { most }
     }
@@ -219,15 +219,14 @@ impl<D: Disk> Engine<D> {
         self.config.limits.compaction_step_weight.max(STEP_PER_COMMIT * self.pacing.commit_weight)
     }
 
-    /// Starts the running compaction's next step, if the rate limit allows it.
+    /// Starts the running compaction's next step, if the admission controller allows it.
     pub(crate) fn continue_compaction(&mut self) {
         let Some(mut job) = self.compaction.take() else { return };
         let takes_files =
             job.stage == CompactionStage::Releasing && matches!(job.input, CompactionInput::Partitions { .. });
         let waits_for_snapshot = takes_files && self.snapshots.needs_files();
-        let waits =
-            self.pacing.tokens == 0 && job.stage == CompactionStage::Reading && job.input != CompactionInput::Received;
-        if job.busy || self.pacing.paused || waits_for_snapshot || waits && !job.has_unfiltered {
+        let is_held = job.busy || self.pacing.paused || waits_for_snapshot;
+        if is_held || !self.admission.admits(Task::Compaction, self.pacing.needed_share, self.now_us) {
             self.compaction = Some(job);
             return;
         }

@@ -13,6 +13,7 @@ pub use annulus_object::Key;
 use annulus_object::{Actor, Clock};
 use siphasher::sip128::SipHasher13;
 
+use crate::admission::Admission;
 use crate::base::slab::Slab;
 use crate::compaction::{Compaction, Pacing, Received, TakeError};
 use crate::config::{Config, Durability};
@@ -97,6 +98,7 @@ pub struct Engine<D: Disk> {
     pub(crate) partition_files: PartitionFiles<D::File>,
     /// The running compaction.
     pub(crate) compaction: Option<Box<Compaction<D::File>>>,
+    pub(crate) admission: Admission,
     pub(crate) pacing: Pacing,
     pub(crate) transfers: Transfers<D::File>,
     /// Records received from other nodes and not yet written to partition files.
@@ -141,8 +143,9 @@ impl<D: Disk> Engine<D> {
             wal: WriteAheadLog::new(&config),
             partition_files: PartitionFiles::new(&partitions),
             compaction: None,
+            admission: Admission::new(),
             pacing: Pacing::default(),
-            transfers: Transfers::new(config.limits.compaction_rate_min.div_ceil(4)),
+            transfers: Transfers::new(),
             received: Received::default(),
             scrub: Scrub::new(config.now_unix_ms),
             damage: Damage::default(),
@@ -249,11 +252,14 @@ impl<D: Disk> Engine<D> {
 
     /// Queues background work for the event loop.
     pub(crate) fn queue_work(&mut self, kind: WorkKind<D>) {
+        if let Some(task) = kind.task() {
+            self.admission.begin_step(task, self.now_us);
+        }
         self.work.push_back(Work { disk: self.disk.clone(), kind });
     }
 
     /// Sets the monotonic time, as [`Engine::end_turn`] does. After sleeping, a core calls this before it delivers a
-    /// completion, because the latency of log writes paces background work.
+    /// completion, because the durations of disk operations and of steps pace background work.
     pub fn set_time(&mut self, now_us: u64) {
         self.now_us = now_us;
     }

@@ -9,6 +9,7 @@
 //! tail past it. Until then crash recovery replays it.
 
 use crate::Refusal;
+use crate::admission::Task;
 use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event};
@@ -18,7 +19,7 @@ use crate::log::segments::{Segment, SegmentState};
 use crate::work::{Done, WorkDone, WorkError, WorkKind};
 use crate::write::commit_of;
 
-/// The log counts as idle while its write rate is below the minimum compaction rate divided by this.
+/// The log counts as idle while its write rate is below `compaction_rate_min` divided by this.
 const QUIET_SHARE: u64 = 64;
 /// Keys expired, and keys purged, per event-loop iteration. Each takes up to 1.5 µs.
 const EXPIRIES_PER_ITERATION: usize = 64;
@@ -79,8 +80,9 @@ impl<D: Disk> Engine<D> {
         // If there were too few event-loop iterations for the last tick's batches, catch up now.
         let missed = std::mem::replace(&mut self.gc.expiries_left, self.config.limits.expire_per_tick);
         self.expire_some(missed.max(EXPIRIES_PER_ITERATION));
+        self.admission.tick(self.now_us, now_ms);
         if self.is_memory() {
-            return;
+            return self.release_transfers();
         }
         self.watch_disk(now_ms);
         self.write_flush_marker();
@@ -293,9 +295,20 @@ impl<D: Disk> Engine<D> {
                     Err(error) => self.on_prepare_failed(usize::from(instance), &path, &error, now_ms),
                 }
             }
-            Done::Compacted(done) => self.on_step_done(done),
-            Done::Scrubbed(fetched) => self.on_scrubbed(fetched),
-            Done::Transferred(transfer, fetched) => self.on_transfer_read(transfer, fetched),
+            Done::Compacted(done) => {
+                self.admission.end_step(Task::Compaction, self.now_us);
+                self.on_step_done(done);
+            }
+            Done::Scrubbed(fetched) => {
+                self.admission.end_step(Task::Scrub, self.now_us);
+                self.on_scrubbed(fetched);
+            }
+            Done::Transferred(transfer, fetched) => {
+                // The next read of the same batch begins first, so that the rest is for the whole batch.
+                self.on_transfer_read(transfer, fetched);
+                self.admission.end_step(Task::Transfer, self.now_us);
+                self.release_transfers();
+            }
             Done::Snapshot(done) => self.on_snapshot_step(done),
             Done::HintWatermark(result) => self.gc.hint_watermark.on_stored(self.config.core, result),
             Done::Removed { path, result } => {
@@ -304,7 +317,7 @@ impl<D: Disk> Engine<D> {
                 }
             }
         }
-        // The scrub runs in the pauses of a throttled compaction.
+        // The scrub runs in the rests of a compaction.
         self.continue_scrub();
     }
 

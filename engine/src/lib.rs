@@ -6,12 +6,14 @@
 //! * [`mod@format`]: the disk formats. `log`: the write-ahead log. `partition_files`: where the log is flushed to.
 //! * [`index`]: the current version and location of each key. `storage`: its record, in files or `memory_store`.
 //! * `compaction`: log flush and compaction of partition files. `gc`: tombstone GC and the purge of expired versions.
+//! * `admission`: the controller that gives background work its share of time.
 //! * `recovery`: opening a store. `scrub`: detection and repair of damaged records. [`snapshot`]: point-in-time copies.
 //! * [`merkle`]: Merkle trees for anti-entropy. `hints`: hinted handoff. `transfer`: partition handoff.
 //! * [`disk`]: the disk interface, and an in-memory disk that injects faults and builds crash images.
 //!
 //! The README beside the sources has diagrams of the formats and states when a write is durable.
 
+mod admission;
 mod base;
 mod compaction;
 mod compat;
@@ -40,6 +42,7 @@ mod transfer;
 mod work;
 mod write;
 
+pub use admission::AdmissionStatus;
 pub use compaction::TakeError;
 pub use compat::*;
 pub use config::{Config, Durability, layout_directory, log_directory};

@@ -70,7 +70,7 @@ pub struct Limits {
     pub compaction_seal_bytes: usize,
     /// Index entries updated to their new locations per event-loop iteration.
     pub compaction_move_entries: usize,
-    /// Minimum compaction rate, in bytes per second.
+    /// A low compaction rate, in bytes per second. A log that is written far more slowly counts as idle.
     pub compaction_rate_min: u64,
     /// Minimum interval between log flushes forced in order to purge deleted keys, in microseconds.
     pub log_emptied_every_us: u64,

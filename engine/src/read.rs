@@ -14,6 +14,7 @@ mod scan;
 use std::rc::Rc;
 
 use crate::ReadError;
+use crate::admission::Wait;
 use crate::base::prefetch::prefetch_bytes;
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Completion, Disk, File, OperationId};
@@ -60,6 +61,7 @@ pub(crate) struct Reading<F> {
     /// File offset of the next part.
     next: u64,
     end: u64,
+    began_us: u64,
 }
 
 /// The caches of a store with files.
@@ -280,7 +282,8 @@ impl<D: Disk> Engine<D> {
         let start = plan.offset & !4095;
         assert!(start < bytes, "the index names records that were read or written");
         let end = (plan.offset + plan.bytes as u64).next_multiple_of(4096).min(bytes);
-        let number = self.reads.insert(Reading { plan, file, token, bytes: Vec::new(), next: start, end });
+        let began_us = self.now_us;
+        let number = self.reads.insert(Reading { plan, file, token, bytes: Vec::new(), next: start, end, began_us });
         self.counts.disk_reads += 1;
         self.read_part(number);
         true
@@ -335,6 +338,7 @@ impl<D: Disk> Engine<D> {
             }
         }
         let reading = self.reads.remove(number).expect("it is there");
+        self.admission.note(Wait::Read, self.now_us.saturating_sub(reading.began_us));
         if reading.plan.file < Place::LOG_FILES {
             let segment = self.wal.segments.get_mut(reading.plan.file);
             assert_eq!(segment.sequence, reading.plan.file_use, "a segment is not used anew while it is read");

@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 use self::assessment::{Assessment, Findings};
 use self::throttle::ScrubThrottle;
 use self::walk::{ScrubTarget, Walk};
+use crate::admission::Task;
 use crate::disk::Disk;
 use crate::disk::buffer::AlignedBuffer;
 use crate::engine::Engine;
@@ -48,7 +49,7 @@ pub(crate) struct Scrub<F> {
     assessment: Option<Assessment>,
     busy: bool,
     pace: ScrubThrottle,
-    /// A cycle at full speed is requested; and is running.
+    /// A cycle without the rate limit is requested; and is running.
     is_wanted: bool,
     is_hurried: bool,
     tries: u32,
@@ -75,7 +76,7 @@ pub struct ScrubStatus {
     pub last_cycle_bytes: u64,
     /// Total bytes to check: partition files and sealed log segments.
     pub bytes_there: u64,
-    /// A cycle at full speed is requested or running.
+    /// A cycle without the rate limit is requested or running.
     pub is_hurried: bool,
     /// Damaged places found since the store opened.
     pub damage: u64,
@@ -145,7 +146,7 @@ impl<F: Clone> Scrub<F> {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Abandons the current cycle and begins a new one at the disk's full speed.
+    /// Abandons the current cycle and begins a new one, as fast as the admission controller allows.
     pub fn scrub_now(&mut self) {
         self.scrub.is_wanted = true;
     }
@@ -220,8 +221,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether a read may begin. A full-speed cycle or a damage assessment waits only for a compaction step.
-    fn may_scrub(&self) -> bool {
+    /// Whether a read may begin. A damage assessment waits only for a compaction step.
+    fn may_scrub(&mut self) -> bool {
         let compacts = self.compaction.as_ref().is_some_and(|job| job.is_busy());
         if self.closing || compacts || self.now_us < self.scrub.not_before_us {
             return false;
@@ -229,7 +230,8 @@ impl<D: Disk> Engine<D> {
         let is_short = self.disk_state.is_space_short();
         let is_assessing =
             self.scrub.assessment.is_some() || self.scrub.walk.as_ref().is_some_and(|walk| !walk.bad.is_empty());
-        self.scrub.is_hurried || is_assessing || (self.scrub.pace.allows() && !is_short && !self.pacing.paused)
+        let is_due = self.scrub.is_hurried || (self.scrub.pace.allows() && !is_short && !self.pacing.paused);
+        is_assessing || (is_due && self.admission.admits(Task::Scrub, 0, self.now_us))
     }
 
     /// Whether a file still has the same contents and is not being compacted.

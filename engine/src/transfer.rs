@@ -16,11 +16,10 @@
 //!
 //! Invariant: only intact records with a valid checksum that hold their key's current state are returned.
 
-pub(crate) mod throttle;
-
 use std::collections::VecDeque;
 
 use crate::ReadError;
+use crate::admission::Task;
 use crate::compaction::{InputReader, Layout, Next, RecordBatch};
 use crate::disk::Disk;
 use crate::engine::{Engine, Event};
@@ -28,7 +27,6 @@ use crate::format::frame::BLOCK_BYTES;
 use crate::format::record::RecordRef;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
 use crate::scrub::{Fetch, Fetched};
-use crate::transfer::throttle::TransferThrottle;
 use crate::work::WorkKind;
 use crate::write::flush_all::FlushAllState;
 
@@ -36,8 +34,10 @@ use crate::write::flush_all::FlushAllState;
 const ENTRIES_PER_ITERATION: usize = 4096;
 /// The maximum number of concurrent reads from the log.
 const READS_MAX: usize = 64;
-/// The same limit while clients write.
+/// The same limit while work is gentle.
 const GENTLE_READS: usize = 8;
+/// The most bytes of a file that are read and filtered at a time while work is gentle.
+const GENTLE_BYTES: usize = 128 << 10;
 /// How long a transfer waits for a log flush, in microseconds.
 const LOG_FLUSH_US_MAX: u64 = 10_000_000;
 /// The most bytes that are read at a time.
@@ -99,18 +99,17 @@ pub(crate) struct Transfer<F> {
     waits_until_us: Option<u64>,
 }
 
-/// The outgoing transfers that wait, and the throttle that they share with incoming ones.
+/// The outgoing transfers that wait.
 pub(crate) struct Transfers<F> {
     /// Outgoing transfers that wait for a log flush.
     pub(crate) waiting: Vec<Box<Transfer<F>>>,
-    /// Transfers that the throttle holds back, oldest first.
+    /// Transfers that the admission controller holds back, oldest first.
     held: VecDeque<Box<Transfer<F>>>,
-    pub(crate) throttle: TransferThrottle,
 }
 
 impl<F> Transfers<F> {
-    pub(crate) fn new(rate_min: u64) -> Self {
-        Self { waiting: Vec::new(), held: VecDeque::new(), throttle: TransferThrottle::new(rate_min) }
+    pub(crate) fn new() -> Self {
+        Self { waiting: Vec::new(), held: VecDeque::new() }
     }
 }
 
@@ -136,13 +135,12 @@ impl<D: Disk> Engine<D> {
         self.release_transfers();
     }
 
-    /// Begins as many transfers as the throttle allows. Each is charged in advance, or all waiting ones would begin at
-    /// once.
-    fn release_transfers(&mut self) {
-        while self.transfers.throttle.allows()
+    /// Begins as many transfers as the admission controller allows: one at a time while the core has clients.
+    pub(crate) fn release_transfers(&mut self) {
+        while !self.transfers.held.is_empty()
+            && self.admission.admits(Task::Transfer, 0, self.now_us)
             && let Some(transfer) = self.transfers.held.pop_front()
         {
-            self.transfers.throttle.spend(self.now_us, transfer.bytes_max);
             self.continue_transfer(transfer);
         }
     }
@@ -154,7 +152,7 @@ impl<D: Disk> Engine<D> {
             has_ended || transfer.waits_until_us.is_none_or(|until| until <= now_us)
         };
         let due: Vec<_> = self.transfers.waiting.extract_if(.., is_due).collect();
-        due.into_iter().for_each(|transfer| self.continue_transfer(transfer));
+        due.into_iter().rev().for_each(|transfer| self.transfers.held.push_front(transfer));
         self.release_transfers();
     }
 
@@ -180,13 +178,12 @@ impl<D: Disk> Engine<D> {
     }
 
     fn end_transfer(&mut self, transfer: Transfer<D::File>) {
-        let Transfer { token, partition, position, bytes, bytes_max, .. } = transfer;
+        let Transfer { token, partition, position, bytes, .. } = transfer;
         let has_more = match position {
             Position::Index(_) => true,
             Position::Files(number, offset) => self.reader_behind(partition, (number, offset)).is_some(),
         };
         let next = has_more.then(|| position.encode());
-        self.transfers.throttle.settle(self.now_us, bytes_max, bytes.len());
         self.events.push_back(Event::Records { token, result: Ok(Records { bytes, next }) });
     }
 
@@ -218,7 +215,6 @@ impl<D: Disk> Engine<D> {
         } else {
             self.continue_transfer(transfer);
         }
-        self.release_transfers();
     }
 
     /// Whether so many of these records need individual reads that waiting for a log flush is faster. Only the first
@@ -266,8 +262,6 @@ impl<D: Disk> Engine<D> {
             reads.push(Fetch { file: segment.file.clone(), offset: start, bytes });
             read_bytes += class_bytes(entry.size_class);
             transfer.fetched.push(entry);
-            // A separate read costs the device more than the record's bytes.
-            self.transfers.throttle.spend(self.now_us, BLOCK_BYTES);
         }
         reads
     }
@@ -278,7 +272,8 @@ impl<D: Disk> Engine<D> {
             transfer.reader = self.reader_behind(transfer.partition, position);
         }
         let (_, reader) = transfer.reader.as_ref()?;
-        let (offset, bytes) = reader.wanted((transfer.bytes_max + BLOCK_BYTES).next_multiple_of(BLOCK_BYTES));
+        let most = (transfer.bytes_max + BLOCK_BYTES).next_multiple_of(BLOCK_BYTES);
+        let (offset, bytes) = reader.wanted(self.pacing.portion(most, GENTLE_BYTES));
         Some(Fetch { file: reader.file.clone(), offset, bytes })
     }
 

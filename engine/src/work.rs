@@ -1,5 +1,6 @@
 //! Background work: I/O tasks of the store, as futures that the core's event loop runs.
 
+use crate::admission::Task;
 use crate::base::join;
 use crate::compaction::{CompactionStep, CompactionStepDone};
 use crate::disk::{Disk, DiskError, File, OpenMode};
@@ -39,6 +40,18 @@ pub(crate) enum WorkKind<D: Disk> {
         directory: String,
         watermark: StoredWatermark,
     },
+}
+
+impl<D: Disk> WorkKind<D> {
+    /// The task of which this is a step, if admission control applies to it.
+    pub(crate) fn task(&self) -> Option<Task> {
+        match self {
+            Self::Compact(_) => Some(Task::Compaction),
+            Self::Transfer(..) => Some(Task::Transfer),
+            Self::Scrub { .. } => Some(Task::Scrub),
+            Self::Prepare { .. } | Self::Remove { .. } | Self::Snapshot { .. } | Self::HintWatermark { .. } => None,
+        }
+    }
 }
 
 /// The result of a piece of work.

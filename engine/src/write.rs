@@ -361,6 +361,7 @@ impl<D: Disk> Engine<D> {
         for instance in [SMALL, LARGE] {
             self.maybe_commit(usize::from(instance));
         }
+        self.resume_rested();
     }
 
     pub(crate) fn maybe_commit(&mut self, instance: usize) {

@@ -9,7 +9,7 @@ use annulus_object::{Actor, Context, ContextView, Database};
 
 use crate::anti_entropy::exchange::{DirtyPairs, Exchanges, Taking};
 use crate::anti_entropy::pair_status::{PairFact, PairFacts};
-use crate::base::budget::Budget;
+use crate::base::budget::{Budget, FULL_SHARE};
 use crate::base::counters::Counters;
 use crate::base::ids::{NodeId, RequestId, Session, StoreToken};
 use crate::base::limits::{CLOCK_LAST, Limits};
@@ -107,6 +107,8 @@ impl Shard {
             awaits_clocks: false,
             silent_acceptors: Nodes::new(),
             repairs: Budget::new(limits.read_repairs_per_second),
+            background_share: FULL_SHARE,
+            peer_requests: 0,
             clock: HybridTime::default(),
             silent: AvoidedNodes::default(),
             latencies: Latencies::default(),
@@ -191,6 +193,19 @@ impl Shard {
     #[must_use]
     pub fn may_keep_actor(&self, actor: Actor) -> bool {
         self.common.dots.may_keep_actor(actor)
+    }
+
+    /// Sets the share of time for hinted handoff, anti-entropy and catch-up, in thousandths. It is 1,000 at first, and 0
+    /// pauses them.
+    pub fn set_background_share(&mut self, per_mille: u64) {
+        self.common.background_share = per_mille;
+        self.parts.exchanges.set_share(per_mille);
+    }
+
+    /// The number of messages so far in which other nodes asked for reads or writes.
+    #[must_use]
+    pub fn peer_requests(&self) -> u64 {
+        self.common.peer_requests
     }
 
     /// The counters so far.
@@ -435,6 +450,7 @@ impl Parts {
         let is_same = header.fingerprint == turn.routes.standing(header.partition).mark;
         turn.common.counters.ring_differs += u64::from(!is_same);
         let partition = header.partition;
+        turn.common.peer_requests += u64::from(message.is_read_or_write());
         let is_foreign = turn.store.partition_from(partition) != Some(partition);
         match message {
             Message::BundleRead(digest_requests) => self.replica.on_digest_read(turn, from, &header, digest_requests),

@@ -465,10 +465,11 @@ impl Driver {
         }
     }
 
-    /// Updates the request durations and the CPU time, and reports an iteration that took too long.
+    /// Updates request durations, admission control and CPU time, and reports an iteration that took too long.
     fn time_turn(&mut self) {
         let took = self.turn_began.elapsed();
         self.shard.time_requests(took);
+        self.shard.note_iteration(took);
         if let Some(is_saturated) = self.cpu_share.sample(self.turn_began) {
             self.shard.note_saturated(is_saturated);
             self.node.metrics.cores()[usize::from(self.core)].publish_busy(self.cpu_share.used());

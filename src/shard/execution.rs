@@ -10,6 +10,7 @@
 //!
 //! Invariant: every command is answered once, and a connection's commands on one key take effect in arrival order.
 
+mod admission;
 mod conflict;
 mod executor;
 mod key_queue;
@@ -42,6 +43,7 @@ use crate::limits;
 use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
+use admission::Iterations;
 use key_queue::KeyQueues;
 use own_writes::OwnWrites;
 use proposers::Proposers;
@@ -118,6 +120,7 @@ pub struct Execution<D: Disk> {
     pub(super) stalled: VecDeque<Parked>,
     /// Since when only repair writes have been waiting for the log.
     repairs_since_us: Option<u64>,
+    iterations: Iterations,
 }
 
 impl<D: Disk> Execution<D> {
@@ -139,6 +142,7 @@ impl<D: Disk> Execution<D> {
             snapshot: None,
             stalled: VecDeque::new(),
             repairs_since_us: None,
+            iterations: Iterations::default(),
         }
     }
 
@@ -265,6 +269,7 @@ impl<D: Disk> Execution<D> {
 
     /// Handles the completion of the engine's background work.
     pub fn on_work_done(&mut self, core: &mut Core, answers: &mut impl Answers, done: engine::WorkDone<D>) {
+        self.store.engine_mut().set_time(core.now_us());
         self.store.on_work_done(done, core.protocol_now());
         self.take_ended(core, answers);
     }
@@ -276,7 +281,9 @@ impl<D: Disk> Execution<D> {
 
     /// Housekeeping of the store.
     pub fn tick(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        self.store.engine_mut().set_time(core.now_us());
         self.store.tick(core.store_now());
+        self.follow_admission();
         self.take_ended(core, answers);
     }
 

@@ -73,8 +73,17 @@ pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links
         (Metric::PeerRoundTripMicroseconds, core.round_trip_us),
         (Metric::ReadOnly, u64::from(statistics.is_read_only || statistics.disk_state >= DiskLevel::NoWrites)),
     ];
+    let admission = engine.admission();
+    let admission = [
+        (Metric::BackgroundShare, admission.share_per_mille),
+        (Metric::IterationTarget, admission.iteration_target_us),
+        (Metric::CommitTarget, admission.commit_target_us),
+        (Metric::ReadTarget, admission.read_target_us),
+        (Metric::ForegroundWaits, admission.waits),
+        (Metric::ForegroundSlowWaits, admission.slow_waits),
+    ];
     let protocol = replication::figures(&execution.protocol_counters());
-    for (metric, value) in figures.into_iter().chain(protocol).chain(links.totals().figures()) {
+    for (metric, value) in figures.into_iter().chain(admission).chain(protocol).chain(links.totals().figures()) {
         core.counts.set(metric, value);
     }
     core.node.metrics.cores()[usize::from(core.number)].publish(&core.counts);

@@ -1,6 +1,8 @@
 //! A core's periodic tasks (publishing metrics, closing idle clients, following a FLUSHALL, checking clock skew) and
 //! its graceful shutdown.
 
+use std::time::Duration;
+
 use annulus_engine::Disk;
 
 use super::{Shard, figures};
@@ -70,6 +72,12 @@ impl<D: Disk> Shard<D> {
             self.look_at_skews();
             self.publish_hot_keys();
         }
+    }
+
+    /// Records the duration of the event-loop iteration that has just ended.
+    #[inline]
+    pub(crate) fn note_iteration(&mut self, took: Duration) {
+        self.execution.note_iteration(&self.core, u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
 
     /// Follows a FLUSHALL: assigns new dots above its proposed marker, drops the data up to a decided marker, and

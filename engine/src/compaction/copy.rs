@@ -70,7 +70,6 @@ impl<D: Disk> Engine<D> {
                 step.read = Some((reader.file.clone(), offset, bytes));
                 step.probe = self.wal.probe_file(reader.place_file, self.counts.compactions_failed);
             }
-            self.pacing.tokens = self.pacing.tokens.saturating_sub(bytes as u64);
             job.read_bytes += bytes as u64;
             self.counts.compaction_read_bytes += bytes as u64;
         }

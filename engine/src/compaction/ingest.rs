@@ -83,13 +83,12 @@ impl Received {
     }
 
     /// Assigns the oldest batches, about `portion` bytes, to the new compaction. Returns their size.
-    pub(super) fn begin(&mut self, portion: usize) -> usize {
+    pub(super) fn begin(&mut self, portion: usize) {
         assert_eq!((self.begun, self.copied), (0, 0), "one compaction runs at a time");
         while let Some(batch) = self.batches.get(self.begun).filter(|_| self.begun_bytes <= portion) {
             self.begun_bytes += batch.bytes + size_of::<Batch>();
             self.begun += 1;
         }
-        self.begun_bytes
     }
 
     /// Bytes of the batches that wait.
@@ -288,7 +287,6 @@ impl<D: Disk> Engine<D> {
 
     /// Completes the batches of the current compaction with `result`.
     pub(super) fn end_received(&mut self, result: &Result<(), TakeError>) {
-        self.transfers.throttle.note_moving(self.now_us);
         let count = std::mem::take(&mut self.received.begun);
         (self.received.copied, self.received.begun_bytes) = (0, 0);
         self.received.keys.clear();

@@ -1,4 +1,4 @@
-//! Compaction policy: pure functions that choose the next input, the rate limit, and the back-pressure on writers.
+//! Compaction policy: pure functions that choose the next input, its urgency, and the back-pressure on writers.
 //!
 //! Log flushes bound the log. Partitions are compacted once space amplification exceeds a limit, greedily by share of
 //! garbage. Under a uniform load about half of the bytes read are then garbage, and the files stay below 1.55 times the
@@ -7,10 +7,14 @@
 //! Invariant: no writer is blocked for good; delays are bounded and grow with the cube of the log's excess over its
 //! budget.
 
+use crate::admission::FULL_SHARE;
+
 /// The log counts for at most this many thousandths of the live bytes.
 const LOG_PER_MILLE: u64 = 220;
-/// Above this space amplification the compaction rate doubles.
-const SPACE_PER_MILLE_MAX: u64 = 1_550;
+/// The share of time that compaction needs rises from none to all between these values, in thousandths: of space
+/// amplification, and of the log's budget.
+const SPACE_BEHIND_PER_MILLE: (u64, u64) = (1_470, 1_550);
+const LOG_BEHIND_PER_MILLE: (u64, u64) = (750, 950);
 /// A log flush begins when this share of the log's budget is sealed. The next constant is the share that it takes.
 const FLUSH_BEGINS_PER_CENT: u64 = 70;
 const FLUSH_TAKES_PER_CENT: u64 = 50;
@@ -18,10 +22,8 @@ const FLUSH_TAKES_PER_CENT: u64 = 50;
 pub(crate) const COMPACTED_PER_FLUSHED: u64 = 3;
 /// The maximum delay of a log write.
 const WRITE_DELAY_US_MAX: u64 = 100_000;
-/// The log write rate, in bytes a second, from which background work is gentle: some fifty commits.
-const GENTLE_WRITE_RATE_MIN: u64 = 200_000;
-/// Background work is not gentle if the log has room for fewer seconds of writes.
-const GENTLE_ROOM_S: u64 = 1;
+/// Compaction is urgent if the log has room for fewer seconds of writes.
+const URGENT_ROOM_S: u64 = 1;
 
 /// One instance of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,10 +74,20 @@ pub(crate) fn is_wasteful(space: SpaceUsage, space_per_mille: u64) -> bool {
     per_mille(space.file_bytes, space.live_bytes) > limit
 }
 
-/// Whether background work should take small steps with pauses: clients would notice it, and it is not urgent. The log
-/// grows by `write_rate` bytes a second, and has `room` bytes before writers wait.
-pub(crate) fn is_gentle(write_rate: u64, room: u64, space: SpaceUsage) -> bool {
-    (GENTLE_WRITE_RATE_MIN..room / GENTLE_ROOM_S).contains(&write_rate) && !space.hurry
+/// Whether log or disk are nearly full, so that compaction runs at full speed. The log grows by `write_rate` bytes a
+/// second, and has `room` bytes before writers wait.
+pub(crate) fn is_urgent(write_rate: u64, room: u64, space: SpaceUsage) -> bool {
+    write_rate >= room / URGENT_ROOM_S || space.hurry
+}
+
+/// The share of time that compaction needs so that it does not become urgent. `logs` has the bytes and the budget of
+/// each log instance; `space` is given while partitions are compacted.
+pub(crate) fn needed_share(logs: [(u64, u64); 2], space: Option<SpaceUsage>) -> u64 {
+    let ramp = |value: u64, (from, to): (u64, u64)| (value.clamp(from, to) - from) * FULL_SHARE / (to - from);
+    let for_space = space.map_or(0, |it| ramp(per_mille(it.file_bytes, it.live_bytes), SPACE_BEHIND_PER_MILLE));
+    logs.into_iter()
+        .map(|(bytes, budget)| ramp(per_mille(bytes, budget), LOG_BEHIND_PER_MILLE))
+        .fold(for_space, u64::max)
 }
 
 /// One partition's files.
@@ -114,58 +126,6 @@ pub(crate) fn choose_partitions(
     sets.iter().take_while(fits).map(|set| set.partition).collect()
 }
 
-/// The inputs of a core's compaction rate limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Load {
-    /// Bytes a second that go into the log.
-    pub(crate) write_rate: u64,
-    /// The log takes more than its budget.
-    pub(crate) is_log_full: bool,
-    pub(crate) space: SpaceUsage,
-    pub(crate) rate_min: u64,
-    /// Compaction slows log writes markedly, or background work is gentle.
-    pub(crate) disturbs: bool,
-}
-
-/// Streaming estimates of the 99th percentile of log write latency, with and without a running compaction.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(crate) struct CommitLatency {
-    quiet_us: f64,
-    compacting_us: f64,
-}
-
-impl CommitLatency {
-    /// Records the latency of a log write.
-    pub(crate) fn note(&mut self, took_us: u64, compacting: bool) {
-        let estimate = if compacting { &mut self.compacting_us } else { &mut self.quiet_us };
-        let took_us = took_us as f64;
-        // Rises by 99 parts after a slower write and falls by one after a faster one, so it converges on the 99th
-        // percentile.
-        let part = (*estimate).max(50.0) / 2_000.0;
-        *estimate += if took_us > *estimate { 99.0 * part } else { -part };
-    }
-
-    /// Whether compaction more than doubles the 99th percentile, by a significant margin.
-    pub(crate) fn is_disturbed(&self) -> bool {
-        self.quiet_us > 0.0 && self.compacting_us > 2.0 * self.quiet_us + 500.0
-    }
-}
-
-/// Bytes a second that compaction may read. Written data is read about once by a log flush and twice by partition
-/// compactions, so four times the write rate keeps up, and spares the device when little is written.
-pub(crate) fn rate(load: Load) -> u64 {
-    let waste = per_mille(load.space.file_bytes, load.space.live_bytes);
-    if load.is_log_full || load.space.hurry {
-        return u64::MAX;
-    }
-    let base = load.rate_min.max(load.write_rate.saturating_mul(4));
-    match () {
-        () if waste > SPACE_PER_MILLE_MAX => base.saturating_mul(2),
-        () if load.disturbs => base / 2,
-        () => base,
-    }
-}
-
 /// The minimum interval between log writes: zero within the log's budget, and the maximum at 1.5 times the budget.
 pub(crate) fn write_delay_us(log_bytes: u64, budget_bytes: u64) -> u64 {
     let most = budget_bytes / 2;
@@ -184,11 +144,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_is_gentle_only_beside_clients_and_while_there_is_room() {
+    fn a_full_log_or_disk_is_urgent() {
         let space = SpaceUsage::new((0, 0), 0, false);
-        assert!(is_gentle(5 << 20, 64 << 20, space));
-        assert!(!is_gentle(0, 64 << 20, space) && !is_gentle(5 << 20, 4 << 20, space) && !is_gentle(5 << 20, 0, space));
-        assert!(!is_gentle(5 << 20, 64 << 20, SpaceUsage { hurry: true, ..space }));
+        assert!(!is_urgent(5 << 20, 64 << 20, space) && !is_urgent(0, 64 << 20, space));
+        assert!(is_urgent(5 << 20, 4 << 20, space) && is_urgent(0, 0, space));
+        assert!(is_urgent(5 << 20, 64 << 20, SpaceUsage { hurry: true, ..space }));
     }
 
     #[test]
@@ -234,26 +194,14 @@ mod tests {
     }
 
     #[test]
-    fn slow_writes_are_noticed() {
-        let mut latency = CommitLatency::default();
-        for number in 0..100_000u64 {
-            latency.note(if number % 50 == 0 { 900 } else { 100 }, false);
-            latency.note(if number % 50 == 0 { 1000 } else { 100 }, true);
-        }
-        assert!((800.0..1000.0).contains(&latency.quiet_us) && !latency.is_disturbed(), "{latency:?}");
-        (0..100_000u64).for_each(|number| latency.note(if number % 50 == 0 { 9000 } else { 100 }, true));
-        assert!(latency.is_disturbed(), "{latency:?}");
-    }
-
-    #[test]
-    fn the_rate_follows_the_load() {
+    fn the_needed_share_grows_with_the_backlog() {
         let space = SpaceUsage { file_bytes: 140, live_bytes: 100, hurry: false };
-        let load = Load { write_rate: 50, is_log_full: false, space, rate_min: 8, disturbs: false };
-        assert_eq!(rate(load), 200);
-        assert_eq!(rate(Load { write_rate: 1, ..load }), 8);
-        assert_eq!(rate(Load { disturbs: true, ..load }), 100);
-        assert_eq!(rate(Load { is_log_full: true, ..load }), u64::MAX);
-        assert!(rate(Load { space: SpaceUsage { file_bytes: 160, ..space }, ..load }) > 200);
+        assert_eq!(
+            [70, 75, 85, 95, 200].map(|log| needed_share([(0, 100), (log, 100)], None)),
+            [0, 0, 500, 1000, 1000]
+        );
+        let wasting = |file_bytes| needed_share([(80, 100), (0, 100)], Some(SpaceUsage { file_bytes, ..space }));
+        assert_eq!([140, 151, 160].map(wasting), [250, 500, 1000]);
         assert!(is_wasteful(SpaceUsage { file_bytes: 149, ..space }, 1480) && !is_wasteful(space, 1480));
     }
 }

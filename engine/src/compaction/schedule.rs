@@ -14,6 +14,7 @@ use annulus_object::Clock;
 use super::input::{InputReader, Layout};
 use super::search::IndexSearch;
 use super::{Compaction, CompactionInput, CompactionStage};
+use crate::admission::FULL_SHARE;
 use crate::compaction::policy::{self as policy, FileSetState, LogState, SpaceUsage};
 use crate::config::Config;
 use crate::disk::Disk;
@@ -29,14 +30,13 @@ const LIVE_BYTES_PER_LOG_BYTE: u64 = 20;
 /// A partition is compacted when one in this many of the keys in its files is purged or has a prunable context.
 const PURGED_PARTS: u64 = 4;
 
-/// The maximum duration of a flush of the whole log, in seconds, while a transfer waits for it.
-const AWAITED_S_MAX: u64 = 4;
+/// The least share of time of a log flush or compaction that a transfer waits for, in thousandths.
+const AWAITED_SHARE: u64 = 500;
 
 impl<D: Disk> Engine<D> {
-    /// Sets how many bytes compaction may read until the next tick, and begins or continues a compaction.
+    /// Measures how far compaction is behind, and begins or continues a compaction.
     pub(crate) fn pace_compaction(&mut self) {
-        self.transfers.throttle.refill(self.now_us);
-        let elapsed = self.now_us.saturating_sub(self.pacing.refilled_us);
+        let elapsed = self.now_us.saturating_sub(self.pacing.measured_us);
         let space = self.space();
         self.pacing.live_bytes = space.live_bytes;
         let debts = [SMALL, LARGE].map(|instance| {
@@ -50,35 +50,24 @@ impl<D: Disk> Engine<D> {
             // A moving average over about the last second.
             self.pacing.write_rate = self.pacing.write_rate - self.pacing.write_rate / 32 + rate_now / 32;
             self.pacing.log_bytes = self.counts.bytes_written;
-            self.pacing.refilled_us = self.now_us;
-            let is_log_full = debts.iter().any(|(bytes, budget)| bytes > budget);
-            let disturbs = self.pacing.is_gentle || self.pacing.latency.is_disturbed();
-            let rate_min = self.config.limits.compaction_rate_min;
-            let rate = policy::rate(policy::Load {
-                write_rate: self.pacing.write_rate,
-                is_log_full,
-                space,
-                rate_min,
-                disturbs,
-            });
-            // A compaction that transfers wait for runs at least at their rate, and finishes quickly if no client
-            // writes. Batches that the throttle holds back are not waiting for it.
-            let is_awaited = self.may_take_received() || !self.transfers.waiting.is_empty();
-            let soon = debts.iter().map(|(bytes, _)| bytes / AWAITED_S_MAX).sum();
-            let soon = if self.pacing.is_gentle { 0 } else { soon };
-            let rate = if is_awaited { rate.max(self.transfers.throttle.rate()).max(soon) } else { rate };
-            let tokens = u128::from(rate) * u128::from(elapsed.min(100_000)) / 1_000_000;
-            self.pacing.tokens = u64::try_from(tokens).unwrap_or(u64::MAX).max(1);
+            self.pacing.measured_us = self.now_us;
         }
         let delays = debts.iter().map(|(bytes, budget)| policy::write_delay_us(*bytes, *budget));
         let delay = delays.max().expect("there are two instances");
         self.pacing.write_delay_us = if self.pacing.paused { 0 } else { delay };
         self.pacing.memory_bytes = self.compaction.as_ref().map_or(0, |job| job.memory_bytes());
-        let room = debts.iter().map(|(bytes, budget)| budget.saturating_sub(*bytes));
+        // Writers are delayed only once the log takes a segment beyond its budget.
+        let written = [SMALL, LARGE].map(usize::from).map(|instance| {
+            let (bytes, budget) = debts[instance];
+            (bytes - self.wal.instances[instance].unwritten_bytes(&self.wal.segments), budget)
+        });
+        let room = written.iter().map(|(bytes, budget)| budget.saturating_sub(*bytes));
         let room = room.fold(self.wal.instances[usize::from(SMALL)].room(&self.wal.segments), u64::min);
         // Large records get their segments when they need them.
         let is_pressed = self.closing || self.wal.preparing[usize::from(LARGE)];
-        self.pacing.is_gentle = !is_pressed && policy::is_gentle(self.pacing.write_rate, room, space);
+        let is_urgent = is_pressed || policy::is_urgent(self.pacing.write_rate, room, space);
+        self.pacing.needed_share = if is_urgent { FULL_SHARE } else { self.needed_share(written, space) };
+        self.pacing.is_gentle = self.admission.has_clients() && !is_urgent;
         self.disk.set_gentle(self.pacing.is_gentle);
         self.maybe_force_log_flush();
         self.clean_up_dropped_partitions();
@@ -87,6 +76,15 @@ impl<D: Disk> Engine<D> {
             self.maybe_begin_compaction(space);
         }
         self.continue_compaction();
+    }
+
+    /// The share of time that the running compaction needs, to keep up with writes and to make way for transfers.
+    fn needed_share(&self, logs: [(u64, u64); 2], space: SpaceUsage) -> u64 {
+        let input = self.compaction.as_ref().map(|job| &job.input);
+        let frees_space = matches!(input, Some(CompactionInput::Partitions { .. }));
+        let blocks_ingest = self.received.waits() && input.is_some_and(|input| *input != CompactionInput::Received);
+        let least = if blocks_ingest || !self.transfers.waiting.is_empty() { AWAITED_SHARE } else { 0 };
+        policy::needed_share(logs, frees_space.then_some(space)).max(least)
     }
 
     /// The budget of an instance. It holds at least four segments: those of large records are long.
@@ -130,7 +128,7 @@ impl<D: Disk> Engine<D> {
             return;
         }
         // Ingest alternates with other compactions, so that neither starves.
-        let may_take = self.may_take_received();
+        let may_take = self.received.waits();
         if may_take && !self.pacing.took_received {
             return self.begin(CompactionInput::Received, VecDeque::new());
         }
@@ -138,11 +136,6 @@ impl<D: Disk> Engine<D> {
         if may_take && self.compaction.is_none() {
             self.begin(CompactionInput::Received, VecDeque::new());
         }
-    }
-
-    /// Whether received batches are queued and the throttle allows writing them now.
-    fn may_take_received(&self) -> bool {
-        self.received.waits() && self.transfers.throttle.allows()
     }
 
     /// Begins to ingest the queued batches, unless another compaction is running or is due first.
@@ -347,8 +340,9 @@ impl<D: Disk> Engine<D> {
         tracing::debug!(core = self.config.core, %input, "a compaction begins");
         self.pacing.took_received = input == CompactionInput::Received;
         if input == CompactionInput::Received {
-            let bytes = self.received.begin(self.transfers.throttle.portion());
-            self.transfers.throttle.spend(self.now_us, bytes);
+            // With a small share, fewer batches are taken at once, so that their sender does not time out.
+            let portion = self.config.limits.received_bytes_max as u64 * self.admission.share() / FULL_SHARE;
+            self.received.begin(usize::try_from(portion).unwrap_or(usize::MAX));
         }
         let (stage, search) = match &input {
             CompactionInput::LogFlush { segments, .. } => (CompactionStage::Searching, self.begin_search(segments)),

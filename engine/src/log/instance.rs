@@ -505,6 +505,11 @@ impl LogInstance {
         self.sealed.iter().copied().chain(self.active_file()).map(|file| segments.get(file).bytes).sum()
     }
 
+    /// Bytes of the active segment that are not written yet.
+    pub(crate) fn unwritten_bytes<F>(&self, segments: &Segments<F>) -> u64 {
+        self.active.map_or(0, |active| segments.get(active.file).bytes - active.offset)
+    }
+
     /// Bytes of the spare and passed segments.
     pub(crate) fn idle_bytes<F>(&self, segments: &Segments<F>) -> u64 {
         self.spares.iter().chain(&self.passed).map(|file| segments.get(*file).bytes).sum()
@@ -536,7 +541,7 @@ impl LogInstance {
 
     /// Bytes that can be written without another segment.
     pub(crate) fn room<F>(&self, segments: &Segments<F>) -> u64 {
-        let active = self.active.map_or(0, |active| segments.get(active.file).bytes - active.offset);
+        let active = self.unwritten_bytes(segments);
         let spares = self.spare_bytes(segments);
         // Every frame that waits, and the one in flight, has a header and is padded.
         let frames = self.waiting.len() + usize::from(self.in_flight.is_some());

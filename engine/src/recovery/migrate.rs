@@ -101,7 +101,6 @@ impl<D: Disk> Engine<D> {
             self.pacing.keeps_tombstones = true;
             self.begin_partition_compaction(vec![partition]);
             while self.compaction.is_some() {
-                self.pacing.tokens = u64::MAX;
                 self.continue_compaction();
                 let Some(work) = self.work.pop_front() else { break };
                 let done = work.run().await;

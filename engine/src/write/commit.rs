@@ -10,6 +10,7 @@
 
 use annulus_object::Clock;
 
+use crate::admission::Wait;
 use crate::compaction::weight;
 use crate::disk::{Completion, Disk};
 use crate::engine::{Engine, Event};
@@ -29,8 +30,7 @@ impl<D: Disk> Engine<D> {
         match result {
             Ok(()) => {
                 let took_us = self.now_us.saturating_sub(self.pacing.write_began_us[instance]);
-                self.pacing.latency.note(took_us, self.compaction.is_some());
-                self.transfers.throttle.note(self.now_us, took_us);
+                self.admission.note(Wait::Commit, took_us);
                 let written = self.wal.instances[instance].on_written(&mut self.wal.segments);
                 self.pacing.commit_weight = weight(written.records as usize, written.payload_bytes);
                 self.dots.kept_clock = self.dots.kept_clock.max(written.clock_ceiling);

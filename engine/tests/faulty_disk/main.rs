@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test ends where it does not hold")]
 #![allow(clippy::print_stdout, reason = "how much was tested, and how it failed, shows")]
 
+mod admission;
 mod anti_entropy;
 mod crash_images;
 mod crash_rules;

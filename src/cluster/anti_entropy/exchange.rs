@@ -61,6 +61,10 @@ use supply::Supply;
 /// The cutoff lags the current epoch by this many epochs, so every write up to it has had a full epoch to arrive.
 const CUT_LAG: u64 = 2;
 
+/// The budgets get this many times the background share. Catch-up tasks time out on a peer that supplies them slowly,
+/// and until they end a partition has fewer complete replicas.
+const SHARE_WEIGHT: u64 = 4;
+
 /// The current epoch.
 pub(crate) fn epoch_of(now: Now, limits: &Limits) -> u64 {
     now.unix_ms >> limits.exchange_epoch_bits
@@ -133,6 +137,13 @@ impl Exchanges {
             wanted: Vec::new(),
             lacking: Vec::new(),
             gone: Vec::new(),
+        }
+    }
+
+    /// Scales the budgets by the share of time for background work.
+    pub(crate) fn set_share(&mut self, share: u64) {
+        for budget in [&mut self.sums, &mut self.keys, &mut self.supply.budget] {
+            budget.set_share(share.saturating_mul(SHARE_WEIGHT));
         }
     }
 

@@ -42,6 +42,10 @@ pub(crate) struct Common {
     /// key put each other's writes in doubt.
     pub(crate) silent_acceptors: Nodes,
     pub(crate) repairs: Budget,
+    /// The share of time that admission control grants to background work, in thousandths; 0 during its pauses.
+    pub(crate) background_share: u64,
+    /// Messages in which other nodes asked for reads or writes.
+    pub(crate) peer_requests: u64,
     pub(crate) clock: HybridTime,
     /// Nodes that have timed out.
     pub(crate) silent: AvoidedNodes,

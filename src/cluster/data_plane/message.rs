@@ -202,6 +202,12 @@ pub enum Message<'a> {
 }
 
 impl<'a> Message<'a> {
+    /// Whether the message asks for a read or a write of keys.
+    pub(crate) fn is_read_or_write(&self) -> bool {
+        let is_read = matches!(self, Self::BundleRead(_) | Self::VersionRead { .. } | Self::ObjectRead { .. });
+        is_read || matches!(self, Self::Write { .. } | Self::ForwardGet { .. } | Self::ForwardPut(_))
+    }
+
     /// Downgrades the message for members that do not support purge times, such as one rolled back to an older release:
     /// they never purge. They do not know `Refusal::Floor` either. `rest` is scratch.
     #[must_use]

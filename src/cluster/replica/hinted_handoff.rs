@@ -10,13 +10,14 @@
 //! pass. Only a hint whose record is damaged is dropped undelivered.
 //!
 //! A target's hints are sent in hash order, within a window that grows by one per acknowledgement and resets to one on
-//! a failure. Failures also cause exponential backoff.
+//! a failure. Failures also cause exponential backoff. The share of time for background work caps the window.
 //!
 //! Invariant: a dropped hint is on every node that it was sent to. If its dot was assigned here, that actor assigns no
 //! more dots in the partition (rule S4).
 
 use smallvec::SmallVec;
 
+use crate::base::budget::scaled;
 use crate::base::ids::{Home, NodeId, PartitionId};
 use crate::base::limits::carrying_us;
 use crate::base::mutation::{Mutation, mutated};
@@ -178,10 +179,11 @@ impl Hints {
         if mutated(Mutation::HintNeverReplayed) {
             return;
         }
+        let by_share = scaled(turn.common.limits.hints_in_flight_max, turn.common.background_share);
         loop {
             let replay = &mut self.replays[index];
             let by_bytes = turn.common.limits.hint_bytes_in_flight_max / replay.largest.max(1);
-            let window = replay.window.min(by_bytes.max(1));
+            let window = replay.window.min(by_bytes.max(1)).min(by_share);
             if replay.is_at_end || replay.in_flight >= window || turn.now.steady_us < replay.not_before_us {
                 return;
             }

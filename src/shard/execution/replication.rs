@@ -92,6 +92,11 @@ impl Replication {
         &self.shard
     }
 
+    /// Sets the share of time for the protocol's background work, in thousandths.
+    pub(super) fn set_background_share(&mut self, per_mille: u64) {
+        self.shard.set_background_share(per_mille);
+    }
+
     /// Whether all effects have been carried out.
     pub(super) fn is_carried_out(&self) -> bool {
         self.carried == 0 && self.effects.list().is_empty()

@@ -6,6 +6,7 @@
 //! Invariant: whatever fails, every process is ended by its id and every data directory is removed. Results from before
 //! a failure are stored and marked incomplete.
 
+mod admission;
 mod aims;
 mod cluster;
 mod commands;
@@ -79,7 +80,7 @@ pub struct Arguments {
     /// Size of the data of cold-reads
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
     gib: u32,
-    /// Load of moving, in per cent of the capacity; the aim is for 50
+    /// Load of moving and admission, in per cent of the capacity; the aim is for 50
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100))]
     load: u32,
     /// Data of the servers goes below this directory [default: the target directory]
@@ -132,6 +133,7 @@ impl Arguments {
             "compaction" => format!(" --seconds {turn_seconds}"),
             "outage" => format!(" --seconds {outage_seconds}"),
             "moving" => format!(" --seconds {moving_seconds} --load {load}"),
+            "admission" => format!(" --load {load}"),
             "copying" | "exchange" => String::new(),
             _ => format!(" --seconds {seconds}"),
         };
@@ -247,6 +249,7 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
             Part::Compaction(plan) => compaction::run(context, &plan),
             Part::Outage(plan) => outage::run(context, &plan),
             Part::Moving(plan) => moving::run(context, &plan),
+            Part::Admission => admission::run(context),
             Part::Copying => copying::run(context),
             Part::Zones => zones::run(context),
             Part::Exchange(plan) => exchange::run(context, &plan),

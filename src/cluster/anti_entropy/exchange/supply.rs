@@ -36,7 +36,7 @@ struct Lacking {
 pub(super) struct Supply {
     waiting: VecDeque<Lacking>,
     loads: Slab<Option<Lacking>>,
-    budget: Budget,
+    pub(super) budget: Budget,
 }
 
 impl Supply {

@@ -86,6 +86,12 @@ metrics! {
     Counter CompactionReadBytes "compaction_read_bytes" "Bytes that log flushes and compactions read";
     Counter CompactionWrittenBytes "compaction_written_bytes" "Bytes that log flushes and compactions wrote";
     Gauge WriteDelayMicroseconds "write_delay_microseconds" "How long log writes are put off because compaction is behind";
+    Gauge BackgroundShare "background_share_permille" "Share of time that admission control grants to background work, from 50 to 1000";
+    Gauge IterationTarget "iteration_target_microseconds" "The p99 of event-loop iterations above which background work slows down; 0 until it is learned";
+    Gauge CommitTarget "commit_target_microseconds" "The p99 of group commits above which background work slows down; 0 until it is learned";
+    Gauge ReadTarget "disk_read_target_microseconds" "The p99 of disk reads above which background work slows down; 0 until it is learned";
+    Counter ForegroundWaits "foreground_waits" "Event-loop iterations, group commits and disk reads that were compared with their target";
+    Counter ForegroundSlowWaits "foreground_slow_waits" "Event-loop iterations, group commits and disk reads that exceeded their target";
     Gauge PartitionsDamaged "partitions_damaged" "Partitions with damage that is not repaired yet";
     Counter RecordsRepaired "records_repaired" "Damaged records that were repaired from another replica";
     Counter ScrubbedBytes "scrubbed_bytes" "Bytes of files that the scrub has looked at";

@@ -29,6 +29,8 @@ pub enum Metric {
     SpaceMean,
     SpaceMax,
     CompactedMib,
+    BackgroundShare,
+    SlowWaitsPercent,
     StolenPercent,
     IdleCpuMs,
     StartMs,
@@ -76,6 +78,8 @@ impl Metric {
             Metric::SpaceMean => "disk space per live byte, mean",
             Metric::SpaceMax => "largest",
             Metric::CompactedMib => "compacted",
+            Metric::BackgroundShare => "background share",
+            Metric::SlowWaitsPercent => "local waits above target",
             Metric::StolenPercent => "stolen CPU",
             Metric::IdleCpuMs => "idle CPU",
             Metric::StartMs => "start to first answer",
@@ -125,13 +129,14 @@ impl Metric {
             | Metric::Hints
             | Metric::ObjectsSent
             | Metric::CopiedShare
+            | Metric::BackgroundShare
             | Metric::BytesPerKey
             | Metric::Drains
             | Metric::Compactions
             | Metric::KeysCompared => "",
             Metric::CompactedMib | Metric::ResidentMib => "MiB",
             Metric::CopyRate => "MB/s",
-            Metric::StolenPercent => "%",
+            Metric::StolenPercent | Metric::SlowWaitsPercent => "%",
             Metric::IdleCpuMs => "ms/s",
             Metric::StartMs | Metric::GapMs | Metric::GapMedianMs => "ms",
             Metric::HintsGoneS | Metric::EqualS | Metric::ShownS | Metric::MovedS => "s",

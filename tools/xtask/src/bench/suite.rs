@@ -2,6 +2,7 @@
 //!
 //! Invariant: the contestants of a part guarantee the same durability, or the part says that they do not.
 
+use super::admission;
 use super::aims;
 use super::cluster;
 use super::commands;
@@ -83,6 +84,7 @@ pub enum Part {
     Compaction(Compaction),
     Outage(Outage),
     Moving(Moving),
+    Admission,
     Copying,
     Zones,
     Exchange(Exchange),
@@ -93,7 +95,7 @@ impl Part {
     pub fn pace(&self, options: &Options) -> (bool, Option<u32>) {
         match self {
             Part::Loads(_) | Part::Restart { .. } | Part::Floor { .. } | Part::Zones => (true, Some(options.seconds)),
-            Part::Overwrite(_) => (false, None),
+            Part::Overwrite(_) | Part::Admission => (false, None),
             Part::Compaction(plan) => (true, Some(plan.seconds)),
             Part::Outage(plan) => (true, Some(plan.seconds)),
             Part::Moving(plan) => (true, Some(plan.seconds)),
@@ -227,6 +229,10 @@ pub const SUITES: &[Suite] = &[
     Suite {
         verdict: moving::verdict,
         ..suite("moving", "Three nodes that become six under load, and three again", moving::parts)
+    },
+    Suite {
+        verdict: admission::verdict,
+        ..suite("admission", "Hints, a join and compaction together, at half of capacity", |_| vec![Part::Admission])
     },
     Suite {
         verdict: copying::verdict,
