@@ -28,7 +28,7 @@ use annulus_object::Clock;
 
 use crate::base::budget::Budget;
 use crate::base::ids::{NodeId, PartitionId, StoreToken};
-use crate::base::limits::Limits;
+use crate::base::limits::{Limits, WINDOW_GROWTH_MAX};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
 use crate::base::timers::Timers;
@@ -121,7 +121,7 @@ impl Exchanges {
     pub(crate) fn new(limits: &Limits) -> Self {
         Self {
             schedule: Schedule::default(),
-            comparisons: Slab::new(Kind::Exchange, limits.exchanges_max),
+            comparisons: Slab::new(Kind::Exchange, limits.exchanges_max * WINDOW_GROWTH_MAX),
             timers: Timers::new(),
             catch_ups: Slab::new(Kind::CatchUp, limits.errands_max),
             task_timers: Timers::new(),
@@ -176,7 +176,7 @@ impl Exchanges {
                 self.go_on(turn, handle);
             }
         }
-        while self.comparisons.len() < turn.common.limits.exchanges_max && self.sums.has_any(turn.now) {
+        while self.comparisons.len() < turn.window(turn.common.limits.exchanges_max) && self.sums.has_any(turn.now) {
             if !self.begin(turn) {
                 break;
             }
@@ -233,7 +233,7 @@ impl Exchanges {
         let (partition, peer) = (comparison.partition, comparison.peer.expect("every exchange has another side"));
         let message = turn.write_message(partition, handle.request(), &Message::Exchange(*request));
         turn.send(peer, partition, &message);
-        self.timers.set(handle.slot(), turn.now.steady_us + turn.common.limits.exchange_timeout_us);
+        self.timers.set(handle.slot(), turn.now.steady_us + turn.exchange_timeout_us());
     }
 
     /// Takes the next step of an exchange, if the budgets allow it.

@@ -49,7 +49,7 @@ pub struct Limits {
     pub turn_bytes_max: usize,
     /// Hints of a core for one target; above, a write is marked for anti-entropy instead.
     pub hints_per_target_max: usize,
-    /// Hints in flight to one target.
+    /// Hints in flight to one target; up to [`WINDOW_GROWTH_MAX`] times as many with long round trips.
     pub hints_in_flight_max: usize,
     /// Bytes of those hints, estimated from recent ones; one hint may always be in flight.
     pub hint_bytes_in_flight_max: usize,
@@ -75,7 +75,8 @@ pub struct Limits {
     pub forwarders_max: usize,
     /// The anti-entropy interval: every pair of replicas compares a partition once in it, in microseconds.
     pub exchange_interval_us: u64,
-    /// Anti-entropy exchanges that a core has in flight as initiator.
+    /// Anti-entropy exchanges that a core has in flight as initiator; up to [`WINDOW_GROWTH_MAX`] times as many with
+    /// long round trips.
     pub exchanges_max: usize,
     /// The timeout for a reply in an exchange, in microseconds.
     pub exchange_timeout_us: u64,
@@ -158,6 +159,18 @@ impl Default for Limits {
             floor_step_ms: 60_000,
         }
     }
+}
+
+/// A window of background requests grows by its own size for each such part of the round trip, in microseconds.
+const WINDOW_ROUND_TRIP_US: u64 = 20_000;
+/// The largest factor by which a window of background requests grows with the round trip.
+pub const WINDOW_GROWTH_MAX: usize = 16;
+
+/// The size of a window of background requests at this round trip, so that its throughput does not fall with the
+/// distance between the nodes. `nearby` is its size within a data centre.
+pub(crate) fn window_at(nearby: usize, round_trip_us: u64) -> usize {
+    let more = usize::try_from(round_trip_us / WINDOW_ROUND_TRIP_US).unwrap_or(usize::MAX);
+    nearby * more.saturating_add(1).min(WINDOW_GROWTH_MAX)
 }
 
 /// The lowest throughput assumed of networks and disks, in bytes per millisecond.

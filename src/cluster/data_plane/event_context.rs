@@ -10,7 +10,7 @@ use crate::anti_entropy::pair_status::{PairFact, PairFacts};
 use crate::base::budget::Budget;
 use crate::base::counters::Counters;
 use crate::base::ids::{ClientToken, Home, NodeId, PartitionId, RequestId, Session, StoreToken};
-use crate::base::limits::Limits;
+use crate::base::limits::{Limits, window_at};
 use crate::base::mutation::{Mutation, mutated};
 use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::avoided_nodes::AvoidedNodes;
@@ -114,6 +114,16 @@ impl<'a> EventContext<'a> {
     /// Whether a node is worth waiting for.
     pub(crate) fn is_usable(&self, node: NodeId) -> bool {
         node == self.common.node || (self.routes.is_up(node) && !self.is_avoided(node))
+    }
+
+    /// The size of a window of background requests that is `nearby` within a data centre.
+    pub(crate) fn window(&self, nearby: usize) -> usize {
+        window_at(nearby, self.round_trip_us())
+    }
+
+    /// The timeout for a reply in an anti-entropy exchange, a catch-up task or a GC horizon round.
+    pub(crate) fn exchange_timeout_us(&self) -> u64 {
+        self.common.limits.exchange_timeout_us + self.round_trip_us()
     }
 
     /// Whether a node has timed out recently.

@@ -32,6 +32,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::anti_entropy::exchange::{cut_of, end_of, epoch_of, has_unwritten, leaves_out};
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
+use crate::base::limits::WINDOW_GROWTH_MAX;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
 use crate::base::timers::Timers;
@@ -40,7 +41,7 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, Message};
 use crate::placement::route::Routes;
 
-/// The most concurrent rounds per core.
+/// The most concurrent rounds per core, within a data centre.
 const ROUNDS_MAX: usize = 4;
 /// The most partitions examined per event.
 const LOOKS_MAX: usize = 16;
@@ -84,7 +85,7 @@ pub(crate) struct Horizons {
 impl Horizons {
     pub(crate) fn new() -> Self {
         Self {
-            rounds: Slab::new(Kind::Floor, ROUNDS_MAX),
+            rounds: Slab::new(Kind::Floor, ROUNDS_MAX * WINDOW_GROWTH_MAX),
             timers: Timers::new(),
             partition: 0,
             looked: 0,
@@ -105,7 +106,7 @@ impl Horizons {
             return;
         }
         for _ in 0..LOOKS_MAX {
-            if turn.now.steady_us < self.next_us || self.rounds.len() >= ROUNDS_MAX {
+            if turn.now.steady_us < self.next_us || self.rounds.len() >= turn.window(ROUNDS_MAX) {
                 return;
             }
             let from = PartitionId::try_from(self.partition).ok();
@@ -168,7 +169,7 @@ impl Horizons {
         let (partition, waiting) = (round.partition, round.waiting.clone());
         let message = turn.write_message(partition, handle.request(), request);
         waiting.into_iter().for_each(|node| turn.send(node, partition, &message));
-        self.timers.set(handle.slot(), turn.now.steady_us + turn.common.limits.exchange_timeout_us);
+        self.timers.set(handle.slot(), turn.now.steady_us + turn.exchange_timeout_us());
     }
 
     /// Handles a node's hint watermark. `keepers` is its fingerprint of the nodes that may hold hints.

@@ -30,8 +30,12 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, Header, Message};
 use crate::rebalance::replica_states::{Finding, Nodes};
 
-/// The longest time that a partition refuses writes during a handoff; fallbacks take them meanwhile.
+/// The longest time that a partition refuses writes during a handoff, besides [`ROUND_TRIPS`]; fallbacks take them
+/// meanwhile. Safety does not depend on it: acknowledgements count only in their own round, which ends when the
+/// partition accepts writes again.
 const CLOSED_US_MAX: u64 = 1_000_000;
+/// The round trips allowed for one round: offer and acknowledgement, a batch, the roots, and a walk down the tree.
+const ROUND_TRIPS: u64 = 8;
 /// The backoff between repeated offers, and between attempts at a handoff: initial and maximum.
 const PAUSE_US: (u64, u64) = (200_000, 10_000_000);
 /// The longest wait for another holder that hands off the same partition first. That takes two rounds, a persisted
@@ -48,6 +52,11 @@ const OFFERS_MAX: usize = 1024;
 const REPORT_AGAIN_US: u64 = 1_000_000;
 /// The most partitions examined per event.
 const LOOKS_MAX: usize = 256;
+
+/// The longest time that a partition refuses writes, at the measured round trip.
+fn closed_us(turn: &EventContext<'_>) -> u64 {
+    CLOSED_US_MAX + ROUND_TRIPS * turn.round_trip_us()
+}
 
 /// A task to catch up with one peer on one partition.
 #[derive(Debug, Clone, Copy)]
@@ -307,7 +316,7 @@ impl Rebalancer {
             HandoffStep::Offered if leaving.has_all(turn, partition) => {
                 if is_over || is_first_to_go(turn, partition) {
                     leaving.step = HandoffStep::Closed;
-                    leaving.until_us = turn.now.steady_us + CLOSED_US_MAX;
+                    leaving.until_us = turn.now.steady_us + closed_us(turn);
                 }
             }
             // A target with much to fetch takes long. The offer is repeated in case it was lost.
@@ -362,7 +371,7 @@ impl Rebalancer {
             Some(leaving) => {
                 leaving.promised.push(from);
                 if leaving.step == HandoffStep::Offered && leaving.has_all(turn, partition) {
-                    leaving.until_us = turn.now.steady_us + TURN_US;
+                    leaving.until_us = turn.now.steady_us + TURN_US + 2 * ROUND_TRIPS * turn.round_trip_us();
                 }
                 self.go_on(turn, partition);
                 self.count_closed();
@@ -374,7 +383,7 @@ impl Rebalancer {
     /// Queues a handoff offer if this node is a complete target replica of the partition.
     pub(crate) fn on_offer(&mut self, turn: &EventContext<'_>, (from, asked): (NodeId, &Header), round: u64) {
         let partition = asked.partition;
-        let offer = Offer { from, asked: *asked, round, until_us: turn.now.steady_us + CLOSED_US_MAX };
+        let offer = Offer { from, asked: *asked, round, until_us: turn.now.steady_us + closed_us(turn) };
         if !keeps_all(turn, partition) {
             return;
         }

@@ -10,7 +10,8 @@
 //! pass. Only a hint whose record is damaged is dropped undelivered.
 //!
 //! A target's hints are sent in hash order, within a window that grows by one per acknowledgement and resets to one on
-//! a failure. Failures also cause exponential backoff. The share of time for background work caps the window.
+//! a failure. Failures also cause exponential backoff. The window's limit grows with the round trip, and shrinks with
+//! the share of time for background work.
 //!
 //! Invariant: a dropped hint is on every node that it was sent to. If its dot was assigned here, that actor assigns no
 //! more dots in the partition (rule S4).
@@ -19,7 +20,7 @@ use smallvec::SmallVec;
 
 use crate::base::budget::scaled;
 use crate::base::ids::{Home, NodeId, PartitionId};
-use crate::base::limits::carrying_us;
+use crate::base::limits::{WINDOW_GROWTH_MAX, carrying_us};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
 use crate::base::timers::Timers;
@@ -95,7 +96,7 @@ impl Hints {
     pub(crate) fn new(in_flight_max: usize) -> Self {
         Self {
             replays: Vec::new(),
-            handovers: Slab::new(Kind::Handover, in_flight_max * TARGETS_AT_ONCE),
+            handovers: Slab::new(Kind::Handover, in_flight_max * WINDOW_GROWTH_MAX * TARGETS_AT_ONCE),
             timers: Timers::new(),
             next_scan_us: 0,
             found: Vec::new(),
@@ -179,7 +180,7 @@ impl Hints {
         if mutated(Mutation::HintNeverReplayed) {
             return;
         }
-        let by_share = scaled(turn.common.limits.hints_in_flight_max, turn.common.background_share);
+        let by_share = scaled(turn.window(turn.common.limits.hints_in_flight_max), turn.common.background_share);
         loop {
             let replay = &mut self.replays[index];
             let by_bytes = turn.common.limits.hint_bytes_in_flight_max / replay.largest.max(1);
@@ -224,7 +225,8 @@ impl Hints {
             return true;
         }
         assert!(target != turn.common.node, "a node keeps no hints for itself");
-        let Some(handle) = self.handovers.reserve() else {
+        let has_room = self.handovers.len() < turn.window(turn.common.limits.hints_in_flight_max) * TARGETS_AT_ONCE;
+        let Some(handle) = has_room.then(|| self.handovers.reserve()).flatten() else {
             // The rest waits for the next pass.
             self.replays[index].is_at_end = true;
             return false;
@@ -297,7 +299,7 @@ impl Hints {
                 }
             }
         }
-        self.timers.set(handle.slot(), turn.now.steady_us + remaining_us);
+        self.timers.set(handle.slot(), turn.now.steady_us + remaining_us + turn.round_trip_us());
         if is_forgotten || mutated(Mutation::HintForgottenWhenSent) {
             self.forget(turn, handle);
             self.end(turn, handle);
@@ -346,7 +348,7 @@ impl Hints {
             let target = handover.target;
             self.forget(turn, handle);
             if let Some(replay) = self.replays.iter_mut().find(|replay| Some(replay.target) == target) {
-                replay.window = (replay.window + 1).min(turn.common.limits.hints_in_flight_max);
+                replay.window = (replay.window + 1).min(turn.window(turn.common.limits.hints_in_flight_max));
             }
             self.end(turn, handle);
         }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it does not hold")]
 
+mod background;
 mod basics;
 mod batches;
 mod bootstrap;

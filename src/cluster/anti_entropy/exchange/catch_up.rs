@@ -190,10 +190,9 @@ impl Exchanges {
     }
 
     fn ask_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle, request: &ExchangeMessage<'_>) {
-        let limits = &turn.common.limits;
         let within_us = match request {
-            ExchangeMessage::RecordsRead { .. } => limits.batch_timeout_us(),
-            _ => limits.exchange_timeout_us,
+            ExchangeMessage::RecordsRead { .. } => turn.common.limits.batch_timeout_us() + turn.round_trip_us(),
+            _ => turn.exchange_timeout_us(),
         };
         let handle = self.catch_ups.renew(handle);
         let one = self.catch_ups.get(handle).expect("it is in flight");
@@ -277,7 +276,7 @@ impl Exchanges {
             }
             CatchUpStep::Walking | CatchUpStep::Walked => {}
         }
-        if !one.missing.is_empty() && turn.now.steady_us >= one.asked_us + turn.common.limits.exchange_timeout_us {
+        if !one.missing.is_empty() && turn.now.steady_us >= one.asked_us + turn.exchange_timeout_us() {
             one.tries += 1;
             if one.tries > TRIES_MAX {
                 return self.fail_catch_up(turn, handle);

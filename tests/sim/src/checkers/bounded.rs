@@ -1,6 +1,6 @@
 //! Queues are bounded: a core's work in flight never exceeds its limits, and is zero once the cluster is quiescent.
 
-use annulus_cluster::base::limits::Limits;
+use annulus_cluster::base::limits::{Limits, WINDOW_GROWTH_MAX};
 
 use super::{Promise, Violation};
 use crate::node::Load;
@@ -10,8 +10,8 @@ pub fn check(node: usize, core: u16, load: Load, limits: &Limits, targets: usize
     let most = [
         ("requests", load.requests, limits.requests_max),
         ("operations for others", load.operations, limits.replica_operations_max),
-        ("hints that it hands over", load.hints_in_flight, limits.hints_in_flight_max * targets),
-        ("exchanges", load.exchanges, limits.exchanges_max + limits.errands_max),
+        ("hints that it hands over", load.hints_in_flight, limits.hints_in_flight_max * WINDOW_GROWTH_MAX * targets),
+        ("exchanges", load.exchanges, limits.exchanges_max * WINDOW_GROWTH_MAX + limits.errands_max),
     ];
     match most.into_iter().find(|(_, has, most)| has > most) {
         None => Ok(1),
