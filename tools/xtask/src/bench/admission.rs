@@ -1,9 +1,9 @@
 //! The admission suite: client latency at half of capacity while hinted handoff, a join and compaction run together, as
 //! in section 6.5 of the Dynamo paper.
 //!
-//! The load runs in short slices: first with compaction paused and no other background work, then until all hints are
-//! delivered and the new node has its partitions. The target is the admission controller's, applied to the clients'
-//! latency: twice the quiet p99 plus 0.5 ms.
+//! The load runs in short slices: first without hints and join, then until all hints are delivered and the new node has
+//! its partitions. The target is the admission controller's, applied to the clients' latency: twice the quiet p99 plus
+//! 0.5 ms. Compaction is not paused for the quiet slices, because a growing log allocates segments, which stalls the disk.
 //!
 //! Invariant: a run without hints, without copied records or without compaction is an error.
 
@@ -71,7 +71,6 @@ fn measure(context: &Context, setup: &Setup, table: &mut Table) -> Result<(), St
     let mut server = Server::start(context.programs, setup, &context.scratch.join("admission"))?;
     load::preload(context.programs, &mut server, KEYS, VALUE_BYTES, context.scratch)?;
     figures::rest(&mut server)?;
-    switch_compaction(&server, "PAUSE")?;
     let closed = slice(context, &mut server, Paced::Closed { connections: CONNECTIONS, pipeline: 1 }, 0)?.0;
     let capacity = *closed.get(&Metric::Throughput).ok_or("the capacity was not measured")?;
     println!("  capacity: {capacity:.0} requests a second");
@@ -79,7 +78,6 @@ fn measure(context: &Context, setup: &Setup, table: &mut Table) -> Result<(), St
     for round in 1..=QUIET_SLICES {
         enter(table, QUIET, round, slice(context, &mut server, open, round)?);
     }
-    switch_compaction(&server, "RESUME")?;
     figures::rest(&mut server)?;
     moving::change(&server, "JOIN")?;
     leave_hints(context, &mut server)?;
@@ -152,10 +150,6 @@ fn enter(table: &mut Table, side: &str, round: u32, (values, remarks): (Values, 
 
 fn founders(server: &Server) -> impl Iterator<Item = &Node> {
     server.nodes().iter().take(usize::from(COPIES))
-}
-
-fn switch_compaction(server: &Server, word: &str) -> Result<(), String> {
-    founders(server).try_for_each(|node| node.ask(&["DYN.ADMIN", "COMPACTION", word], ANSWER).map(|_| ()))
 }
 
 fn pages(server: &Server) -> Result<Vec<Page>, String> {
