@@ -349,6 +349,8 @@ impl Hints {
             self.forget(turn, handle);
             if let Some(replay) = self.replays.iter_mut().find(|replay| Some(replay.target) == target) {
                 replay.window = (replay.window + 1).min(turn.window(turn.common.limits.hints_in_flight_max));
+                // A pass can be long. Its occasional failures must not add up to the longest backoff.
+                replay.pause_us = turn.common.limits.hint_backoff_us.0;
             }
             self.end(turn, handle);
         }

@@ -2,6 +2,7 @@
 //! the distance between the nodes.
 
 use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::event::StoreFailure;
 use annulus_cluster::shard::Shard;
 
 use crate::data_plane::exchanges::sum;
@@ -66,6 +67,29 @@ fn the_hint_window_follows_share_and_round_trip() {
         assert_eq!(wait_with_delay(&mut world, 5_000, one_way_ms), window);
         assert_eq!(sum(&world, |counters| counters.hints_handed_over), HINTS);
     }
+}
+
+#[test]
+fn occasional_refusals_do_not_stall_a_long_pass() {
+    let mut world = with_hints(5);
+    shard(&mut world, 0).set_background_share(1);
+    for _ in 0..60 {
+        // The next hint that reaches the target is not stored.
+        for _ in 0..4 {
+            world.tick(5);
+            (0..world.packets.len()).for_each(|_| world.deliver(0));
+            while !world.nodes[2].store.writes.is_empty() {
+                world.finish_store(2, 0, Err(StoreFailure::Refused));
+            }
+            while !world.nodes[0].store.loads.is_empty() {
+                world.finish_load(0, 0, true);
+            }
+        }
+        wait_with_delay(&mut world, 380, 5);
+    }
+    let failures = sum(&world, |counters| counters.hint_failures);
+    assert!(failures >= 10, "{failures}");
+    assert_eq!(sum(&world, |counters| counters.hints_handed_over), HINTS);
 }
 
 #[test]
