@@ -174,7 +174,7 @@ fn a_node_behind_a_slow_link_demotes_itself_and_proposes_no_rounds() {
         Cluster::start_with("cluster-demoted", 3, |options, _| options.argument("--demote-when-slow").argument("true"));
     expect_writes(&cluster, &[0]);
     cluster.relay.slow_node(1, Duration::from_millis(100));
-    let figure = |node: usize, name: &str| Figures::of(&mut cluster.client(node)).get(name);
+    let figure = |node: usize, name: &str| Figures::of_section(&mut cluster.client(node), "replication").get(name);
     let mut client = cluster.client(0);
     let mut round = 0;
     // Another node may be demoted for a while too, because tests share the CPUs.
