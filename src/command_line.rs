@@ -220,6 +220,9 @@ struct NodeFlags {
     /// Remove a member that does not answer for so long, and rebalance [default: off]
     #[arg(long, value_name = "DURATION")]
     replace_dead_after: Option<String>,
+    /// Under overload, refuse commands that have waited this long with BUSY, such as 50ms [default: 0, never]
+    #[arg(long, value_name = "DURATION")]
+    shed_after: Option<String>,
     /// Listen beyond loopback without a password
     #[arg(long)]
     insecure: bool,
@@ -412,6 +415,7 @@ impl NodeFlags {
             ("when-cut-off", self.when_cut_off),
             ("demote-when-slow", self.demote_when_slow),
             ("replace-dead-after", self.replace_dead_after),
+            ("shed-after", self.shed_after),
             ("log-level", self.log_level),
         ];
         for (key, text) in texts {

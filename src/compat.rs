@@ -100,6 +100,18 @@ pub(crate) mod in_clients {
         pub use crate::shard::clients::pending_acks::*;
         pub use crate::shard::clients::pending_acks::{PendingAck as Promise, PendingAcks as Promises};
     }
+
+    impl crate::shard::clients::Clients {
+        /// Takes the unblocked sessions, including those that waited for capacity unless the core `is_busy`.
+        #[doc(hidden)]
+        pub fn take_ready(&mut self, is_busy: bool) -> Vec<u32> {
+            let mut ready = self.take_unblocked();
+            while !is_busy && let Some(grant) = self.next_waiting(1) {
+                ready.push(grant.index);
+            }
+            ready
+        }
+    }
 }
 
 pub(crate) mod in_env {

@@ -54,9 +54,11 @@ pub const REMOTE_ARGUMENTS_MAX: usize = 16;
 pub const REMOTE_REPLY_BYTES_MAX: usize = 16 << 20;
 /// Minimum timeout for listing the keys of entire partitions, which reads their records.
 pub const REMOTE_KEYS_WITHIN: Duration = Duration::from_secs(5);
-/// Replicated commands that a core has in flight for its clients; further ones wait. Each key of an MGET counts. Low
-/// enough that the last one finishes within the timeout even if all of them read from disk.
+/// The largest admission window: replicated commands that a core has in flight for its clients; further ones wait. Each
+/// key of an MGET counts.
 pub const REPLICATED_COMMANDS_MAX: usize = 4096;
+/// Replicated commands that a core admits beyond its window, for connections that have no other command in flight.
+pub(crate) const RESERVED_COMMANDS_MAX: usize = 64;
 /// Flow-control window: bytes of values that a core's clients may have in flight before further writes wait. Large
 /// enough to keep networks and disks busy, small enough that slow ones finish within the timeout. A larger value is
 /// written alone.

@@ -95,6 +95,8 @@ pub static PAGES: &[Page] = pages! {
          restart, reboot, maintenance, scale, decommission";
     "operations" "What does a node do at start and stop, when it is full, and when data is damaged?"
         "start, stop, shutdown, crash, disk, disk watermark, full, damage, corrupt, corruption, scrub, forget-missing";
+    "overload" "What happens when clients send more than a node can serve?"
+        "overloaded, load shedding, shedding, admission window, admission control, fair queueing, fairness, codel";
     "upgrade" "How do I upgrade, and what do clients notice?"
         "update, downgrade, rollback";
     "backup" "How do I back up, and restore a node, a cluster or one key range?"

@@ -16,6 +16,7 @@
 //! key, commands run in the order in which they reached the key's core.
 
 mod answers;
+mod client_input;
 pub mod clients;
 pub mod core;
 mod core_part;
@@ -25,6 +26,7 @@ mod figures;
 mod housekeeping;
 pub mod links;
 pub mod listeners;
+mod overload;
 mod prefetch;
 pub mod routing;
 pub mod slab;
@@ -41,7 +43,7 @@ use annulus_cluster::control_plane::control_message::referral;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::data_plane::event::Event;
 use annulus_engine::{Completion, Disk, Engine, Work, WorkDone};
-use annulus_net::resp::{Parser, Passing, writer};
+use annulus_net::resp::{Parser, writer};
 use annulus_net::ring::ConnectionId;
 use annulus_object::Actor;
 use smallvec::SmallVec;
@@ -62,8 +64,6 @@ use crate::peers::Channel;
 use crate::peers::core_inbox::{Connected, CoreEvent, PeerCore};
 use answers::WayBack;
 use clients::Clients;
-use clients::input::{self, Ran};
-use clients::session::{Blocked, Session};
 use core::Core;
 use execution::request::{Reply, ReplyTo, Request};
 use execution::scan::is_scan;
@@ -82,9 +82,6 @@ pub use housekeeping::Progress;
 
 /// Maximum number of another core's requests whose keys are prefetched together.
 const AHEAD_MAX: usize = 16;
-/// The error for a large command that there is no memory to buffer now.
-const NO_ROOM: &str = "OOM too many large commands are arriving at once for memory-limit: nothing was done; send it again later, or \
-                       raise memory-limit";
 /// Maximum number of unreachable nodes handled in one pass. The rest wait for the next.
 const LOST_ROUNDS_MAX: usize = 64;
 
@@ -110,6 +107,10 @@ pub struct Shard<D: Disk> {
     /// The last iteration deferred work because more input was expected. That input may never come, so the core must
     /// not sleep.
     awaits_more: bool,
+    /// The stopwatch's reading when this iteration began.
+    iteration_began_ns: u64,
+    /// Other cores' requests get the next capacity that becomes free. They alternate with this core's clients.
+    is_mesh_next: bool,
 }
 
 impl<D: Disk> Shard<D> {
@@ -130,6 +131,8 @@ impl<D: Disk> Shard<D> {
             drain: Drain::No,
             has_abandoned_clients: false,
             awaits_more: false,
+            iteration_began_ns: 0,
+            is_mesh_next: false,
             core,
         };
         shard.follow_flushes();
@@ -148,7 +151,11 @@ impl<D: Disk> Shard<D> {
         self.time_requests(Duration::ZERO);
         self.core.set_time(now, self.execution.judge_time(now));
         self.core.counts.add(Metric::Turns, 1);
+        self.iteration_began_ns = self.core.stopwatch_ns();
         self.clients.begin_turn();
+        if !self.core.cluster.is_alone {
+            self.routing.mesh.limit_backlog(self.execution.window_size());
+        }
         if let Some(view) = self.core.node.view.newer_than(self.core.cluster.view.number) {
             self.follow(view);
             self.follow_flushes();
@@ -221,7 +228,7 @@ impl<D: Disk> Shard<D> {
             self.on_peer_bytes(connection, bytes);
         } else {
             self.core.counts.add(Metric::ReceivedBytes, bytes.len() as u64);
-            self.run_input(self.clients.of(connection), bytes);
+            self.run_input(self.clients.of(connection), bytes, None);
         }
         let (core, execution, mut way) = self.layers();
         execution.maybe_carry_out(core, &mut way);
@@ -233,49 +240,6 @@ impl<D: Disk> Shard<D> {
         if !self.links.peers.owns(connection) && self.clients.receive_rest(&mut self.core, connection, receive) {
             self.on_received(connection, &[]);
         }
-    }
-
-    /// Runs the commands in a session's buffered input, followed by `bytes`.
-    fn run_input(&mut self, index: u32, bytes: &[u8]) {
-        self.core.start_timing();
-        let session = self.clients.session(index);
-        session.requester.client.bytes_in += bytes.len() as u64;
-        session.requester.client.last_ms = self.core.now.unix_ms;
-        session.requester.replies.begin_burst();
-        session.begin_timing(&self.core);
-        if session.is_over() {
-            return;
-        }
-        let is_kept = !session.input.is_empty();
-        if is_kept {
-            session.input.extend_from_slice(bytes);
-        }
-        let mut start = session.input_start;
-        let stopped = loop {
-            let Self { core, clients, routing, execution, links, .. } = self;
-            let Session { requester, parser, passing, input, .. } = clients.session(index);
-            if requester.closing {
-                break (0, Blocked::No);
-            }
-            let input = if is_kept { &input[..] } else { bytes };
-            let mut dispatch = Dispatch { core, routing, execution, links, requester };
-            match input::run((parser, passing), input, &mut start, &mut dispatch) {
-                Ran::Exhausted { needed } if self.clients.may_hold(&self.core, index, needed) => {
-                    break (needed, Blocked::No);
-                }
-                Ran::Exhausted { .. } => {
-                    let session = self.clients.session(index);
-                    session.parser.reset();
-                    session.passing = Some(Box::new(Passing::of_no_room()));
-                    input::refuse_long(&mut self.core, &mut session.requester, NO_ROOM);
-                }
-                Ran::Due => self.run_due(),
-                Ran::Blocked(why) => break (0, why),
-                Ran::Stopped => break (0, Blocked::No),
-            }
-        };
-        let rest = if is_kept { (&[][..], start) } else { (&bytes[start..], 0) };
-        self.clients.stop_input(&mut self.core, index, rest, stopped);
     }
 
     /// Runs any kind of command on this core, and sends its reply to `to`.
@@ -355,6 +319,9 @@ impl<D: Disk> Shard<D> {
 
     /// Handles messages from other cores. Client sockets that they hand over go to `adopt`.
     pub fn on_mesh(&mut self, mut adopt: impl FnMut(OwnedFd)) {
+        if self.is_mesh_next && self.execution.can_retry_stalled(&self.core) {
+            self.retry_stalled();
+        }
         for core in self.routing.mesh.others() {
             while let Some(message) = self.routing.mesh.next_replies(core) {
                 let mesh::Message::Batch(batch) = message else {
@@ -390,7 +357,7 @@ impl<D: Disk> Shard<D> {
 
     fn serve_requests(&mut self, asker: u16, batch: &Batch) {
         assert_ne!(asker, self.core.number, "a core sends itself nothing through the mesh");
-        self.core.unpublished = true;
+        (self.core.unpublished, self.is_mesh_next) = (true, false);
         self.core.start_timing();
         let mut offset = 0;
         loop {
@@ -580,20 +547,6 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Runs the buffered input of sessions that are no longer blocked.
-    fn resume_sessions(&mut self) {
-        let is_busy = self.execution.is_stalled() || self.routing.mesh.any_congested();
-        for index in self.clients.take_ready(is_busy) {
-            if self.clients.resume(&mut self.core, index) {
-                let has_ended = self.clients.session(index).ended;
-                self.run_input(index, &[]);
-                if has_ended {
-                    self.clients.end_input(&mut self.core, index, true);
-                }
-            }
-        }
-    }
-
     /// Sends the protocol's pending messages and replies, and reports unreachable nodes to it.
     fn settle_protocol(&mut self) {
         for _ in 0..LOST_ROUNDS_MAX {
@@ -626,6 +579,7 @@ impl<D: Disk> Shard<D> {
         }
         self.begin_flushdbs();
         self.run_due();
+        self.execution.adjust_window(&self.core);
         self.retry_stalled();
         self.execution.retry_scan_reads();
         self.take_ended();
@@ -658,10 +612,14 @@ impl<D: Disk> Shard<D> {
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;
         }
+        let has_waiting = !self.clients.waiting.is_empty();
+        if has_waiting && self.has_capacity() || self.execution.can_retry_stalled(&self.core) {
+            return Duration::ZERO;
+        }
         if self.clients.has_held() {
             return limits::PARTIAL_REPLIES_HOLD;
         }
-        let is_waiting = self.execution.is_stalled() || !self.execution.engine().is_quiet();
+        let is_waiting = has_waiting || self.execution.is_stalled() || !self.execution.engine().is_quiet();
         if is_waiting || self.drain != Drain::No || !self.execution.is_idle() {
             return self.execution.sleep_at_most(&self.core, limits::TICK / 4);
         }

@@ -28,7 +28,7 @@ fn every_flag_reaches_the_configuration() {
                 --memory-limit 256mb --hot-log-bytes 128mb --http off --insecure --log-level debug \
                 --announce-host db1 --announce-port 17379 --cluster c --secret-file s --seeds db2:7000 --found 3 --zone z \
                 --peer-listen 0.0.0.0:17001 --copies 2 --read-quorum 1 --write-quorum 2 --durable-quorum 0 --deadline 2s --when-cut-off serve \
-                --replace-dead-after 30m";
+                --replace-dead-after 30m --shed-after 50ms";
     let Invocation::Serve(config) = parse(line).unwrap() else { panic!("not serve") };
     assert_eq!(config.data.to_str(), Some("/tmp/d"));
     assert_eq!((config.listen.to_string().as_str(), config.cores.len()), ("0.0.0.0:7000", 1));
@@ -38,7 +38,7 @@ fn every_flag_reaches_the_configuration() {
     assert!(config.insecure);
     assert_eq!(config.runtime.log_level, LogLevel::Debug);
     assert_eq!((config.announce_host.as_deref(), config.announced_port()), (Some("db1"), 17_379));
-    assert_eq!(config.when_cut_off.name(), "serve");
+    assert_eq!((config.when_cut_off.name(), config.runtime.shed_after.as_millis()), ("serve", 50));
     let cluster = config.cluster.unwrap();
     assert_eq!((cluster.name.as_str(), cluster.found, cluster.seeds.len()), ("c", Some(3), 1));
     assert_eq!((cluster.zone.unwrap().name(), cluster.peer_listen.port()), ("z", 17_001));

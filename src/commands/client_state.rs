@@ -73,7 +73,7 @@ pub struct ClientState {
     pub driver_version: Vec<u8>,
     /// `CLIENT REPLY`.
     pub reply_mode: ReplyMode,
-    /// `CLIENT NO-EVICT`, only shown: nothing is evicted.
+    /// `CLIENT NO-EVICT`: its commands are never shed.
     pub no_evict: bool,
     /// `CLIENT NO-TOUCH`, only shown.
     pub no_touch: bool,
@@ -128,6 +128,12 @@ impl ClientState {
             bytes_in: 0,
             bytes_out: 0,
         }
+    }
+
+    /// Whether its next command waits under overload instead of being refused. A client without replies would not learn
+    /// of a refusal.
+    pub(crate) fn is_exempt_from_shedding(&self) -> bool {
+        self.no_evict || self.is_muted()
     }
 
     /// The client id and consistency settings that accompany its commands to their key's core.

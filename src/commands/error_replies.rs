@@ -72,6 +72,11 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
         remedy: "ask again when the snapshot has ended, or a little later",
     },
     ErrorReply {
+        begins: "BUSY the node is overloaded",
+        why: "the command has waited longer than `shed-after`: see [overload](overload.md)",
+        remedy: "send it again after a random, growing pause; lower the load, or add nodes",
+    },
+    ErrorReply {
         begins: "MISCONF the disk is nearly full",
         why: "a [disk watermark](operations.md#disk) is reached",
         remedy: "free space on the file system",

@@ -179,6 +179,12 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key(
         "clients",
+        "shed-after",
+        "under [overload](overload.md), commands that have waited this long are refused with `BUSY`: 1 ms to 60 s, \
+         such as `50ms`; 0 is never",
+    ),
+    key(
+        "clients",
         "busy-reply-threshold",
         "milliseconds of CPU time after which a [script](transactions.md#scripts) is ended, up to 250",
     ),

@@ -86,6 +86,7 @@ fn value(config: &Config, key: &str) -> String {
         "relaxed-commands" => runtime.relaxed_commands.to_string(),
         "command-order" => runtime.command_order.name().to_owned(),
         "sentinel-master" => runtime.sentinel_master.name().to_owned(),
+        "shed-after" => parse::format_shed_after(runtime.shed_after),
         "busy-reply-threshold" => runtime.script_ms_max.to_string(),
         "cores" => cores::format(&config.cores),
         "unpinned" => config.unpinned.to_string(),

@@ -7,6 +7,7 @@ use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::limits::ConfigLimits;
 use super::runtime::{CommandOrder, LogLevel, OutputLimit, SentinelMaster};
 use super::source::Raw;
 use super::{Announce, Durability, WhenCutOff};
@@ -89,6 +90,21 @@ pub(super) fn format_duration(duration: Duration) -> String {
         _ if micros.is_multiple_of(1000) => format!("{}ms", micros / 1000),
         _ => format!("{micros}us"),
     }
+}
+
+/// A duration, or 0 for never.
+pub(super) fn shed_after(raw: &Raw) -> Result<Duration, String> {
+    let limit = if raw.text()?.trim() == "0" { Duration::ZERO } else { duration(raw)? };
+    let (least, most) = (ConfigLimits::SHED_AFTER_MIN, ConfigLimits::SHED_AFTER_MAX);
+    match limit.is_zero() || (least..=most).contains(&limit) {
+        true => Ok(limit),
+        false => Err(format!("{limit:?} is outside {least:?} to {most:?}; 0 turns shedding off")),
+    }
+}
+
+/// A duration in the form that [`shed_after`] reads.
+pub(super) fn format_shed_after(limit: Duration) -> String {
+    if limit.is_zero() { "0".to_owned() } else { format_duration(limit) }
 }
 
 /// A whole number from 0 to 4294967295.

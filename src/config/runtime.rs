@@ -7,6 +7,8 @@ pub mod parameters;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use super::Password;
 use super::limits::ConfigLimits as Limits;
 use super::parse;
@@ -35,6 +37,8 @@ pub struct RuntimeConfig {
     pub(crate) command_order: CommandOrder,
     /// The nodes that SENTINEL prefers as a client's master.
     pub(crate) sentinel_master: SentinelMaster,
+    /// Under overload, commands that have waited this long are refused; zero = never.
+    pub(crate) shed_after: Duration,
     /// The timeout of a script, in milliseconds.
     pub script_ms_max: u32,
     /// Commands that took at least this many microseconds are kept in the slow log; below 0 = none.
@@ -145,6 +149,7 @@ impl Default for RuntimeConfig {
             relaxed_commands: false,
             command_order: CommandOrder::Key,
             sentinel_master: SentinelMaster::Any,
+            shed_after: Duration::ZERO,
             script_ms_max: Limits::SCRIPT_MS,
             slowlog_slower_than_us: Limits::SLOWLOG_US,
             slowlog_entries_max: Limits::SLOWLOG_ENTRIES,
@@ -179,6 +184,7 @@ impl RuntimeConfig {
             relaxed_commands: sources.get("relaxed-commands", parse::boolean)?.unwrap_or(default.relaxed_commands),
             command_order: sources.get("command-order", parse::command_order)?.unwrap_or(default.command_order),
             sentinel_master: sources.get("sentinel-master", parse::sentinel_master)?.unwrap_or(default.sentinel_master),
+            shed_after: sources.get("shed-after", parse::shed_after)?.unwrap_or(default.shed_after),
             script_ms_max: sources.get("busy-reply-threshold", parse::count)?.unwrap_or(default.script_ms_max),
             slowlog_slower_than_us: sources
                 .get("slowlog-log-slower-than", parse::integer)?

@@ -86,6 +86,7 @@ latency-tracking = "no"
 relaxed-commands = true
 command-order = "strict"
 sentinel-master = "zone"
+shed-after = "50ms"
 announce-host = "db-1.example.org"
 announce-port = 17379
 announce = "node"
@@ -128,8 +129,8 @@ replace-dead-after = "2h"
     assert_eq!((runtime.slowlog_slower_than_us, runtime.slowlog_entries_max), (-1, 7));
     assert_eq!((runtime.latency_tracking, runtime.log_level), (false, LogLevel::Debug));
     assert!(runtime.relaxed_commands);
-    assert_eq!(runtime.command_order.name(), "strict");
     assert_eq!(runtime.sentinel_master.name(), "zone");
+    assert_eq!((runtime.command_order.name(), runtime.shed_after), ("strict", Duration::from_millis(50)));
     let output = OutputLimit { hard_bytes: 128 << 20, soft_bytes: 64 << 20, soft_seconds: 10 };
     assert_eq!(runtime.output_limit, output);
     let subscriber = OutputLimit { hard_bytes: 64 << 20, soft_bytes: 16 << 20, soft_seconds: 5 };
@@ -297,6 +298,8 @@ fn quorums_follow_the_copies() {
         ("write-quorum = 0", "0 is outside 1 to 3"),
         ("durable-quorum = 300", "300 is outside 0 to 3"),
         ("durable-quorum = 1\ndurability = \"memory\"", "nothing is ever on stable storage"),
+        ("shed-after = \"2min\"", "120s is outside 1ms to 60s; 0 turns shedding off"),
+        ("shed-after = 50", "`50` is not a duration"),
         ("deadline = \"1ms\"", "outside 10ms to 60s"),
         ("replace-dead-after = \"5s\"", "5s is outside 60s to 2592000s: a restart must not move data; or off"),
         ("replace-dead-after = \"never\"", "`never` is not a duration"),

@@ -7,6 +7,7 @@
 //! Invariant: within a client, replies are in command order; `routing/ordering.rs` orders their effects. A session's
 //! index is not reused while a list names it, or the list would later find another client there.
 
+pub(crate) mod fair_queue;
 pub mod input;
 pub mod pending_acks;
 pub mod replies;
@@ -29,6 +30,7 @@ use crate::commands::client_state::{ClientState, Listed};
 use crate::config::OutputLimit;
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
+use fair_queue::{Allowance, FairQueue, Grant, Waiter};
 use replies::Says;
 use session::{Blocked, Requester, Session};
 use sessions::Sessions;
@@ -45,7 +47,7 @@ pub struct Clients {
     /// Sessions whose output waits a moment for replies that come behind it.
     held: Vec<u32>,
     /// Sessions that wait for capacity in the core or the mesh.
-    busy: Vec<u32>,
+    pub(super) waiting: FairQueue,
     /// Sessions whose next command publishes, and waits for flow control.
     publishers: Vec<u32>,
     /// Subscribers that have much to read.
@@ -198,9 +200,16 @@ impl Clients {
         let session = self.sessions.get_mut(index);
         session.needed_bytes = needed;
         session.end_timing(core, blocked);
+        // A paused or shed session that stops inside a command has not caught up: its socket holds more.
+        let is_behind = !session.input.is_empty() && (session.paused || session.requester.allowance == Allowance::Shed);
+        if blocked == Blocked::No && !is_behind {
+            session.waiting_since_ns = None;
+        }
         if blocked != Blocked::No {
             if blocked == Blocked::Busy && session.blocked != Blocked::Busy {
-                self.busy.push(index);
+                let is_new = session.waiting_since_ns.is_none();
+                let waiter = Waiter { index, since_ns: *session.waiting_since_ns.get_or_insert(core.now.steady_ns) };
+                if is_new { self.waiting.push_new(waiter) } else { self.waiting.push_old(waiter) }
             }
             if (blocked == Blocked::Window) != (session.blocked == Blocked::Window) {
                 self.publishers.retain(|other| *other != index);
@@ -262,15 +271,24 @@ impl Clients {
         }
     }
 
-    /// Takes the unblocked sessions, including those that waited for capacity unless the core `is_busy`.
-    pub fn take_ready(&mut self, is_busy: bool) -> Vec<u32> {
-        if !is_busy {
-            for index in std::mem::take(&mut self.busy) {
-                self.sessions.get_mut(index).blocked = Blocked::No;
-                self.ready.push(index);
-            }
-        }
+    /// Takes the unblocked sessions.
+    pub(crate) fn take_unblocked(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.ready)
+    }
+
+    /// Unblocks the next session that waits for capacity.
+    pub(crate) fn next_waiting(&mut self, quantum: usize) -> Option<Grant> {
+        let grant = self.waiting.pop(quantum)?;
+        self.sessions.get_mut(grant.index).blocked = Blocked::No;
+        Some(grant)
+    }
+
+    /// Unblocks a session that has waited for `shed-after`, so that its commands can be refused.
+    pub(super) fn next_late(&mut self, core: &Core) -> Option<u32> {
+        let may_shed = |index| !self.sessions.get_mut(index).requester.client.is_exempt_from_shedding();
+        let index = self.waiting.pop_late(core.now.steady_ns, core.runtime.shed_after, may_shed)?;
+        self.sessions.get_mut(index).blocked = Blocked::No;
+        Some(index)
     }
 
     /// Prepares to resume a session; false if its client is gone. Receiving resumes only when most of its buffered
@@ -332,7 +350,8 @@ impl Clients {
         let session = self.sessions.get_mut(index);
         session.abandon();
         core.forget_subscriptions((index, &mut session.requester.client));
-        for list in [&mut self.busy, &mut self.publishers, &mut self.lagging] {
+        self.waiting.remove(index);
+        for list in [&mut self.publishers, &mut self.lagging] {
             list.retain(|other| *other != index);
         }
         self.maybe_forget(core, index);
@@ -413,7 +432,7 @@ impl Clients {
         session.dirty = false;
         let Some(connection) = session.connection else {
             session.blocked = Blocked::No;
-            self.busy.retain(|other| *other != index);
+            self.waiting.remove(index);
             return self.maybe_forget(core, index);
         };
         if session.closed || session.sending {

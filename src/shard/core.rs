@@ -350,6 +350,12 @@ impl Core {
         self.command_started_ns = (self.stopwatch)();
     }
 
+    /// The stopwatch's reading when the timing of the current command began.
+    #[inline]
+    pub(crate) fn timing_started_ns(&self) -> u64 {
+        self.command_started_ns
+    }
+
     /// The stopwatch's current reading, in nanoseconds.
     pub fn stopwatch_ns(&self) -> u64 {
         (self.stopwatch)()

@@ -26,6 +26,7 @@ pub mod scan;
 mod snapshot;
 pub(crate) mod standalone;
 pub mod waiting;
+mod window;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -174,7 +175,21 @@ impl<D: Disk> Execution<D> {
 
     /// Whether commands wait for capacity. Callers must then send no more.
     pub fn is_stalled(&self) -> bool {
-        !self.stalled.is_empty()
+        !self.stalled.is_empty() && !self.operations.uses_reserve
+    }
+
+    /// Lets commands overtake the stalled ones and use the reserve, until [`Execution::close_reserve`] or until one
+    /// stalls. Their connection must have no other command in flight. Returns false if the reserve is full.
+    pub(super) fn open_reserve(&mut self) -> bool {
+        self.operations.uses_reserve = true;
+        self.operations.uses_reserve = self.has_room() && self.has_room_to_wait();
+        self.operations.uses_reserve
+    }
+
+    /// Admits commands through the window again.
+    #[inline]
+    pub(super) fn close_reserve(&mut self) {
+        self.operations.uses_reserve = false;
     }
 
     /// This core's replication state, as commands report it.
@@ -207,6 +222,7 @@ impl<D: Disk> Execution<D> {
 
     /// Queues a command until there is capacity.
     pub fn stall(&mut self, parked: Parked) -> Reply {
+        self.close_reserve();
         self.stalled.push_back(parked);
         Reply::Later
     }
@@ -240,6 +256,24 @@ impl<D: Disk> Execution<D> {
         } else {
             std::mem::take(&mut self.stalled)
         }
+    }
+
+    /// Whether a command of a cluster node has stalled, and the admission window has room for it by now.
+    #[inline]
+    pub(super) fn can_retry_stalled(&self, core: &Core) -> bool {
+        let is_on_key = self.stalled.front().is_some_and(|first| first.row.key_argument().is_some());
+        is_on_key && !core.cluster.is_alone && self.has_room() && self.has_room_to_wait()
+    }
+
+    /// The size of the admission window.
+    pub(super) fn window_size(&self) -> usize {
+        self.operations.window.size()
+    }
+
+    /// Adapts the admission window to the latency of recent requests.
+    #[inline]
+    pub(super) fn adjust_window(&mut self, core: &Core) {
+        self.operations.adjust_window(core.now_us());
     }
 
     /// Puts back the commands that were not retried, behind those that stalled again, which are older.

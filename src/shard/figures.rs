@@ -20,6 +20,7 @@ pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links
     let view = core.node.view.get();
     let on_probation = execution.on_probation();
     let figures = [
+        (Metric::AdmissionWindow, if core.cluster.is_alone { 0 } else { execution.window_size() as u64 }),
         (Metric::KeyHits, core.hits),
         (Metric::KeyMisses, core.misses),
         (Metric::KeysExpired, counts.expired),

@@ -51,6 +51,7 @@ impl<D: Disk> Shard<D> {
         let client_bytes = self.clients.buffer_bytes();
         let script_bytes = self.core.scripts.memory_bytes(self.core.map.cores());
         self.core.counts.set(Metric::ClientBufferBytes, client_bytes as u64);
+        self.core.counts.set(Metric::ConnectionsWaiting, self.clients.waiting.len() as u64);
         self.core.counts.set(Metric::ScriptBytes, script_bytes as u64);
         self.execution.engine_mut().set_outside_bytes(client_bytes + script_bytes);
         figures::publish(&mut self.core, &self.execution, &self.links);

@@ -27,6 +27,7 @@ pub mod peer_parts;
 mod referral;
 pub mod remote;
 pub mod rounds;
+mod shedding;
 pub mod wide;
 
 #[doc(hidden)]

@@ -17,6 +17,7 @@ mod messages;
 mod moved;
 mod nodes;
 mod ordering;
+mod overload;
 mod paxos;
 mod pipelines;
 mod random;

@@ -48,7 +48,7 @@ static CLIENT: &[Row] = rows! { Connection:
         .tips(CHANGES_BY_ITSELF);
     "client|no-evict" 3 () [ADMIN NOSCRIPT LOADING STALE] "7.0.0"
         => served(ClientNoEvict, Session, "<ON | OFF>", "O(1)",
-            "Protects the connection from being closed when memory is short.");
+            "Exempts the connection from load shedding: under overload its commands wait.");
     "client|no-touch" 3 () [NOSCRIPT LOADING STALE] "7.2.0"
         => served(ClientNoTouch, Session, "<ON | OFF>", "O(1)",
             "Chooses whether the connection's reads count as use of their keys.");

@@ -7,6 +7,7 @@
 use annulus_object::Database;
 
 use super::super::limits::ConfigLimits as Limits;
+use super::super::source::Raw;
 use super::super::{Announce, Config, Durability, Password, parse};
 use super::{CommandOrder, LogLevel, OutputLimit, RuntimeConfig, SentinelMaster};
 
@@ -95,6 +96,11 @@ const PARAMETERS: &[Parameter] = &[
     hot("requirepass", |_, runtime| password_text(runtime), set_password),
     fixed("save", |_, _| String::new(), "there are no snapshots by time: the log itself is the data"),
     hot("sentinel-master", |_, runtime| runtime.sentinel_master.name().to_owned(), set_sentinel_master),
+    hot(
+        "shed-after",
+        |_, runtime| parse::format_shed_after(runtime.shed_after),
+        |runtime, value| parse::shed_after(&Raw::Text(value.to_owned())).map(|value| runtime.shed_after = value),
+    ),
     hot(
         "slowlog-log-slower-than",
         |_, runtime| runtime.slowlog_slower_than_us.to_string(),

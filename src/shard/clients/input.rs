@@ -16,7 +16,9 @@ use annulus_engine::{Disk, Need};
 use annulus_net::resp::{Parsed, Parser, Passed, Passing, ProtocolError, writer};
 use smallvec::SmallVec;
 
+use super::fair_queue::Allowance;
 use super::session::{Blocked, Requester};
+use crate::commands::Args;
 use crate::commands::table::{self, Command};
 use crate::commands::transactions;
 use crate::node::telemetry::metrics::Metric;
@@ -76,8 +78,9 @@ struct Lookahead<'a> {
 impl<'a> Lookahead<'a> {
     /// Parses the next commands of `input`, replacing the previous ones. An unauthenticated client gets no look-ahead,
     /// because AUTH changes the parser's limits.
-    fn parse(&mut self, parser: &mut Parser, input: &'a [u8], authenticated: bool) -> Then {
-        let most = if authenticated { COMMANDS_MAX } else { 1 };
+    fn parse(&mut self, parser: &mut Parser, input: &'a [u8], requester: &Requester) -> Then {
+        let authenticated = requester.client.authenticated;
+        let most = if authenticated { requester.allowance.left().clamp(1, COMMANDS_MAX) } else { 1 };
         self.commands.clear();
         self.args.clear();
         let mut end = 0;
@@ -137,9 +140,9 @@ pub fn run<D: Disk>(
         if let Some(ran) = pass_over(passing, input, start, dispatch) {
             return ran;
         }
-        let then = ahead.parse(parser, &input[*start..], dispatch.requester.client.authenticated);
+        let then = ahead.parse(parser, &input[*start..], dispatch.requester);
         // A single command has no other cache miss to overlap with.
-        if ahead.commands.len() > 1 {
+        if ahead.commands.len() > 1 && dispatch.requester.allowance != Allowance::Shed {
             ahead.prefetch(dispatch);
         }
         let parsed_from = *start;
@@ -149,7 +152,7 @@ pub fn run<D: Disk>(
                 parser.reset();
                 return stopped;
             }
-            let blocked = dispatch.run_in_order(&ahead.args[command.args.clone()], command.known);
+            let blocked = run_command(dispatch, &ahead.args[command.args.clone()], command.known);
             if blocked != Blocked::No {
                 parser.reset();
                 return Ran::Blocked(blocked);
@@ -193,11 +196,19 @@ pub fn run<D: Disk>(
     }
 }
 
+/// Runs or sheds a command, and charges it to the session's allowance. Returns the reason if it has to wait.
+#[inline]
+fn run_command<D: Disk>(dispatch: &mut Dispatch<'_, D>, args: Args<'_>, known: Known<'_>) -> Blocked {
+    let Allowance::Commands(left) = &mut dispatch.requester.allowance else { return dispatch.shed(args) };
+    *left -= 1;
+    dispatch.run_in_order(args, known)
+}
+
 /// Runs the inline command that the parser holds. Returns the reason if it has to wait.
 fn run_inline<D: Disk>(parser: &Parser, input: &[u8], dispatch: &mut Dispatch<'_, D>) -> Option<Ran> {
     let arguments = parser.arguments(input);
     let args: SmallVec<[&[u8]; 8]> = arguments.iter().collect();
-    let blocked = dispatch.run_in_order(&args, Known::default());
+    let blocked = run_command(dispatch, &args, Known::default());
     (blocked != Blocked::No).then_some(Ran::Blocked(blocked))
 }
 
@@ -249,7 +260,12 @@ fn stops<D: Disk>(dispatch: &Dispatch<'_, D>) -> Option<Ran> {
     if dispatch.requester.closing {
         return Some(Ran::Stopped);
     }
-    let is_busy = dispatch.execution.is_stalled() || dispatch.routing.mesh.any_congested();
+    let is_busy = match dispatch.requester.allowance {
+        Allowance::Commands(left) => {
+            left == 0 || dispatch.execution.is_stalled() || dispatch.routing.mesh.any_congested()
+        }
+        Allowance::Shed => false,
+    };
     let blocked = if is_busy { Blocked::Busy } else { dispatch.requester.why_blocked() };
     (blocked != Blocked::No).then_some(Ran::Blocked(blocked))
 }

@@ -9,6 +9,7 @@ use annulus_net::limits::Limits as RespLimits;
 use annulus_net::resp::{Parser, Passing};
 use annulus_net::ring::ConnectionId;
 
+use super::fair_queue::Allowance;
 use super::pending_acks::{PendingAck, PendingAcks};
 use super::replies::{Replies, Says};
 use super::timing::Arrivals;
@@ -22,7 +23,7 @@ use crate::shard::execution::request::{Reply, ReplyTo};
 pub enum Blocked {
     /// It is not blocked.
     No,
-    /// The core or the mesh cannot take more work for now.
+    /// The core or the mesh cannot take more work for now, or other sessions are served first.
     Busy,
     /// The client does not read its replies.
     SlowReader,
@@ -78,6 +79,8 @@ pub struct Requester {
     pub alone: Option<Alone>,
     /// The earlier commands that later ones wait for.
     pub(crate) barriers: Barriers,
+    /// The commands that may run before other sessions are served.
+    pub(crate) allowance: Allowance,
     /// No further command is run, and the connection is closed when every reply has been sent.
     pub closing: bool,
 }
@@ -183,6 +186,8 @@ pub struct Session {
     pub paused: bool,
     /// Why it waits.
     pub blocked: Blocked,
+    /// When it first had to wait for capacity since its input was last empty, steady nanoseconds.
+    pub(crate) waiting_since_ns: Option<u64>,
     /// The client sends no more.
     pub ended: bool,
     /// The connection is being closed.
@@ -202,6 +207,7 @@ impl Session {
                 promises: PendingAcks::default(),
                 alone: None,
                 barriers: Barriers::default(),
+                allowance: Allowance::UNLIMITED,
                 closing: false,
             },
             connection: Some(connection),
@@ -221,6 +227,7 @@ impl Session {
             held_since_ns: None,
             paused: false,
             blocked: Blocked::No,
+            waiting_since_ns: None,
             ended: false,
             closed: false,
         }

@@ -32,6 +32,7 @@ impl<D: Disk> Execution<D> {
     /// Reports the duration of an event-loop iteration to the admission controller.
     #[inline]
     pub(in crate::shard) fn note_iteration(&mut self, core: &Core, took_us: u64) {
+        self.operations.window.on_iteration(took_us);
         let local = core.counts.get(Metric::ReceivedBytes) + core.counts.get(Metric::MeshReceived);
         let served = local + self.replication.shard().peer_requests();
         if let Some(wait_us) = self.iterations.client_wait_us(served, took_us) {

@@ -174,7 +174,7 @@ impl<D: Disk> Execution<D> {
         let own = self.own_write(core, tasks[0].command.asker.client, hash);
         let round = Round { hash, tasks, is_paxos, own, tells_old_version: false };
         let token = round.tasks[0].command.with(|request| {
-            let token = self.operations.begin_round(request, WriteFacts::default());
+            let token = self.operations.begin_round(core, request, WriteFacts::default());
             let get = Get { deadline_us, ..get_request(core, token, request, own) };
             let prepare = if deletes { Event::PrepareToDelete } else { Event::Claim };
             self.tell(core, if is_paxos { prepare(get) } else { Event::Get(get) });
@@ -296,7 +296,7 @@ impl<D: Disk> Execution<D> {
         (write, object): (Write<'_>, &ReadObject<'_>),
         proposer: Option<ClientToken>,
     ) -> ClientToken {
-        let (token, context) = (self.operations.begin_round(first, WriteFacts::of(&write)), object.context());
+        let (token, context) = (self.operations.begin_round(core, first, WriteFacts::of(&write)), object.context());
         let put = Put { context: Some(&context), ..put_request(core, token, first.the_key(), first.asker, write) };
         self.tell(core, proposer.map_or(Event::Put(put), |proposer| Event::ClaimedPut { claim: proposer, put }));
         token

@@ -23,6 +23,7 @@ use super::object::{ReadObject, blind_write, without_flushed};
 use super::own_writes::OwnWrite;
 use super::paxos::Round;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
+use super::window::{AdmissionWindow, RequestClass};
 use super::{Answers, Execution};
 use crate::commands::call::{self, ReplyWriter};
 use crate::commands::consistency::{Asker, Bounds};
@@ -68,6 +69,9 @@ struct Operation {
     hash: u128,
     written: WriteFacts,
     purpose: Purpose,
+    class: RequestClass,
+    began_us: u64,
+    is_reserved: bool,
 }
 
 /// The facts of a write that are needed after its value was sent.
@@ -109,26 +113,57 @@ pub(super) struct Operations {
     all: Slab<Operation>,
     /// Bytes of the values that they write.
     value_bytes: usize,
+    pub(super) window: AdmissionWindow,
+    /// The requests that are in the reserve, which is outside the window.
+    reserved: usize,
+    /// Requests that begin now go into the reserve.
+    pub(super) uses_reserve: bool,
 }
 
 impl Operations {
+    #[inline]
+    pub(super) fn adjust_window(&mut self, now_us: u64) {
+        self.window.maybe_adjust(now_us, self.all.len() - self.reserved);
+    }
+
     /// Whether `count` more requests may begin.
     #[inline]
     pub(super) fn has_room_for(&self, count: usize) -> bool {
-        self.all.len() + count <= limits::REPLICATED_COMMANDS_MAX
-            && self.value_bytes < limits::REPLICATED_VALUE_BYTES_MAX
+        let (used, size) = match self.uses_reserve {
+            true => (self.reserved, limits::RESERVED_COMMANDS_MAX),
+            false => (self.all.len() - self.reserved, self.window.size()),
+        };
+        used + count <= size && self.value_bytes < limits::REPLICATED_VALUE_BYTES_MAX
     }
 
     #[inline]
-    fn insert(&mut self, request: &Request<'_>, to: ReplyTo, written: WriteFacts, purpose: Purpose) -> ClientToken {
+    fn insert(
+        &mut self,
+        core: &Core,
+        request: &Request<'_>,
+        to: ReplyTo,
+        written: WriteFacts,
+        purpose: Purpose,
+    ) -> ClientToken {
         self.value_bytes += written.value_bytes;
         let (client, hash) = (request.asker.client, request.the_key().hash);
-        ClientToken(self.all.insert(Operation { to, client, hash, written, purpose }).into())
+        let class = match (&purpose, quorum(core, request.asker)) {
+            (Purpose::Read(..), Quorum { r: 1, .. }) => RequestClass::ReadOne,
+            (Purpose::Read(..), _) => RequestClass::Read,
+            (Purpose::Write(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
+            (Purpose::Write(_), _) => RequestClass::Write,
+            (Purpose::Round(_), _) => RequestClass::Round,
+        };
+        let is_reserved = self.uses_reserve;
+        self.reserved += usize::from(is_reserved);
+        self.window.on_begun(self.all.len() + 1 - self.reserved);
+        let operation = Operation { to, client, hash, written, purpose, class, began_us: core.now_us(), is_reserved };
+        ClientToken(self.all.insert(operation).into())
     }
 
     /// Begins the read or the write of a round, for its first command. [`Operations::keep_round`] follows.
-    pub(super) fn begin_round(&mut self, first: &Request<'_>, written: WriteFacts) -> ClientToken {
-        self.insert(first, ReplyTo::Nobody, written, Purpose::Round(None))
+    pub(super) fn begin_round(&mut self, core: &Core, first: &Request<'_>, written: WriteFacts) -> ClientToken {
+        self.insert(core, first, ReplyTo::Nobody, written, Purpose::Round(None))
     }
 
     pub(super) fn keep_round(&mut self, token: ClientToken, round: Round) {
@@ -138,6 +173,7 @@ impl Operations {
     #[inline]
     fn remove(&mut self, token: ClientToken) -> Operation {
         let operation = self.all.remove(number_of(token));
+        self.reserved -= usize::from(operation.is_reserved);
         self.value_bytes -= operation.written.value_bytes;
         operation
     }
@@ -170,7 +206,7 @@ impl<D: Disk> Execution<D> {
     #[inline]
     fn begin_read(&mut self, core: &Core, request: &Request<'_>, reader: Reader, to: ReplyTo) -> Reply {
         let own = self.own_write(core, request.asker.client, request.the_key().hash);
-        let token = self.operations.insert(request, to, WriteFacts::default(), Purpose::Read(reader, own));
+        let token = self.operations.insert(core, request, to, WriteFacts::default(), Purpose::Read(reader, own));
         let get = get_request(core, token, request, own);
         self.tell(core, if core.hot_keys.is_hot(get.key.hash) { Event::HotGet(get) } else { Event::Get(get) });
         Reply::Later
@@ -188,7 +224,7 @@ impl<D: Disk> Execution<D> {
     ) {
         let write = blind_write(change, request.args);
         let blind = Box::new(BlindWrite { command: request.park(to), reply: ReplyBytes::from_slice(reply) });
-        let token = self.operations.insert(request, to, WriteFacts::of(&write), Purpose::Write(Some(blind)));
+        let token = self.operations.insert(core, request, to, WriteFacts::of(&write), Purpose::Write(Some(blind)));
         self.tell(core, Event::Put(self.blind_put(core, token, request, write)));
     }
 
@@ -235,7 +271,7 @@ impl<D: Disk> Execution<D> {
         let Wanted::Write { write, seen, is_repeatable } = &parsed.wanted else {
             return self.begin_read(core, request, Reader::DynGet, to);
         };
-        let token = self.operations.insert(request, to, WriteFacts::of(write), Purpose::Write(None));
+        let token = self.operations.insert(core, request, to, WriteFacts::of(write), Purpose::Write(None));
         let put = match seen {
             None => self.blind_put(core, token, request, *write),
             // A write with a context replaces only the versions that came with it.
@@ -259,6 +295,9 @@ impl<D: Disk> Execution<D> {
         effects: &Effects,
     ) {
         let operation = self.operations.remove(token);
+        if !matches!(answer, Answer::Failed(_) | Answer::Found { reach: Reach::Fewer, .. }) {
+            self.operations.window.on_completed(operation.class, core.now_us() - operation.began_us);
+        }
         let written = |dot: Dot, is_alone, context| {
             let own = OwnWrite { dot, is_alone, absent_from_ms: operation.written.absent_from_ms };
             Written { own, context: effects.bytes(context) }

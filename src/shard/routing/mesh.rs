@@ -211,12 +211,39 @@ struct Neighbour {
     /// Bytes of other nodes' published messages, by the number of the entry that has them, and their sum.
     published: VecDeque<(u64, usize)>,
     published_bytes: usize,
+    /// The number of requests that were ever added for that core, and of those that it is known to have taken.
+    requests_added: u64,
+    requests_taken: u64,
+    /// For each batch in `requests_out`: the number of its entry, and `requests_added` when it was pushed.
+    untaken: VecDeque<(u64, u64)>,
+}
+
+impl Neighbour {
+    /// The number of entries that the other core has taken from `requests_out`.
+    fn entries_taken(&self) -> u64 {
+        self.requests_pushed - (limits::MESH_QUEUE_MESSAGES - self.requests_out.slots()) as u64
+    }
+
+    /// Updates `requests_taken`.
+    fn count_taken(&mut self) {
+        let taken = self.entries_taken();
+        while let Some((_, requests)) = self.untaken.pop_front_if(|(entry, _)| *entry < taken) {
+            self.requests_taken = requests;
+        }
+    }
+
+    #[inline]
+    fn is_congested(&self, backlog_max: u64) -> bool {
+        self.requests.len() >= limits::MESH_BATCH_BYTES || self.requests_added - self.requests_taken >= backlog_max
+    }
 }
 
 /// One core's ends of all queues.
 pub struct Mesh {
     core: u16,
     neighbours: Vec<Option<Neighbour>>,
+    /// The number of requests that may wait for one core.
+    backlog_max: u64,
 }
 
 impl Mesh {
@@ -237,6 +264,7 @@ impl Mesh {
         let mesh_of = |(core, row): (usize, Vec<Ends>)| Self {
             core: u16::try_from(core).expect("counted in u16"),
             neighbours: row.into_iter().map(Ends::into_neighbour).collect(),
+            backlog_max: u64::MAX,
         };
         ends.into_iter().enumerate().map(mesh_of).collect()
     }
@@ -256,9 +284,11 @@ impl Mesh {
         self.neighbours[usize::from(core)].as_mut().expect("a core sends to others only")
     }
 
-    /// The batch of requests that this iteration collects for a core.
+    /// The batch of requests that this iteration collects for a core. The caller adds one request.
     pub fn requests_to(&mut self, core: u16) -> &mut Batch {
-        &mut self.neighbour(core).requests
+        let neighbour = self.neighbour(core);
+        neighbour.requests_added += 1;
+        &mut neighbour.requests
     }
 
     /// The batch of replies that this iteration collects for a core.
@@ -269,13 +299,21 @@ impl Mesh {
     /// True when a client must wait before it may send this core more requests.
     pub fn is_congested(&self, core: u16) -> bool {
         let neighbour = self.neighbours[usize::from(core)].as_ref().expect("a core sends to others only");
-        neighbour.requests.len() >= limits::MESH_BATCH_BYTES
+        neighbour.is_congested(self.backlog_max)
+    }
+
+    /// Counts a core as congested while so many requests wait for it. Its queue is first in, first out, so a longer
+    /// backlog must stay with the connections, where it is served fairly and can be shed. Call this in every iteration.
+    pub(crate) fn limit_backlog(&mut self, requests: usize) {
+        self.backlog_max = requests as u64;
+        let waited_for = self.neighbours.iter_mut().flatten().filter(|neighbour| !neighbour.untaken.is_empty());
+        waited_for.for_each(Neighbour::count_taken);
     }
 
     /// True when any other core is congested.
     #[inline]
     pub fn any_congested(&self) -> bool {
-        self.neighbours.iter().flatten().any(|neighbour| neighbour.requests.len() >= limits::MESH_BATCH_BYTES)
+        self.neighbours.iter().flatten().any(|neighbour| neighbour.is_congested(self.backlog_max))
     }
 
     /// Sends a message that is not a batch. Returns the message if the queue is full.
@@ -289,8 +327,8 @@ impl Mesh {
     /// Counts a published message of another node that is about to be sent to a core; false when too many wait for that
     /// core. No client of this core sends them, so congestion would not stop them.
     pub(crate) fn admit_published(&mut self, core: u16, bytes: usize) -> bool {
-        let Neighbour { requests_out, requests_pushed, published, published_bytes, .. } = self.neighbour(core);
-        let taken = *requests_pushed - (limits::MESH_QUEUE_MESSAGES - requests_out.slots()) as u64;
+        let taken = self.neighbour(core).entries_taken();
+        let Neighbour { requests_pushed, published, published_bytes, .. } = self.neighbour(core);
         while let Some((_, bytes)) = published.pop_front_if(|(entry, _)| *entry < taken) {
             *published_bytes -= bytes;
         }
@@ -312,7 +350,7 @@ impl Mesh {
         for core in self.others() {
             let neighbour = self.neighbour(core);
             let mut any = false;
-            let Neighbour { requests, replies, requests_out, replies_out, spare, requests_pushed, .. } = neighbour;
+            let Neighbour { requests, replies, requests_out, replies_out, spare, .. } = neighbour;
             let had_requests = !requests.is_empty();
             for (batch, queue) in [(&mut *requests, requests_out), (replies, replies_out)] {
                 if batch.is_empty() || queue.slots() == 0 {
@@ -325,7 +363,13 @@ impl Mesh {
                 assert!(pushed.is_ok(), "a slot was free and this core is the only sender");
                 any = true;
             }
-            *requests_pushed += u64::from(had_requests && requests.is_empty());
+            if had_requests && requests.is_empty() {
+                if neighbour.untaken.len() >= limits::MESH_QUEUE_MESSAGES {
+                    neighbour.untaken.pop_front();
+                }
+                neighbour.untaken.push_back((neighbour.requests_pushed, neighbour.requests_added));
+                neighbour.requests_pushed += 1;
+            }
             if any {
                 sent(core);
             }
@@ -391,6 +435,9 @@ impl Ends {
             requests_pushed: 0,
             published: VecDeque::new(),
             published_bytes: 0,
+            requests_added: 0,
+            requests_taken: 0,
+            untaken: VecDeque::new(),
         })
     }
 }

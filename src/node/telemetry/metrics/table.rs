@@ -55,6 +55,9 @@ metrics! {
     Counter CommandsCluster "commands_cluster" "Commands about the cluster";
     Counter CommandsMessage "commands_message" "Commands that publish, subscribe or tell of subscriptions";
     Counter CommandErrors "command_errors" "Commands answered by an error";
+    Counter CommandsShed "commands_shed" "Commands refused with BUSY because they had waited longer than shed-after";
+    Gauge ConnectionsWaiting "connections_waiting" "Client connections whose next command waits for the core's capacity";
+    Gauge AdmissionWindow "admission_window" "Requests that the core may have in flight for its clients; 0 on a standalone node";
     Counter ProtocolErrors "protocol_errors" "Connections closed because of malformed requests";
     Counter MessagesDelivered "messages_delivered" "Published messages that were given to subscribers, each subscriber counting";
     Counter MessagesDropped "messages_dropped" "Published messages that were not passed on to a node or core, because it was not reached or too much waited for it";
