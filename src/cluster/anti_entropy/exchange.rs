@@ -248,7 +248,7 @@ impl Exchanges {
             return;
         }
         let mut nodes = std::mem::take(&mut self.wanted);
-        if let Some(request) = comparison.next_request(&mut nodes) {
+        if let Some(request) = comparison.next_request(turn, &mut nodes) {
             self.ask(turn, handle, &request);
         } else {
             turn.common.counters.exchanges_differing += 1;

@@ -30,10 +30,12 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, Header, Message};
 use crate::rebalance::replica_states::{Finding, Nodes};
 
-/// The longest time that a partition refuses writes during a handoff, besides [`ROUND_TRIPS`]; fallbacks take them
+/// The time for which a partition first refuses writes during a handoff, besides [`ROUND_TRIPS`]; fallbacks take them
 /// meanwhile. Safety does not depend on it: acknowledgements count only in their own round, which ends when the
 /// partition accepts writes again.
 const CLOSED_US_MAX: u64 = 1_000_000;
+/// That time doubles after each round that it did not suffice for, this often at most.
+const CLOSED_DOUBLINGS_MAX: u32 = 5;
 /// The round trips allowed for one round: offer and acknowledgement, a batch, the roots, and a walk down the tree.
 const ROUND_TRIPS: u64 = 8;
 /// The backoff between repeated offers, and between attempts at a handoff: initial and maximum.
@@ -53,7 +55,7 @@ const REPORT_AGAIN_US: u64 = 1_000_000;
 /// The most partitions examined per event.
 const LOOKS_MAX: usize = 256;
 
-/// The longest time that a partition refuses writes, at the measured round trip.
+/// The time for which a partition first refuses writes, at the measured round trip.
 fn closed_us(turn: &EventContext<'_>) -> u64 {
     CLOSED_US_MAX + ROUND_TRIPS * turn.round_trip_us()
 }
@@ -98,6 +100,8 @@ struct Handoff {
     promised: Nodes,
     until_us: u64,
     pause_us: u64,
+    /// The number of last rounds that have timed out.
+    timeouts: u32,
     /// The fingerprint under which all target replicas have caught up, but are too few for this node to drop its data.
     copied: Option<Fingerprint>,
     /// The handoff is paused because a target replica is partial or down.
@@ -316,12 +320,16 @@ impl Rebalancer {
             HandoffStep::Offered if leaving.has_all(turn, partition) => {
                 if is_over || is_first_to_go(turn, partition) {
                     leaving.step = HandoffStep::Closed;
-                    leaving.until_us = turn.now.steady_us + closed_us(turn);
+                    leaving.until_us =
+                        turn.now.steady_us + (closed_us(turn) << leaving.timeouts.min(CLOSED_DOUBLINGS_MAX));
                 }
             }
             // A target with much to fetch takes long. The offer is repeated in case it was lost.
             HandoffStep::Offered if is_over => self.offer(turn, partition, HandoffStep::Offered),
-            HandoffStep::Closed | HandoffStep::Asking if is_over => leaving.rest(turn.now),
+            HandoffStep::Closed | HandoffStep::Asking if is_over => {
+                leaving.timeouts = leaving.timeouts.saturating_add(1);
+                leaving.rest(turn.now);
+            }
             HandoffStep::Closed if !turn.store.is_arriving(partition) && !turn.common.taking.has_any(partition) => {
                 self.offer(turn, partition, HandoffStep::Asking)
             }
@@ -514,7 +522,16 @@ impl Handoff {
     /// A handoff that may be offered at once.
     fn new() -> Self {
         let (step, promised) = (HandoffStep::Resting, Nodes::new());
-        Self { step, round: 0, promised, until_us: 0, pause_us: PAUSE_US.0, copied: None, awaits_targets: false }
+        Self {
+            step,
+            round: 0,
+            promised,
+            until_us: 0,
+            pause_us: PAUSE_US.0,
+            timeouts: 0,
+            copied: None,
+            awaits_targets: false,
+        }
     }
 
     /// Pauses the handoff: the partition accepts writes again, and is offered after a backoff.

@@ -288,7 +288,7 @@ impl Exchanges {
     fn walk_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
         let one = self.catch_ups.get(handle).expect("it is in flight");
         let mut nodes = std::mem::take(&mut self.wanted);
-        let request = one.walk.next_request(&mut nodes);
+        let request = one.walk.next_request(turn, &mut nodes);
         let is_over = request.is_none();
         if is_over {
             one.step = CatchUpStep::Walked;

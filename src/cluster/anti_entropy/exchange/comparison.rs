@@ -1,7 +1,8 @@
 //! The Merkle tree walk of one exchange: the subtrees that remain to be compared.
 //!
 //! The walk descends into differing nodes in hash order, down to the deepest level that both sides have. Adjacent
-//! differing leaves form one key range, which is compared message by message.
+//! differing leaves form one key range, which is compared message by message. Across data centres a round trip costs
+//! more than the keys of one message, so a range also spans equal leaves.
 //!
 //! Invariant: the pending nodes are disjoint, in ascending order, and at most three levels of [`NODES_MAX`] times 64.
 
@@ -12,6 +13,7 @@ use annulus_object::Clock;
 use super::answers::nodes_below;
 use super::cut_in_use;
 use crate::base::ids::{NodeId, PartitionId};
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{ExchangeMessage, KeyList, NodeList, STEP_BITS, write_nodes};
 use crate::data_plane::store::{LEAF_BITS_MAX, Store, Versions};
 
@@ -83,8 +85,14 @@ impl Comparison {
     }
 
     /// The next request, or `None` when the comparison is complete. `nodes` is the buffer for its node list.
-    pub(super) fn next_request<'a>(&mut self, nodes: &'a mut Vec<u8>) -> Option<ExchangeMessage<'a>> {
-        match self.next() {
+    pub(super) fn next_request<'a>(
+        &mut self,
+        turn: &EventContext<'_>,
+        nodes: &'a mut Vec<u8>,
+    ) -> Option<ExchangeMessage<'a>> {
+        let messages =
+            || turn.store.key_count(self.partition) / turn.common.limits.exchange_keys_per_message as u64 + 1;
+        match self.next(if turn.window(1) > 1 { u64::MAX / messages() } else { 0 }) {
             Next::Sums { parent_bits, bits } => {
                 nodes.clear();
                 write_nodes(self.asked.iter().copied(), nodes);
@@ -115,14 +123,15 @@ impl Comparison {
         (are_within && end >= *range.start()).then_some(*range.start()..=end)
     }
 
-    /// Picks the next request, and moves its nodes from `left` to `asked` or `range`.
-    fn next(&mut self) -> Next {
+    /// Picks the next request, and moves its nodes from `left` to `asked` or `range`. A range spans equal leaves as
+    /// long as it covers at most `span` hashes.
+    fn next(&mut self, span: u64) -> Next {
         if let Some(range) = &self.range {
             return Next::Keys(range.clone());
         }
         let Some(&first) = self.left.last() else { return Next::End };
         if first.bits == self.leaf_bits {
-            return Next::Keys(self.next_range());
+            return Next::Keys(self.next_range(span));
         }
         self.asked.clear();
         while let Some(node) = self.left.pop_if(|node| node.bits == first.bits && self.asked.len() < NODES_MAX) {
@@ -135,11 +144,14 @@ impl Comparison {
         Next::Sums { parent_bits: first.bits, bits }
     }
 
-    /// Pops the next run of adjacent leaves.
-    fn next_range(&mut self) -> RangeInclusive<u64> {
+    /// Pops the next run of leaves.
+    fn next_range(&mut self, span: u64) -> RangeInclusive<u64> {
         let first = self.left.pop().expect("a leaf is left");
+        let is_within = |node| hashes_of(node).end() - hashes_of(first).start() <= span;
         let mut last = first;
-        while let Some(node) = self.left.pop_if(|node| node.bits == last.bits && node.number == last.number + 1) {
+        while let Some(node) =
+            self.left.pop_if(|node| node.bits == last.bits && (node.number == last.number + 1 || is_within(*node)))
+        {
             last = node;
         }
         let range = *hashes_of(first).start()..=*hashes_of(last).end();
@@ -227,7 +239,7 @@ mod tests {
         let mut comparison = started(leaf_bits);
         let mut ranges = Vec::new();
         loop {
-            match comparison.next() {
+            match comparison.next(0) {
                 Next::Sums { parent_bits, bits } => {
                     let nodes: Vec<u32> =
                         comparison.asked.iter().flat_map(|node| nodes_below(*node, parent_bits, bits)).collect();
@@ -263,11 +275,24 @@ mod tests {
     #[test]
     fn a_range_is_passed_piece_by_piece() {
         let mut comparison = started(0);
-        assert_eq!(comparison.next(), Next::Keys(0..=u64::MAX));
+        assert_eq!(comparison.next(0), Next::Keys(0..=u64::MAX));
         comparison.pass(99);
-        assert_eq!(comparison.next(), Next::Keys(100..=u64::MAX));
+        assert_eq!(comparison.next(0), Next::Keys(100..=u64::MAX));
         comparison.pass(u64::MAX);
-        assert_eq!(comparison.next(), Next::End);
+        assert_eq!(comparison.next(0), Next::End);
         assert!(!comparison.compare(&[1], [2].into_iter()), "nothing was asked for");
+    }
+
+    #[test]
+    fn a_range_spans_equal_leaves_up_to_its_limit() {
+        let mut comparison = Comparison::default();
+        comparison.descend(2);
+        comparison.next(0);
+        assert!(comparison.compare(&[0; 4], [1, 0, 1, 0].into_iter()));
+        let left = comparison.left.clone();
+        for (span, end) in [(u64::MAX / 2, u64::MAX / 4), (u64::MAX, u64::MAX - (1 << 62))] {
+            (comparison.left, comparison.range) = (left.clone(), None);
+            assert_eq!(comparison.next(span), Next::Keys(0..=end));
+        }
     }
 }
