@@ -196,6 +196,9 @@ pub struct Control<H> {
     on_fatal: Box<dyn Fn(Fatal) + Send>,
     /// A seed introduced this node to a cluster, and the node started without that cluster's map.
     is_newcomer: bool,
+    /// A newcomer serves no partition until it has enough of the map.
+    awaits_map: bool,
+    is_founder: bool,
     is_leaving: bool,
     /// The shutdown has been announced, or a fatal error has occurred.
     is_over: bool,
@@ -260,6 +263,8 @@ impl<H: Host> Control<H> {
             flushing: Flushing::default(),
             on_fatal,
             is_newcomer,
+            awaits_map: is_newcomer,
+            is_founder: founding > 0,
             is_leaving: false,
             is_over: false,
             node,
@@ -304,14 +309,26 @@ impl<H: Host> Control<H> {
         self.node.phase() == Phase::Draining
     }
 
+    /// Lets a newcomer serve once its ring cannot have too few replicas. After losing its disk, a node may learn the
+    /// roles of only some members first. A ring of those would lower N and W, or make it a single-node cluster.
+    fn admit_newcomer(&mut self) {
+        if !self.awaits_map || self.control.map().stamps().all(|(node, _)| node == self.own) {
+            return;
+        }
+        let ring = self.routing.ring();
+        let is_full = ring.copies() == ring.wanted();
+        if is_full || self.is_founder || (self.control.has_matched_map() && !self.control.hurry_ring()) {
+            self.awaits_map = false;
+            self.outgoing.view_is_old();
+        }
+    }
+
     /// Publishes the current view and wakes the cores.
     fn publish(&mut self) {
         let number = self.node.view.get().number + 1;
         self.routing.set_members(self.control.map(), &self.reports.health.demoted);
         let mut routes = Arc::clone(self.routing.table(self.control.holdings()));
-        // After losing its disk, a node may learn its own role first. It must not serve as a single-node cluster, as it
-        // also would without any published view.
-        if self.is_newcomer && self.control.map().stamps().all(|(node, _)| node == self.own) {
+        if self.awaits_map {
             let mut empty = Routing::new(self.own, self.routing.ring().partitions(), self.node.config.quorums.copies);
             routes = Arc::clone(empty.table(self.control.holdings()));
         }

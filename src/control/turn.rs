@@ -65,6 +65,7 @@ impl<H: Host> Control<H> {
         if !self.is_leaving {
             self.advance_join();
         }
+        self.admit_newcomer();
         self.go_on_reporting();
         self.deliver();
         self.counts.node = self.control.counts();

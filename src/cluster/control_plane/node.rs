@@ -115,6 +115,8 @@ pub struct ControlNode {
     owners_changed_us: Option<u64>,
     /// The peers known to have this node's latest change of the map.
     heard_by: BTreeSet<NodeId>,
+    /// The map has once been equal to that of an Active member that holds data.
+    has_matched_map: bool,
     /// The last computed ring had target replicas.
     has_owners: bool,
     /// The resolved addresses of host names.
@@ -166,6 +168,7 @@ impl ControlNode {
             ring_us: None,
             owners_changed_us: None,
             heard_by: BTreeSet::new(),
+            has_matched_map: false,
             has_owners: false,
             addresses: BTreeMap::new(),
             detector: FailureDetector::new(setup.identity, &setup.limits, random.draw()),
@@ -214,6 +217,18 @@ impl ControlNode {
     #[must_use]
     pub const fn is_introduced(&self) -> bool {
         !self.introduction.is_first()
+    }
+
+    /// Whether the map has once been equal to that of an Active member that holds data, and so lacks no member.
+    #[must_use]
+    pub const fn has_matched_map(&self) -> bool {
+        self.has_matched_map
+    }
+
+    /// Makes the next event build a pending ring without waiting for further changes. Returns whether one is pending.
+    pub fn hurry_ring(&mut self) -> bool {
+        self.ring_us = self.ring_us.map(|_| 0);
+        self.ring_us.is_some()
     }
 
     /// When [`NodeEvent::Tick`] is next due, unless another event comes first.

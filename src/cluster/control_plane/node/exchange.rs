@@ -76,6 +76,8 @@ impl ControlNode {
     ) {
         if datagram.digest == self.map.digest() {
             self.heard_by.insert(sender.node());
+            let entry = self.map.get(sender.node()).filter(|entry| entry.role() == Role::Active);
+            self.has_matched_map |= entry.and_then(Entry::announced).is_some_and(|of| of.holdings.is_any());
         }
         let mut wanted: Vec<NodeId> = Vec::new();
         for news in datagram.news() {
@@ -83,7 +85,14 @@ impl ControlNode {
                 wanted.push(news.node);
             }
         }
-        if !wanted.is_empty() {
+        // Single entries would give a node without a map a ring of too few members.
+        let lacks_map = || {
+            let is_joining = self.announced.founding == 0 && self.holdings.partitions() > 0;
+            is_joining && self.map.iter().all(|(_, entry)| entry.role() != Role::Active)
+        };
+        if !wanted.is_empty() && lacks_map() {
+            self.compare(now_us, sender.node(), effects);
+        } else if !wanted.is_empty() {
             wanted.sort_unstable();
             self.pull(sender.node(), wanted, effects);
         } else if self.gossip.on_digest(now_us, datagram.digest, self.map.digest()) {
