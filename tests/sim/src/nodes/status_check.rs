@@ -14,7 +14,7 @@ const DETECTION: Instant = 7 * SECOND;
 /// The others route around the stopped node within this time.
 const FAILOVER: Instant = 2 * SECOND;
 /// The fault ends by itself after the check.
-const FAULT: Instant = DETECTION + FAILOVER + 3 * SECOND;
+const FAULT: Instant = DETECTION + FAILOVER + 4 * SECOND;
 
 impl World {
     /// Runs on a healthy cluster, and leaves one that heals.
@@ -22,7 +22,7 @@ impl World {
         let mut random = Random::new(self.seed, Consumer::Faults, 1);
         let (nodes, until) = (self.machines.len(), self.now + FAULT);
         let faulty = random.index(nodes);
-        let has_fault = self.begin_lasting_fault(faulty, until, &mut random);
+        let has_fault = self.begin_lasting_fault(faulty, until, &mut random)?;
         self.run_until(self.now + DETECTION)?;
         let others: Vec<usize> = self.serving_nodes().into_iter().filter(|node| *node != faulty).collect();
         let allows = |asked: usize, node: usize| {
@@ -47,7 +47,7 @@ impl World {
     }
 
     /// False where the cluster stays healthy.
-    fn begin_lasting_fault(&mut self, node: usize, until: Instant, random: &mut Random) -> bool {
+    fn begin_lasting_fault(&mut self, node: usize, until: Instant, random: &mut Random) -> Result<bool, Violation> {
         let nodes = self.machines.len();
         let mut clog = |others: &[usize]| {
             for (from, to) in others.iter().flat_map(|other| [(node, *other), (*other, node)]) {
@@ -56,7 +56,7 @@ impl World {
         };
         let others: Vec<usize> = (0..nodes).filter(|other| *other != node).collect();
         let text = match random.below(5) {
-            0 => return false,
+            0 => return Ok(false),
             1 => {
                 clog(&others);
                 "passes gossip but no TCP"
@@ -70,12 +70,16 @@ impl World {
                 "is killed"
             }
             _ => {
-                self.fill_disk(node, until, random.one_in(2));
+                let has_no_space = random.one_in(2);
+                self.fill_disk(node, until, has_no_space);
+                // Compaction frees a large share of so small a disk, and the fault has to last.
+                self.run_until(self.now + SECOND)?;
+                self.fill_disk(node, until, has_no_space);
                 "has a full disk"
             }
         };
         self.tell(|| format!("FAULT n{node} {text}, and the status has to show it"));
-        true
+        Ok(true)
     }
 
     fn expect_service(&mut self, node: usize, stopped: usize) -> Result<(), Violation> {
