@@ -111,6 +111,8 @@ pub struct Shard<D: Disk> {
     iteration_began_ns: u64,
     /// Other cores' requests get the next capacity that becomes free. They alternate with this core's clients.
     is_mesh_next: bool,
+    /// The other core whose requests were taken last.
+    last_served_core: u16,
 }
 
 impl<D: Disk> Shard<D> {
@@ -133,6 +135,7 @@ impl<D: Disk> Shard<D> {
             awaits_more: false,
             iteration_began_ns: 0,
             is_mesh_next: false,
+            last_served_core: 0,
             core,
         };
         shard.follow_flushes();
@@ -330,12 +333,18 @@ impl<D: Disk> Shard<D> {
                 self.take_replies(&batch);
                 self.routing.mesh.recycle(core, batch);
             }
+        }
+        // Start behind the core that was served last, or a busy core would starve those with higher numbers.
+        let last = self.last_served_core;
+        let (later, earlier) = (self.routing.mesh.others(), self.routing.mesh.others());
+        for core in later.filter(|core| *core > last).chain(earlier.filter(|core| *core <= last)) {
             // Backpressure: while execution is stalled, requests stay in their queue, which stops their senders.
             while self.takes_requests() {
                 match self.routing.mesh.next_requests(core) {
                     None => break,
                     Some(mesh::Message::Client(socket)) => adopt(socket),
                     Some(mesh::Message::Batch(batch)) => {
+                        self.last_served_core = core;
                         self.serve_requests(core, &batch);
                         self.routing.mesh.recycle(core, batch);
                     }
