@@ -10,6 +10,8 @@ pub const MESH_BATCH_BYTES: usize = 1 << 20;
 pub const MESH_SPARE_BATCHES: usize = 8;
 /// Milliseconds between two MOVED replies to one client. In between, its commands are forwarded.
 pub const MOVED_EVERY_MS: u64 = 1000;
+/// For this long after a MOVED, the rest of its pipeline is redirected too where it concerns the same partition.
+pub(crate) const MOVED_FOLLOWS_MS: u64 = 100;
 /// Replies one client may have outstanding before its next commands wait.
 pub const SESSION_OUTSTANDING_MAX: usize = 4096;
 /// Output bytes of one client above which its next commands wait until it has read some.

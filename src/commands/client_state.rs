@@ -41,6 +41,10 @@ pub struct ClientState {
     pub on_core_port: bool,
     /// When it was last sent MOVED, in Unix milliseconds.
     pub last_moved_ms: u64,
+    /// The partition that this redirect was for.
+    pub(crate) moved_partition: u16,
+    /// The length of its last input, if no other input was waiting then; else 0.
+    pub(crate) lone_input_bytes: usize,
     /// The master that was last told of this Sentinel client, and when, in Unix milliseconds.
     pub(crate) last_referral: Option<(NodeId, u64)>,
     /// `READONLY`: it may read at any replica without MOVED.
@@ -102,6 +106,8 @@ impl ClientState {
             local,
             on_core_port: false,
             last_moved_ms: 0,
+            moved_partition: 0,
+            lone_input_bytes: 0,
             last_referral: None,
             reads_at_replicas: false,
             protocol: Protocol::Resp2,

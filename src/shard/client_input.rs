@@ -27,6 +27,7 @@ impl<D: Disk> Shard<D> {
             return;
         }
         let is_kept = !session.input.is_empty();
+        session.requester.client.lone_input_bytes = if is_kept { 0 } else { bytes.len() };
         if is_kept {
             session.input.extend_from_slice(bytes);
         }

@@ -114,7 +114,10 @@ impl<D: Disk> Dispatch<'_, D> {
         match row.route {
             Route::OneKey => match known.key {
                 // A SELECT may have run since the look-ahead.
-                Some(key) if self.requester.client.database == Database::ZERO && !self.may_move(row, key.partition) => {
+                Some(key)
+                    if self.requester.client.database == Database::ZERO
+                        && !self.may_move(row, key.partition, known.raw) =>
+                {
                     self.run_here(row, key, args);
                 }
                 _ => self.route_key(row, args, known.raw),
@@ -186,10 +189,12 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let slot = slot::of_key(key);
         let partition = slot::partition(slot, self.core.map.partitions());
-        if self.may_move(row, partition) {
+        if self.may_move(row, partition, raw) {
             let (core, client) = (&mut *self.core, &mut self.requester.client);
             if let Some(target) = topology::advice(&core.cluster.view, &core.node, client.local, slot, core.number) {
-                client.last_moved_ms = core.now.unix_ms;
+                if core.now.unix_ms.saturating_sub(client.last_moved_ms) >= limits::MOVED_EVERY_MS {
+                    (client.last_moved_ms, client.moved_partition) = (core.now.unix_ms, partition);
+                }
                 core.counts.add(Metric::CommandErrors, 1);
                 return self.reply(|out| writer::error(out, &format!("MOVED {slot} {target}")));
             }
@@ -229,12 +234,18 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Whether the client may get a MOVED redirect: this core is not the partition's primary, and the client had none
     /// recently. Replicas redirect too, or a client would never return to a primary that has recovered.
+    ///
+    /// Pipelined commands on the partition of the last redirect follow it. If they ran here, the command that the client
+    /// sends again would overtake them.
     #[inline]
-    fn may_move(&self, row: &Row, partition: u16) -> bool {
+    fn may_move(&self, row: &Row, partition: u16, raw: Option<&[u8]>) -> bool {
         let (core, client) = (&*self.core, &self.requester.client);
+        let since_ms = core.now.unix_ms.saturating_sub(client.last_moved_ms);
+        let follows =
+            || partition == client.moved_partition && raw.is_some_and(|raw| raw.len() != client.lone_input_bytes);
         client.on_core_port
             && core.node.announces_cores()
-            && core.now.unix_ms.saturating_sub(client.last_moved_ms) >= limits::MOVED_EVERY_MS
+            && (since_ms >= limits::MOVED_EVERY_MS || (since_ms < limits::MOVED_FOLLOWS_MS && follows()))
             && match &core.cluster.coverage {
                 Some(coverage) if coverage.covers(partition) => false,
                 Some(_) if !client.reads_at_replicas || !row.has(flag::READONLY) => true,

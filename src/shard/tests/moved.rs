@@ -28,12 +28,14 @@ fn a_client_at_a_node_that_does_not_own_its_key_is_told_once_a_second() {
     let moved = format!("-MOVED {slot} {primary}|");
     for command in [format!("SET {key} v"), format!("DYN.GET {key}")] {
         assert_eq!(fleet.ask(at, &command), std::slice::from_ref(&moved));
-        assert_eq!(fleet.ask(at, &format!("SET {key} v; GET {key}")), ["+OK|", &bulk("v")], "forwarded");
+        assert_eq!(fleet.ask(at, &format!("SET {key} v")), ["+OK|"], "forwarded");
         (0..1000).for_each(|_| _ = fleet.turn());
     }
     // Others are told for themselves; who came by the base port never.
     let other = (3, fleet.connect_to_core(3, 0));
-    assert_eq!(fleet.ask(other, &format!("GET {key}; GET {key}")), [moved, bulk("v")]);
+    assert_eq!(fleet.ask(other, &format!("SET {key} 1; SET {key} 2")), [moved.clone(), moved], "neither overtakes");
+    (0..200).for_each(|_| _ = fleet.turn());
+    assert_eq!(fleet.ask(other, &format!("GET {key}; GET {key}")), [bulk("v"), bulk("v")]);
     let base = (3, fleet.nodes[3].connect(0));
     assert_eq!(fleet.ask(base, &format!("GET {key}; GET {key}")), [bulk("v"), bulk("v")]);
 }
@@ -54,7 +56,7 @@ fn a_replica_redirects_to_the_primary_except_for_reads_after_readonly() {
     assert_eq!(last_reply(first, core, "SET KEY v"), "+OK|");
     for (commands, expected) in [
         ("GET KEY", &moved),
-        ("GET KEY; GET KEY", &value),
+        ("GET KEY; GET KEY", &moved),
         ("READONLY; GET KEY", &value),
         ("READONLY; SET KEY v", &moved),
         ("READONLY; READWRITE; GET KEY", &moved),
