@@ -102,6 +102,7 @@ struct Handoff {
     pause_us: u64,
     /// The number of last rounds that have timed out.
     timeouts: u32,
+    offered_us: u64,
     /// The fingerprint under which all target replicas have caught up, but are too few for this node to drop its data.
     copied: Option<Fingerprint>,
     /// The handoff is paused because a target replica is partial or down.
@@ -340,6 +341,10 @@ impl Rebalancer {
                     turn.effects.push(Effect::Drop { partition });
                 }
             }
+            // A busy target discards the offer after this time.
+            HandoffStep::Asking if turn.now.steady_us >= leaving.offered_us + closed_us(turn) => {
+                self.offer(turn, partition, HandoffStep::Asking)
+            }
             HandoffStep::Offered | HandoffStep::Closed | HandoffStep::Asking => {}
         }
     }
@@ -348,6 +353,7 @@ impl Rebalancer {
     fn offer(&mut self, turn: &mut EventContext<'_>, partition: PartitionId, step: HandoffStep) {
         let leaving = self.leaving.get_mut(&partition).expect("it is being given up");
         let is_again = leaving.step == step;
+        leaving.offered_us = turn.now.steady_us;
         if !is_again {
             self.rounds += 1;
             (leaving.step, leaving.round) = (step, self.rounds);
@@ -529,6 +535,7 @@ impl Handoff {
             until_us: 0,
             pause_us: PAUSE_US.0,
             timeouts: 0,
+            offered_us: 0,
             copied: None,
             awaits_targets: false,
         }
