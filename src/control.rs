@@ -44,7 +44,7 @@ use std::time::Duration;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::limits::ControlLimits;
 use annulus_cluster::control_plane::failure_detector::Identity;
-use annulus_cluster::control_plane::membership::{Announced, Membership, ReplicaSummary};
+use annulus_cluster::control_plane::membership::{Announced, Membership, ReplicaSummary, Role};
 use annulus_cluster::control_plane::node::{ControlNode, NodeEffects, NodeSetup};
 use annulus_cluster::control_plane::route_table::Routing;
 use annulus_cluster::placement::ring::Ring;
@@ -317,7 +317,8 @@ impl<H: Host> Control<H> {
         }
         let ring = self.routing.ring();
         let is_full = ring.copies() == ring.wanted();
-        if is_full || self.is_founder || (self.control.has_matched_map() && !self.control.hurry_ring()) {
+        let is_last = self.control.map().iter().all(|(node, entry)| node == self.own || entry.role() == Role::Removed);
+        if is_full || self.is_founder || ((is_last || self.control.has_matched_map()) && !self.control.hurry_ring()) {
             self.awaits_map = false;
             self.outgoing.view_is_old();
         }

@@ -273,7 +273,10 @@ impl<H: Host> Control<H> {
                 self.event(NodeEvent::Operate { node: own, change: MapChange::Join });
             }
             FoundingStep::Done => self.end_founding("the cluster is founded"),
-            FoundingStep::Late => self.end_founding("the cluster was founded without this node, which stays Joining"),
+            FoundingStep::Late => {
+                (self.awaits_map, self.is_founder) = (true, false);
+                self.end_founding("the cluster was founded without this node, which stays Joining");
+            }
         }
     }
 

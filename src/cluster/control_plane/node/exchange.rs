@@ -86,10 +86,8 @@ impl ControlNode {
             }
         }
         // Single entries would give a node without a map a ring of too few members.
-        let lacks_map = || {
-            let is_joining = self.announced.founding == 0 && self.holdings.partitions() > 0;
-            is_joining && self.map.iter().all(|(_, entry)| entry.role() != Role::Active)
-        };
+        let lacks_map =
+            || self.holdings.partitions() > 0 && self.map.iter().all(|(_, entry)| entry.role() != Role::Active);
         if !wanted.is_empty() && lacks_map() {
             self.compare(now_us, sender.node(), effects);
         } else if !wanted.is_empty() {
