@@ -178,6 +178,12 @@ impl<D: Disk> Execution<D> {
         !self.stalled.is_empty() && !self.operations.uses_reserve
     }
 
+    /// Whether commands that have waited for their key now wait for the admission window. They get its room first.
+    #[inline]
+    pub(super) fn has_backlog(&self) -> bool {
+        self.queues.ready_count() > 0 && !self.has_room()
+    }
+
     /// Lets commands overtake the stalled ones and use the reserve, until [`Execution::close_reserve`] or until one
     /// stalls. Their connection must have no other command in flight. Returns false if the reserve is full.
     pub(super) fn open_reserve(&mut self) -> bool {

@@ -28,7 +28,8 @@ impl<D: Disk> Shard<D> {
         // Deep pipelines are fastest if they run where they were received. A standalone node gives that up only to shed.
         let is_timed = !self.core.cluster.is_alone || !self.core.runtime.shed_after.is_zero();
         let has_time = !is_timed || self.core.timing_started_ns().saturating_sub(self.iteration_began_ns) < PHASE_NS;
-        if has_time && self.clients.waiting.is_empty() && !self.execution.is_stalled() {
+        if has_time && self.clients.waiting.is_empty() && !self.execution.is_stalled() && !self.execution.has_backlog()
+        {
             return Allowance::UNLIMITED;
         }
         let session = self.clients.session(index);
@@ -39,7 +40,7 @@ impl<D: Disk> Shard<D> {
 
     /// Whether the core can take another command of a client.
     pub(super) fn has_capacity(&self) -> bool {
-        !self.execution.is_stalled() && !self.routing.mesh.any_congested()
+        !self.execution.is_stalled() && !self.execution.has_backlog() && !self.routing.mesh.any_congested()
     }
 
     /// Serves waiting sessions while there is capacity and time, and then sheds those that have waited too long.
