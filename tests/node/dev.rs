@@ -2,6 +2,7 @@
 
 use std::process::{Command, Output};
 use support::directory::Directory;
+use support::figures::Figures;
 use support::local_cluster::LocalCluster;
 use support::machine;
 use support::node::{binary, free_ports};
@@ -84,13 +85,22 @@ fn a_stretched_cluster_survives_the_loss_of_a_zone() {
     failed(&format!("kill --zone 3 --dir {}", path.display()), 1, "there is no zone 3; zones are 0 to 2");
     let ask = |node: u16, command: &str| Client::connect(port + 100 * node).words(command);
     assert_eq!(ask(3, "DYN.ADMIN MEMBERS").to_string().matches("zone-0").count(), 2);
+    let sloppy_copies = || {
+        [0, 300]
+            .map(|offset| Figures::of_section(&mut Client::connect(port + offset), "replication").get("sloppy_copies"))
+    };
     for key in 0..8 {
-        wait_until("a write in zone 0", || ask(3, &format!("SET key{key} kept")).error().is_none());
+        // On a busy machine both other zones may time out, and the write is then acknowledged in one.
+        wait_until("a write in zone 0 without a timeout", || {
+            let before = sloppy_copies();
+            ask(3, &format!("SET key{key} kept")).error().is_none() && sloppy_copies() == before
+        });
     }
     // The cut holds back the copies that are still on their way.
     local.tell("cut --zone 0");
     local.tell("kill --zone 0");
-    assert!([0, 300].iter().all(|offset| std::net::TcpStream::connect(("127.0.0.1", port + offset)).is_err()));
+    let is_closed = |offset: u16| std::net::TcpStream::connect(("127.0.0.1", port + offset)).is_err();
+    wait_until("the ports of zone 0 to close", || is_closed(0) && is_closed(300));
     let is_read_at = |node: u16| {
         let replies = (0..8).map(|key| ask(node, &format!("GET key{key}")));
         replies.take_while(|reply| reply.error().is_none()).inspect(|reply| assert_eq!(reply.bytes(), b"kept")).count()
