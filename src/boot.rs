@@ -137,6 +137,9 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let map = membership::stored_map(&config)?;
     let is_alone = membership::is_alone(&meta, &map);
     let (node, inbox) = new_node(config, &meta, &health)?;
+    if node.control.is_none() && !map.settings().is_empty() {
+        node.publish_settings(map.settings());
+    }
     let links = peers::Links::of(&node, &meta, secrets.as_ref());
     let (member, peer_listener) = member(&node, secrets, peers, inbox, map);
     let is_asked_to_stop = watch_signals(&node, &loading)?;

@@ -32,6 +32,7 @@ pub use cluster::{ClusterConfig, QuorumConfig, Seed};
 pub use environment::Environment;
 pub use limits::ConfigLimits;
 pub use listing::{Setting, settings};
+pub(crate) use parse::{duration_of_text, format_duration};
 pub use ports::Ports;
 pub use runtime::{LogLevel, OutputLimit, RuntimeConfig};
 pub use source::{ConfigError, Origin, Raw, Sources};

@@ -3,6 +3,7 @@
 
 pub mod files;
 pub mod shared;
+mod standalone_settings;
 pub mod telemetry;
 pub mod view;
 
@@ -26,6 +27,7 @@ use crate::node::shared::flushes::Flushes;
 use crate::node::shared::scripts::KnownScripts;
 use crate::node::shared::startup::Startup;
 use crate::node::shared::subscriptions::NodeSubscriptions;
+use crate::node::standalone_settings::SettingsLock;
 use crate::node::telemetry::databases::Databases;
 use crate::node::telemetry::hot_keys::FrequentKeys;
 use crate::node::telemetry::latency::Latency;
@@ -102,6 +104,7 @@ pub struct Node {
     pub(crate) health: SharedHealth,
     /// Set only on the placeholder that answers clients while the real node loads: the real node's startup status.
     pub(crate) loading: Option<Arc<Startup>>,
+    settings_lock: SettingsLock,
     /// Founding nodes seen and expected; both 0 if this node is not founding a cluster.
     founding: [AtomicU8; 2],
     phase: AtomicU8,
@@ -175,6 +178,7 @@ impl Node {
             frequent_keys: FrequentKeys::new(map.cores()),
             health: SharedHealth::new(map.cores()),
             loading: None,
+            settings_lock: SettingsLock::default(),
             founding: [AtomicU8::new(0), AtomicU8::new(0)],
             config,
             cluster_id,

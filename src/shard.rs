@@ -24,6 +24,7 @@ mod delivery;
 pub mod execution;
 mod figures;
 mod housekeeping;
+mod keyspaces;
 pub mod links;
 pub mod listeners;
 mod overload;
@@ -46,8 +47,10 @@ use annulus_engine::{Completion, Disk, Engine, Work, WorkDone};
 use annulus_net::resp::{Parser, writer};
 use annulus_net::ring::ConnectionId;
 use annulus_object::Actor;
+use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
+use crate::commands::admin::keyspaces::write_changed;
 use crate::commands::admin::write_plan;
 use crate::commands::consistency::{Asker, Consistency};
 use crate::commands::table::Route;
@@ -138,6 +141,7 @@ impl<D: Disk> Shard<D> {
             last_served_core: 0,
             core,
         };
+        shard.adopt_keyspaces();
         shard.follow_flushes();
         shard
     }
@@ -172,6 +176,7 @@ impl<D: Disk> Shard<D> {
         if before.is_alone && !self.core.cluster.is_alone {
             self.execution.join_others();
         }
+        self.follow_keyspaces(&before);
         self.execution.follow(&self.core);
         if self.core.cluster.is_cut_off && !before.is_cut_off {
             // Writes in flight are guaranteed only on as many replicas as are reachable now.
@@ -449,6 +454,7 @@ impl<D: Disk> Shard<D> {
                 // Only a FLUSHDB gets this result, and then takes another path.
                 Ok(Fulfilled::Shared) => writer::integer(out, 1),
                 Ok(Fulfilled::Planned(plan)) => write_plan(&core.node.view.get(), protocol, &plan, out),
+                Ok(Fulfilled::Configured(configured)) => write_changed(&core.node, protocol, &configured, out),
                 Err(why) => writer::error(out, &why.to_string()),
             }
             Reply::Ready
@@ -521,7 +527,7 @@ impl<D: Disk> Shard<D> {
         let asker = Asker { client: 0, consistency: Consistency::default() };
         let (protocol, partition) = (flags.protocol(), flags.partition());
         let (row, args, database) = (part.row, &part.args, flags.database());
-        let request = Request { row, protocol, asker, partition, database, key: None, args };
+        let request = Request { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args };
         match part.row.route {
             Route::Messages => self.deliver_from_peer(&request),
             _ if flow_control::is_probe(row) => self.routing.probe_subscribers(&mut self.core, to),

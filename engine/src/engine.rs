@@ -22,6 +22,7 @@ use crate::gc::GcState;
 use crate::hints::Hints;
 use crate::housekeeping::{DiskState, Failures};
 use crate::index::directory::KeyDirectory;
+use crate::keyspaces::KeyspaceState;
 use crate::log::WriteAheadLog;
 use crate::log::instance::{Commit, LogInstance};
 use crate::memory_store::MemoryStore;
@@ -86,6 +87,7 @@ pub struct Engine<D: Disk> {
     pub(crate) partitions: Partitions,
     pub(crate) hints: Hints,
     pub(crate) keydir: KeyDirectory,
+    pub(crate) keyspaces: KeyspaceState,
     pub(crate) gc: GcState,
     pub(crate) caches: ReadCaches,
     /// Empty unless the durability is `memory`.
@@ -134,6 +136,7 @@ impl<D: Disk> Engine<D> {
             dots: DotGenerator::new(&config),
             hints: Hints::new(config.hints_from),
             keydir: KeyDirectory::new(&partitions),
+            keyspaces: KeyspaceState::default(),
             gc: GcState::new(&partitions),
             caches: ReadCaches::new(cache_bytes, config.limits.resident_bytes_max),
             memory_store: MemoryStore::new(),

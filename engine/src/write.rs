@@ -75,11 +75,19 @@ pub(crate) struct PendingWrites {
     pub(crate) writes_databases: bool,
     /// Keys that pending writes add, minus those that they remove.
     pub(crate) added_keys: i64,
+    /// For each log instance, the newest commit with a write that was acknowledged early.
+    pub(crate) acknowledged_early: [Option<Commit>; 2],
 }
 
 impl PendingWrites {
     pub(crate) fn new() -> Self {
-        Self { table: Pending::new(PENDING_LIMITS), has_hidden_writes: false, writes_databases: false, added_keys: 0 }
+        Self {
+            table: Pending::new(PENDING_LIMITS),
+            has_hidden_writes: false,
+            writes_databases: false,
+            added_keys: 0,
+            acknowledged_early: [None; 2],
+        }
     }
 
     /// The newest write of a key.
@@ -349,6 +357,12 @@ impl<D: Disk> Engine<D> {
             self.pending.added_keys += i64::from(!deletes) - i64::from(counted.counts);
         }
         commit
+    }
+
+    /// Records that a replica acknowledges a write without waiting for its commit: see [`Engine::has_unwritten`].
+    pub fn acknowledge_early(&mut self, commit: Commit) {
+        let newest = &mut self.pending.acknowledged_early[usize::from(commit.instance)];
+        *newest = Some(commit).max(*newest);
     }
 
     /// Ends an event-loop iteration: starts writing the queued frames that are due.

@@ -61,7 +61,7 @@ pub(super) fn stored_map(config: &Config) -> Result<Membership, BootError> {
         Ok(map) => Ok(map.unwrap_or_default()),
         Err(error @ (MembersError::Io { .. } | MembersError::Newer { .. })) => Err(BootError::Data(error.to_string())),
         Err(error) => {
-            tracing::warn!(%error, "the stored membership map cannot be used: it is set aside, and the seeds are asked");
+            tracing::warn!(%error, "the stored membership map cannot be used: it is set aside, and the seeds are asked for the members and the keyspaces");
             let aside = members_file::set_aside(&config.data);
             aside.map_err(|error| BootError::Data(format!("{}: {error}", config.data.display())))?;
             Ok(Membership::default())

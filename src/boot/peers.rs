@@ -64,6 +64,7 @@ pub(super) fn ask_for_introduction(
         cores: 1,
         source: applicant.source,
         gate: Box::new(|| Gate::Loading),
+        oldest_version: Box::new(|| 0),
         clock_ms: Box::new(|| now().unix_ms),
         counters: HandshakeCounters::default(),
     };
@@ -100,6 +101,8 @@ impl Links {
             Phase::Loading | Phase::Ready => Gate::Open,
             Phase::Draining => Gate::Draining,
         };
+        let of_node = Arc::clone(node);
+        let oldest_version = move || of_node.view.get().oldest_version;
         let context = HandshakeContext {
             identity,
             keys: Keys::new(secrets.handshake()),
@@ -107,6 +110,7 @@ impl Links {
             cores: node.map.cores(),
             source: node.config.ports().peers().ip(),
             gate: Box::new(gate),
+            oldest_version: Box::new(oldest_version),
             clock_ms: Box::new(|| now().unix_ms),
             counters: HandshakeCounters::default(),
         };

@@ -5,7 +5,8 @@ pub mod checked_bytes;
 pub mod counters;
 pub mod ids;
 pub mod limits;
-pub mod mutation;
 pub mod random;
 pub(crate) mod slab;
 pub(crate) mod timers;
+
+pub use annulus_object::mutation;

@@ -29,6 +29,17 @@ use crate::gc::purged_versions::{Left, without_purged};
 use crate::paxos::acceptor::is_acceptor;
 use crate::replica::revival::{has_rewrite, without_revived};
 
+/// How a coordinator asks for an object to be stored.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WriteMode {
+    /// As a hint for this node, or else as a replica.
+    pub(crate) target: Option<NodeId>,
+    /// As a Paxos accept, which is refused if a higher ballot was promised.
+    pub(crate) is_claimed: bool,
+    /// With an acknowledgement before the commit.
+    pub(crate) is_early: bool,
+}
+
 /// A store operation that a coordinator waits for.
 #[derive(Debug, Default)]
 struct Operation {
@@ -82,16 +93,16 @@ impl Replica {
         self.len() < turn.common.limits.replica_operations_max
     }
 
-    /// Stores a coordinator's write, as a replica or as a hint for `target`. With `is_claimed` it is a Paxos accept,
-    /// which is refused if a higher ballot was promised.
+    /// Stores a coordinator's write.
     pub(crate) fn on_write(
         &mut self,
         turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
-        (target, is_claimed): (Option<NodeId>, bool),
+        mode: WriteMode,
         key: &Key<'_>,
         object: &[u8],
     ) {
+        let WriteMode { target, is_claimed, .. } = mode;
         if is_claimed && !is_promised(turn, asked, key, object) && !mutated(Mutation::PromisedWriteTaken) {
             turn.reply(from, asked, &Message::WriteReply(WriteOutcome::Refused(Refusal::Promised)));
             return;
@@ -103,7 +114,7 @@ impl Replica {
         };
         let is_checked = target.is_none() && turn.routes.knows_conflicts();
         let beside = if is_checked { self.newest_beside(turn, key, object) } else { None };
-        self.keep(turn, (from, asked), (target, beside), key, left);
+        self.keep(turn, (from, asked), mode, beside, key, left);
         self.encoded = rest;
     }
 
@@ -157,7 +168,8 @@ impl Replica {
         &mut self,
         turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
-        (target, beside): (Option<NodeId>, Option<Dot>),
+        WriteMode { target, is_early, .. }: WriteMode,
+        beside: Option<Dot>,
         key: &Key<'_>,
         left: Left<'_>,
     ) {
@@ -182,12 +194,13 @@ impl Replica {
         let operation = self.operations.get(handle).expect("just allocated");
         assert!(operation.loads == 0, "an operation ends after its reads");
         (operation.from, operation.asked) = (Some(from), *asked);
-        (operation.is_stable, operation.beside) = (turn.store.is_stable(key), beside);
+        operation.is_stable = turn.store.is_stable(key) && (!is_early || mutated(Mutation::EarlyAckIsDurable));
+        operation.beside = beside;
         let partition = key.partition;
         let target = target.filter(|_| !mutated(Mutation::HintKeptAsOwn));
         let home = target.map_or(Home::Owned(partition), |target| Home::Hinted { partition, target });
         assert!(target != Some(turn.common.node), "this node stores its own writes as a replica, never as hints");
-        store(turn, handle, home, key, object);
+        store(turn, handle.token(0).early_if(is_early), home, key, object);
     }
 
     /// Whether a merge would exceed the sibling limit.
@@ -418,13 +431,13 @@ pub(crate) fn counts_as_owner(turn: &mut EventContext<'_>, partition: u16) -> bo
     is_serving && mutated(Mutation::RefillingOwnerCounts)
 }
 
-fn store(turn: &mut EventContext<'_>, handle: Handle, home: Home, key: &Key<'_>, object: &[u8]) {
+fn store(turn: &mut EventContext<'_>, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8]) {
     let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
     let object_span = turn.effects.write(|out| match mutated(Mutation::NewestSiblingOnly) {
         true => write_newest(object, out),
         false => out.extend_from_slice(object),
     });
-    turn.store_object(handle.token(0), home, key.hash, (key_span, object_span));
+    turn.store_object(token, home, key.hash, (key_span, object_span));
 }
 
 /// A deliberate bug: the newest sibling alone, with the whole context.

@@ -40,7 +40,7 @@ use crate::paxos::acceptor::{Acceptor, majority_of, promises_needed};
 use crate::placement::route::Routes;
 use crate::rebalance::handoff::Rebalancer;
 use crate::replica::hinted_handoff::Hints;
-use crate::replica::{Replica, is_owner};
+use crate::replica::{Replica, WriteMode, is_owner};
 
 /// Upper bound on the timeout of a forwarded command, in milliseconds.
 const FORWARD_MS_MAX: u64 = 600_000;
@@ -333,6 +333,8 @@ impl Parts {
     fn on_put(&mut self, turn: &mut EventContext<'_>, put: &Put<'_>) {
         assert!(!put.is_repeatable || put.context.is_some(), "a blind write is carried out once");
         let is_repeatable = put.is_repeatable || (put.write.value.is_none() && put.context.is_some());
+        // Under last-writer-wins a second execution would discard the writes since the first (rule S8).
+        let is_repeatable = is_repeatable && !turn.policy(put.key.bytes).is_lww();
         let repetition = if is_repeatable { Repetition::Allowed } else { Repetition::Forbidden };
         self.requests.on_put(turn, &PutCommand { repetition, ..command_of(put) });
     }
@@ -455,9 +457,9 @@ impl Parts {
         match message {
             Message::BundleRead(digest_requests) => self.replica.on_digest_read(turn, from, &header, digest_requests),
             _ if is_foreign => refuse_foreign(turn, from, &header, &message),
-            Message::Write { target, hash, key, object, is_claimed, .. } => {
+            Message::Write { target, hash, key, object, is_claimed, is_early, .. } => {
                 let key = Key { bytes: key, partition, hash };
-                self.replica.on_write(turn, (from, &header), (target, is_claimed), &key, object);
+                self.replica.on_write(turn, (from, &header), WriteMode { target, is_claimed, is_early }, &key, object);
             }
             Message::Claim { ballot, hash, key } => {
                 self.replica.on_prepare(turn, from, &header, &Key { bytes: key, partition, hash }, ballot);

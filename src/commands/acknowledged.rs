@@ -97,9 +97,11 @@ pub fn wait_aof(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     }
     let quorum = in_force(context);
     let (_, dw) = context.client.promised.at_most(quorum.w, quorum.dw);
-    // On a standalone node only the durability setting matters.
+    // On a standalone node only the durability of the node and of the keyspaces matters.
     let dw = match context.node.view.get().is_alone() {
-        true => u8::from(context.node.config.durability == Durability::Sync),
+        true => {
+            u8::from(context.node.config.durability == Durability::Sync && !context.client.promised.has_early_write)
+        }
         false => dw,
     };
     writer::array_header(context.out, 2);

@@ -16,6 +16,7 @@
 
 mod changes;
 mod cluster;
+pub(crate) mod keyspaces;
 mod safety;
 
 use std::ops::{Range, RangeInclusive};
@@ -57,6 +58,11 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             Answer::Done
         }
         Command::DynAdminHints => Answer::EveryCore(Gather::Concat),
+        Command::DynAdminKeyspace => keyspaces::change(context, args),
+        Command::DynAdminKeyspaces => {
+            keyspaces::write_list(context);
+            Answer::Done
+        }
         Command::DynAdminHotKeys => {
             write_hot_keys(context);
             Answer::Done

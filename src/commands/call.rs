@@ -67,6 +67,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) key_name: Option<&'a [u8]>,
     /// The wall clock, in Unix milliseconds.
     pub(crate) now_ms: u64,
+    /// The expiry of a value that is created without one; 0 for never.
+    pub(crate) default_expiry_ms: u64,
     /// The longest value that a command may make.
     pub(crate) value_bytes_max: usize,
     /// Counts reads of keys that exist.
@@ -79,9 +81,9 @@ pub(crate) struct Scope<'a> {
 
 impl Scope<'_> {
     fn reborrow(&mut self) -> Scope<'_> {
-        let Self { key_name, now_ms, value_bytes_max, .. } = *self;
+        let Self { key_name, now_ms, default_expiry_ms, value_bytes_max, .. } = *self;
         let scripts = self.scripts.as_deref_mut();
-        Scope { key_name, now_ms, value_bytes_max, hits: self.hits, misses: self.misses, scripts }
+        Scope { key_name, now_ms, default_expiry_ms, value_bytes_max, hits: self.hits, misses: self.misses, scripts }
     }
 }
 
@@ -167,7 +169,8 @@ pub(crate) fn run<'a>(
 ) -> Result<Change, NotLoaded> {
     let command = row.data.as_ref().expect("only data commands are run on a key");
     let reply_start = reply.out.len();
-    let mut call = Call { row, args, key: Draft::new(source, args, scope.now_ms), reply, scope };
+    let key = Draft::new(source, args, scope.now_ms).with_default_expiry(scope.default_expiry_ms);
+    let mut call = Call { row, args, key, reply, scope };
     if let Err(stop) = (command.handler)(&mut call) {
         return stopped(stop, call.reply.out, reply_start);
     }

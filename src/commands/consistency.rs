@@ -1,9 +1,10 @@
 //! Tunable quorums: R and W as in Dynamo (section 4.5), and PR, PW and DW as in Riak. A command's options override the
-//! connection's settings, which override the node's configuration.
+//! connection's settings, which override the key's policy, which overrides the node's configuration.
 //!
 //! Invariant: an effective quorum never exceeds the ring's number of replicas, and R and W are never 0.
 
 use annulus_cluster::data_plane::event::Quorum;
+use annulus_object::keyspace::{Policy, Replicas};
 
 use crate::commands::data::parse_integer;
 use crate::config::{Config, Durability, QuorumConfig};
@@ -92,11 +93,13 @@ impl Bounds {
 pub struct Promised {
     w: u8,
     dw: u8,
+    /// A write was acknowledged before its commit.
+    pub(crate) has_early_write: bool,
 }
 
 impl Default for Promised {
     fn default() -> Self {
-        Self { w: UNSAID, dw: UNSAID }
+        Self { w: UNSAID, dw: UNSAID, has_early_write: false }
     }
 }
 
@@ -171,6 +174,37 @@ impl Consistency {
             pw: capped(Count::Pw, 0),
             dw: capped(Count::Dw, durable),
         }
+    }
+
+    /// Like [`Consistency::quorum`], for a key with a policy. With `reachable`, the R, W and DW that the client has not
+    /// set shrink to so many nodes.
+    pub(crate) fn quorum_under(
+        mut self,
+        policy: &Policy,
+        config: &QuorumConfig,
+        copies: usize,
+        reachable: Option<usize>,
+    ) -> Quorum {
+        let mut defaults = config.capped(copies.max(1));
+        let of = |replicas: Option<Replicas>| replicas.map(|replicas| replicas.of(config.capped(copies.max(1)).copies));
+        defaults.read = of(policy.r).unwrap_or(defaults.read);
+        defaults.write = of(policy.w).unwrap_or(defaults.write);
+        defaults.durable = match of(policy.dw) {
+            _ if policy.acks_early => 0,
+            Some(dw) => dw,
+            None if config.durable == config.write => defaults.write,
+            None => defaults.durable.min(defaults.write),
+        };
+        for (count, replicas) in [(Count::Pr, policy.pr), (Count::Pw, policy.pw)] {
+            self.counts[count as usize] = self.said(count).or(of(replicas)).unwrap_or(UNSAID);
+        }
+        self.quorum(&reachable.map_or(defaults, |reachable| defaults.among(reachable)), copies)
+    }
+
+    /// Whether a write under this policy is acknowledged before its commit.
+    #[inline]
+    pub(crate) fn acks_early(self, policy: &Policy) -> bool {
+        policy.acks_early && self.said(Count::Dw).is_none_or(|dw| dw == 0)
     }
 
     /// Encodes it for a message between the cores of a node.

@@ -104,6 +104,7 @@ pub(crate) struct Draft<'a> {
     source: &'a mut dyn Source,
     args: Args<'a>,
     now_ms: u64,
+    default_expiry_ms: u64,
     change: Change,
     was_found: Option<bool>,
 }
@@ -111,7 +112,13 @@ pub(crate) struct Draft<'a> {
 impl<'a> Draft<'a> {
     #[inline]
     pub(crate) fn new(source: &'a mut dyn Source, args: Args<'a>, now_ms: u64) -> Self {
-        Self { source, args, now_ms, change: Change::None, was_found: None }
+        Self { source, args, now_ms, default_expiry_ms: 0, change: Change::None, was_found: None }
+    }
+
+    /// This draft with an expiry for the values that are created without one.
+    #[inline]
+    pub(crate) fn with_default_expiry(self, default_expiry_ms: u64) -> Self {
+        Self { default_expiry_ms, ..self }
     }
 
     /// The key's string.
@@ -134,20 +141,23 @@ impl<'a> Draft<'a> {
         Ok(metadata)
     }
 
-    /// Sets the key to the argument at an index. An expiry in the past deletes the key instead.
+    /// Sets the key to the argument at an index. The expiry is 0 for never, or `None` for the keyspace's default. An
+    /// expiry in the past deletes the key instead.
     #[inline]
-    pub(crate) fn set_to_argument(&mut self, index: usize, expires_at_ms: u64) {
+    pub(crate) fn set_to_argument(&mut self, index: usize, expires_at_ms: Option<u64>) {
+        let expires_at_ms = expires_at_ms.unwrap_or(self.default_expiry_ms);
         self.change = match has_expired(expires_at_ms, self.now_ms) {
             true => Change::Delete,
             false => Change::Set { value: NewValue::Argument(index), expires_at_ms },
         };
     }
 
-    /// Replaces the string by one that `compute` derives from it. The expiry stays.
+    /// Replaces the string by one that `compute` derives from it. The expiry stays; a new key gets the default.
     #[inline]
     pub(crate) fn update(&mut self, compute: impl FnOnce(Option<&[u8]>) -> Result<Computed, Stop>) -> Result<(), Stop> {
+        let default_expiry_ms = self.default_expiry_ms;
         let old = self.value()?;
-        let expires_at_ms = old.map_or(0, |old| old.expires_at_ms);
+        let expires_at_ms = old.map_or(default_expiry_ms, |old| old.expires_at_ms);
         let bytes = compute(old.map(|old| old.bytes))?;
         self.apply(Change::Set { value: NewValue::Derived(bytes), expires_at_ms }, &[]);
         Ok(())

@@ -147,6 +147,8 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminCompaction
         | Command::DynAdminHints
         | Command::DynAdminHotKeys
+        | Command::DynAdminKeyspace
+        | Command::DynAdminKeyspaces
         | Command::DynAdminApply
         | Command::DynAdminForget
         | Command::DynAdminJoin
@@ -196,6 +198,7 @@ fn reply(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
         Command::Role => server::role(context),
         Command::Time => server::time(context),
         Command::DynConsistency => acknowledged::consistency(context, args),
+        Command::DynKeyspace => admin::keyspaces::of_key(context, args[1]),
         Command::LatencyHistogram => latency::histogram(context, args),
         Command::LatencyLatest | Command::ModuleList => writer::array_header(context.out, 0),
         Command::PubSubChannels => messages::channels(context, Kind::Channel, args),

@@ -80,7 +80,7 @@ fn set(call: &mut Call<'_>) -> Result<(), Stop> {
     if call.args.len() > 3 {
         return set_with_options(call);
     }
-    call.key.set_to_argument(2, 0);
+    call.key.set_to_argument(2, None);
     call.reply.ok()
 }
 
@@ -88,9 +88,9 @@ fn set(call: &mut Call<'_>) -> Result<(), Stop> {
 fn set_with_options(call: &mut Call<'_>) -> Result<(), Stop> {
     let options = Options::parse(call.args, 3, OptionsOf::Set).map_err(|_| SYNTAX_ERROR)?;
     let expires_at_ms = match options.expiry {
-        Expiry::Given { argument, unit, from } => expiry_argument(call, argument, unit, from)?,
-        Expiry::Keep => call.key.describe()?.map_or(0, |old| old.expires_at_ms),
-        Expiry::Unsaid | Expiry::Persist => 0,
+        Expiry::Given { argument, unit, from } => Some(expiry_argument(call, argument, unit, from)?),
+        Expiry::Keep => call.key.describe()?.map(|old| old.expires_at_ms),
+        Expiry::Unsaid | Expiry::Persist => None,
     };
     let is_allowed = match options.only_if {
         Some(must_exist) => call.key.describe()?.is_some() == must_exist,
@@ -114,24 +114,24 @@ fn expiry_argument(call: &Call<'_>, index: usize, unit: Unit, from: From) -> Res
 fn setnx(call: &mut Call<'_>) -> Result<(), Stop> {
     let is_new = call.key.describe()?.is_none();
     if is_new {
-        call.key.set_to_argument(2, 0);
+        call.key.set_to_argument(2, None);
     }
     call.reply.integer(is_new)
 }
 
 fn setex(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.key.set_to_argument(3, expiry_argument(call, 2, Unit::Seconds, From::Now)?);
+    call.key.set_to_argument(3, Some(expiry_argument(call, 2, Unit::Seconds, From::Now)?));
     call.reply.ok()
 }
 
 fn psetex(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.key.set_to_argument(3, expiry_argument(call, 2, Unit::Milliseconds, From::Now)?);
+    call.key.set_to_argument(3, Some(expiry_argument(call, 2, Unit::Milliseconds, From::Now)?));
     call.reply.ok()
 }
 
 fn getset(call: &mut Call<'_>) -> Result<(), Stop> {
     get(call)?;
-    call.key.set_to_argument(2, 0);
+    call.key.set_to_argument(2, None);
     Ok(())
 }
 

@@ -82,8 +82,13 @@ pub(super) fn duration(raw: &Raw) -> Result<Duration, String> {
     })
 }
 
+/// Like [`duration`], for a command's argument.
+pub(crate) fn duration_of_text(text: &str) -> Result<Duration, String> {
+    duration(&Raw::Text(text.to_owned()))
+}
+
 /// A duration in the form that [`duration`] reads.
-pub(super) fn format_duration(duration: Duration) -> String {
+pub(crate) fn format_duration(duration: Duration) -> String {
     let micros = duration.as_micros();
     match micros {
         _ if micros.is_multiple_of(1_000_000) => format!("{}s", micros / 1_000_000),

@@ -12,10 +12,11 @@
 use std::collections::VecDeque;
 
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::SettingChange;
 use annulus_cluster::control_plane::node::{Heard, MapChange, NodeEvent, Refusal, Removal};
 
 use super::{Control, Host, plan};
-use crate::node::shared::admin_request::{AdminMode, AdminRequest, Fulfilled};
+use crate::node::shared::admin_request::{AdminMode, AdminRequest, Configured, Fulfilled};
 use crate::peers::core_inbox::CoreEvent;
 
 /// The timeout for a change to spread, and for the initial synchronization. Members send their map digest to a few
@@ -47,7 +48,7 @@ pub(super) struct Operations {
     /// Requests that arrived before the initial synchronization, each with its deadline.
     early: Vec<(Asker, AdminRequest, u64)>,
     /// Applied requests, each with its remaining conditions in order.
-    made: Vec<(Asker, VecDeque<Until>)>,
+    made: Vec<(Asker, VecDeque<Until>, Fulfilled)>,
     /// The result of the last change.
     last: Option<Result<(), Refusal>>,
 }
@@ -82,6 +83,7 @@ impl<H: Host> Control<H> {
         }
         let done = self.may_operate(request).and_then(|()| match request.manner {
             AdminMode::Plan => Ok(Some(Fulfilled::Planned(Box::new(self.plan(&request.changes)?)))),
+            AdminMode::Configure(change) => self.configure(asker, change).map(|()| None),
             _ => self.make(asker, request).map(|()| None),
         });
         if let Some(answer) = done.transpose() {
@@ -124,7 +126,20 @@ impl<H: Host> Control<H> {
                 _ => {}
             }
         }
-        self.operations.made.push((asker, until));
+        self.operations.made.push((asker, until, Fulfilled::Made));
+        Ok(())
+    }
+
+    /// Changes a setting. The reply waits until the other members know.
+    fn configure(&mut self, asker: Asker, change: SettingChange) -> Result<(), Refusal> {
+        let before = self.control.map().settings().clone();
+        self.operations.last = None;
+        self.event(NodeEvent::Configure(change));
+        self.operations.last.take().unwrap_or(Err(Refusal::Unheard))?;
+        let configured =
+            Configured { change, before, after: self.control.map().settings().clone(), unaware: Vec::new() };
+        let until = VecDeque::from([Until::Heard { until_us: self.now().steady_us + TIMEOUT_US }]);
+        self.operations.made.push((asker, until, Fulfilled::Configured(Box::new(configured))));
         Ok(())
     }
 
@@ -142,7 +157,7 @@ impl<H: Host> Control<H> {
                 self.operations.early.push((asker, request, until_us));
             }
         }
-        for (asker, mut until) in std::mem::take(&mut self.operations.made) {
+        for (asker, mut until, mut done) in std::mem::take(&mut self.operations.made) {
             let mut result = Ok(());
             while let Some(next) = until.front()
                 && let Some(ended) = self.look_at_made(now_us, *next)
@@ -153,11 +168,15 @@ impl<H: Host> Control<H> {
                     until.clear();
                 }
             }
-            if until.is_empty() {
-                self.answer(asker, result.map(|()| Fulfilled::Made));
-            } else {
-                self.operations.made.push((asker, until));
+            if !until.is_empty() {
+                self.operations.made.push((asker, until, done));
+                continue;
             }
+            if let Fulfilled::Configured(configured) = &mut done {
+                // The setting is in force here in any case, so the reply names the members that lack it.
+                (configured.unaware, result) = (self.control.unaware_members().collect(), Ok(()));
+            }
+            self.answer(asker, result.map(|()| done));
         }
     }
 

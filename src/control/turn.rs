@@ -235,7 +235,7 @@ impl<H: Host> Control<H> {
             }
             NodeEffect::Operated { node, result } => {
                 if let Err(refusal) = result {
-                    tracing::warn!(%node, %refusal, "the membership change was refused");
+                    tracing::warn!(%node, %refusal, "the change was refused");
                 } else if self.control.map().is_forgotten(*node) {
                     tracing::info!(%node, "forgotten: the node is no member any more");
                 }

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use annulus_cluster::control_plane::membership::SettingChange;
 use annulus_engine::{Work, WorkDone};
 use annulus_object::Actor;
 use glommio::{Latency, Shares, TaskQueueHandle};
@@ -16,7 +17,9 @@ use super::disk::RingDisk;
 use super::helper::Helper;
 use super::watchdog::Gate;
 use crate::limits;
+use crate::node::Node;
 use crate::node::files::snapshot::{self, Desk};
+use crate::node::shared::admin_request::{Fulfilled, NotDone};
 
 /// Scheduler shares of background work, relative to the event loop's [`TURN_SHARES`].
 const BACKGROUND_SHARES: usize = 100;
@@ -39,6 +42,8 @@ pub enum BackgroundDone {
     Incarnation(Result<Actor, String>),
     /// The result of a snapshot task.
     Snapshot(snapshot::Done),
+    /// The result of an admin request, with its token.
+    Operated(u64, Result<Fulfilled, NotDone>),
 }
 
 /// The background tasks of one core.
@@ -114,6 +119,14 @@ impl Background {
         let (desk, has_ended) = (Arc::clone(&self.executor().snapshots), Rc::clone(&self.has_ended));
         let done = on_own_thread("snapshot", move || desk.run(task), move || has_ended.get());
         self.spawn(async move { done.await.map_or(BackgroundDone::Nothing, BackgroundDone::Snapshot) });
+    }
+
+    /// Starts to change a setting of a node without a cluster.
+    pub(crate) fn configure(&self, node: Arc<Node>, token: u64, change: SettingChange) {
+        let done = on_own_thread("settings", move || node.configure_standalone(change), || false);
+        self.spawn(async move {
+            done.await.map_or(BackgroundDone::Nothing, |result| BackgroundDone::Operated(token, result))
+        });
     }
 
     fn spawn(&self, work: impl Future<Output = BackgroundDone> + 'static) {

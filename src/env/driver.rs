@@ -22,7 +22,7 @@ use super::background::{Background, BackgroundDone};
 use super::cpu_share::CpuShare;
 use super::disk::{InFlight, RingDisk, completion};
 use crate::limits;
-use crate::node::shared::admin_request::Operation;
+use crate::node::shared::admin_request::{AdminMode, Operation};
 use crate::node::shared::control_inbox::ToControl;
 use crate::node::telemetry::logging::LogHandle;
 use crate::node::{Node, Phase};
@@ -334,6 +334,7 @@ impl Driver {
             match done {
                 BackgroundDone::Work(done) => self.shard.on_work_done(done),
                 BackgroundDone::Nothing => {}
+                BackgroundDone::Operated(token, result) => self.shard.on_operated(token, result),
                 BackgroundDone::Snapshot(done) => self.shard.on_snapshot(done),
                 BackgroundDone::Incarnation(Ok(actor)) => {
                     tracing::info!(
@@ -449,7 +450,9 @@ impl Driver {
 
     fn operate(&mut self, operation: Operation) {
         let token = operation.token;
-        if let Err(why) = self.node.operate(self.core, operation) {
+        if let (None, AdminMode::Configure(change)) = (&self.node.control, operation.wish.manner) {
+            self.background.configure(Arc::clone(&self.node), token, change);
+        } else if let Err(why) = self.node.operate(self.core, operation) {
             self.shard.on_operated(token, Err(why));
         }
     }

@@ -5,6 +5,7 @@ pub mod core_facts;
 pub mod databases;
 pub(crate) mod hot_keys;
 pub mod http;
+pub(crate) mod keyspaces;
 pub mod latency;
 pub mod logging;
 pub mod metrics;

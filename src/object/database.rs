@@ -73,14 +73,18 @@ impl Database {
         name
     }
 
+    /// Like [`Database::split`], but `None` for an internal name, which no client's key has.
+    #[inline]
+    #[must_use]
+    pub fn split_user_key(name: &[u8]) -> Option<(Self, &[u8])> {
+        name.strip_prefix(&MARK).map_or(Some((Self::ZERO, name)), split_marked)
+    }
+
     /// The database and the user's key that a stored name stands for.
     #[inline]
     #[must_use]
     pub fn split(name: &[u8]) -> (Self, &[u8]) {
-        match name.strip_prefix(&MARK) {
-            None => (Self::ZERO, name),
-            Some(marked) => split_marked(marked).unwrap_or((Self::ZERO, name)),
-        }
+        Self::split_user_key(name).unwrap_or((Self::ZERO, name))
     }
 }
 

@@ -7,8 +7,8 @@
 //! Recency matters only to readers that can take a single value, and is not part of the lattice. A sibling that only
 //! changed the expiry of an old value counts as being as old as that value.
 //!
-//! Policy lives elsewhere: this module does not choose a last-writer-wins winner, drop expired values, limit the number
-//! of siblings, or purge tombstones.
+//! Policy lives elsewhere: this module does not choose a last-writer-wins winner ([`crate::lww`]), drop expired values,
+//! limit the number of siblings, or purge tombstones.
 //!
 //! Invariant: siblings are sorted by dot, no dot twice, each covered by the context, none dominated.
 

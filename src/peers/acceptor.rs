@@ -140,8 +140,9 @@ impl Shared {
     /// Runs the handshake and returns the link's parameters; `None` if the dialler only wanted an introduction.
     fn speak(&self, wire: &mut Wire<'_>, from: SocketAddr) -> Result<Option<handshake::Established>, HandshakeFailed> {
         let context = &*self.context;
+        let identity = context.current_identity();
         let (acceptor, challenge) = handshake::Acceptor::challenge(
-            &context.identity,
+            &identity,
             &context.keys,
             (context.cores, (context.gate)()),
             &wire.receive()?,

@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
 
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{SettingChange, Settings};
 use annulus_cluster::control_plane::node::{MapChange, Refusal};
 use annulus_net::ring::Bell;
 use annulus_object::Actor;
@@ -48,6 +49,21 @@ pub enum Fulfilled {
     Shared,
     /// The result of a dry run.
     Planned(Box<Plan>),
+    /// A setting was changed.
+    Configured(Box<Configured>),
+}
+
+/// A change of a setting that was made.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Configured {
+    /// The change.
+    pub change: SettingChange,
+    /// The settings before it.
+    pub before: Settings,
+    /// The settings after it.
+    pub after: Settings,
+    /// The members that had not confirmed it when the reply was due.
+    pub unaware: Vec<NodeId>,
 }
 
 /// The rebalancing that some membership changes would cause.

@@ -211,7 +211,8 @@ fn connect_from(source: IpAddr, address: SocketAddr) -> io::Result<TcpStream> {
 
 fn speak(context: &HandshakeContext, intent: Wish, wire: &mut Wire<'_>) -> Result<Dialled, HandshakeFailed> {
     let clock_ms = &context.clock_ms;
-    let (dialler, hello) = Dialler::hello(&context.identity, &context.keys, intent, nonce()?, clock_ms());
+    let identity = context.current_identity();
+    let (dialler, hello) = Dialler::hello(&identity, &context.keys, intent, nonce()?, clock_ms());
     wire.send(&hello)?;
     let (proven, proof) = dialler.prove(&wire.receive()?, clock_ms())?;
     wire.send(&proof)?;

@@ -29,10 +29,20 @@ pub struct HandshakeContext {
     pub source: IpAddr,
     /// Whether this node takes links now.
     pub gate: Box<dyn Fn() -> Gate + Send + Sync>,
+    /// The oldest protocol version that the cluster's settings allow now.
+    pub oldest_version: Box<dyn Fn() -> u16 + Send + Sync>,
     /// The wall clock in Unix milliseconds.
     pub clock_ms: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Counters of handshake outcomes.
     pub counters: HandshakeCounters,
+}
+
+impl HandshakeContext {
+    /// This node's identity, with the protocol versions that it accepts now.
+    pub(super) fn current_identity(&self) -> Identity {
+        let (oldest, newest) = self.identity.versions.clone().into_inner();
+        Identity { versions: oldest.max((self.oldest_version)())..=newest, ..self.identity.clone() }
+    }
 }
 
 impl fmt::Debug for HandshakeContext {

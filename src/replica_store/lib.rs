@@ -221,6 +221,11 @@ impl<D: Disk> ReplicaStore<D> {
                 // The coordinator counts a stable replica's answer as a copy on stable storage.
                 assert!(!self.is_stable || !merged.changed || merged.after.is_some(), "a store ends after its commit");
                 match merged.after {
+                    Some(commit) if token.is_early() => {
+                        self.engine.acknowledge_early(commit);
+                        self.commits.wait(commit, StoreToken::NOBODY);
+                        self.ended.stored(token);
+                    }
                     Some(commit) => self.commits.wait(commit, token),
                     None => self.ended.stored(token),
                 }

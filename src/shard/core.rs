@@ -5,11 +5,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::data_plane::event::Now as ProtocolNow;
+use annulus_cluster::data_plane::event::{Now as ProtocolNow, Quorum};
 use annulus_net::ring::ConnectionId;
+use annulus_object::keyspace::{Keyspace, Keyspaces, Policy};
 
 use crate::commands::Args;
 use crate::commands::call::Scope;
+use crate::commands::consistency::Consistency;
 use crate::commands::scripts::Scripts;
 use crate::commands::slowlog::SlowLog;
 use crate::commands::table::{self, Command, Group, Row};
@@ -21,6 +23,7 @@ use crate::node::files::snapshot::Task;
 use crate::node::shared::admin_request::Operation;
 use crate::node::shared::control_inbox::ToControl;
 use crate::node::telemetry::hot_keys::HotKeys;
+use crate::node::telemetry::keyspaces::KeyspaceUsage;
 use crate::node::telemetry::latency::{COMMANDS_MAX, Latency};
 use crate::node::telemetry::metrics::{CoreCounts, Family};
 use crate::node::view::cluster_view::ClusterView;
@@ -94,6 +97,12 @@ pub struct Surroundings {
     pub quorums: QuorumConfig,
     /// The quorums are lower than configured, because too few nodes are reachable and `when-cut-off` is `serve`.
     pub is_cut_off: bool,
+    /// The keyspaces.
+    pub(crate) keyspaces: Arc<Keyspaces>,
+    /// Some keyspace may guarantee less for a write than the node's settings do.
+    pub(crate) has_weaker_keyspace: bool,
+    /// The active members that are reachable.
+    pub(crate) reachable: usize,
 }
 
 impl Surroundings {
@@ -101,10 +110,26 @@ impl Surroundings {
         let is_alone = view.is_alone();
         let coverage = (!is_alone).then(|| OwnCoverage::of(&view, map, core));
         let in_force = config.quorums.capped(view.copies);
-        let among = in_force.among(view.active().filter(|member| member.is_up).count());
+        let reachable = view.active().filter(|member| member.is_up).count();
+        let among = in_force.among(reachable);
         let is_cut_off = config.when_cut_off == WhenCutOff::Serve && among != in_force && !is_alone;
         let quorums = if is_cut_off { among } else { config.quorums };
-        Self { is_alone, has_owners: view.has_owners(), coverage, quorums, is_cut_off, view }
+        let keyspaces = Arc::clone(view.routes.shared_keyspaces());
+        let has_weaker_keyspace = keyspaces.list().iter().any(|Keyspace { policy, .. }| {
+            let sets_writes = policy.w.is_some() || policy.dw.is_some() || policy.serves_cut_off.is_some();
+            policy.acks_early || sets_writes && view.copies > 1
+        });
+        Self {
+            is_alone,
+            has_owners: view.has_owners(),
+            coverage,
+            quorums,
+            is_cut_off,
+            keyspaces,
+            has_weaker_keyspace,
+            reachable,
+            view,
+        }
     }
 
     /// This core's coverage. The node must not be standalone (asserted).
@@ -163,6 +188,8 @@ pub struct Core {
     pub slowlog: SlowLog,
     /// Its most frequent keys.
     pub(crate) hot_keys: HotKeys,
+    /// The use of each keyspace since it was last published, by the keyspace's index.
+    pub(crate) keyspace_usage: Vec<KeyspaceUsage>,
     /// The requests whose replies became ready in this iteration.
     pub(crate) completed: Completed,
     stopwatch: SteadyClock,
@@ -202,12 +229,28 @@ impl Core {
         usize::try_from(self.runtime.bulk_bytes_max).expect("checked with the configuration")
     }
 
+    /// The quorum sizes of a request now.
+    #[inline]
+    pub(crate) fn quorum(&self, consistency: Consistency, policy: &Policy) -> Quorum {
+        let (cluster, config) = (&self.cluster, &self.node.config);
+        if *policy == Policy::DEFAULT {
+            return consistency.quorum(&cluster.quorums, cluster.view.copies);
+        }
+        let serves_cut_off = policy.serves_cut_off.unwrap_or(config.when_cut_off == WhenCutOff::Serve);
+        consistency.quorum_under(
+            policy,
+            &config.quorums,
+            cluster.view.copies,
+            serves_cut_off.then_some(cluster.reachable),
+        )
+    }
+
     /// The parts of the core that a data command on this key may use.
     #[inline]
     pub(crate) fn scope<'a>(&'a mut self, key_name: Option<&'a [u8]>) -> Scope<'a> {
         let (now_ms, value_bytes_max) = (self.now.unix_ms, self.value_bytes_max());
         let Self { hits, misses, scripts, .. } = self;
-        Scope { key_name, now_ms, value_bytes_max, hits, misses, scripts: Some(scripts) }
+        Scope { key_name, now_ms, default_expiry_ms: 0, value_bytes_max, hits, misses, scripts: Some(scripts) }
     }
 
     /// Creates the state of one of a node's cores.
@@ -239,6 +282,7 @@ impl Core {
             latency: node.latency[usize::from(number)].clone(),
             slowlog,
             hot_keys: HotKeys::default(),
+            keyspace_usage: Vec::new(),
             completed: Completed::default(),
             stopwatch,
             command_started_ns: stopwatch(),

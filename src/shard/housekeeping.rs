@@ -1,6 +1,7 @@
 //! A core's periodic tasks (publishing metrics, closing idle clients, following a FLUSHALL, checking clock skew) and
 //! its graceful shutdown.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_engine::Disk;
@@ -54,6 +55,7 @@ impl<D: Disk> Shard<D> {
         self.core.counts.set(Metric::ConnectionsWaiting, self.clients.waiting.len() as u64);
         self.core.counts.set(Metric::ScriptBytes, script_bytes as u64);
         self.execution.engine_mut().set_outside_bytes(client_bytes + script_bytes);
+        self.publish_keyspace_usage(&Arc::clone(&self.core.cluster.keyspaces));
         figures::publish(&mut self.core, &self.execution, &self.links);
         // A process's first view does not describe the cluster yet.
         if self.core.cluster.view.number > 1 && self.execution.is_carried_out() {

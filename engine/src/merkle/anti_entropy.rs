@@ -54,7 +54,9 @@ impl<D: Disk> Engine<D> {
                 write.view().siblings().any(|sibling| sibling.dot.clock <= up_to && !durable.has(sibling.dot))
             }
         };
-        matches!(self.config.durability, Durability::Interval { .. }) && self.pending.iter().any(is_unwritten)
+        let has_acknowledged = matches!(self.config.durability, Durability::Interval { .. })
+            || self.pending.acknowledged_early.into_iter().flatten().any(|commit| self.wal.is_open(commit));
+        has_acknowledged && self.pending.iter().any(is_unwritten)
     }
 
     /// The base-2 logarithm of the tree's leaf count at a cutoff epoch: 6 to 16.

@@ -5,7 +5,9 @@
 //!    written, unless the stored record is damaged and the object has all its values;
 //! 2. values: if the object has every live value of the result, the stored record is not needed. Otherwise the record
 //!    is taken from memory, or the merge waits for a disk read ([`Merge::NeedsRead`]);
-//! 3. the result is one record, which joins the write path at step 3.
+//! 3. under last-writer-wins the losing siblings are discarded. The record is written even if the stored siblings stay
+//!    the same: only its context makes a replica with an older policy drop the loser too;
+//! 4. the result is one record, which joins the write path at step 3.
 //!
 //! **A waiting object is not stored.** No command reads it and a crash loses it. On [`Merge::NeedsRead`] the caller
 //! executes the read plan and finishes with [`Engine::merge_with`], or with [`Engine::abandon_merge`] if the read
@@ -17,6 +19,7 @@
 
 use std::rc::Rc;
 
+use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::{Clock, Context, Dot, ObjectView, SiblingRef, encode_object};
 use smallvec::SmallVec;
 
@@ -229,7 +232,6 @@ impl<D: Disk> Engine<D> {
                 self.counts.records_repaired += 1;
                 self.mark_file_damaged(key.partition, place);
             }
-            self.counts.siblings_written += u64::from(merged.siblings.len() > 1);
             debug_assert!(self.stored_versions(key).includes(&merged), "a merge is visible at once");
             MergeAttempt::Done(Merged { changed: true, after })
         })
@@ -278,10 +280,21 @@ impl<D: Disk> Engine<D> {
         counted: &KeyPresence,
     ) -> Result<Option<Commit>, Refusal> {
         let siblings = siblings_of(merged, |dot| value_in(source, dot));
+        // A hint keeps all siblings, so that only replicas count the discarded ones.
+        let is_replica = !self.partitions.is_hints(key.partition);
+        let winners = self.keyspaces.winners(key, &siblings).filter(|_| is_replica);
+        let kept = winners.as_deref().unwrap_or(&siblings);
+        let forgetful = (mutated(Mutation::DiscardNotWritten) && kept.len() < siblings.len())
+            .then(|| self.stored_versions(key))
+            .filter(|stored| kept.iter().all(|sibling| stored.has(sibling.dot)));
         let mut body = Vec::new();
-        let fields = fields_of(key, &siblings, &merged.context, &mut body);
+        let fields = fields_of(key, kept, &forgetful.as_ref().unwrap_or(merged).context, &mut body);
         let bytes = self.check_length(&fields)?;
         let destination = self.destination_for(bytes)?;
+        self.counts.siblings_written += u64::from(kept.len() > 1);
+        if siblings.len() > 1 && is_replica {
+            self.keyspaces.note_conflict(key, siblings.len(), kept.len());
+        }
         Ok(self.store_record(key, &fields, bytes, destination, counted))
     }
 

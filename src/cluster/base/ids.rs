@@ -9,6 +9,9 @@ use std::fmt;
 pub struct NodeId(u64);
 
 impl NodeId {
+    /// The id under which gossip spreads the cluster's settings. No node has it.
+    pub(crate) const SETTINGS: Self = Self((1 << 48) - 1);
+
     /// The node with this id: below 2^48 and not 0, asserted.
     #[must_use]
     pub const fn new(number: u64) -> Self {
@@ -69,6 +72,20 @@ pub struct StoreToken(pub u64);
 impl StoreToken {
     /// The token of an operation that no request waits for.
     pub const NOBODY: Self = Self(0);
+    /// A bit that the number of no operation has.
+    pub(crate) const EARLY_BIT: u64 = 1 << 57;
+
+    /// This token for a write that may end before its commit, if `is_early`.
+    #[must_use]
+    pub(crate) const fn early_if(self, is_early: bool) -> Self {
+        if is_early { Self(self.0 | Self::EARLY_BIT) } else { self }
+    }
+
+    /// Whether the store may report the write as soon as it is visible, without waiting for its commit.
+    #[must_use]
+    pub const fn is_early(self) -> bool {
+        self.0 & Self::EARLY_BIT != 0
+    }
 }
 
 /// The fingerprint of a ring: nodes with equal fingerprints agree on the placement (rule S13).

@@ -304,7 +304,7 @@ impl Default for ControlLimits {
             news_bytes: 176,
             members_max: MEMBERS_MAX,
             paced_members_max: MEMBERS_MAX,
-            entry_bytes_max: 1 << 10,
+            entry_bytes_max: crate::control_plane::membership::SETTINGS_BYTES_MAX,
             message_bytes_max: 256 << 10,
             probe_period_us: SECOND,
             probe_wait_us: 500 * MS,
@@ -343,7 +343,8 @@ impl ControlLimits {
 
     /// Entries of a map, tombstones included.
     pub(crate) const fn entries_max(&self) -> usize {
-        self.members_max + FORGOTTEN_MAX
+        // One more for the settings.
+        self.members_max + FORGOTTEN_MAX + 1
     }
 
     /// Panics where limits contradict each other.

@@ -68,6 +68,7 @@ impl Handle {
 
     /// The handle as a token for the store; `part` distinguishes the request's operations.
     pub(crate) fn token(self, part: u8) -> StoreToken {
+        debug_assert!(!StoreToken(self.pack(part)).is_early(), "no part has that bit");
         StoreToken(self.pack(part))
     }
 
@@ -86,7 +87,7 @@ impl Handle {
 
     /// Parses a token into its handle and `part`; `None` if no request waits for it.
     pub(crate) fn of_token(token: StoreToken) -> Option<(Handle, u8)> {
-        Self::unpack(token.0)
+        Self::unpack(token.0 & !StoreToken::EARLY_BIT)
     }
 
     fn unpack(number: u64) -> Option<(Handle, u8)> {

@@ -16,6 +16,7 @@
 mod codec;
 mod entry;
 mod fields;
+mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -34,6 +35,8 @@ use crate::placement::Member;
 pub use codec::{MapError, UnverifiedMembership};
 pub use entry::{Entry, Register, Stamp};
 pub use fields::{Announced, Endpoint, HOST_BYTES_MAX, ReplicaSummary, Role, WEIGHT_MAX, Weight, ZONE_BYTES_MAX, Zone};
+pub(crate) use settings::SETTINGS_BYTES_MAX;
+pub use settings::{SETTINGS_SINCE_VERSION, SettingChange, Settings};
 
 /// "annulus: " and "members". Not a secret: the digest only distinguishes maps.
 const DIGEST_KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x6d65_6d62_6572_7300);
@@ -84,6 +87,9 @@ pub struct Membership {
     forgotten: usize,
     /// The wrapping sum of the entries' digests.
     digest: u64,
+    settings: Settings,
+    /// The version and digest of the settings, unless they are empty.
+    settings_stamp: Option<EntryStamp>,
 }
 
 impl Membership {
@@ -122,10 +128,37 @@ impl Membership {
         self.entries.iter().map(|(node, kept)| (*node, kept.stamp))
     }
 
+    /// Like [`Membership::stamps`], followed by the settings under their reserved id.
+    pub(crate) fn gossiped_stamps(&self) -> impl Iterator<Item = (NodeId, EntryStamp)> {
+        self.stamps().chain(self.settings_stamp.map(|stamp| (NodeId::SETTINGS, stamp)))
+    }
+
     /// The version and digest of a node's entry; `None` if there is not even a tombstone.
     #[must_use]
     pub fn stamp(&self, node: NodeId) -> Option<EntryStamp> {
-        self.entries.get(&node).map(|kept| kept.stamp)
+        if node == NodeId::SETTINGS { self.settings_stamp } else { self.entries.get(&node).map(|kept| kept.stamp) }
+    }
+
+    /// The cluster's settings.
+    #[must_use]
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Changes a setting, like [`Membership::set_role`].
+    pub fn configure(&mut self, clock: Clock, author: NodeId, change: SettingChange) -> bool {
+        self.merge_settings(&Settings::of(change, Stamp { clock, author }))
+    }
+
+    /// Merges another map's settings. Returns true if the map changed.
+    pub(crate) fn merge_settings(&mut self, other: &Settings) -> bool {
+        if other.is_empty() {
+            return false;
+        }
+        self.settings.merge(other);
+        let digest = digest_of(NodeId::SETTINGS, |out| self.settings.encode(out));
+        let stamp = EntryStamp { version: self.settings.clock().raw(), digest };
+        self.settings_stamp.replace(stamp) != Some(stamp)
     }
 
     /// Writes a node's announcement of its addresses and replica states. Returns true if the map changed: see
@@ -198,7 +231,7 @@ impl Membership {
         if self.len() + new > MEMBERS_MAX {
             return Err(TooManyMembers);
         }
-        let mut changed = false;
+        let mut changed = self.merge_settings(&other.settings);
         for (node, kept) in &other.entries {
             changed |= self.merge_one(*node, &kept.entry)?;
         }
@@ -237,17 +270,17 @@ impl Membership {
     /// The epoch: the largest clock in the map.
     #[must_use]
     pub fn epoch(&self) -> Clock {
-        self.entries.values().map(|kept| kept.entry.clock()).fold(Clock::ZERO, Clock::max)
+        self.entries.values().map(|kept| kept.entry.clock()).fold(self.settings.clock(), Clock::max)
     }
 
     /// The map's digest, equal only for equal maps, barring hash collisions.
     #[must_use]
     pub fn digest(&self) -> MapDigest {
-        MapDigest(self.digest)
+        MapDigest(self.digest.wrapping_add(self.settings_stamp.map_or(0, |stamp| stamp.digest)))
     }
 
     fn insert(&mut self, node: NodeId, entry: Entry) {
-        let stamp = EntryStamp { version: entry.clock().raw(), digest: digest_of(node, &entry) };
+        let stamp = EntryStamp { version: entry.clock().raw(), digest: digest_of(node, |out| entry.encode(out)) };
         self.digest = self.digest.wrapping_add(stamp.digest);
         self.forgotten += usize::from(entry.is_forgotten());
         let before = self.entries.insert(node, Kept { entry, stamp });
@@ -272,9 +305,9 @@ impl Membership {
     }
 }
 
-fn digest_of(node: NodeId, entry: &Entry) -> u64 {
+fn digest_of(node: NodeId, encode: impl FnOnce(&mut Vec<u8>)) -> u64 {
     let mut bytes = Vec::new();
-    entry.encode(&mut bytes);
+    encode(&mut bytes);
     let mut hasher = SipHasher13::new_with_keys(DIGEST_KEY.0, DIGEST_KEY.1);
     hasher.write_u64(node.raw());
     hasher.write(&bytes);

@@ -284,6 +284,7 @@ impl ControlNode {
             NodeEvent::Announce(announced) => self.announce(now_us, announced, effects),
             NodeEvent::Flush(flush) => self.say_flush(now_us, flush, effects),
             NodeEvent::Operate { node, change } => self.operate(now_us, node, change, effects),
+            NodeEvent::Configure(change) => self.configure(now_us, change, effects),
             NodeEvent::Resolved { node, address } => {
                 if self.map.get(node).is_some() {
                     self.addresses.insert(node, address);

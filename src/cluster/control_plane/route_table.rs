@@ -20,10 +20,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use annulus_object::keyspace::Keyspaces;
 use smallvec::SmallVec;
 
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
-use crate::control_plane::membership::{Membership, Role, Zone};
+use crate::control_plane::membership::{EntryStamp, Membership, Role, Zone};
 use crate::control_plane::node::NodeEffect;
 use crate::placement::ring::{Move, Ring};
 use crate::placement::route::{PartitionState, Routes, serves_complete};
@@ -60,6 +61,7 @@ pub struct RouteTable {
     /// See [`number_zones`].
     zones: Vec<(NodeId, u16)>,
     demoted: Vec<NodeId>,
+    keyspaces: Arc<Keyspaces>,
 }
 
 /// A partition's range in `nodes`, and its state.
@@ -126,6 +128,7 @@ impl RouteTable {
             up: up.iter().copied().filter(|node| *node != own).collect(),
             zones: Vec::new(),
             demoted: Vec::new(),
+            keyspaces: Arc::default(),
         };
         // Indexed by position in the ring.
         let is_up: Vec<bool> = ring.loads().map(|(member, _)| table.is_up(member.node)).collect();
@@ -156,6 +159,18 @@ impl RouteTable {
     #[must_use]
     pub fn with_demoted(self, demoted: &[NodeId]) -> Self {
         Self { demoted: demoted.to_vec(), ..self }
+    }
+
+    /// This table with these keyspaces.
+    #[must_use]
+    pub fn with_keyspaces(self, keyspaces: Arc<Keyspaces>) -> Self {
+        Self { keyspaces, ..self }
+    }
+
+    /// The keyspaces. Tables of one [`Routing`] share them until the cluster's settings change.
+    #[must_use]
+    pub fn shared_keyspaces(&self) -> &Arc<Keyspaces> {
+        &self.keyspaces
     }
 
     fn copy_row(&mut self, from: &Self, partition: PartitionId) {
@@ -249,6 +264,10 @@ fn number_zones(map: &Membership) -> Vec<(NodeId, u16)> {
 }
 
 impl Routes for RouteTable {
+    fn keyspaces(&self) -> &Keyspaces {
+        &self.keyspaces
+    }
+
     fn owners(&self, partition: PartitionId) -> &[NodeId] {
         let row = self.place(partition);
         &self.nodes[row.start as usize..row.former_from()]
@@ -361,6 +380,9 @@ pub struct Routing {
     up: BTreeSet<NodeId>,
     zones: Vec<(NodeId, u16)>,
     demoted: Vec<NodeId>,
+    keyspaces: Arc<Keyspaces>,
+    /// The version of the settings from which `keyspaces` was built.
+    settings: Option<EntryStamp>,
     table: Arc<RouteTable>,
     /// The replica states from which `table` was built; `None` once the ring or liveness has changed.
     holdings: Option<ReplicaStates>,
@@ -380,6 +402,8 @@ impl Routing {
             up: BTreeSet::new(),
             zones: Vec::new(),
             demoted: Vec::new(),
+            keyspaces: Arc::default(),
+            settings: None,
             table,
             holdings: None,
             is_stale: false,
@@ -433,11 +457,15 @@ impl Routing {
         self.is_stale = true;
     }
 
-    /// Sets the members' zones, and the demoted members.
+    /// Sets the members' zones, the keyspaces, and the demoted members.
     pub fn set_members(&mut self, map: &Membership, demoted: &[NodeId]) {
         let zones = number_zones(map);
         self.is_stale |= self.zones != zones || self.demoted != demoted;
         (self.zones, self.demoted) = (zones, demoted.to_vec());
+        if self.settings != map.stamp(NodeId::SETTINGS) {
+            self.settings = map.stamp(NodeId::SETTINGS);
+            (self.keyspaces, self.is_stale) = (Arc::new(map.settings().keyspaces()), true);
+        }
     }
 
     /// Invalidates all rows.
@@ -452,7 +480,8 @@ impl Routing {
             let earlier = self.holdings.as_ref().map(|holdings| (&*self.table, holdings));
             let table = RouteTable::after(earlier, (self.own, &self.ring, &self.up), holdings);
             debug_assert!(table == RouteTable::with_holdings(self.own, &self.ring, holdings, &self.up));
-            let table = RouteTable { zones: self.zones.clone(), ..table.with_demoted(&self.demoted) };
+            let table = table.with_demoted(&self.demoted).with_keyspaces(Arc::clone(&self.keyspaces));
+            let table = RouteTable { zones: self.zones.clone(), ..table };
             (self.table, self.holdings) = (Arc::new(table), Some(holdings.clone()));
         }
         assert!(

@@ -7,7 +7,7 @@
 //! new dot  > own clock, everything local, everything seen                                                     (S2)
 //! object   = stays + the new version;   context = everything local + seen + the new dot                  (S2, S3)
 //! purge at = when the new version and all that it replaces have expired; never, if some of that is not local,
-//!            or if it deletes a value that has not expired                                                    (E1)
+//!            if it deletes a value that has not expired, or under last-writer-wins                        (E1, L2)
 //! ```
 //!
 //! Surviving siblings are read first and sent with their values. The new dot's context entry covers all earlier dots of
@@ -180,7 +180,9 @@ pub(crate) fn compose(
     // Another replica may have extended the value's expiry, and only the tombstone can stop that rewrite (rule S17).
     let deletes_live_value =
         write.wanted.value.is_none() && !versions.siblings.iter().all(|version| version.is_over(turn.now.unix_ms));
-    let may_end = turn.routes.knows_ends() && !deletes_live_value;
+    // Under last-writer-wins a version must also outlast the concurrent writes that have not arrived yet (rule L2).
+    let is_lww = turn.routes.keyspaces().policy(write.key.bytes).is_lww() && !mutated(Mutation::LwwTombstoneEnds);
+    let may_end = turn.routes.knows_ends() && !deletes_live_value && !is_lww;
     let replaced = if may_end { end_of_replaced(versions, write, seen, &stays) } else { Replaced::Stays };
     let context = &mut versions.context;
     let above = see(context, write, seen);

@@ -77,6 +77,8 @@ pub(crate) struct Copies {
     strictness: Strictness,
     /// The write is a Paxos accept: only complete replicas count, and they refuse it if they promised a higher ballot.
     is_claimed: bool,
+    /// Nodes acknowledge the write before its commit.
+    is_early: bool,
     /// Per slot: when its latest request times out.
     due_us: SmallVec<[u64; 5]>,
     /// Bit sets of slots: those for which this node has tried to store a hint, and those whose hint is still being
@@ -132,6 +134,9 @@ impl Copies {
         assert!(!self.object.is_empty(), "the object was composed");
         self.tally.start(self.owners.len(), quorum);
         (self.strictness, self.is_claimed) = (Strictness::None, is_claimed);
+        self.is_early = (quorum.dw == 0 || mutated(Mutation::EarlyAckIsDurable))
+            && (!is_claimed || mutated(Mutation::AcceptAckedEarly))
+            && turn.policy(key.bytes).acks_early;
         if is_claimed || quorum.pw > 0 {
             self.count_strictly(turn, quorum.pw);
         }
@@ -145,7 +150,7 @@ impl Copies {
             if owner == turn.common.node {
                 self.tally.ask(owner, slot, true);
                 let home = Home::Owned(self.partition);
-                turn.store_object(id.token(OWN_COPY), home, self.hash, self.spans(&message));
+                turn.store_object(id.token(OWN_COPY).early_if(self.is_early), home, self.hash, self.spans(&message));
                 if mutated(Mutation::AckBeforeStored) {
                     self.tally.answer(owner, Keeping::Durable);
                 }
@@ -222,7 +227,7 @@ impl Copies {
         turn.common.counters.fallback_puts += 1;
         self.tally.ask(turn.common.node, slot, false);
         let home = Home::Hinted { partition: self.partition, target: self.owners[slot] };
-        turn.store_object(id.token(OWN_COPY), home, self.hash, self.spans(message));
+        turn.store_object(id.token(OWN_COPY).early_if(self.is_early), home, self.hash, self.spans(message));
     }
 
     /// Asks the next healthy fallback to store the slot's copy as a hint. Returns false if there is none.
@@ -295,7 +300,8 @@ impl Copies {
             assert!(self.is_own_open, "the own copy ends once");
             self.is_own_open = false;
             let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
-            let is_durable = is_stored && turn.store.is_stable(&key);
+            let has_waited = !self.is_early || mutated(Mutation::EarlyAckIsDurable);
+            let is_durable = is_stored && has_waited && turn.store.is_stable(&key);
             let own = (turn.common.node, turn.routes.standing(self.partition).mark);
             self.on_outcome(turn, id, own, is_stored, is_durable);
             return;
@@ -500,7 +506,7 @@ impl Copies {
         let remaining_us = self.deadline_us.saturating_sub(turn.now.steady_us);
         let is_claimed = self.is_claimed && target.is_none();
         let (hash, key, object) = (self.hash, &self.key, &self.object);
-        let write = Message::Write { target, hash, remaining_us, key, object, is_claimed };
+        let write = Message::Write { target, hash, remaining_us, key, object, is_claimed, is_early: self.is_early };
         turn.write_message(self.partition, id.request(), &write)
     }
 

@@ -238,7 +238,7 @@ impl Get {
     fn start_counting(&mut self, turn: &EventContext<'_>, begun: Begun) {
         self.ring = begun.mark;
         self.tally.start((begun.owners.into(), begun.are_all, begun.mark), self.quorum.r, self.quorum.pr);
-        self.tally.trusts_partial |= turn.trusts_partial(self.partition);
+        self.tally.trusts_partial |= turn.trusts_partial(self.partition, &self.key);
         self.tally.ask(turn.common.node, self.is_owner);
     }
 

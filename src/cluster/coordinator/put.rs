@@ -181,7 +181,7 @@ impl Put {
         let list = turn.preference_list(self.partition, self.quorum.n);
         let state = turn.routes.standing(self.partition);
         self.gathered.start((list.owners.len(), !state.is_elsewhere, state.mark), self.quorum.r, pr);
-        self.gathered.trusts_partial |= turn.trusts_partial(self.partition);
+        self.gathered.trusts_partial |= turn.trusts_partial(self.partition, self.saved.borrowed().key.bytes);
         let node = turn.common.node;
         let is_owner = list.owners.contains(&node);
         let write = self.saved.borrowed();

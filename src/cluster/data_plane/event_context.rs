@@ -3,6 +3,7 @@
 //!
 //! Invariant: an avoided replica is still sent its writes; requests only do not wait for it.
 
+use annulus_object::keyspace::Policy;
 use annulus_object::{Dot, ObjectView};
 
 use crate::anti_entropy::exchange::{DirtyPairs, Taking};
@@ -105,9 +106,14 @@ impl<'a> EventContext<'a> {
         PreferenceList::new(self.routes, partition, n)
     }
 
-    /// Whether reads count partial replicas, because a replica is down and this node is configured to serve anyway.
-    pub(crate) fn trusts_partial(&self, partition: u16) -> bool {
-        self.common.limits.serves_cut_off
+    /// The policy of a key, as far as this node knows it.
+    pub(crate) fn policy(&self, key: &[u8]) -> &Policy {
+        self.routes.keyspaces().policy(key)
+    }
+
+    /// Whether a read counts partial replicas, because a replica is down and the key is to be served anyway.
+    pub(crate) fn trusts_partial(&self, partition: u16, key: &[u8]) -> bool {
+        self.policy(key).serves_cut_off.unwrap_or(self.common.limits.serves_cut_off)
             && !self.routes.owners(partition).iter().all(|owner| self.routes.is_up(*owner))
     }
 

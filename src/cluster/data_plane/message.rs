@@ -95,6 +95,8 @@ pub enum Message<'a> {
         /// The write is a Paxos accept, to be refused if a higher ballot was promised: see `paxos::acceptor`. Since
         /// version 5.
         is_claimed: bool,
+        /// The receiver may acknowledge the write before its commit. Since version 7.
+        is_early: bool,
     },
     /// Store an object as a replica, without a reply. An anti-entropy repair carries a request id; a read repair does
     /// not.
@@ -213,8 +215,8 @@ impl<'a> Message<'a> {
     #[must_use]
     pub fn without_ends(self, rest: &'a mut Vec<u8>) -> Self {
         match self {
-            Self::Write { target, hash, remaining_us, key, object, is_claimed } => {
-                Self::Write { target, hash, remaining_us, key, object: strip_ends(object, rest), is_claimed }
+            Self::Write { target, hash, remaining_us, key, object, is_claimed, is_early } => {
+                Self::Write { target, hash, remaining_us, key, object: strip_ends(object, rest), is_claimed, is_early }
             }
             Self::Repair { hash, key, object } => Self::Repair { hash, key, object: strip_ends(object, rest) },
             Self::ObjectReply { is_owner, object } => {
@@ -405,6 +407,7 @@ mod kind {
 /// Bits of the flags; each kind uses some.
 mod flag {
     pub(super) const IS_ACCEPT: u8 = 1;
+    pub(super) const IS_EARLY: u8 = 2;
     pub(super) const IS_OWNER: u8 = 1;
     pub(super) const IS_PRESENT: u8 = 2;
     pub(super) const IS_DURABLE: u8 = 1;

@@ -6,6 +6,8 @@
 //!
 //! Invariant: a preference list names no node twice.
 
+use annulus_object::keyspace::{Keyspaces, NO_KEYSPACES};
+
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 
 /// The replication state of a partition, as this node sees it.
@@ -123,6 +125,11 @@ pub trait Routes {
     /// but comes last as coordinator, proposer and primary.
     fn is_demoted(&self, _node: NodeId) -> bool {
         false
+    }
+
+    /// The keyspaces.
+    fn keyspaces(&self) -> &Keyspaces {
+        &NO_KEYSPACES
     }
 
     /// Whether the failure detector considers a member up.

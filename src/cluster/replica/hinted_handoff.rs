@@ -281,7 +281,8 @@ impl Hints {
         (handover.waiting, handover.is_rerouted, handover.hash) = (receivers, is_rerouted, hash);
         let partition = handover.partition;
         let remaining_us = turn.common.limits.hint_timeout_us + carrying_us(object.len());
-        let write = Message::Write { target: None, hash, remaining_us, key, object, is_claimed: false };
+        let write =
+            Message::Write { target: None, hash, remaining_us, key, object, is_claimed: false, is_early: false };
         let message = turn.write_message(partition, handle.request(), &write);
         let mut is_purged = false;
         for &node in handover.waiting.iter().filter(|_| !is_forgotten) {

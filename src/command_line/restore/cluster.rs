@@ -30,7 +30,7 @@ impl Member {
         meta.clean = false;
         meta.note_loss(Loss::Restored);
         let Some(name) = new_cluster else { return Ok(Self { meta, map }) };
-        let Some(map) = &mut map else {
+        let Some(map) = map.as_mut().filter(|map| !map.is_empty()) else {
             return Err(target(
                 "this snapshot does not know its cluster's members: it is of a node without a cluster, or an older build took it. \
                  Restore it without --cluster",

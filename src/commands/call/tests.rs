@@ -71,7 +71,15 @@ impl Client {
         let mut out = Vec::new();
         let Self { engine, now_ms, protocol, hits, misses } = self;
         let (now_ms, mut stored) = (*now_ms, EngineKey::new(engine, &key, *now_ms));
-        let scope = Scope { key_name: Some(key.bytes), now_ms, value_bytes_max: 1 << 20, hits, misses, scripts: None };
+        let scope = Scope {
+            key_name: Some(key.bytes),
+            now_ms,
+            default_expiry_ms: 0,
+            value_bytes_max: 1 << 20,
+            hits,
+            misses,
+            scripts: None,
+        };
         let reply = ReplyWriter { out: &mut out, protocol: *protocol };
         let change = super::run(row, &args, &mut stored, scope, reply).expect(text);
         match stored.write(&change, &args) {

@@ -37,6 +37,13 @@ static ADMIN: &[Row] = rows! { Server:
     "dyn.admin|join" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminJoin, Session, "[node]", "O(N) for N partitions",
             "Bootstraps a node into the ring: this one, or the one with that id or address.");
+    "dyn.admin|keyspace" -4 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminKeyspace, Session, "<SET | DROP> prefix [DB number] [field value [field value ...]]", "O(N) for N keyspaces",
+            "Gives the keys with a prefix a policy in place of their earlier one, or drops the policy and keeps the keys.");
+    "dyn.admin|keyspaces" 2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminKeyspaces, Session, "", "O(N) for N keyspaces",
+            "Returns the keyspaces with their policies, their use on this node, and advice.")
+        .tips(FIGURES);
     "dyn.admin|leave" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminLeave, Session, "[node] [WAIT] [FORCE]", "O(N) for N partitions",
             "Decommissions a node: this one, or the one with that id or address. With WAIT it answers when that node holds \

@@ -27,4 +27,6 @@ pub(super) static CONNECTION: &[Row] = rows! { Connection:
         => served(DynConsistency, Session,
             "[R count] [W count] [PR count] [PW count] [DW count] [ATTRIBUTES <yes | no>] [ORDER <key | strict>]", "O(1)",
             "Sets how many nodes answer for the connection's commands and in which order these take effect, or returns what is in force.");
+    "dyn.keyspace" 2 () [NOSCRIPT STALE FAST] "0.2.0"
+        => served(DynKeyspace, Session, "key", "O(1)", "Returns the keyspace of a key, and its policy.");
 };

@@ -38,7 +38,7 @@ pub(crate) struct Kind {
     /// Its name in the data directory.
     pub(crate) name: &'static str,
     pub(crate) magic: [u8; 8],
-    /// The only format version that this program writes and reads.
+    /// The format version that is written, and the newest that is read.
     pub(crate) version: u32,
     pub(crate) bytes_max: u64,
 }
@@ -85,7 +85,7 @@ pub(crate) fn read(directory: &Path, kind: &Kind) -> Result<Option<Vec<u8>>, Who
     if header.magic != kind.magic || header.crc != crc32fast::hash(&bytes[CRC_END..]) {
         return Err(damaged());
     }
-    if header.version != kind.version {
+    if !(1..=kind.version).contains(&header.version) {
         return Err(WholeFileError::Newer { path, found: header.version, known: kind.version });
     }
     if header.content_bytes != content.len() as u64 {

@@ -4,13 +4,13 @@
 //! offset  bytes  (little endian)
 //!      0      8  magic "ANNLMAP\0"
 //!      8      4  CRC-32 of everything after this field
-//!     12      4  format version: 1
+//!     12      4  format version: 1, or 2 if the map has settings
 //!     16      8  bytes of the map
 //!     24         the map, see `annulus_cluster::control_plane::membership`
 //! ```
 //!
 //! The file is replaced atomically. Other nodes have the same information, so if it is missing or damaged the node asks
-//! its seeds.
+//! its seeds. A node without a cluster has the file only for its settings.
 //!
 //! Invariant: after a crash the file has either its old or its new content, never a partial write.
 
@@ -24,7 +24,7 @@ use crate::node::files::atomic_file::{self, Kind, WholeFileError};
 const KIND: Kind = Kind {
     name: "members",
     magic: *b"ANNLMAP\0",
-    version: 1,
+    version: 2,
     // A map has at most 3 MiB.
     bytes_max: 8 << 20,
 };
@@ -75,7 +75,9 @@ pub fn read(directory: &Path) -> Result<Option<Membership>, MembersError> {
 pub fn write(directory: &Path, map: &Membership) -> io::Result<()> {
     let mut bytes = Vec::new();
     map.encode(&mut bytes);
-    atomic_file::write(directory, &KIND, &bytes)
+    // A cluster without settings can still go back to an older release.
+    let version = if map.settings().is_empty() { 1 } else { KIND.version };
+    atomic_file::write(directory, &Kind { version, ..KIND }, &bytes)
 }
 
 impl From<WholeFileError> for MembersError {
@@ -156,7 +158,7 @@ mod tests {
             fs::write(&path, bytes).unwrap();
             read(directory.path()).unwrap_err().to_string()
         };
-        assert!(written(2, b"").contains("format 2, this version knows up to 1"));
+        assert!(written(3, b"").contains("format 3, this version knows up to 2"));
         assert!(written(1, b"").contains("holds no map"));
         assert!(written(1, &[7; 40]).contains("holds no map: unknown format 7"));
     }

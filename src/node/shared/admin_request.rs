@@ -8,9 +8,10 @@
 //! Invariant: every operation is answered once, by its token.
 
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::SettingChange;
 use annulus_cluster::control_plane::node::{MapChange, Refusal};
 
-pub use crate::peers::core_inbox::{Fulfilled, Plan};
+pub use crate::peers::core_inbox::{Configured, Fulfilled, Plan};
 
 /// An operator's request to the control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +39,8 @@ pub enum AdminMode {
     Flush,
     /// Like `Flush`, but delete nothing if a database other than 0 has keys.
     FlushAlone,
+    /// No member is changed, but a setting.
+    Configure(SettingChange),
 }
 
 /// An admin request in flight.
@@ -58,6 +61,9 @@ pub enum NotDone {
     /// Too many admin requests are in flight, here or in the control plane.
     #[error("BUSY too many membership changes are in progress: try again")]
     Busy,
+    /// A node without a cluster could not store a setting.
+    #[error("ERR the change was not made, because the file `members` cannot be read or written: see the node's log")]
+    NotStored,
     /// The membership map does not allow the change.
     #[error("ERR {0}")]
     Refused(Refusal),

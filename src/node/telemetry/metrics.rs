@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use super::keyspaces::KeyspaceTotals;
 pub use export::{CONTENT_TYPE, render};
 pub use histogram::{BUCKETS, Histogram, HistogramSnapshot, bucket_of, bucket_upper_us};
 pub use rates::{Counted, Rates};
@@ -38,6 +39,8 @@ pub struct NodeMetrics {
     cores: Box<[CoreMetrics]>,
     /// Rates and peaks, derived by sampling.
     pub rates: Rates,
+    /// The use of each keyspace.
+    pub(crate) keyspaces: KeyspaceTotals,
 }
 
 /// One core's published numbers. Aligned so that no two cores share a cache line, nor a pair that is fetched together.
@@ -69,7 +72,7 @@ impl NodeMetrics {
     pub fn new(cores: u16) -> Arc<Self> {
         assert!(cores > 0);
         let cores = (0..cores).map(|_| CoreMetrics::new()).collect();
-        Arc::new(Self { started: Instant::now(), cores, rates: Rates::default() })
+        Arc::new(Self { started: Instant::now(), cores, rates: Rates::default(), keyspaces: KeyspaceTotals::default() })
     }
 
     /// As if the node had started that long ago.

@@ -17,7 +17,9 @@ use std::sync::{Arc, Mutex};
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::flushall::{dead_to, question};
-use annulus_cluster::control_plane::membership::{Announced, Entry, Membership, Role, Stamp, Weight, Zone};
+use annulus_cluster::control_plane::membership::{
+    Announced, Entry, Membership, Role, SETTINGS_SINCE_VERSION, Stamp, Weight, Zone,
+};
 use annulus_cluster::control_plane::node::Brake;
 use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::placement::ring::Ring;
@@ -109,6 +111,8 @@ pub struct ClusterView {
     pub dead: Clock,
     /// Faults of members that gossip still hears.
     pub(crate) health: Health,
+    /// The oldest protocol version whose nodes understand the map.
+    pub(crate) oldest_version: u16,
 }
 
 impl ClusterView {
@@ -234,6 +238,7 @@ impl ClusterView {
             question: question(map.flushes()),
             dead: dead_to(map.flushes()),
             health: Health::default(),
+            oldest_version: if map.settings().is_empty() { 0 } else { SETTINGS_SINCE_VERSION },
         }
     }
 }

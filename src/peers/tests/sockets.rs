@@ -96,6 +96,7 @@ pub(super) fn node(id: NodeId, ahead_ms: u64, change: impl FnOnce(&mut Identity,
         cores: CORES,
         source: IpAddr::V4(Ipv4Addr::LOCALHOST),
         gate: Box::new(move || [Gate::Open, Gate::Loading, Gate::Draining][usize::from(shown.load(Ordering::Relaxed))]),
+        oldest_version: Box::new(|| 0),
         clock_ms: Box::new(move || 1_700_000_000_000 + ahead_ms),
         counters: HandshakeCounters::default(),
     });

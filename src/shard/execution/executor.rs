@@ -15,11 +15,12 @@ use annulus_net::resp::writer;
 use super::key_queue::{Mode, Position, QueueId, Waiting};
 use super::request::{Parked, Reply, ReplyTo, Request};
 use super::{Answers, Execution, Fetched};
-use crate::commands::call::{self, NotLoaded, ReplyWriter};
+use crate::commands::call::{self, NotLoaded, ReplyWriter, Scope};
 use crate::commands::draft::{Change, Source, Unloaded};
 use crate::commands::failures;
 use crate::commands::table::{Access, Command, Route};
 use crate::limits;
+use crate::node::telemetry::keyspaces::KeyspaceUsage;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
 
@@ -41,8 +42,19 @@ pub(super) fn run_handler(
     out: &mut Vec<u8>,
 ) -> Result<Change, NotLoaded> {
     panics::enter_command(request.row.name);
-    let scope = core.scope(Some(request.the_key().bytes));
+    let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
+    let scope = Scope { default_expiry_ms, ..core.scope(Some(request.the_key().bytes)) };
     call::run(request.row, request.args, source, scope, ReplyWriter { out, protocol: request.protocol })
+}
+
+#[inline]
+fn count_use(usage: &mut KeyspaceUsage, request: &Request<'_>) {
+    if request.row.writes() {
+        usage.writes += 1;
+        usage.written_bytes += request.args[1..].iter().map(|argument| argument.len() as u64).sum::<u64>();
+    } else {
+        usage.reads += 1;
+    }
 }
 
 impl<D: Disk> Execution<D> {
@@ -61,15 +73,26 @@ impl<D: Disk> Execution<D> {
             let (key, random) = (request.the_key(), core.next_random());
             core.hot_keys.sample(key.hash, key.bytes, random);
         }
-        match self.start(core, request, Position::Last, None, to, out) {
+        let (mut keyspace, resolved) = (None, &mut None);
+        let request = if core.cluster.keyspaces.is_default() {
+            request
+        } else {
+            keyspace = core.cluster.keyspaces.find(request.the_key().bytes);
+            resolved.insert(Request { policy: *core.cluster.keyspaces.policy_at(keyspace), ..*request })
+        };
+        let reply = match self.start(core, request, Position::Last, None, to, out) {
             Ok(reply) => reply,
             Err(Blocked::Behind) if self.has_room_to_wait() => {
                 let waiting = Waiting { command: request.park(to), since_us: core.now_us() };
                 self.queues.wait(request.queue(), waiting, Position::Last);
                 Reply::Later
             }
-            Err(Blocked::Behind | Blocked::NoRoom) => self.stall(request.park(to)),
+            Err(Blocked::Behind | Blocked::NoRoom) => return self.stall(request.park(to)),
+        };
+        if let Some(keyspace) = keyspace {
+            count_use(&mut core.keyspace_usage[keyspace], request);
         }
+        reply
     }
 
     pub(super) fn has_room_to_wait(&self) -> bool {
@@ -244,8 +267,9 @@ impl<D: Disk> Execution<D> {
         if self.queues.waiting(id).nth(1).is_none() || !self.queues.is_idle(id) {
             return;
         }
-        let consistency = self.queues.waiting(id).next().map(|first| first.command.asker.consistency);
-        let is_alike = |waiting: &&Waiting| Some(waiting.command.asker.consistency) == consistency;
+        let rules = |waiting: &Waiting| (waiting.command.asker.consistency, waiting.command.policy);
+        let first_rules = self.queues.waiting(id).next().map(rules);
+        let is_alike = |waiting: &&Waiting| Some(rules(waiting)) == first_rules;
         let mut out = Vec::new();
         let alike = self.queues.waiting(id).take_while(is_alike);
         let writes = alike.take_while(|waiting| is_plain_set(core, &waiting.command, &mut out)).count();

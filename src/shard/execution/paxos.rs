@@ -63,7 +63,8 @@ pub(super) struct Round {
 /// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
 fn has_majority(core: &Core, command: &Parked) -> bool {
     let view = &core.cluster.view;
-    view.routes.knows_claims() && can_prepare(&*view.routes, view.own, command.partition, quorum(core, command.asker))
+    view.routes.knows_claims()
+        && can_prepare(&*view.routes, view.own, command.partition, quorum(core, command.asker, &command.policy))
 }
 
 /// Whether a command replies with the value that it replaces.
@@ -195,8 +196,8 @@ impl<D: Disk> Execution<D> {
         let (hash, first) = (round.hash, &round.tasks[0].command);
         if !round.is_paxos && !mutated(Mutation::DeleteWithoutPaxos) {
             let routes = &*core.cluster.view.routes;
-            let is_heard =
-                reach == Reach::Owners && read_reaches_acceptors(routes, first.partition, quorum(core, first.asker));
+            let is_heard = reach == Reach::Owners
+                && read_reaches_acceptors(routes, first.partition, quorum(core, first.asker, &first.policy));
             if is_heard || has_majority(core, first) {
                 // A majority answers after all, so other nodes may run Paxos rounds on the key.
                 self.proposers.of(hash).has_heard_majority = is_heard;
@@ -223,7 +224,10 @@ impl<D: Disk> Execution<D> {
         // Only a write of this round proves that the state which its commands saw is committed.
         let is_observed = has(|job| matches!(job, Job::Run(_)));
         let must_commit = round.is_paxos && is_observed && reach != Reach::Owners && object.latest().is_some();
-        let changed = object.write_of(&change, value_dot);
+        // Under last-writer-wins a delete must also discard an older write that no acceptor has seen (rule L3).
+        let is_lww = round.tasks[0].command.policy.is_lww() && !mutated(Mutation::AbsentDeleteSkipped);
+        let tombstone = (is_lww && change == Change::Delete).then_some(Write::DELETE);
+        let changed = object.write_of(&change, value_dot).or(tombstone);
         let Some(write) = changed.or_else(|| (must_clean || must_commit).then(|| object.rewrite())) else {
             self.release(core, proposer, &round);
             return self.end_round(core, answers, round, None);
@@ -297,7 +301,7 @@ impl<D: Disk> Execution<D> {
         proposer: Option<ClientToken>,
     ) -> ClientToken {
         let (token, context) = (self.operations.begin_round(core, first, WriteFacts::of(&write)), object.context());
-        let put = Put { context: Some(&context), ..put_request(core, token, first.the_key(), first.asker, write) };
+        let put = Put { context: Some(&context), ..put_request(core, token, first, write) };
         self.tell(core, proposer.map_or(Event::Put(put), |proposer| Event::ClaimedPut { claim: proposer, put }));
         token
     }

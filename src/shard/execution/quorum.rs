@@ -12,9 +12,10 @@ use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::limits::carrying_us;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
-use annulus_engine::{Disk, Key};
+use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
-use annulus_object::{Dot, Write};
+use annulus_object::keyspace::Policy;
+use annulus_object::{Dot, Write, lww};
 
 use super::conflict::Conflict;
 use super::executor::run_handler;
@@ -72,6 +73,7 @@ struct Operation {
     class: RequestClass,
     began_us: u64,
     is_reserved: bool,
+    is_lww: bool,
 }
 
 /// The facts of a write that are needed after its value was sent.
@@ -147,7 +149,7 @@ impl Operations {
     ) -> ClientToken {
         self.value_bytes += written.value_bytes;
         let (client, hash) = (request.asker.client, request.the_key().hash);
-        let class = match (&purpose, quorum(core, request.asker)) {
+        let class = match (&purpose, quorum(core, request.asker, &request.policy)) {
             (Purpose::Read(..), Quorum { r: 1, .. }) => RequestClass::ReadOne,
             (Purpose::Read(..), _) => RequestClass::Read,
             (Purpose::Write(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
@@ -157,7 +159,8 @@ impl Operations {
         let is_reserved = self.uses_reserve;
         self.reserved += usize::from(is_reserved);
         self.window.on_begun(self.all.len() + 1 - self.reserved);
-        let operation = Operation { to, client, hash, written, purpose, class, began_us: core.now_us(), is_reserved };
+        let (began_us, is_lww) = (core.now_us(), request.policy.is_lww());
+        let operation = Operation { to, client, hash, written, purpose, class, began_us, is_reserved, is_lww };
         ClientToken(self.all.insert(operation).into())
     }
 
@@ -235,7 +238,7 @@ impl<D: Disk> Execution<D> {
         Put {
             own_last: own.map(|own| own.dot),
             own_is_alone: own.is_some_and(|own| own.is_alone),
-            ..put_request(core, token, request.the_key(), request.asker, write)
+            ..put_request(core, token, request, write)
         }
     }
 
@@ -271,6 +274,9 @@ impl<D: Disk> Execution<D> {
         let Wanted::Write { write, seen, is_repeatable } = &parsed.wanted else {
             return self.begin_read(core, request, Reader::DynGet, to);
         };
+        let has_default_expiry = write.value.is_some() && write.expires_at_ms == 0;
+        let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
+        let write = &if has_default_expiry { Write { expires_at_ms: default_expiry_ms, ..*write } } else { *write };
         let token = self.operations.insert(core, request, to, WriteFacts::of(write), Purpose::Write(None));
         let put = match seen {
             None => self.blind_put(core, token, request, *write),
@@ -279,7 +285,7 @@ impl<D: Disk> Execution<D> {
                 context: Some(&seen.context),
                 own_last: seen.own,
                 is_repeatable: *is_repeatable,
-                ..put_request(core, token, request.the_key(), request.asker, *write)
+                ..put_request(core, token, request, *write)
             },
         };
         self.tell(core, Event::Put(put));
@@ -308,6 +314,8 @@ impl<D: Disk> Execution<D> {
             Answer::Found { reach: Reach::Fewer, .. } => self.on_failed(core, answers, operation, Failure::ReadTimeout),
             Answer::Found { object, reach } => {
                 let object = without_flushed(effects.bytes(object), core.cluster.view.dead);
+                // The replicas may not have merged the siblings yet.
+                let object = if operation.is_lww { lww::without_losers(object) } else { object };
                 self.on_found(core, answers, (token, operation), &object, *reach);
             }
             Answer::Written { dot, is_alone, context } => {
@@ -436,35 +444,29 @@ pub(super) fn get_request<'a>(
 ) -> Get<'a> {
     // Replicas drop a value that has expired, so the read would wait in vain for one that has it.
     let own_last = own.filter(|own| !own.has_expired(core.now.unix_ms)).map(|own| own.dot);
-    let (quorum, deadline_us) = (quorum(core, request.asker), core.now_us() + core.timeout_us());
+    let (quorum, deadline_us) = (quorum(core, request.asker, &request.policy), core.now_us() + core.timeout_us());
     Get { client: token, key: *request.the_key(), own_last, quorum, deadline_us }
 }
 
 /// A write request with no causal context.
 #[inline]
-pub(super) fn put_request<'a>(
-    core: &Core,
-    token: ClientToken,
-    key: &Key<'a>,
-    asker: Asker,
-    write: Write<'a>,
-) -> Put<'a> {
+pub(super) fn put_request<'a>(core: &Core, token: ClientToken, request: &Request<'a>, write: Write<'a>) -> Put<'a> {
     Put {
         client: token,
-        key: *key,
+        key: *request.the_key(),
         write,
         context: None,
         own_last: None,
         own_is_alone: false,
         is_repeatable: false,
-        quorum: quorum(core, asker),
+        quorum: quorum(core, request.asker, &request.policy),
         deadline_us: core.now_us() + core.timeout_us() + carrying_us(write.value_bytes()),
     }
 }
 
 #[inline]
-pub(super) fn quorum(core: &Core, asker: Asker) -> Quorum {
-    let quorum = asker.consistency.quorum(&core.cluster.quorums, core.cluster.view.copies);
+pub(super) fn quorum(core: &Core, asker: Asker, policy: &Policy) -> Quorum {
+    let quorum = core.quorum(asker.consistency, policy);
     assert!(quorum.r > 0 && quorum.w > 0, "a read and a write need a replica");
     assert!(quorum.r <= quorum.n && quorum.w <= quorum.n, "no request waits for more replicas than the key has");
     quorum

@@ -5,6 +5,7 @@
 use annulus_engine::Key;
 use annulus_net::resp::Protocol;
 use annulus_object::Database;
+use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
 use super::key_queue::QueueId;
@@ -126,6 +127,8 @@ pub struct Request<'a> {
     pub database: Database,
     /// Its key, if it has one.
     pub key: Option<Key<'a>>,
+    /// The policy of its key. The executor looks it up once, when the command arrives.
+    pub policy: Policy,
     /// Its arguments, its name first.
     pub args: Args<'a>,
 }
@@ -135,14 +138,14 @@ impl<'a> Request<'a> {
     #[inline]
     pub fn on_key(row: &'static Row, (protocol, asker): (Protocol, Asker), key: Key<'a>, args: Args<'a>) -> Self {
         let (partition, database) = (key.partition, Database::ZERO);
-        Self { row, protocol, asker, partition, database, key: Some(key), args }
+        Self { row, protocol, asker, partition, database, key: Some(key), policy: Policy::DEFAULT, args }
     }
 
     /// Borrows a parked command as a request.
     pub fn of(parked: &Parked, args: Args<'a>) -> Self {
-        let Parked { row, protocol, asker, partition, database, key, .. } = *parked;
+        let Parked { row, protocol, asker, partition, database, key, policy, .. } = *parked;
         let key = key.map(|(argument, hash)| Key { bytes: args[argument], partition, hash });
-        Self { row, protocol, asker, partition, database, key, args }
+        Self { row, protocol, asker, partition, database, key, policy, args }
     }
 
     /// The command that its table row names.
@@ -196,6 +199,8 @@ pub struct Parked {
     pub partition: u16,
     /// As [`Request::database`].
     pub database: Database,
+    /// As [`Request::policy`].
+    pub(super) policy: Policy,
     /// Which argument is its key, and the key's hash.
     key: Option<(usize, u128)>,
     args: Packed,
@@ -204,14 +209,14 @@ pub struct Parked {
 impl Parked {
     /// Copies a command.
     pub fn new(request: &Request<'_>, to: ReplyTo) -> Self {
-        let Request { row, protocol, asker, partition, database, key, args } = *request;
+        let Request { row, protocol, asker, partition, database, key, policy, args } = *request;
         assert!(!args.is_empty(), "a command has a name");
         let key = key.map(|key| {
             let argument = row.key_argument().expect("a command with a key says where the key is");
             assert_eq!(args[argument].len(), key.bytes.len(), "the key is one of the arguments");
             (argument, key.hash)
         });
-        Self { row, protocol, asker, to, partition, database, key, args: Packed::of(args) }
+        Self { row, protocol, asker, to, partition, database, key, policy, args: Packed::of(args) }
     }
 
     /// Lends it as a request.

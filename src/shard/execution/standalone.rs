@@ -4,7 +4,7 @@
 //! it runs again after the read. A write then sees the key's state at that time. A read answers from the record that it
 //! requested, so later commands need not wait for it.
 //!
-//! Invariant: a reply is sent only when the writes that it depends on are durable.
+//! Invariant: a reply is sent only when the writes that it depends on are durable, unless the key's policy says otherwise.
 
 use annulus_engine::record::{Kind, RecordRef};
 use annulus_engine::{Commit, Disk, Durability, Engine, Found, Key, ReadPlan, Refusal};
@@ -198,7 +198,8 @@ impl<D: Disk> Execution<D> {
             }
         }
         core.count_call(request.row, request.args, &out[reply_start..]);
-        let Some(commit) = key.after else { return Ok(Reply::Ready) };
+        let awaited = key.after.filter(|_| !request.asker.consistency.acks_early(&request.policy));
+        let Some(commit) = awaited else { return Ok(Reply::Ready) };
         self.commits.push(commit, to, &out[reply_start..]);
         Ok(Reply::Later)
     }

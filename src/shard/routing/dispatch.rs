@@ -3,6 +3,7 @@
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::writer;
 use annulus_object::Database;
+use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
 use super::Routing;
@@ -105,9 +106,35 @@ impl<D: Disk> Dispatch<'_, D> {
         {
             let text = self.core.node.why_unowned();
             self.refuse(&text);
-        } else if client.transaction.is_none() || !self.takes_into_transaction(row, args) {
-            self.route(row, args, known);
+        } else {
+            let is_queued = client.transaction.is_some();
+            if self.core.cluster.has_weaker_keyspace && row.writes() {
+                self.lower_guarantee(row, args);
+            }
+            if !is_queued || !self.takes_into_transaction(row, args) {
+                self.route(row, args, known);
+            }
         }
+    }
+
+    /// Lowers the guarantee that WAIT reports to that of a write's keyspaces.
+    fn lower_guarantee(&mut self, row: &Row, args: Args<'_>) {
+        let (core, client) = (&*self.core, &mut self.requester.client);
+        if core.cluster.is_alone && client.promised.has_early_write {
+            return;
+        }
+        let (table, database) = (&*core.cluster.keyspaces, client.database);
+        let mut lower = |policy: &Policy| {
+            let quorum = core.quorum(client.consistency, policy);
+            client.promised.lower(quorum.w, quorum.dw);
+            client.promised.has_early_write |= client.consistency.acks_early(policy);
+        };
+        if row.command() == Some(Command::FlushDb) {
+            let of_database = table.list().iter().filter(|keyspace| keyspace.name.database() == database);
+            return of_database.for_each(|keyspace| lower(&keyspace.policy));
+        }
+        let keys = row.key_positions(args.len()).chain(row.key_argument()).filter_map(|at| args.get(at));
+        keys.for_each(|key| lower(table.policy_at(table.find_in(database, key))));
     }
 
     fn route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
@@ -366,7 +393,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.routing.run_on(
             self.core,
             core,
-            &Request { row, protocol, asker, partition, database, key: None, args },
+            &Request { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args },
             to,
         );
     }

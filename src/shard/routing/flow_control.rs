@@ -23,6 +23,7 @@ use std::sync::Arc;
 use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::{Protocol, reader};
 use annulus_object::Database;
+use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
 use super::gather::Gather;
@@ -241,7 +242,16 @@ impl Routing {
         }
         let Ok(row) = table::resolve(PROBE[0], None) else { unreachable!("PING has a row") };
         let (protocol, asker) = (Protocol::Resp2, Asker { client: 0, consistency: Consistency::default() });
-        let request = Request { row, protocol, asker, partition: 0, database: Database::ZERO, key: None, args: PROBE };
+        let request = Request {
+            row,
+            protocol,
+            asker,
+            partition: 0,
+            database: Database::ZERO,
+            key: None,
+            policy: Policy::DEFAULT,
+            args: PROBE,
+        };
         let gather = self.gathers.insert(Gather::new(GatherKind::Sum, (to, protocol), (cores.len(), false), 0));
         for (part, target) in (0..).zip(cores) {
             self.run_on(core, target, &request, ReplyTo::Gather { gather, part });

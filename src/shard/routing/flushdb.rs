@@ -21,6 +21,7 @@ use annulus_engine::Disk;
 use annulus_net::resp::reader::{array_items, read_bulk};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
+use annulus_object::keyspace::Policy;
 
 use super::Routing;
 use super::dispatch::Dispatch;
@@ -155,7 +156,16 @@ impl Routing {
             let gather = self.gathers.insert(Gather::new(GatherKind::Sum, (to, protocol), parts, 0));
             for other in 0..cores {
                 let (row, to) = (row(b"flushdb"), ReplyTo::Gather { gather, part: other.into() });
-                let request = Request { row, protocol, asker, partition: 0, database, key: None, args: &[b"FLUSHDB"] };
+                let request = Request {
+                    row,
+                    protocol,
+                    asker,
+                    partition: 0,
+                    database,
+                    key: None,
+                    policy: Policy::DEFAULT,
+                    args: &[b"FLUSHDB"],
+                };
                 self.run_on(core, other, &request, to);
             }
             return None;
@@ -214,7 +224,16 @@ impl Routing {
             let name = database.name(key);
             let partition = slot::partition(slot::of_key(key), core.map.partitions());
             let args: [&[u8]; 2] = [b"DEL", &name];
-            let request = Request { row: row(b"del"), protocol, asker, partition, database, key: None, args: &args };
+            let request = Request {
+                row: row(b"del"),
+                protocol,
+                asker,
+                partition,
+                database,
+                key: None,
+                policy: Policy::DEFAULT,
+                args: &args,
+            };
             self.run_on(core, core.map.core_of(partition), &request, ReplyTo::Gather { gather, part });
         }
         None

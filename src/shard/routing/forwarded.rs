@@ -3,6 +3,7 @@
 use annulus_engine::Key;
 use annulus_net::limits::Limits as RespLimits;
 use annulus_net::resp::{Parsed, Parser};
+use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
 use super::mesh;
@@ -50,6 +51,7 @@ impl<'a> Forwarded<'a> {
             partition: flags.partition(),
             database: flags.database(),
             key: self.key,
+            policy: Policy::DEFAULT,
             args,
         }
     }

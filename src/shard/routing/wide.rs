@@ -11,6 +11,7 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
+use annulus_object::keyspace::Policy;
 
 use super::Routing;
 use super::dispatch::{Dispatch, request_head};
@@ -229,7 +230,8 @@ impl Routing {
             let expected = Expected::Step { from, end };
             self.parts.ask_for(core, links, peer, (Command::Scan, expected), (flags, &args), to);
         } else {
-            let request = Request { row, protocol, asker, partition, database, key: None, args: &args };
+            let request =
+                Request { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args: &args };
             self.run_on(core, peer.core, &request, to);
         }
         self.walks.get_mut(number).pattern = pattern;

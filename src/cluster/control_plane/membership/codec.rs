@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! bytes  little endian
-//!     1  format, 1
+//!     1  format: 1, or 2 with settings
 //!     2  nodes
 //!        of each node, ascending:
 //!     8    id
@@ -15,6 +15,7 @@
 //!            role (1)    weight (2)    zone: length (1), name    removal: nothing
 //!            flush: asks (8), heard: clock (8), author (8), or zeros; stamped (8, its top bit: has other databases), dead (8), gone (8)
 //!     8    of a tombstone: its clock
+//!        the settings, if there are any: see `settings.rs`
 //! ```
 //!
 //! There is no checksum: frames and files have their own. The encoding is canonical. Gossip carries single entries,
@@ -27,13 +28,14 @@
 
 use annulus_object::Clock;
 
-use super::{Announced, Endpoint, Entry, Membership, Register, ReplicaSummary, Role, Stamp, Weight, Zone};
+use super::{Announced, Endpoint, Entry, Membership, Register, ReplicaSummary, Role, Settings, Stamp, Weight, Zone};
 use crate::base::checked_bytes::CheckedBytes;
 use crate::base::ids::NodeId;
 use crate::base::limits::{CLOCK_LAST, FORGOTTEN_MAX, MEMBERS_MAX};
 use crate::control_plane::flushall::Flush;
 
 const FORMAT: u8 = 1;
+const FORMAT_WITH_SETTINGS: u8 = 2;
 const ANNOUNCED: u8 = 1;
 const ROLE: u8 = 2;
 const WEIGHT: u8 = 4;
@@ -89,18 +91,21 @@ pub struct UnverifiedMembership<'a> {
 impl Membership {
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(FORMAT);
+        out.push(if self.settings.is_empty() { FORMAT } else { FORMAT_WITH_SETTINGS });
         let nodes = u16::try_from(self.entries.len()).expect("a map has no more entries than there may be");
         out.extend_from_slice(&nodes.to_le_bytes());
         for (node, kept) in &self.entries {
             out.extend_from_slice(&node.raw().to_le_bytes());
             kept.entry.encode(out);
         }
+        self.encode_entry(NodeId::SETTINGS, out);
     }
 
     /// Appends the entry of one node, or its tombstone, as [`Entry::decode`] reads it; nothing where there is none.
     pub fn encode_entry(&self, node: NodeId, out: &mut Vec<u8>) {
-        if let Some(kept) = self.entries.get(&node) {
+        if node == NodeId::SETTINGS && !self.settings.is_empty() {
+            self.settings.encode(out);
+        } else if let Some(kept) = self.entries.get(&node) {
             let start = out.len();
             kept.entry.encode(out);
             debug_assert!(
@@ -168,7 +173,7 @@ impl Entry {
 }
 
 impl Stamp {
-    fn encode(self, out: &mut Vec<u8>) {
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.clock.raw().to_le_bytes());
         out.extend_from_slice(&self.author.raw().to_le_bytes());
     }
@@ -221,7 +226,7 @@ impl<'a> UnverifiedMembership<'a> {
     pub fn check(self) -> Result<Membership, MapError> {
         let mut reader = Reader { rest: CheckedBytes::new(self.bytes) };
         let format = reader.u8()?;
-        if format != FORMAT {
+        if format != FORMAT && format != FORMAT_WITH_SETTINGS {
             return Err(MapError::Format(format));
         }
         let nodes = reader.u16()?;
@@ -229,7 +234,8 @@ impl<'a> UnverifiedMembership<'a> {
         let mut last = None;
         for _ in 0..nodes {
             let number = reader.u64()?;
-            let node = NodeId::checked(number).ok_or(MapError::Node(number))?;
+            let node =
+                NodeId::checked(number).filter(|node| *node != NodeId::SETTINGS).ok_or(MapError::Node(number))?;
             if last.replace(node) >= Some(node) {
                 return Err(MapError::Order);
             }
@@ -237,6 +243,10 @@ impl<'a> UnverifiedMembership<'a> {
             if map.len() > MEMBERS_MAX || map.forgotten > FORGOTTEN_MAX {
                 return Err(MapError::TooManyMembers);
             }
+        }
+        if format == FORMAT_WITH_SETTINGS {
+            map.merge_settings(&Settings::decode(reader.rest.rest())?);
+            return Ok(map);
         }
         if reader.rest.rest().is_empty() { Ok(map) } else { Err(MapError::Trailing) }
     }

@@ -8,6 +8,7 @@
 use std::net::SocketAddr;
 
 use annulus_object::Clock;
+use annulus_object::keyspace::KEYSPACES_MAX;
 
 use super::{ControlNode, NodeEffect, NodeEffects};
 use crate::base::ids::NodeId;
@@ -15,7 +16,7 @@ use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
 use crate::control_plane::datagram::News;
 use crate::control_plane::flushall::{Flush, question};
-use crate::control_plane::membership::{Announced, Membership, Role, TooManyMembers, Weight, Zone};
+use crate::control_plane::membership::{Announced, Membership, Role, SettingChange, TooManyMembers, Weight, Zone};
 use crate::placement::Member;
 
 /// A membership change that an operator can request for a node.
@@ -136,6 +137,12 @@ pub enum Refusal {
          kept"
     )]
     FlushUnderWay(NodeId),
+    /// There is no keyspace to drop.
+    #[error("there is no such keyspace in that database: `annulus admin keyspaces` lists them")]
+    NoKeyspace,
+    /// The limit of keyspaces is reached.
+    #[error("there are too many keyspaces, at most {KEYSPACES_MAX}: drop one, or give several uses a common prefix")]
+    TooManyKeyspaces,
     /// The map is full.
     #[error("{0}")]
     Full(#[from] TooManyMembers),
@@ -149,6 +156,18 @@ impl ControlNode {
             self.gossip.on_operated(now_us);
         }
         effects.push(NodeEffect::Operated { node, result });
+    }
+
+    /// Applies an operator's change of a setting, and reports the result as that of a change of this node.
+    pub(super) fn configure(&mut self, now_us: u64, change: SettingChange, effects: &mut NodeEffects) {
+        let own = self.own;
+        let result = self.may_configure(change).and_then(|()| {
+            self.write(now_us, NodeId::SETTINGS, effects, |map, clock| Ok(map.configure(clock, own, change)))
+        });
+        if result.is_ok() {
+            self.gossip.on_operated(now_us);
+        }
+        effects.push(NodeEffect::Operated { node: own, result });
     }
 
     fn change(

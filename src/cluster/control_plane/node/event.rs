@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use super::MapChange;
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::control_plane::flushall::Flush;
-use crate::control_plane::membership::Announced;
+use crate::control_plane::membership::{Announced, SettingChange};
 use crate::control_plane::reachability::Outcome;
 use crate::placement::ring::Ring;
 use crate::rebalance::replica_states::Finding;
@@ -56,6 +56,8 @@ pub enum NodeEvent<'a> {
         /// The requested change.
         change: MapChange,
     },
+    /// An operator changes a setting; [`super::NodeEffect::Operated`] reports the result.
+    Configure(SettingChange),
     /// A node's host name was resolved; see [`super::NodeEffect::Resolve`].
     Resolved {
         /// The node.

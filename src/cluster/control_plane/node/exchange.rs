@@ -10,7 +10,7 @@ use crate::control_plane::control_message::{
 };
 use crate::control_plane::datagram::{Datagram, News};
 use crate::control_plane::failure_detector::{FailureDetector, Identity};
-use crate::control_plane::membership::{Entry, Membership, Role, Stamp};
+use crate::control_plane::membership::{Entry, Membership, Role, Settings, Stamp};
 
 impl ControlNode {
     /// Handles a message from a peer.
@@ -202,8 +202,11 @@ impl ControlNode {
         for (node, bytes) in entries.iter() {
             self.gossip.on_entry(node);
             let (before, said_at) = (self.placed(node), self.said_at(node));
-            let entry = Entry::decode(node, bytes).ok();
-            match entry.map(|entry| self.map.merge_one(node, &entry)) {
+            let merged = match node {
+                NodeId::SETTINGS => Settings::decode(bytes).map(|settings| Ok(self.map.merge_settings(&settings))),
+                _ => Entry::decode(node, bytes).map(|entry| self.map.merge_one(node, &entry)),
+            };
+            match merged.ok() {
                 Some(Ok(false)) => {}
                 Some(Ok(true)) => {
                     if node == self.own && self.said_at(node) != said_at {
@@ -261,5 +264,5 @@ fn hears_all(map: &Membership, detector: &FailureDetector) -> bool {
 
 /// The version and digest of every entry, ascending by node.
 fn stamps(map: &Membership) -> impl Iterator<Item = News> {
-    map.stamps().map(|(node, stamp)| News { node, stamp })
+    map.gossiped_stamps().map(|(node, stamp)| News { node, stamp })
 }

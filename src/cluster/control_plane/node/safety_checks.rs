@@ -11,7 +11,7 @@
 
 use super::{ControlNode, MapChange, Refusal};
 use crate::base::ids::NodeId;
-use crate::control_plane::membership::{Entry, Role};
+use crate::control_plane::membership::{Entry, Role, SETTINGS_SINCE_VERSION, SettingChange};
 use crate::rebalance::replica_states::SAYS_SINCE_VERSION;
 
 /// How far a change has spread. A member that does not know of it would allow a conflicting one.
@@ -65,6 +65,20 @@ impl ControlNode {
         }
         let is_silent = node != self.own && !self.reachability.is_heard(node);
         if is_silent { self.may_change_silent(node, change, copies) } else { Ok(()) }
+    }
+
+    /// Whether an operator may change a setting now.
+    pub(super) fn may_configure(&self, change: SettingChange) -> Result<(), Refusal> {
+        if let Some(old) = self.member_older_than(SETTINGS_SINCE_VERSION.into()) {
+            return Err(Refusal::Upgrading(old));
+        }
+        self.map.settings().allow(change)
+    }
+
+    /// The members that are not known to have this node's latest write to the map.
+    pub fn unaware_members(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.map.iter().filter(|(_, entry)| entry.role() != Role::Removed).map(|(node, _)| node);
+        members.filter(|node| *node != self.own && !self.heard_by.contains(node))
     }
 
     /// A member whose protocol version is below `version`.

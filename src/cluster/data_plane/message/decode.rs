@@ -123,7 +123,15 @@ impl<'a> Parts<'a> {
                     return Err(MessageError::Field);
                 }
                 let (key, object) = (self.key()?, self.object()?);
-                Ok(Message::Write { target, hash, remaining_us, key, object, is_claimed })
+                Ok(Message::Write {
+                    target,
+                    hash,
+                    remaining_us,
+                    key,
+                    object,
+                    is_claimed,
+                    is_early: self.flag(flag::IS_EARLY),
+                })
             }
             kind::REPAIR => {
                 let hash = self.reader.u128()?;

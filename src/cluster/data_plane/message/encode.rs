@@ -3,7 +3,7 @@
 //! Bodies, between header and key:
 //!
 //! ```text
-//! write           hash u128 │ target u64, 0 = the receiver │ remaining u64      rest: object; flags: accept
+//! write           hash u128 │ target u64, 0 = the receiver │ remaining u64      rest: object; flags: accept, early
 //! repair          hash u128                                                     rest: object
 //! version read, object read   hash u128                                         no rest
 //! write reply     newest dot 16, if it flags a conflict; flags: durable; detail: 0, or a refusal from 1 on
@@ -67,7 +67,9 @@ impl Message<'_> {
     /// Kind, flags, detail.
     fn head(&self) -> (u8, u8, u8) {
         match self {
-            Message::Write { is_claimed, .. } => (kind::WRITE, if_set(*is_claimed, flag::IS_ACCEPT), 0),
+            Message::Write { is_claimed, is_early, .. } => {
+                (kind::WRITE, if_set(*is_claimed, flag::IS_ACCEPT) | if_set(*is_early, flag::IS_EARLY), 0)
+            }
             Message::Repair { .. } => (kind::REPAIR, 0, 0),
             Message::WriteReply(WriteOutcome::Stored { is_durable }) => {
                 (kind::WRITE_REPLY, if_set(*is_durable, flag::IS_DURABLE), 0)

@@ -45,7 +45,15 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     let quorum = Quorum { n: 3, r: 2, w: 1, pr: 4, pw: 5, dw: 6 };
     let (key, hash): (&[u8], u128) = (b"key", 1 << 100 | 77);
     for target in [None, Some(NodeId::new(3))] {
-        visit(Message::Write { target, hash, remaining_us: 12, key, object, is_claimed: target.is_none() });
+        visit(Message::Write {
+            target,
+            hash,
+            remaining_us: 12,
+            key,
+            object,
+            is_claimed: target.is_none(),
+            is_early: target.is_some(),
+        });
     }
     visit(Message::Repair { hash, key: b"", object });
     for is_durable in [false, true] {

@@ -1,4 +1,4 @@
-//! Mutation tests of the membership map (`src/cluster/base/mutation.rs`, `Mutation::MAP`): each scenario passes without
+//! Mutation tests of the membership map (`src/object/mutation.rs`, `Mutation::MAP`): each scenario passes without
 //! its deliberate bug and fails with it. Run with `--features mutations`.
 
 use super::stories::{self, Story};
@@ -14,6 +14,7 @@ pub const STORIES: &[(&str, Story)] = &[
     ("forgotten", stories::what_was_forgotten_does_not_come_back_with_who_was_away),
     ("own entry", stories::the_map_says_of_a_node_what_it_says_itself),
     ("used incarnation", stories::a_used_incarnation_is_not_used_again),
+    ("policies", stories::the_later_policy_of_a_keyspace_replaces_the_earlier_whole),
     ("together", stories::members_are_changed_together),
     ("dead one of three", stories::a_dead_one_of_three_may_leave),
 ];
@@ -36,6 +37,7 @@ mod found {
             Mutation::ForgottenComesBack => "forgotten",
             Mutation::AnnouncedOnce => "own entry",
             Mutation::LostIncarnationUsed => "used incarnation",
+            Mutation::PolicyMergedByField => "policies",
             other => panic!("{other:?} is no bug of the map"),
         }
     }

@@ -1,12 +1,13 @@
 //! Scenarios of the membership map whose results fit in one line. A deliberate bug breaks each: see `bugs`.
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::{Announced, Membership, Role, Weight, Zone};
+use annulus_cluster::control_plane::membership::{Announced, Membership, Role, SettingChange, Weight, Zone};
 use annulus_cluster::control_plane::node::{ControlNode, Heard, MapChange, NodeEffects, NodeEvent, Refusal};
 use annulus_cluster::data_plane::event::Now;
 use annulus_cluster::placement::ring::Ring;
 use annulus_cluster::rebalance::replica_states::{Clocks, ReplicaStates};
-use annulus_object::{Clock, HybridClock};
+use annulus_object::keyspace::{Keyspace, KeyspaceName, Policy, Replicas};
+use annulus_object::{Clock, Database, HybridClock};
 
 use super::world::{World, setup};
 
@@ -310,4 +311,27 @@ fn an_operator_soon_hears_that_others_know_of_a_change_at_a_node_that_has_missed
     world.run_s(3);
     assert_ne!(world.control(node(1)).heard(), Heard::ByNobody);
     assert!(world.agrees());
+}
+
+/// Operators change keyspaces on both sides of a network partition: the same one, and one other each.
+pub fn the_later_policy_of_a_keyspace_replaces_the_earlier_whole() -> bool {
+    let mut world = cluster(4);
+    for (left, right) in [(1, 3), (1, 4), (2, 3), (2, 4)] {
+        world.cut(node(left), node(right));
+        world.cut(node(right), node(left));
+    }
+    world.run_s(20);
+    let mut set = |at: u64, prefix: &[u8], policy: Policy| {
+        let name = KeyspaceName::new(Database::ZERO, prefix).unwrap();
+        world.event(node(at), NodeEvent::Configure(SettingChange::Keyspace(name, Some(policy))));
+        world.run_s(1);
+        Keyspace { name, policy }
+    };
+    let left = set(1, b"a:", Policy::DEFAULT);
+    set(1, b"b:", Policy { r: Some(Replicas::Count(1)), ..Policy::DEFAULT });
+    let later = set(3, b"b:", Policy { w: Some(Replicas::Count(1)), ..Policy::DEFAULT });
+    let right = set(4, b"c:", Policy::DEFAULT);
+    world.mend();
+    world.run_s(60);
+    world.agrees() && world.map(2).settings().keyspaces().list() == [left, later, right]
 }

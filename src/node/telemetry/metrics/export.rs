@@ -14,6 +14,7 @@ use prometheus_client::registry::Registry;
 
 use super::histogram::bucket_upper_us;
 use super::{Family, Kind, METRICS, NodeMetrics};
+use crate::node::telemetry::keyspaces::KEYSPACE_METRICS;
 
 /// Content type of [`render`]'s text.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -43,11 +44,26 @@ impl Collector for Exporter {
         encode_cores(&mut encoder, "last_turn_ms", help, Kind::Gauge, &silence)?;
         self.encode_busy(&mut encoder)?;
         self.encode_requests(&mut encoder)?;
-        self.encode_commands(&mut encoder)
+        self.encode_commands(&mut encoder)?;
+        self.encode_keyspaces(&mut encoder)
     }
 }
 
 impl Exporter {
+    fn encode_keyspaces(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let totals = self.metrics.keyspaces.read();
+        for row in KEYSPACE_METRICS.iter().filter(|_| !totals.is_empty()) {
+            let mut metric = encoder.encode_descriptor(row.name, row.help, None, MetricType::Counter)?;
+            for (name, usage) in &totals {
+                // The encoder does not escape label values.
+                let prefix = name.prefix().escape_ascii().to_string().replace('\\', "\\\\").replace('"', "\\\"");
+                let labels = [("keyspace", prefix), ("db", name.database().number().to_string())];
+                ConstCounter::new((row.value)(usage)).encode(metric.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    }
+
     fn encode_busy(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let help = "CPU time of the core's thread, background work included; its rate is the core's utilisation";
         let mut metric = encoder.encode_descriptor("core_busy_seconds", help, None, MetricType::Counter)?;

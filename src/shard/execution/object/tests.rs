@@ -17,7 +17,15 @@ fn run(text: &str, object: Option<&[u8]>) -> String {
     let args: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
     let row = table::resolve(args[0], args.get(1).copied()).expect(text);
     let (hits, misses, mut out) = (&mut 0, &mut 0, Vec::new());
-    let scope = Scope { key_name: Some(b"k"), now_ms: NOW, value_bytes_max: 1 << 20, hits, misses, scripts: None };
+    let scope = Scope {
+        key_name: Some(b"k"),
+        now_ms: NOW,
+        default_expiry_ms: 0,
+        value_bytes_max: 1 << 20,
+        hits,
+        misses,
+        scripts: None,
+    };
     let read = object.map(|object| ReadObject::new(object, NOW));
     let (mut loaded, mut unloaded) = (read, Unloaded);
     let mut draft = Draft::new(loaded.as_mut().map_or(&mut unloaded, |object| object as &mut dyn Source), &[], NOW);

@@ -8,6 +8,8 @@
 //! These are not environment faults, which are injected from outside. Each is a mistake that an earlier draft made, or
 //! that a refactoring might introduce.
 //!
+//! The list is in this crate because both the protocol and the storage engine have such places.
+//!
 //! Invariant: a mutation is enabled only by a test, on its own thread, and only until that test ends.
 
 macro_rules! mutations {
@@ -335,6 +337,36 @@ mutations! {
     TimeoutIgnoresRoundTrip = "timeout-ignores-round-trip",
     /// A demoted acceptor refuses to propose even when the quorum needs it.
     DemotedAlwaysYields = "demoted-always-yields",
+    /// A replica acknowledges a write before its commit although the client has asked for DW.
+    EarlyAckIsDurable = "early-ack-is-durable",
+    /// An acceptor acknowledges a Paxos write before its commit.
+    AcceptAckedEarly = "accept-acked-early",
+    /// Last-writer-wins hides the loser from readers, but replicas keep it.
+    LoserOnlyHidden = "loser-only-hidden",
+    /// A sibling with a newer value discards one with a higher dot.
+    LowerDotWins = "lower-dot-wins",
+    /// A sibling discards one whose purge time is later than its own.
+    WinnerEndsEarlier = "winner-ends-earlier",
+    /// A replica does not record a discarded sibling in the key's context.
+    DiscardNotWritten = "discard-not-written",
+    /// Under last-writer-wins, a DEL that finds no value writes no tombstone.
+    AbsentDeleteSkipped = "absent-delete-skipped",
+    /// Under last-writer-wins, a version gets a purge time.
+    LwwTombstoneEnds = "lww-tombstone-ends",
+    /// Anti-entropy does not exchange eviction horizons.
+    HorizonNotShared = "horizon-not-shared",
+    /// A version that arrives at or below the eviction horizon is stored.
+    BelowHorizonKept = "below-horizon-kept",
+    /// A new dot need not be above the eviction horizon.
+    StampBelowHorizon = "stamp-below-horizon",
+    /// A store that does not evict adopts a peer's eviction horizon.
+    DiskTakesHorizon = "disk-takes-horizon",
+    /// The replication factor changes by more than one in a step.
+    CopiesJump = "copies-jump",
+    /// A key that is written while the ordered index is built does not enter it.
+    BuildMissesWrite = "build-misses-write",
+    /// Keys that arrive in a partition transfer do not enter the ordered index.
+    BatchNotIndexed = "batch-not-indexed",
 
     narrow:
     /// A node with a new disk learns its own role before any other member, and takes its empty replicas for complete.
@@ -407,6 +439,8 @@ mutations! {
     AnnouncedOnce = "announced-once",
     /// A node whose disk was rolled back reuses an incarnation (S1).
     LostIncarnationUsed = "lost-incarnation-used",
+    /// Two policies of a keyspace are merged field by field, so two operators' R and W mix.
+    PolicyMergedByField = "policy-merged-by-field",
 }
 
 /// Whether this build has the deliberate bugs.

@@ -1,0 +1,257 @@
+//! The cluster's settings: the part of the map that belongs to no node. Gossip spreads it as one entry under a reserved
+//! id, so forgetting a node never removes a setting.
+//!
+//! Each keyspace is one last-writer-wins register, which is replaced whole: otherwise two operators' R and W could mix.
+//! A drop leaves a tombstone. Beyond [`REGISTERS_MAX`] registers the oldest tombstone is purged.
+//!
+//! ```text
+//! bytes  little endian
+//!     2  registers
+//!        of each, keyspaces ascending by database and prefix:
+//!     1    kind: 1 a keyspace, 2 a dropped keyspace
+//!    16    clock, author
+//!    2+    database (1), length of the prefix (1), prefix
+//!    18    of a keyspace: R, W, PR, PW, DW (1 each: a count, 253 majority, 254 all, 255 unset);
+//!          when-cut-off (1: 0 unset, 1 refuse, 2 serve), early acknowledgement (1), conflicts (1: 0 siblings, 1 lww),
+//!          index (1: 0 auto, 1 hash, 2 ordered), zero (1), time to live in milliseconds (8)
+//! ```
+//!
+//! Invariant: merging is commutative, associative and idempotent as long as no register is purged.
+
+use std::collections::BTreeMap;
+
+use annulus_object::keyspace::{
+    Conflicts, Index, KEYSPACES_MAX, Keyspace, KeyspaceName, Keyspaces, PREFIX_BYTES_MAX, Policy, Replicas,
+};
+use annulus_object::{Clock, Database};
+
+use super::{MapError, Register, Stamp};
+use crate::base::checked_bytes::CheckedBytes;
+use crate::base::ids::NodeId;
+use crate::base::limits::{CLOCK_LAST, COPIES_MAX};
+use crate::base::mutation::{Mutation, mutated};
+use crate::control_plane::node::Refusal;
+
+/// The first protocol version that has settings. A cluster with any setting refuses older nodes.
+pub const SETTINGS_SINCE_VERSION: u16 = 7;
+/// The most keyspaces and tombstones together.
+const REGISTERS_MAX: usize = 4 * KEYSPACES_MAX;
+const POLICY_BYTES: usize = 18;
+/// An upper bound of the encoding.
+pub(crate) const SETTINGS_BYTES_MAX: usize = 256 + REGISTERS_MAX * (19 + PREFIX_BYTES_MAX + POLICY_BYTES);
+
+const KEYSPACE: u8 = 1;
+const DROPPED_KEYSPACE: u8 = 2;
+const MAJORITY: u8 = 253;
+const ALL: u8 = 254;
+const UNSET: u8 = 255;
+/// The values of a policy's fields, indexed by their encoding.
+const SERVES_CUT_OFF: [Option<bool>; 3] = [None, Some(false), Some(true)];
+const CONFLICTS: [Conflicts; 2] = [Conflicts::Siblings, Conflicts::Lww];
+const INDEXES: [Index; 3] = [Index::Auto, Index::Hash, Index::Ordered];
+
+/// An operator's change of a setting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SettingChange {
+    /// Gives a keyspace a policy, or drops the keyspace.
+    Keyspace(KeyspaceName, Option<Policy>),
+}
+
+/// The settings. The default has none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// A tombstone has no policy.
+    keyspaces: BTreeMap<KeyspaceName, Register<Option<Policy>>>,
+}
+
+impl Settings {
+    /// Whether no setting was ever made.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.keyspaces.is_empty()
+    }
+
+    /// Builds the lookup table of the keyspaces.
+    #[must_use]
+    pub fn keyspaces(&self) -> Keyspaces {
+        Keyspaces::new(self.live())
+    }
+
+    fn live(&self) -> impl Iterator<Item = Keyspace> {
+        self.keyspaces.iter().filter_map(|(name, register)| Some(Keyspace { name: *name, policy: register.value? }))
+    }
+
+    /// Whether these settings allow a change.
+    pub fn allow(&self, change: SettingChange) -> Result<(), Refusal> {
+        let SettingChange::Keyspace(name, policy) = change;
+        match (self.live().any(|keyspace| keyspace.name == name), policy) {
+            (false, None) => Err(Refusal::NoKeyspace),
+            (false, Some(_)) if self.live().count() >= KEYSPACES_MAX => Err(Refusal::TooManyKeyspaces),
+            _ => Ok(()),
+        }
+    }
+
+    /// The settings that hold one change.
+    pub(super) fn of(change: SettingChange, stamp: Stamp) -> Self {
+        let SettingChange::Keyspace(name, value) = change;
+        Self { keyspaces: BTreeMap::from([(name, Register { stamp, value })]) }
+    }
+
+    /// The largest clock of the registers.
+    pub(super) fn clock(&self) -> Clock {
+        self.keyspaces.values().map(|register| register.stamp.clock).fold(Clock::ZERO, Clock::max)
+    }
+
+    /// Merges every register that is newer in `other`.
+    pub(super) fn merge(&mut self, other: &Self) {
+        for (name, theirs) in &other.keyspaces {
+            let ours = self.keyspaces.entry(*name).or_insert_with(|| theirs.clone());
+            let older = theirs.min(ours).value;
+            *ours = theirs.max(ours).clone();
+            if let (Some(newer), Some(older), true) = (&mut ours.value, older, mutated(Mutation::PolicyMergedByField)) {
+                (newer.r, newer.w) = (newer.r.or(older.r), newer.w.or(older.w));
+            }
+        }
+        while self.keyspaces.len() > REGISTERS_MAX {
+            let oldest = self.keyspaces.iter().min_by_key(|(_, register)| (register.value.is_some(), register.stamp));
+            let oldest = *oldest.expect("there are too many").0;
+            self.keyspaces.remove(&oldest);
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&u16::try_from(self.keyspaces.len()).expect("registers are bounded").to_le_bytes());
+        for (name, Register { stamp, value }) in &self.keyspaces {
+            out.push(if value.is_some() { KEYSPACE } else { DROPPED_KEYSPACE });
+            stamp.encode(out);
+            let length = u8::try_from(name.prefix().len()).expect("a prefix is short");
+            out.extend_from_slice(&[name.database().number(), length]);
+            out.extend_from_slice(name.prefix());
+            value.iter().for_each(|policy| encode_policy(policy, out));
+        }
+    }
+
+    /// Validates and decodes settings that fill untrusted bytes.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, MapError> {
+        let mut bytes = CheckedBytes::new(bytes);
+        Self::read(&mut bytes).filter(|_| bytes.rest().is_empty()).ok_or(MapError::Value(NodeId::SETTINGS))
+    }
+
+    fn read(bytes: &mut CheckedBytes<'_>) -> Option<Self> {
+        let mut settings = Self::default();
+        for _ in 0..bytes.u16().filter(|count| (1..=REGISTERS_MAX).contains(&usize::from(*count)))? {
+            let kind = bytes.u8()?;
+            let clock = Clock::from_raw(bytes.u64()?).filter(|clock| *clock <= CLOCK_LAST)?;
+            let stamp = Stamp { clock, author: NodeId::checked(bytes.u64()?)? };
+            let (database, length) = (Database::new(bytes.u8()?)?, bytes.u8()?);
+            let name = KeyspaceName::new(database, bytes.take(length.into())?)?;
+            let value = match kind {
+                KEYSPACE => Some(read_policy(bytes)?),
+                DROPPED_KEYSPACE => None,
+                _ => return None,
+            };
+            if settings.keyspaces.last_key_value().is_some_and(|(last, _)| *last >= name) {
+                return None;
+            }
+            settings.keyspaces.insert(name, Register { stamp, value });
+        }
+        Some(settings)
+    }
+}
+
+fn encode_policy(policy: &Policy, out: &mut Vec<u8>) {
+    fn number<T: PartialEq>(all: &[T], one: T) -> u8 {
+        all.iter().position(|other| *other == one).expect("all are numbered") as u8
+    }
+    let Policy { r, w, pr, pw, dw, serves_cut_off, acks_early, conflicts, index, ttl_ms } = *policy;
+    out.extend([r, w, pr, pw, dw].map(|replicas| match replicas {
+        Some(Replicas::Count(count)) => count,
+        Some(Replicas::Majority) => MAJORITY,
+        Some(Replicas::All) => ALL,
+        None => UNSET,
+    }));
+    out.extend([number(&SERVES_CUT_OFF, serves_cut_off), acks_early.into(), number(&CONFLICTS, conflicts)]);
+    out.extend([number(&INDEXES, index), 0]);
+    out.extend_from_slice(&ttl_ms.to_le_bytes());
+}
+
+fn read_policy(bytes: &mut CheckedBytes<'_>) -> Option<Policy> {
+    let replicas = |byte: u8, least: u8| match byte {
+        UNSET => Some(None),
+        ALL => Some(Some(Replicas::All)),
+        MAJORITY => Some(Some(Replicas::Majority)),
+        count => (count >= least && usize::from(count) <= COPIES_MAX).then_some(Some(Replicas::Count(count))),
+    };
+    let &[r, w, pr, pw, dw, serves_cut_off, acks_early @ 0..=1, conflicts, index, 0] = bytes.take(10)? else {
+        return None;
+    };
+    Some(Policy {
+        r: replicas(r, 1)?,
+        w: replicas(w, 1)?,
+        pr: replicas(pr, 0)?,
+        pw: replicas(pw, 0)?,
+        dw: replicas(dw, 0)?,
+        serves_cut_off: *SERVES_CUT_OFF.get(usize::from(serves_cut_off))?,
+        acks_early: acks_early == 1,
+        conflicts: *CONFLICTS.get(usize::from(conflicts))?,
+        index: *INDEXES.get(usize::from(index))?,
+        ttl_ms: bytes.u64()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control_plane::membership::{Membership, UnverifiedMembership};
+
+    fn change(prefix: &str, policy: Option<Policy>) -> SettingChange {
+        SettingChange::Keyspace(KeyspaceName::new(Database::ZERO, prefix.as_bytes()).unwrap(), policy)
+    }
+
+    fn write(map: &mut Membership, change: SettingChange) {
+        assert!(map.configure(map.epoch().next(), NodeId::new(1), change));
+    }
+
+    #[test]
+    fn settings_survive_encoding_and_damaged_bytes_never_decode_to_the_same_map() {
+        let policy = Policy {
+            r: Some(Replicas::Count(1)),
+            w: Some(Replicas::All),
+            pw: Some(Replicas::Majority),
+            serves_cut_off: Some(true),
+            acks_early: true,
+            conflicts: Conflicts::Lww,
+            index: Index::Ordered,
+            ttl_ms: 1 << 40,
+            ..Policy::DEFAULT
+        };
+        let (mut map, mut bytes) = (Membership::default(), Vec::new());
+        write(&mut map, change("b:", Some(policy)));
+        write(&mut map, change("", Some(Policy::DEFAULT)));
+        write(&mut map, change("a:", None));
+        map.encode(&mut bytes);
+        assert_eq!(UnverifiedMembership::new(&bytes).check(), Ok(map.clone()));
+        assert_eq!((map.len(), map.stamps().count()), (0, 0), "the settings are no member");
+        for at in 0..bytes.len() {
+            assert!(UnverifiedMembership::new(&bytes[..at]).check().is_err());
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 0x11;
+            assert_ne!(UnverifiedMembership::new(&damaged).check(), Ok(map.clone()), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn keyspaces_and_tombstones_are_bounded() {
+        let mut map = Membership::default();
+        let long = |number: usize| format!("{number:064}");
+        (0..KEYSPACES_MAX).for_each(|number| write(&mut map, change(&long(number), Some(Policy::DEFAULT))));
+        assert_eq!(map.settings().allow(change("more", Some(Policy::DEFAULT))), Err(Refusal::TooManyKeyspaces));
+        assert_eq!(map.settings().allow(change(&long(0), Some(Policy::DEFAULT))), Ok(()));
+        assert_eq!(map.settings().allow(change("more", None)), Err(Refusal::NoKeyspace));
+        (100..100 + REGISTERS_MAX).for_each(|number| write(&mut map, change(&long(number), None)));
+        assert_eq!(map.settings().keyspaces().list().len(), KEYSPACES_MAX, "tombstones are purged first");
+        let mut bytes = Vec::new();
+        map.settings().encode(&mut bytes);
+        assert!(bytes.len() <= SETTINGS_BYTES_MAX && Settings::decode(&bytes).is_ok());
+    }
+}

@@ -1,0 +1,157 @@
+//! DYN.ADMIN KEYSPACE and KEYSPACES, and DYN.KEYSPACE: changing and showing keyspaces.
+//!
+//! Invariant: a prefix is escaped in every reply, so that no program prints a user's control characters.
+
+mod advice;
+mod parse;
+
+use std::time::Duration;
+
+use annulus_cluster::control_plane::membership::{SettingChange, Settings};
+use annulus_cluster::data_plane::event::Quorum;
+use annulus_cluster::placement::route::Routes;
+use annulus_net::resp::{Protocol, writer};
+use annulus_object::keyspace::{KeyspaceName, Policy};
+
+use super::Fields;
+use super::changes::name_of;
+use crate::commands::Args;
+use crate::commands::consistency::Consistency;
+use crate::commands::session::{Answer, SessionCommand};
+use crate::config::{Config, Durability, WhenCutOff, format_duration};
+use crate::node::Node;
+use crate::node::shared::admin_request::{AdminMode, AdminRequest, Configured};
+use crate::node::view::cluster_view::ClusterView;
+use parse::{CONFLICTS, INDEXES, PRESETS, PolicyLimits, WHEN_CUT_OFF};
+
+/// The members that a warning names.
+const NAMED_MAX: usize = 10;
+
+/// A policy with the node's settings filled in, while all members are reachable.
+struct EffectivePolicy {
+    policy: Policy,
+    quorum: Quorum,
+    serves_cut_off: bool,
+    durability: Durability,
+}
+
+impl EffectivePolicy {
+    fn new(policy: &Policy, config: &Config, view: &ClusterView) -> Self {
+        let is_early = policy.acks_early && config.durability == Durability::Sync;
+        Self {
+            policy: *policy,
+            quorum: Consistency::default().quorum_under(policy, &config.quorums, view.copies, None),
+            serves_cut_off: policy.serves_cut_off.unwrap_or(config.when_cut_off == WhenCutOff::Serve),
+            durability: if is_early { Durability::Interval } else { config.durability },
+        }
+    }
+
+    fn add_to(&self, fields: Fields) -> Fields {
+        fn name<T: PartialEq>(names: &[(&'static str, T)], value: T) -> Option<&'static str> {
+            names.iter().find(|(_, named)| *named == value).map(|(name, _)| *name)
+        }
+        let Policy { r, w, serves_cut_off, conflicts, index, ttl_ms, .. } = self.policy;
+        let preset = name(&PRESETS, Policy { r, w, serves_cut_off, conflicts, ..Policy::DEFAULT });
+        let Quorum { n, r, w, pr, pw, dw } = self.quorum;
+        let counts = [("n", n), ("r", r), ("w", w), ("pr", pr), ("pw", pw), ("dw", dw)];
+        counts
+            .into_iter()
+            .fold(fields.optional("preset", preset), |fields, (name, nodes)| fields.number(name, nodes.into()))
+            .optional("when_cut_off", name(&WHEN_CUT_OFF, self.serves_cut_off))
+            .optional("conflicts", name(&CONFLICTS, conflicts))
+            .text("durability", self.durability.name())
+            .optional("ttl", (ttl_ms > 0).then(|| format_ttl(ttl_ms)))
+            .optional("index", name(&INDEXES, index))
+    }
+}
+
+/// A time to live in its largest whole unit.
+fn format_ttl(ms: u64) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min")];
+    match units.into_iter().find(|(unit_ms, _)| ms.is_multiple_of(*unit_ms)) {
+        Some((unit_ms, unit)) => format!("{}{unit}", ms / unit_ms),
+        None => format_duration(Duration::from_millis(ms)),
+    }
+}
+
+fn name_fields(protocol: Protocol, name: &KeyspaceName) -> Fields {
+    Fields::new(protocol).text("prefix", name.prefix().escape_ascii()).number("db", name.database().number().into())
+}
+
+/// KEYSPACE SET and KEYSPACE DROP. [`write_changed`] writes the reply.
+pub(super) fn change(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
+    let limits = PolicyLimits { copies: context.node.view.get().wanted, durability: context.node.config.durability };
+    match parse::change(&args[2..], limits) {
+        Ok(change) => Answer::Operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Configure(change) }),
+        Err(text) => context.refuse(&text),
+    }
+}
+
+/// The reply to a change: the policy that the prefix has now, and warnings.
+pub(crate) fn write_changed(node: &Node, protocol: Protocol, configured: &Configured, out: &mut Vec<u8>) {
+    let (SettingChange::Keyspace(name, _), view) = (configured.change, node.view.get());
+    let effective = |settings: &Settings| {
+        let table = settings.keyspaces();
+        EffectivePolicy::new(table.policy_at(table.find_in(name.database(), name.prefix())), &node.config, &view)
+    };
+    let (before, after) = (effective(&configured.before), effective(&configured.after));
+    let mut warnings = advice::weakened(&before, &after);
+    if !configured.unaware.is_empty() {
+        let names: Vec<String> = configured.unaware.iter().take(NAMED_MAX).map(|node| name_of(&view, *node)).collect();
+        let more = if configured.unaware.len() > NAMED_MAX { " and others" } else { "" };
+        warnings.push(format!(
+            "not confirmed yet by {}{more}, where the old policy applies until the change arrives",
+            names.join(", ")
+        ));
+    }
+    let list = |out: &mut Vec<u8>| {
+        writer::array_header(out, warnings.len());
+        warnings.iter().for_each(|text| writer::bulk(out, text.as_bytes()));
+    };
+    after.add_to(name_fields(protocol, &name)).field("warnings", list).write(out);
+}
+
+/// KEYSPACES.
+pub(super) fn write_list(context: &mut SessionCommand<'_>) {
+    let (node, protocol, out) = (context.node, context.client.protocol, &mut *context.out);
+    let (view, totals) = (node.view.get(), node.metrics.keyspaces.read());
+    let rows = view.routes.keyspaces().list().iter().map(|keyspace| {
+        let usage = totals.get(&keyspace.name).copied().unwrap_or_default();
+        (keyspace.name, EffectivePolicy::new(&keyspace.policy, &node.config, &view), usage)
+    });
+    let rows: Vec<_> = rows.collect();
+    writer::map_header(out, protocol, 3);
+    writer::bulk(out, b"policies");
+    writer::array_header(out, rows.len());
+    rows.iter().for_each(|(name, effective, _)| effective.add_to(name_fields(protocol, name)).write(out));
+    writer::bulk(out, b"use_on_this_node");
+    writer::array_header(out, rows.len());
+    for (name, _, usage) in &rows {
+        name_fields(protocol, name)
+            .number("reads", usage.reads)
+            .number("writes", usage.writes)
+            .number("written_bytes", usage.written_bytes)
+            .number("scans", usage.scans)
+            .number("siblings", usage.siblings)
+            .number("discarded", usage.discarded)
+            .write(out);
+    }
+    let advice = rows.iter().flat_map(|(name, effective, usage)| {
+        advice::of_usage(effective, usage).into_iter().map(move |text| format!("{name}: {text}"))
+    });
+    let advice: Vec<String> = advice.collect();
+    writer::bulk(out, b"advice");
+    writer::array_header(out, advice.len());
+    advice.iter().for_each(|text| writer::bulk(out, text.as_bytes()));
+}
+
+/// DYN.KEYSPACE. The prefix is null for a key outside all keyspaces.
+pub(crate) fn of_key(context: &mut SessionCommand<'_>, key: &[u8]) {
+    let (view, database) = (context.node.view.get(), context.client.database);
+    let table = view.routes.keyspaces();
+    let index = table.find_in(database, key);
+    let fields = Fields::new(context.client.protocol)
+        .optional("prefix", index.map(|index| table.list()[index].name.prefix().escape_ascii()))
+        .number("db", database.number().into());
+    EffectivePolicy::new(table.policy_at(index), &context.node.config, &view).add_to(fields).write(context.out);
+}

@@ -1,0 +1,48 @@
+//! The settings of a node without a cluster. It has no control plane, but stores them in the same file, so they stay in
+//! force when the node founds a cluster.
+//!
+//! Invariant: a change is stored before a core sees it.
+
+use std::sync::{Arc, Mutex};
+
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Membership, SettingChange, Settings};
+use annulus_cluster::control_plane::route_table::RouteTable;
+
+use crate::node::Node;
+use crate::node::files::members_file;
+use crate::node::shared::admin_request::{Configured, Fulfilled, NotDone};
+use crate::node::view::cluster_view::ClusterView;
+
+/// Lets one change at a time read and replace the file.
+#[derive(Debug, Default)]
+pub(crate) struct SettingsLock(Mutex<()>);
+
+impl Node {
+    /// Publishes a view with these settings. The node has no control plane (asserted).
+    pub fn publish_settings(&self, settings: &Settings) {
+        assert!(self.control.is_none(), "only one thread numbers the views");
+        let view = self.view.get();
+        let routes = Arc::new(RouteTable::clone(&view.routes).with_keyspaces(Arc::new(settings.keyspaces())));
+        self.view.publish(ClusterView { number: view.number + 1, routes, ..ClusterView::clone(&view) });
+        self.inboxes.iter().filter_map(|sender| sender.get()).for_each(|sender| sender.ring());
+    }
+
+    /// Stores a change, and publishes it. Blocks on the disk.
+    pub(crate) fn configure_standalone(&self, change: SettingChange) -> Result<Fulfilled, NotDone> {
+        let _one_at_a_time = self.settings_lock.0.lock().expect("a panic ends the process");
+        let failed = |error: &dyn std::error::Error| {
+            tracing::error!(%error, "the settings cannot be stored");
+            NotDone::NotStored
+        };
+        let directory = &self.config.data;
+        let mut map: Membership = members_file::read(directory).map_err(|error| failed(&error))?.unwrap_or_default();
+        map.settings().allow(change)?;
+        let before = map.settings().clone();
+        map.configure(map.epoch().next(), NodeId::new(self.node_id), change);
+        members_file::write(directory, &map).map_err(|error| failed(&error))?;
+        self.publish_settings(map.settings());
+        let after = map.settings().clone();
+        Ok(Fulfilled::Configured(Box::new(Configured { change, before, after, unaware: Vec::new() })))
+    }
+}

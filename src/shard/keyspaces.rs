@@ -1,0 +1,46 @@
+//! A core's part in keyspaces: it passes each new table to its store, and publishes the use of each keyspace.
+
+use std::sync::Arc;
+
+use annulus_engine::Disk;
+use annulus_object::keyspace::Keyspaces;
+
+use super::Shard;
+use super::core::Surroundings;
+use crate::node::telemetry::keyspaces::KeyspaceUsage;
+
+impl<D: Disk> Shard<D> {
+    /// Follows the keyspaces of a new view.
+    pub(super) fn follow_keyspaces(&mut self, before: &Surroundings) {
+        if !Arc::ptr_eq(&before.keyspaces, &self.core.cluster.keyspaces) {
+            self.publish_keyspace_usage(&before.keyspaces);
+            self.adopt_keyspaces();
+        }
+        let cluster = &self.core.cluster;
+        let any_serves =
+            || cluster.keyspaces.list().iter().any(|keyspace| keyspace.policy.serves_cut_off == Some(true));
+        if cluster.reachable < before.reachable && any_serves() {
+            // Writes in flight are guaranteed only on as many replicas as are reachable now.
+            let reachable = u8::try_from(cluster.reachable).unwrap_or(u8::MAX);
+            self.clients.promise_at_most(reachable, reachable);
+        }
+    }
+
+    /// Begins to use the keyspaces of the current view.
+    pub(super) fn adopt_keyspaces(&mut self) {
+        let table = Arc::clone(&self.core.cluster.keyspaces);
+        self.core.keyspace_usage = vec![KeyspaceUsage::default(); table.list().len()];
+        // The newest view decides, because the cores adopt views at different times.
+        self.core.node.metrics.keyspaces.follow(self.core.node.view.get().routes.shared_keyspaces());
+        self.engine().set_keyspaces(table);
+    }
+
+    /// Adds this core's counts, which are indexed by `table`, to the node's totals.
+    pub(super) fn publish_keyspace_usage(&mut self, table: &Keyspaces) {
+        let conflicts = self.engine().take_conflict_counts();
+        for (usage, conflicts) in self.core.keyspace_usage.iter_mut().zip(conflicts) {
+            (usage.siblings, usage.discarded) = (conflicts.siblings, conflicts.discarded);
+        }
+        self.core.node.metrics.keyspaces.take_from(table, &mut self.core.keyspace_usage);
+    }
+}
