@@ -316,6 +316,10 @@ impl Forward {
                 self.tried.push(from);
                 return self.send_on(turn, id, number);
             }
+            ForwardOutcome::Queued => {
+                turn.common.counters.bad_messages += 1;
+                return Next::Wait;
+            }
         }
         Next::Done
     }

@@ -32,6 +32,8 @@ struct Row {
     ahead: Option<Handle>,
     waiting: VecDeque<Handle>,
     is_moving: bool,
+    /// Counts the Paxos rounds that have got their promises, and wraps.
+    prepared: u32,
 }
 
 impl Row {
@@ -51,6 +53,17 @@ impl KeyQueue {
         let row = self.keys.entry(hash).or_default();
         debug_assert!(!row.waiting.contains(&write), "no write waits for itself");
         assert!(*row.ahead.get_or_insert(write) == write, "one write of a key at a time");
+    }
+
+    /// Notes that the Paxos round at the head has got its promises.
+    pub(crate) fn note_prepared(&mut self, hash: u128) {
+        let row = self.keys.get_mut(&hash).expect("a round holds its key");
+        row.prepared = row.prepared.wrapping_add(1);
+    }
+
+    /// A number that changes whenever a Paxos round of the queue gets its promises.
+    pub(crate) fn prepared(&self, hash: u128) -> u32 {
+        self.keys.get(&hash).map_or(0, |row| row.prepared)
     }
 
     /// Replaces the handle of the Paxos round at the head.

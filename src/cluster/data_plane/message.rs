@@ -335,6 +335,8 @@ pub enum ForwardOutcome<'a> {
     Failed(Failure),
     /// Not executed, and never will be: another node may be asked.
     NotCarriedOut(NotCarriedOut),
+    /// Not a result yet: the Paxos round waits behind other rounds of its key, which make progress. Since version 7.
+    Queued,
 }
 
 /// Why a node has definitely not executed a forwarded command.
@@ -444,6 +446,7 @@ mod outcome {
     pub(super) const WRITTEN: u8 = 1;
     pub(super) const FOUND: u8 = 2;
     pub(super) const WRITTEN_BESIDE: u8 = 3;
+    pub(super) const QUEUED: u8 = 4;
     pub(super) const FAILED: u8 = 16;
     pub(super) const NOT: u8 = 32;
 }

@@ -41,6 +41,7 @@ use crate::paxos::acceptor::{Grant, acceptors, is_acceptor};
 /// The number of ballots tried back to back before the round backs off.
 const TRIES_MAX: u8 = 8;
 /// A forwarded round may take this many fixed timeouts longer than other forwarded commands: its key may have a queue.
+/// While that queue makes progress the acceptor says so once per fixed timeout, which restarts the wait.
 const QUEUE_TIMEOUTS: u64 = 2;
 /// The retry delay while the round waits for this node's store or clock.
 const STORE_RETRY_US: u64 = 2_000;
@@ -110,6 +111,8 @@ pub(crate) struct Proposer {
     retry_us: u64,
     /// The round waits until this node may assign a ballot and promise it: see [`crate::paxos::acceptor`].
     awaits_store: bool,
+    /// How many rounds its queue had prepared when this queued round last looked.
+    prepared_seen: u32,
     /// Whether the round is charged to the retry budget.
     pub(crate) is_counted: bool,
 }
@@ -128,9 +131,16 @@ impl Proposer {
         (self.ballot, self.through, self.has_turned_away) = (None, None, false);
     }
 
-    /// Waits behind another round of the key.
-    pub(crate) fn queue(&mut self) {
-        (self.phase, self.wake_us) = (Phase::Queued, self.deadline_us);
+    /// Waits, or goes on waiting, behind other rounds of the key. `prepared` counts those that have got their promises.
+    pub(crate) fn queue(&mut self, turn: &mut EventContext<'_>, prepared: u32) {
+        let has_advanced = self.phase == Phase::Queued && prepared != self.prepared_seen;
+        (self.phase, self.wake_us, self.prepared_seen) = (Phase::Queued, self.deadline_us, prepared);
+        if self.origin.is_forward() && turn.routes.knows_conflicts() {
+            self.wake_us = self.deadline_us.min(turn.now.steady_us + turn.common.limits.reroute_after_us);
+            if has_advanced {
+                turn.answer_forward(self.origin, self.partition, ForwardOutcome::Queued);
+            }
+        }
     }
 
     /// Sends the prepare to the acceptors, or forwards the round to the first of them.
@@ -230,8 +240,12 @@ impl Proposer {
         let message = turn.write_message(self.partition, id.request(), &prepare);
         turn.wait_for(first, id.request(), None);
         turn.send(first, self.partition, &message);
+        self.await_acceptor(turn, first);
+    }
+
+    fn await_acceptor(&mut self, turn: &EventContext<'_>, acceptor: NodeId) {
         let queue_us = QUEUE_TIMEOUTS * turn.common.limits.reroute_after_us;
-        self.late_us = turn.now.steady_us + turn.forward_timeout_us(first, Timing::Read) + queue_us;
+        self.late_us = turn.now.steady_us + turn.forward_timeout_us(acceptor, Timing::Read) + queue_us;
         self.wake_us = self.deadline_us.min(self.late_us);
     }
 
@@ -240,6 +254,9 @@ impl Proposer {
         if self.through != Some(from) || !self.waiting.contains(&from) {
             turn.common.counters.late_replies += 1;
             return;
+        }
+        if self.phase == Phase::Asking && *outcome == ForwardOutcome::Queued {
+            return self.await_acceptor(turn, from);
         }
         self.waiting.clear();
         let asker = (self.origin, self.partition);

@@ -229,6 +229,7 @@ fn outcome_text(outcome: &annulus_cluster::data_plane::message::ForwardOutcome<'
         Outcome::Written { dot, .. } => format!("written as {dot:?}"),
         Outcome::WrittenBeside { dot, newest, .. } => format!("written as {dot:?} beside {newest:?}"),
         Outcome::Found { object, .. } => format!("found {} siblings", versions_of(object).len()),
+        Outcome::Queued => "queued".to_owned(),
         Outcome::Failed(failure) => format!("{failure}"),
         Outcome::NotCarriedOut(why) => format!("not carried out: {why:?}"),
     }

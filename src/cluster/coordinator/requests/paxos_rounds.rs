@@ -35,7 +35,7 @@ impl Requests {
         assert!(proposer.phase == Phase::Done, "a free slot holds no Paxos round in flight");
         proposer.begin(command, deletes);
         if self.queue.is_taken(queue_of(hash)) {
-            proposer.queue();
+            proposer.queue(turn, self.queue.prepared(queue_of(hash)));
             self.queue.wait(queue_of(hash), id);
         } else {
             proposer.start(turn, id);
@@ -150,6 +150,9 @@ impl Requests {
         if proposer.phase != Phase::Queued {
             self.queue.enter(queue_of(proposer.hash), id);
         }
+        if proposer.phase == Phase::Held {
+            self.queue.note_prepared(queue_of(proposer.hash));
+        }
         self.proposer_timers.set(id.slot(), proposer.wake_us);
     }
 
@@ -182,7 +185,11 @@ impl Requests {
             && let Some(slot) = self.proposer_timers.pop_due(turn.now.steady_us)
         {
             let id = self.proposers.at(slot).expect("a deadline is of a round in flight");
-            self.proposers.get(id).expect("it is there").on_time(turn, id);
+            let proposer = self.proposers.get(id).expect("it is there");
+            proposer.on_time(turn, id);
+            if proposer.phase == Phase::Queued {
+                proposer.queue(turn, self.queue.prepared(queue_of(proposer.hash)));
+            }
             self.after_round(turn, id);
         }
     }

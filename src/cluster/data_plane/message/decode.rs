@@ -276,6 +276,7 @@ impl<'a> Parts<'a> {
                 let object = if self.reader.rest.is_empty() { &[] } else { self.object()? };
                 ForwardOutcome::Found { reach, object }
             }
+            outcome::QUEUED => ForwardOutcome::Queued,
             detail @ outcome::FAILED..outcome::NOT => {
                 ForwardOutcome::Failed(numbered(&FAILURES, detail - outcome::FAILED)?)
             }

@@ -223,6 +223,7 @@ fn outcome_head(reply: &ForwardOutcome<'_>) -> (u8, u8) {
             };
             (flag, outcome::FOUND)
         }
+        ForwardOutcome::Queued => (0, outcome::QUEUED),
         ForwardOutcome::Failed(failure) => (0, outcome::FAILED + number(&FAILURES, failure)),
         ForwardOutcome::NotCarriedOut(why) => (0, outcome::NOT + number(&NOT_CARRIED_OUT, why)),
     }

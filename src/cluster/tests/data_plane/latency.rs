@@ -2,6 +2,7 @@
 
 use annulus_cluster::base::counters::Counters;
 use annulus_cluster::data_plane::event::{Event, Quorum};
+use annulus_object::Context;
 
 use crate::data_plane::world::{ClientReply, Ring, World, WriteOptions, node};
 
@@ -119,6 +120,21 @@ fn a_demoted_acceptor_proposes_nothing_until_a_second_after_the_end() {
     assert_eq!(proposer(&mut world), Some(1), "other nodes may not know of the end yet");
     world.wait(600);
     assert_eq!(proposer(&mut world), Some(0));
+}
+
+#[test]
+fn a_forwarded_round_waits_as_long_as_its_queue_makes_progress() {
+    let mut world = world_with(4, |_| {});
+    let ahead = [(); 5].map(|()| world.prepare(0, b"k"));
+    let last = world.prepare(FORWARDER, b"k");
+    for round in ahead {
+        world.wait_in_steps(150, 10);
+        let options = WriteOptions { value: Some(b"v"), context: Some(Context::default()), ..WriteOptions::default() };
+        world.write(0, b"k", &options, Some(round));
+    }
+    world.wait_in_steps(50, 10);
+    assert!(matches!(world.told[&last], ClientReply::Found { .. }), "{:?}", world.told[&last]);
+    assert_eq!([0, 1, 2].map(|index| counters(&world, index).claims), [6, 0, 0], "one proposer");
 }
 
 /// The proposer of a key whose only replica is demoted.

@@ -108,6 +108,7 @@ pub fn message(bytes: &[u8]) -> String {
                 format!("done: {} beside {}", dot(written), dot(newest))
             }
             ForwardOutcome::Found { object: bytes, .. } => format!("done: {}", object(bytes)),
+            ForwardOutcome::Queued => "queued".to_owned(),
             ForwardOutcome::Failed(failure) => format!("done: {failure:?}"),
             ForwardOutcome::NotCarriedOut(why) => format!("not done: {why:?}"),
         },
