@@ -31,7 +31,7 @@ const VICTIM: usize = 2;
 /// The length of a slice, and the numbers of slices.
 const SLICE_SECONDS: u32 = 3;
 const QUIET_SLICES: u32 = 4;
-const BUSY_SLICES_MAX: u32 = 22;
+const BUSY_SLICES_MAX: u32 = 40;
 const WARM_UP_MS: u32 = 100;
 const TARGET_MARGIN_US: f64 = 500.0;
 
