@@ -32,13 +32,6 @@ const CHECKS: &[Step] = &[
     Step { name: "tests' build", run: || shell::run(&mut shell::cargo(&["test", "--workspace", "--no-run"])) },
 ];
 
-/// These run real nodes, which mostly wait, so the simulator runs in parallel.
-const TESTS: &[Step] = &[
-    Step { name: "tests", run: tests },
-    Step { name: "kill rounds", run: kills },
-    Step { name: "clients", run: || clients::run_for_results(&clients::Arguments::of_tests()) },
-];
-
 /// The steps' results so far.
 #[derive(Default)]
 struct Report {
@@ -83,12 +76,16 @@ impl Report {
     }
 }
 
-/// Runs every step. The simulator's reported time is only the wait for it after the other steps.
+/// Runs every step. Real nodes mostly wait, so the simulator runs beside them, and the kill rounds beside the clients.
+/// The time reported for those two is only the wait for them after the other steps.
 pub fn run() -> Result<(), String> {
     let mut report = Report::default();
     CHECKS.iter().for_each(|check| report.step(check.name, check.run));
     let simulator = std::thread::spawn(|| shell::output(&mut simulator()));
-    TESTS.iter().for_each(|test| report.step(test.name, test.run));
+    report.step("tests", tests);
+    let kill_rounds = std::thread::spawn(kills);
+    report.step("clients", || clients::run_for_results(&clients::Arguments::of_tests()));
+    report.step("kill rounds", || kill_rounds.join().expect("what goes wrong is returned"));
     report.step("simulator", || {
         let said = simulator.join().expect("what goes wrong is returned")?;
         println!("{said}");
