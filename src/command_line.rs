@@ -88,6 +88,9 @@ Questions:
   weight NODE WEIGHT        set a node's share of the data; the default weight is 100
   plan CHANGES              the rebalance that several changes would cause: join NODE... leave NODE... weight NODE WEIGHT
   apply NUMBER CHANGES      make the changes of a plan
+  keyspaces                 the policies for key prefixes, their use, and advice
+  keyspace set PREFIX FIELDS  give a prefix a policy, such as `preset timestamp ttl 30min`: see `annulus help keyspaces`
+  keyspace drop PREFIX      remove a policy; the keys stay
   hints                     the hints that each core keeps for unreachable nodes
   hotkeys                   the keys that the node's clients use most, and their rates
   sync [FIRST [LAST]]       anti-entropy: since when replicas are known to be equal, and the repairs

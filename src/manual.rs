@@ -62,6 +62,8 @@ pub static PAGES: &[Page] = pages! {
     "consistency" "What does `OK` guarantee? Two clients wrote at once: what do I read?"
         "sibling, conflict, concurrent, two clients, at once, quorum, context, stale, clock, durability, \
          durable, strict quorum, linearizable, linearizability, network partition, split brain";
+    "keyspaces" "Which policy suits a cart, a session, a cache, a catalogue or a ledger?"
+        "keyspace, policy, preset, prefix, last-writer-wins, lww, cart, session, catalogue, ledger, default ttl";
     "commands" "Which commands read and write keys, and what differs from Redis?"
         "redis, string, lock, counter, expiry, read-modify-write, compare-and-set";
     "promises" "What does each command guarantee under concurrent writes, a network partition and a retry?"

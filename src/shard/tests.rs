@@ -12,6 +12,7 @@ mod disk_reads;
 mod endings;
 mod failures;
 mod flow_control;
+mod keyspaces;
 mod large;
 mod messages;
 mod moved;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::{Membership, Role};
+use annulus_cluster::control_plane::membership::{Membership, Role, Settings};
 use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::data_plane::event::Event;
 use annulus_cluster::data_plane::message::{Header, Message};
@@ -37,6 +37,8 @@ pub(super) struct Fleet {
     pub(super) old: Option<usize>,
     /// A node that has demoted itself.
     pub(super) demoted: Option<usize>,
+    /// The cluster's settings.
+    pub(super) settings: Settings,
     views: u64,
 }
 
@@ -70,6 +72,7 @@ impl Fleet {
             silent: BTreeSet::new(),
             old: None,
             demoted: None,
+            settings: Settings::default(),
             views: 1,
         };
         fleet.publish();
@@ -88,7 +91,7 @@ impl Fleet {
 
     /// The same, of members with any roles.
     fn publish_as(&mut self, role: impl Fn(usize) -> Role) {
-        self.views += 1;
+        self.views = 1 + self.nodes.iter().map(|of| of.node.view.get().number).fold(self.views, u64::max);
         let mut map = Membership::default();
         for (at, cluster) in self.nodes.iter().enumerate() {
             let (node, clock) = (node_id(at), Clock::from_raw(7).unwrap());
@@ -106,7 +109,8 @@ impl Fleet {
             let reaches = |other: &usize| *other == at || !self.cut.contains(other) && !self.cut.contains(&at);
             let up: BTreeSet<NodeId> = (0..self.nodes.len()).filter(reaches).map(node_id).collect();
             let demoted = self.demoted.map(node_id);
-            let routes = Arc::new(RouteTable::new(node_id(at), &ring, &up).with_demoted(demoted.as_slice()));
+            let routes = RouteTable::new(node_id(at), &ring, &up).with_demoted(demoted.as_slice());
+            let routes = Arc::new(routes.with_keyspaces(Arc::new(self.settings.keyspaces())));
             cluster.node.view.publish(ClusterView::of(self.views, node_id(at), &map, routes, &ring, |_| None));
         }
     }

@@ -1,7 +1,9 @@
 //! Scenarios of the membership map whose results fit in one line. A deliberate bug breaks each: see `bugs`.
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::{Announced, Membership, Role, SettingChange, Weight, Zone};
+use annulus_cluster::control_plane::membership::{
+    Announced, Membership, Role, SETTINGS_SINCE_VERSION, SettingChange, Weight, Zone,
+};
 use annulus_cluster::control_plane::node::{ControlNode, Heard, MapChange, NodeEffects, NodeEvent, Refusal};
 use annulus_cluster::data_plane::event::Now;
 use annulus_cluster::placement::ring::Ring;
@@ -42,7 +44,12 @@ impl World {
 
 /// So many nodes that own their share.
 fn cluster(nodes: u64) -> World {
+    cluster_of_version(nodes, 1)
+}
+
+fn cluster_of_version(nodes: u64, version: u32) -> World {
     let mut world = World::new();
+    world.version = version;
     (1..=nodes).for_each(|number| world.start(node(number), &[node(1)]));
     world.run_s(5);
     (1..=nodes).for_each(|number| world.operate_at(1, number, MapChange::Join));
@@ -315,7 +322,7 @@ fn an_operator_soon_hears_that_others_know_of_a_change_at_a_node_that_has_missed
 
 /// Operators change keyspaces on both sides of a network partition: the same one, and one other each.
 pub fn the_later_policy_of_a_keyspace_replaces_the_earlier_whole() -> bool {
-    let mut world = cluster(4);
+    let mut world = cluster_of_version(4, SETTINGS_SINCE_VERSION.into());
     for (left, right) in [(1, 3), (1, 4), (2, 3), (2, 4)] {
         world.cut(node(left), node(right));
         world.cut(node(right), node(left));
@@ -334,4 +341,19 @@ pub fn the_later_policy_of_a_keyspace_replaces_the_earlier_whole() -> bool {
     world.mend();
     world.run_s(60);
     world.agrees() && world.map(2).settings().keyspaces().list() == [left, later, right]
+}
+
+#[test]
+fn a_keyspace_is_refused_until_the_last_member_is_upgraded() {
+    let mut world = cluster(3);
+    world.version = SETTINGS_SINCE_VERSION.into();
+    let name = KeyspaceName::new(Database::ZERO, b"a:").unwrap();
+    let is_made = [1, 2, 3].map(|number| {
+        world.kill(node(number));
+        world.start(node(number), &[node(1), node(2)]);
+        world.run_s(10);
+        world.event(node(1), NodeEvent::Configure(SettingChange::Keyspace(name, Some(Policy::DEFAULT))));
+        !world.map(1).settings().is_empty()
+    });
+    assert_eq!(is_made, [false, false, true]);
 }

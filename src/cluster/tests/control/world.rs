@@ -118,6 +118,8 @@ pub struct World {
     random: Random,
     /// Nodes keep data; what is copied arrives at once, while this says so.
     pub data: Option<Data>,
+    /// The protocol version of nodes that start from now on, unless `data` decides it.
+    pub version: u32,
     /// The log of notable events.
     pub said: Vec<String>,
     /// Everything that was sent: datagrams, messages.
@@ -138,6 +140,7 @@ impl World {
             cuts: BTreeSet::new(),
             random: Random::new(1),
             data: None,
+            version: 1,
             said: Vec::new(),
             sent: (Vec::new(), Vec::new()),
         }
@@ -168,6 +171,7 @@ impl World {
         if let Some(host) = &disk.host {
             setup.announced.peers.host = host.as_str().into();
         }
+        setup.announced.version = self.version;
         if let Some(data) = self.data {
             setup.limits.replace_after_us = data.replace_after_us;
             if node.raw() < data.old_from {

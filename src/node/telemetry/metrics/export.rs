@@ -52,7 +52,7 @@ impl Collector for Exporter {
 impl Exporter {
     fn encode_keyspaces(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let totals = self.metrics.keyspaces.read();
-        for row in KEYSPACE_METRICS.iter().filter(|_| !totals.is_empty()) {
+        for row in &KEYSPACE_METRICS {
             let mut metric = encoder.encode_descriptor(row.name, row.help, None, MetricType::Counter)?;
             for (name, usage) in &totals {
                 // The encoder does not escape label values.
