@@ -18,12 +18,14 @@ pub(crate) fn built_beside() -> PathBuf {
     own.ancestors().nth(2).expect("cargo puts tests into a directory of their own").to_owned()
 }
 
-/// Builds it as `cargo test --workspace` does: with fewer packages, crates would have other features and be built again.
+/// Builds it as `cargo test --workspace` does. With fewer packages, or without a test among the targets, crates would
+/// have other features and be built again.
 fn build(name: &str) -> PathBuf {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
-    command.args(["build", "--locked", "--workspace", "--bin", name, "--profile", "test", "--message-format", "json"]);
+    command.args(["build", "--locked", "--workspace", "--bin", name, "--test", "clients"]);
+    command.args(["--profile", "test", "--message-format", "json"]);
     let output = command.output().expect("cargo can be started");
     assert!(output.status.success(), "{name} is not built:\n{}", String::from_utf8_lossy(&output.stderr));
     let messages = String::from_utf8(output.stdout).expect("cargo prints text");
