@@ -161,6 +161,13 @@ fn only_reads(request: &Request<'_>) -> bool {
     request.row.access_class(request.args) == Some(Access::Read)
 }
 
+/// Whether a command's reply does not wait for its commit. As in a cluster, one that reads and writes always waits.
+#[inline]
+fn is_acknowledged_early(request: &Request<'_>) -> bool {
+    request.asker.consistency.acks_early(&request.policy)
+        && matches!(request.row.access_class(request.args), Some(Access::Read | Access::Overwrite))
+}
+
 impl<D: Disk> Execution<D> {
     /// Runs a command on the engine. `fetched` is the record that its last run had to wait for.
     #[inline]
@@ -198,7 +205,7 @@ impl<D: Disk> Execution<D> {
             }
         }
         core.count_call(request.row, request.args, &out[reply_start..]);
-        let awaited = key.after.filter(|_| !request.asker.consistency.acks_early(&request.policy));
+        let awaited = key.after.filter(|_| !is_acknowledged_early(request));
         let Some(commit) = awaited else { return Ok(Reply::Ready) };
         self.commits.push(commit, to, &out[reply_start..]);
         Ok(Reply::Later)

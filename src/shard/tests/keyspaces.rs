@@ -271,6 +271,13 @@ fn an_interval_keyspace_works_on_a_standalone_node() {
     node.say(client, "SET fast:0 w; SET fast:1 w; SET fast:2 w; GET fast:1; SET other v");
     (0..20).for_each(|turn| node.turns(turn % 2, 1));
     assert_eq!(node.replies(client), ["+OK|", "+OK|", "+OK|", &bulk("w")]);
+    let exact = ["INCR fast:3", "SET fast:4 v NX", "DEL fast:0"].map(|command| {
+        let client = node.connect(0);
+        node.say(client, command);
+        client
+    });
+    (0..20).for_each(|turn| node.turns(turn % 2, 1));
+    assert!(exact.iter().all(|client| node.replies(*client).is_empty()), "exact commands wait for the disk");
 }
 
 #[test]
