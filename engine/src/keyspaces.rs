@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use annulus_object::keyspace::Keyspaces;
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::{Database, Key, SiblingRef, lww};
+use annulus_object::{Database, Key, ObjectView, SiblingRef, lww};
 
 use crate::disk::Disk;
 use crate::engine::Engine;
+use crate::index::versions::Versions;
 
 /// The bytes of a key that a log line shows.
 const LOGGED_KEY_BYTES: usize = 128;
@@ -37,6 +38,15 @@ impl KeyspaceState {
     pub(crate) fn winners<'a>(&self, key: &Key<'_>, siblings: &[SiblingRef<'a>]) -> Option<Vec<SiblingRef<'a>>> {
         let applies = siblings.len() > 1 && self.table.policy(key.bytes).is_lww();
         (applies && !mutated(Mutation::LoserOnlyHidden)).then(|| lww::winners(siblings).collect())
+    }
+
+    /// Whether an object shows that one of the `stored` siblings loses, as one from before the key's policy may.
+    #[inline]
+    pub(crate) fn has_stored_loser(&self, key: &Key<'_>, stored: &Versions, object: &ObjectView<'_>) -> bool {
+        stored.siblings.len() > 1 && {
+            let siblings: Vec<_> = object.siblings().filter(|sibling| stored.has(sibling.dot)).collect();
+            self.winners(key, &siblings).is_some_and(|winners| winners.len() < siblings.len())
+        }
     }
 
     /// Counts a merge of `met` siblings that has stored `kept`.

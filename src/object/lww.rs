@@ -2,12 +2,41 @@
 //! vectors. A merge discards the losing siblings and keeps their dots in the context. So to every other node, whatever
 //! its policy, the winner has simply replaced them, and clocks decide only between concurrent writes.
 //!
-//! Invariant: [`wins_over`] is a strict partial order, so the siblings that stay do not depend on the order of merges.
+//! A rewrite is as old as its value, by its value dot. A tombstone has no value dot: an expired value loses its own, and
+//! a Paxos round that changes nothing writes a tombstone again under a new dot. Such a version would count as a new
+//! delete, and discard a concurrent SET. So it records its birth in its purge time, [`LIFETIME_MS`] later. Tombstone GC
+//! removes it long before.
+//!
+//! Invariant: only a higher dot discards a sibling, so the highest dot of a key always stays.
 
 use std::borrow::Cow;
 
 use crate::mutation::{Mutation, mutated};
-use crate::{ObjectView, SiblingRef, encode_object};
+use crate::{Clock, Dot, ObjectView, SiblingRef, Write, encode_object};
+
+/// The time from the birth of a rewrite to its purge time: 50 years.
+pub const LIFETIME_MS: u64 = 50 * 365 * 86_400_000;
+
+/// The purge time of a write under last-writer-wins: none, unless it is a rewrite that is or becomes a tombstone.
+#[must_use]
+pub fn purge_time_of(write: &Write<'_>) -> u64 {
+    let ends_at_ms = write.value_dot.map_or(0, |birth| birth.clock.unix_ms() + LIFETIME_MS);
+    if write.value.is_none() || (1..=ends_at_ms).contains(&write.expires_at_ms) { ends_at_ms } else { 0 }
+}
+
+/// The birth that a version's purge time records, to the millisecond.
+#[must_use]
+pub fn recorded_birth(dot: Dot, ends_at_ms: u64) -> Option<Dot> {
+    let birth_ms = ends_at_ms.checked_sub(LIFETIME_MS)?;
+    let is_possible = (Clock::ZERO.unix_ms()..=dot.clock.unix_ms()).contains(&birth_ms);
+    is_possible.then(|| Dot::new(Clock::from_unix_ms(birth_ms, 0), dot.actor))
+}
+
+/// The write that created a sibling's value, or that first deleted it.
+#[must_use]
+pub fn birth(sibling: &SiblingRef<'_>) -> Dot {
+    sibling.value_dot.or_else(|| recorded_birth(sibling.dot, sibling.ends_at_ms)).unwrap_or(sibling.dot)
+}
 
 /// Whether one sibling discards another.
 ///
@@ -15,8 +44,13 @@ use crate::{ObjectView, SiblingRef, encode_object};
 /// carries the loser. Its purge time must not be earlier, or a stale replica could bring the loser back afterwards.
 #[must_use]
 pub fn wins_over(winner: &SiblingRef<'_>, loser: &SiblingRef<'_>) -> bool {
-    let outlasts = winner.ends_at_ms == 0 || (1..=winner.ends_at_ms).contains(&loser.ends_at_ms);
-    winner.newness() > loser.newness()
+    let recorded = recorded_birth(winner.dot, winner.ends_at_ms);
+    let is_newer = match recorded.filter(|_| winner.value.is_none()) {
+        Some(born) => born.clock > birth(loser).clock,
+        None => winner.newness() > loser.newness(),
+    };
+    let outlasts = winner.ends_at_ms == 0 || recorded.is_some() || (1..=winner.ends_at_ms).contains(&loser.ends_at_ms);
+    is_newer
         && (winner.dot > loser.dot || mutated(Mutation::LowerDotWins))
         && (outlasts || mutated(Mutation::WinnerEndsEarlier))
 }
@@ -26,10 +60,18 @@ pub fn winners<'a, 's>(siblings: &'s [SiblingRef<'a>]) -> impl Iterator<Item = S
     siblings.iter().filter(|sibling| !siblings.iter().any(|other| wins_over(other, sibling))).copied()
 }
 
-/// A validated object without its losing siblings. Empty bytes stand for no object.
+/// Whether a validated object has a losing sibling. Empty bytes stand for no object.
+#[must_use]
+pub fn has_loser(object: &[u8]) -> bool {
+    let siblings = || ObjectView::checked_before(object).siblings();
+    let loses = |sibling| siblings().any(|other| wins_over(&other, &sibling));
+    !object.is_empty() && siblings().len() > 1 && siblings().any(loses)
+}
+
+/// Such an object without its losing siblings.
 #[must_use]
 pub fn without_losers(object: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
-    if object.is_empty() || ObjectView::checked_before(&object).siblings().len() < 2 {
+    if !has_loser(&object) {
         return object;
     }
     let view = ObjectView::checked_before(&object);
@@ -41,7 +83,7 @@ pub fn without_losers(object: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Actor, Clock, Dot};
+    use crate::Actor;
 
     fn dot(clock: u64) -> Dot {
         Dot::new(Clock::from_raw(clock).unwrap(), Actor::new(clock, 1))
@@ -68,6 +110,24 @@ mod tests {
         assert_eq!(left(&[set(5), expire]), [5, 10]);
         assert_eq!(left(&[SiblingRef::tombstone(dot(5)), expire]), [5, 10]);
         assert_eq!(left(&[set(5), expire, set(11)]), [11]);
+    }
+
+    #[test]
+    fn a_rewrite_that_is_a_tombstone_wins_only_over_writes_before_its_birth() {
+        let at = |ms: u64| Dot::new(Clock::from_unix_ms(1_800_000_000_000 + ms, 3), Actor::new(ms, 1));
+        let set_at = |ms| SiblingRef { dot: at(ms), ..set(1) };
+        let expiring = Write { value_dot: Some(at(5)), ..Write::value(b"v", at(20).clock.unix_ms()) };
+        for write in [expiring, Write { value_dot: Some(at(5)), ..Write::DELETE }] {
+            let tombstone = SiblingRef { ends_at_ms: purge_time_of(&write), ..SiblingRef::tombstone(at(10)) };
+            assert!(wins_over(&tombstone, &set_at(4)) && !wins_over(&tombstone, &set_at(6)));
+            assert!(wins_over(&set_at(11), &tombstone));
+            let again = Write { value_dot: Some(birth(&tombstone)), ..Write::DELETE };
+            assert_eq!(purge_time_of(&again), tombstone.ends_at_ms, "a further rewrite keeps the birth");
+        }
+        for expires_at_ms in [0, at(6).clock.unix_ms() + LIFETIME_MS] {
+            assert_eq!(purge_time_of(&Write { expires_at_ms, ..expiring }), 0, "a live value is never purged");
+        }
+        assert_eq!(purge_time_of(&Write::DELETE), 0);
     }
 
     #[test]

@@ -14,7 +14,7 @@
 //!
 //! Invariant: a GC horizon only rises while the partition is here, and every new dot is above it.
 
-use annulus_object::{Clock, Version};
+use annulus_object::{Clock, Version, lww};
 
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
@@ -195,7 +195,10 @@ impl<D: Disk> Engine<D> {
         let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
         if let Some(entry) = entry.filter(|entry| is_own && !entry.is_gone()) {
             let passed_ms = self.gc.passed_ms;
-            self.purge_versions(key.partition, &entry, |version| version.ends_at_ms == 0 && version.is_over(passed_ms));
+            let stays = |version: &Version| {
+                version.ends_at_ms == 0 || lww::recorded_birth(version.dot, version.ends_at_ms).is_some()
+            };
+            self.purge_versions(key.partition, &entry, |version| stays(version) && version.is_over(passed_ms));
         }
     }
 

@@ -2,7 +2,7 @@
 //! stored state, as dotted version vectors (Preguiça et al. 2010).
 //!
 //! 1. versions: the dots of the stored state are in memory. If the object would not change the siblings, nothing is
-//!    written, unless the stored record is damaged and the object has all its values;
+//!    written, unless the stored record is damaged and the object has all its values, or a stored sibling loses;
 //! 2. values: if the object has every live value of the result, the stored record is not needed. Otherwise the record
 //!    is taken from memory, or the merge waits for a disk read ([`Merge::NeedsRead`]);
 //! 3. under last-writer-wins the losing siblings are discarded. The record is written even if the stored siblings stay
@@ -192,7 +192,8 @@ impl<D: Disk> Engine<D> {
         let incoming = Versions::of_object(object);
         let counted = self.counted(key, now_ms);
         let mut merged = self.stored_versions(key);
-        let is_known = merged.is_unchanged_by(&incoming);
+        let is_known = merged.is_unchanged_by(&incoming)
+            && (self.partitions.is_hints(key.partition) || !self.keyspaces.has_stored_loser(key, &merged, object));
         let damaged = if is_known { self.repaired_by(key, &merged, object) } else { None };
         if is_known && damaged.is_none() || !merged.take_in(&incoming) {
             match is_known {

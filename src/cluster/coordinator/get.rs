@@ -22,7 +22,7 @@
 //!
 //! Invariant: the client gets one reply, which includes every version reported by a node that counts.
 
-use annulus_object::Dot;
+use annulus_object::{Dot, lww};
 use smallvec::SmallVec;
 
 use crate::base::ids::{Fingerprint, Home, NodeId};
@@ -610,7 +610,11 @@ impl Get {
     fn repair(&mut self, turn: &mut EventContext<'_>) {
         // This includes partial replicas, which do not count yet because they have lost their disk.
         let owners = turn.preference_list(self.partition, self.quorum.n).owners;
-        let stale = self.resolver.stale(self.tally.told().filter(|node| owners.contains(node)));
+        let told = self.tally.told().filter(|node| owners.contains(node));
+        // Replicas may agree on siblings from before last-writer-wins. The client has not seen the losers, so they must
+        // go, or tombstone GC would uncover them.
+        let has_loser = turn.policy(&self.key).is_lww() && lww::has_loser(self.resolver.object());
+        let stale = if has_loser { told.collect() } else { self.resolver.stale(told) };
         if !stale.is_empty() {
             let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
             repair(turn, &key, &self.resolver.answer(turn.routes), stale.into_iter());

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::flushall::is_by_birth;
-use annulus_object::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, shown};
+use annulus_object::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, lww, shown};
 
 use crate::commands::Args;
 use crate::commands::call::Stop;
@@ -78,6 +78,13 @@ impl<'a> ReadObject<'a> {
             expires_at_ms: shown.expires_at_ms,
             value_dot: Some(shown.value_dot_of_copy()),
         })
+    }
+
+    /// The same under last-writer-wins, where a rewritten tombstone must not count as a new delete.
+    pub(super) fn rewrite_with_birth(&self) -> Write<'a> {
+        let write = self.rewrite();
+        let newest = || self.siblings().map(|sibling| lww::birth(&sibling)).max();
+        Write { value_dot: write.value_dot.or_else(newest), ..write }
     }
 
     /// The write for a change of this object, if it needs one. A new value gets the given value dot, or else is born

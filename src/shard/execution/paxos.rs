@@ -225,10 +225,11 @@ impl<D: Disk> Execution<D> {
         let is_observed = has(|job| matches!(job, Job::Run(_)));
         let must_commit = round.is_paxos && is_observed && reach != Reach::Owners && object.latest().is_some();
         // Under last-writer-wins a delete must also discard an older write that no acceptor has seen (rule L3).
-        let is_lww = round.tasks[0].command.policy.is_lww() && !mutated(Mutation::AbsentDeleteSkipped);
-        let tombstone = (is_lww && change == Change::Delete).then_some(Write::DELETE);
-        let changed = object.write_of(&change, value_dot).or(tombstone);
-        let Some(write) = changed.or_else(|| (must_clean || must_commit).then(|| object.rewrite())) else {
+        let is_lww = round.tasks[0].command.policy.is_lww();
+        let always_deletes = is_lww && change == Change::Delete && !mutated(Mutation::AbsentDeleteSkipped);
+        let changed = object.write_of(&change, value_dot).or(always_deletes.then_some(Write::DELETE));
+        let rewrite = || if is_lww { object.rewrite_with_birth() } else { object.rewrite() };
+        let Some(write) = changed.or_else(|| (must_clean || must_commit).then(rewrite)) else {
             self.release(core, proposer, &round);
             return self.end_round(core, answers, round, None);
         };

@@ -224,9 +224,6 @@ impl<'a> Parts<'a> {
             return Err(MessageError::Field);
         };
         let value = self.flag(flag::HAS_VALUE).then(|| self.reader.rest());
-        if value_dot.is_some() && value.is_none() {
-            return Err(MessageError::Field);
-        }
         Ok(Message::ForwardPut(ForwardPut {
             number,
             hash,
