@@ -10,13 +10,17 @@ use crate::key_history::{KeyHistory, Rules, Staleness};
 use crate::search::{self, Verdict};
 use crate::{cross_key, excerpt};
 
-/// The contract that a history is checked against.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The contract that a history is checked against, the strongest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     /// Default quorums, a majority of each key's replicas answers, and no fallback node stands in.
     Strict,
+    /// The same under last-writer-wins: a delete that finds no value may still win over an overlapping SET.
+    LastWriterWins,
     /// Fallback nodes may stand in: reads may be stale, and deleted values may return.
     Sloppy,
+    /// A fault may also undo an acknowledged write, unless an exact command made it.
+    Lossy,
 }
 
 /// The guarantee that a history breaks.
@@ -119,6 +123,8 @@ pub fn check(history: &History, level: Level, clock_slack: Duration) -> Result<S
     for (key, operations) in &decoded.keys {
         let flushes: Vec<Flush> = decoded.flushes.iter().filter(|flush| flush.covers(key)).copied().collect();
         statistics.keys += 1;
+        let may_lose = level == Level::Lossy && !KeyHistory::new(operations, &flushes, rules).is_always_exact();
+        let rules = if may_lose { Rules { staleness: Staleness::Any, ..rules } } else { rules };
         match check_key(operations, &flushes, rules, &mut statistics.steps) {
             Verdict::Legal => {}
             Verdict::Undecided => statistics.undecided += 1,

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use crate::check::Level;
-use crate::decode::{Access, Flush, Operation};
+use crate::decode::{Access, Flush, Operation, Step};
 use crate::history::Timestamp;
-use crate::model::{self, Effect, Entry, Instruction, Window};
+use crate::model::{self, Action, Effect, Entry, Instruction, Window};
 use crate::value::Domain;
 
 /// A server rounds the start of an expiry and its own clock to whole milliseconds.
@@ -26,17 +26,19 @@ pub(crate) struct Rules {
     pub(crate) keeps_connection_order: bool,
     pub(crate) keeps_cross_key_order: bool,
     pub(crate) flush_removes_values: bool,
+    pub(crate) delete_always_writes: bool,
     pub(crate) slack_nanos: u64,
 }
 
 impl Rules {
     pub(crate) fn new(level: Level, clock_slack: Duration) -> Self {
-        let is_strict = level == Level::Strict;
+        let is_strict = level <= Level::LastWriterWins;
         Self {
             staleness: if is_strict { Staleness::None } else { Staleness::OtherConnections },
             keeps_connection_order: true,
             keeps_cross_key_order: true,
             flush_removes_values: is_strict,
+            delete_always_writes: level == Level::LastWriterWins,
             slack_nanos: u64::try_from(clock_slack.as_nanos()).unwrap_or(u64::MAX).saturating_add(ROUNDING_NANOS),
         }
     }
@@ -134,6 +136,8 @@ impl<'a> KeyHistory<'a> {
         let end = self.end(operation);
         let interval = Window { earliest: self.start(operation).nanos, latest: end.nanos };
         let mut effect = model::execute(&self.instructions[operation], base, interval, &self.domain)?;
+        let deletes = |step: &Step| matches!(step.action, Action::Delete | Action::GetDelete);
+        effect.has_written |= self.rules.delete_always_writes && self.operations[operation].steps.iter().any(deletes);
         if self.rules.flush_removes_values && effect.has_written && effect.entry.is_present() {
             // A flush answers for the writes whose replies, not whose bounds, came before it.
             let replied = self.operations[operation].end;

@@ -57,10 +57,14 @@
 //!
 //! A transaction under WATCH succeeds only on a value that its WATCH can have read. It may always answer null.
 //!
+//! [`Level::LastWriterWins`]: the same, but DEL, UNLINK and GETDEL count as writes also when they find no value.
+//!
 //! [`Level::Sloppy`]: no value is invented, and refused writes leave nothing. A command never sees a later write of
 //! its connection. After an acknowledged write, a connection never sees a value that it had itself written or replaced
 //! before. Rule 7 holds. A key whose writes are all exact under every fault (not DEL, UNLINK, the expiry commands, a
 //! transaction under WATCH or a flush) stays linearizable, its plain reads aside.
+//!
+//! [`Level::Lossy`]: the same, but on the other keys a connection may also miss its own writes.
 //!
 //! # The checker
 //!

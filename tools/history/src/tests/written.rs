@@ -334,3 +334,20 @@ fn a_violation_names_the_key_and_marks_the_request() {
   (2 of the key's 2 operations; refused ones are left out)";
     assert_eq!(violation.to_string(), expected);
 }
+
+#[test]
+fn under_last_writer_wins_a_delete_that_finds_nothing_may_win_over_an_overlapping_set() {
+    let lost = "1 0 3 SET k a -> OK \n 2 1 2 {PERSIST|DEL} k -> :0 \n 3 4 5 GET k -> nil";
+    twins_at(Level::LastWriterWins, Linearizability, lost);
+    assert!(verdict(Level::Strict, &lost.replace("{PERSIST|DEL}", "DEL")).is_err());
+    let later = "2 1 2 DEL k -> :0 \n 1 {3|0} 4 SET k a -> OK \n 3 5 6 GET k -> nil";
+    twins_at(Level::LastWriterWins, Linearizability, later);
+}
+
+#[test]
+fn a_lossy_cluster_may_undo_a_set_but_no_exact_command() {
+    let undone = "1 0 1 SET k a -> OK \n 1 2 3 GET k -> nil";
+    assert!(verdict(Level::Sloppy, undone).is_err() && verdict(Level::Lossy, undone).is_ok());
+    twins_at(Level::Lossy, NoInventedValues, "1 0 1 SET k a -> OK \n 1 2 3 GET k -> {b|a}");
+    twins_at(Level::Lossy, Linearizability, "1 0 1 INCR k -> :1 \n 2 2 3 INCR k -> {:1|:2}");
+}

@@ -51,7 +51,9 @@ impl Report {
     pub fn new(shared: &Shared, level: Level) -> Self {
         let level = match level {
             Level::Strict => "strict",
+            Level::LastWriterWins => "last-writer-wins",
             Level::Sloppy => "sloppy",
+            Level::Lossy => "lossy",
         };
         Self {
             run: shared.keys.run.clone(),
