@@ -77,6 +77,10 @@ pub enum Promise {
     Distance,
     /// A slow node is demoted only while it is slow, and its demotion refuses no command.
     Demotion,
+    /// All members end with the same keyspaces, and serve them.
+    Keyspaces,
+    /// Under last-writer-wins every replica ends with the later write, and the other one is counted.
+    LastWriter,
 }
 
 impl Promise {
@@ -124,6 +128,8 @@ impl Promise {
             Promise::TwoZones => "an acknowledged write is in two zones",
             Promise::Distance => "distance alone causes no hints and no errors",
             Promise::Demotion => "demotion refuses no command, and ends",
+            Promise::Keyspaces => "the members agree on the keyspaces",
+            Promise::LastWriter => "the last writer wins on every replica",
             Promise::Ends => "what has ended leaves by itself",
             Promise::Claims => "of any two Paxos writes one has seen the other",
             Promise::Rot => "I8: damaged bytes are neither returned nor replicated",

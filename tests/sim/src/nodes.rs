@@ -19,6 +19,8 @@ mod host;
 mod machine;
 mod network;
 mod phases;
+mod policies;
+mod policy_checks;
 mod probes;
 mod recovery;
 mod shape;
@@ -45,6 +47,7 @@ use cores::{CoreId, Input};
 use faults::Faults;
 use machine::Machine;
 use network::{Dial, Network, SocketId};
+use policies::Policies;
 use probes::Probes;
 use shape::Shape;
 use wiretap::Wiretap;
@@ -81,6 +84,10 @@ enum Event {
     Send(usize),
     /// The next probe write is due.
     Probe,
+    /// An operator changes a keyspace.
+    PolicyChange,
+    /// A scripted network partition goes on.
+    RenewCut,
     /// A stuttering node stands still once more.
     Stutter { node: usize, until: Instant },
 }
@@ -100,6 +107,7 @@ struct World {
     wiretap: Wiretap,
     clients: Clients,
     probes: Probes,
+    policies: Policies,
     faults: Faults,
     /// Draws the durations of turns and disk operations.
     timing: Random,
@@ -145,6 +153,7 @@ impl World {
             wiretap: Wiretap::default(),
             clients: Clients::new(seed, &shape),
             probes: Probes::default(),
+            policies: Policies::new(seed, &shape),
             faults: Faults::new(seed),
             timing: Random::new(seed, Consumer::Turns, 0),
             trace: Trace::new(options.keeps_story),
@@ -187,6 +196,8 @@ impl World {
             Event::Burst => self.burst(),
             Event::Send(client) => self.send_pipeline(client),
             Event::Probe => self.probe(),
+            Event::PolicyChange => self.change_policy(),
+            Event::RenewCut => self.renew_cut(),
             Event::Stutter { node, until } => self.stutter(node, until),
         }
     }

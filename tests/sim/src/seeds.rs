@@ -33,6 +33,8 @@ pub enum Consumer {
     Lifetimes = 11,
     /// When clients send FLUSHALL, and when each node learns of it.
     Everything = 12,
+    /// The keyspaces of whole nodes, and their changes.
+    Policies = 13,
 }
 
 /// A pseudorandom stream (SplitMix64).

@@ -41,6 +41,10 @@ pub(super) enum Purpose {
     Setup,
     /// A membership change, which may be refused.
     Admin(Kind),
+    /// A change of a keyspace, which may be refused.
+    PolicyChange,
+    /// A command whose reply a check waits for.
+    Scripted,
     /// A write outside the workload, of which only errors count.
     Probe,
     /// The probe write of this number, and its read after healing.
@@ -247,6 +251,7 @@ impl World {
         state.pipelines_left -= 1;
         let Some(connection) = self.connection_of(client) else { return };
         let mut requests = self.clients.workload.next_pipeline(&self.clients.history, connection);
+        self.policies.adapt(&mut requests);
         if self.shape.awaits_replies {
             let connection = self.clients.all[client].connection.as_mut().expect("the client is connected");
             connection.unsent = requests.split_off(1).into();
@@ -350,6 +355,10 @@ impl World {
         match purpose {
             Purpose::Setup => assert!(!is_error, "the connection's settings were refused: {}", words()),
             Purpose::Admin(kind) => self.injected.add(kind, u64::from(!is_error)),
+            Purpose::PolicyChange => self.tally.policy_changes += u64::from(!is_error),
+            Purpose::Scripted => {
+                self.policies.replies.push(String::from_utf8_lossy(reply).trim_end().replace("\r\n", " "))
+            }
             Purpose::Probe => {}
             Purpose::Trickle(number) => self.on_probe_reply(number, is_error),
             Purpose::TrickleRead(number) => self.on_probe_read(number, reply),

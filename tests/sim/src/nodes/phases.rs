@@ -32,6 +32,7 @@ impl World {
             self.machines.iter_mut().for_each(super::Machine::take_image);
             self.run_until(self.now + WITNESSED + shape.round_trip())?;
         }
+        self.start_policies()?;
         self.start_clients(shape.duration);
         self.schedule_faults();
         self.injected.add(Kind::Stretch, u64::from(shape.scenario.is_stretched()));
@@ -70,6 +71,7 @@ impl World {
         let statistics = self.check_history()?;
         self.tally.count_history(&statistics);
         healed?;
+        self.check_policies()?;
         if shape.scenario == Scenario::Healthy { self.check_healthy(&statistics) } else { Ok(()) }
     }
 
@@ -201,7 +203,8 @@ impl World {
 
     /// The contract that the run has to keep.
     fn level(&self) -> Level {
-        if self.wiretap.has_seen_fallback || self.has_written_without_majority { Level::Sloppy } else { Level::Strict }
+        let is_sloppy = self.wiretap.has_seen_fallback || self.has_written_without_majority;
+        self.level_of_policies().max(if is_sloppy { Level::Sloppy } else { Level::Strict })
     }
 
     pub(super) fn check_history(&self) -> Result<Statistics, Violation> {

@@ -30,10 +30,17 @@ macro_rules! tally {
 
 tally! {
     strict_runs = "runs checked as strict",
+    lww_runs = "of these with last-writer-wins",
     standalone_runs = "of these on a standalone node",
     primary_quorum_runs = "of these on more than three nodes with PR 2 and PW 2",
     default_quorum_runs = "of these on more than three nodes at the default quorums",
-    sloppy_runs = "runs checked as sloppy, because a fallback stood in or a restore was incomplete",
+    sloppy_runs = "runs checked as sloppy, because of a fallback, an incomplete restore or a policy",
+    lossy_runs = "runs checked as lossy, because a policy let a fault undo acknowledged writes",
+    policy_runs = "runs with keyspaces",
+    policy_changes = "policies changed during faults",
+    lww_checks = "network partitions with conflicting writes under last-writer-wins",
+    power_losses = "power losses of all nodes after a write to an interval keyspace",
+    early_writes_lost = "of these undid a plain SET",
     healthy_runs = "runs of a stretched cluster without faults",
     two_zone_writes = "acknowledged writes that had to be in two zones",
     hedges = "reads hedged",
@@ -57,11 +64,13 @@ tally! {
 impl NodeTally {
     pub(super) fn count_run(&mut self, shape: &Shape, level: Level) {
         self.healthy_runs += u64::from(shape.scenario == Scenario::Healthy);
-        if level == Level::Sloppy {
-            self.sloppy_runs += 1;
+        if level >= Level::Sloppy {
+            self.sloppy_runs += u64::from(level == Level::Sloppy);
+            self.lossy_runs += u64::from(level == Level::Lossy);
             return;
         }
         self.strict_runs += 1;
+        self.lww_runs += u64::from(level == Level::LastWriterWins);
         self.standalone_runs += u64::from(shape.is_standalone());
         self.primary_quorum_runs += u64::from(shape.uses_primary_quorums);
         self.default_quorum_runs += u64::from(shape.machines > COPIES && !shape.uses_primary_quorums);
@@ -94,7 +103,10 @@ impl NodeTally {
             return Err(format!("no effect of: {}", kind.name()));
         }
         let gates = [
-            (self.strict_runs >= 2 * self.sloppy_runs, "fewer than two thirds of the runs were checked as strict"),
+            (
+                self.strict_runs >= 2 * (self.sloppy_runs + self.lossy_runs),
+                "fewer than two thirds of the runs were checked as strict",
+            ),
             (self.sloppy_runs > 0 || kinds != super::KINDS, "no fallback stood in"),
             (self.standalone_runs > 0, "no node was standalone"),
             (self.primary_quorum_runs > 0, "no client asked for PR 2 and PW 2"),
@@ -103,6 +115,9 @@ impl NodeTally {
             (self.two_zone_writes > 0 || kinds != super::KINDS, "no write had to be in two zones"),
             (self.hedges > 0 || kinds != super::KINDS, "no read was hedged"),
             (self.demotions > 0 || kinds != super::KINDS, "no node demoted itself"),
+            (self.policy_changes > 0 || kinds != super::KINDS, "no policy was changed"),
+            (self.lww_checks > 0 || kinds != super::KINDS, "no writes met under last-writer-wins"),
+            (self.power_losses > 0 || kinds != super::KINDS, "no interval keyspace lost power"),
             (self.messages > 0, "no subscriber received a message"),
             (self.undecided * 20 <= self.keys, "the checker left more than one key in twenty undecided"),
         ];
