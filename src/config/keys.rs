@@ -118,7 +118,7 @@ pub(super) const KEYS: &[Key] = &[
         "cluster",
         "deadline",
         "a command is answered by then; one that writes a large value, a second later for every 4 MiB of \
-         it; across data centres, five round trips later; 10 ms to 60 s",
+         it; across data centres, twelve round trips later; 10 ms to 60 s",
     ),
     key(
         "cluster",

@@ -32,9 +32,10 @@ use crate::peers::DialRequest;
 use crate::shard::clients::timing::Completed;
 use crate::shard::listeners::Listeners;
 
-/// From this round trip on, the deadline grows by so many round trips.
+/// From this round trip on, the deadline grows by so many round trips. A forwarded Paxos round takes four, and may
+/// wait for other rounds of its key.
 const FAR_US: u64 = 10_000;
-const DEADLINE_ROUND_TRIPS: u64 = 5;
+const DEADLINE_ROUND_TRIPS: u64 = 12;
 
 /// The time of an event-loop iteration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

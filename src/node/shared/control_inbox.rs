@@ -115,6 +115,7 @@ fn channel_with(bell: Bell) -> (ControlSender, ControlInbox) {
 impl ControlSender {
     /// Sends a message and wakes the control plane. Returns the message if the inbox is full or the control plane has
     /// exited.
+    #[expect(clippy::result_large_err, reason = "the message moves into the channel at the same cost")]
     pub fn send(&self, what: ToControl) -> Result<(), ToControl> {
         match self.sender.try_send(what) {
             Ok(()) => {
