@@ -18,6 +18,7 @@ use crate::base::slab::Slab;
 use crate::compaction::{Compaction, Pacing, Received, TakeError};
 use crate::config::{Config, Durability};
 use crate::disk::{Completion, Disk, OperationId};
+use crate::eviction::Eviction;
 use crate::gc::GcState;
 use crate::hints::Hints;
 use crate::housekeeping::{DiskState, Failures};
@@ -89,6 +90,7 @@ pub struct Engine<D: Disk> {
     pub(crate) keydir: KeyDirectory,
     pub(crate) keyspaces: KeyspaceState,
     pub(crate) gc: GcState,
+    pub(crate) eviction: Eviction,
     pub(crate) caches: ReadCaches,
     /// Empty unless the durability is `memory`.
     pub(crate) memory_store: MemoryStore,
@@ -138,6 +140,7 @@ impl<D: Disk> Engine<D> {
             keydir: KeyDirectory::new(&partitions),
             keyspaces: KeyspaceState::default(),
             gc: GcState::new(&partitions),
+            eviction: Eviction::new(&partitions),
             caches: ReadCaches::new(cache_bytes, config.limits.resident_bytes_max),
             memory_store: MemoryStore::new(),
             pending: PendingWrites::new(),
@@ -197,9 +200,10 @@ impl<D: Disk> Engine<D> {
         self.config.durability
     }
 
-    /// The largest value, or set of siblings with their context, that can be stored under any key, in bytes.
+    /// The largest value, or set of siblings with their context, that can be stored under any key, in bytes. In a cache
+    /// it is at most half of the memory limit.
     pub fn value_bytes_max(&self) -> usize {
-        self.config.limits.value_bytes_max()
+        self.config.limits.value_bytes_max().min(self.cached_value_bytes_max())
     }
 
     /// The report of the recovery.

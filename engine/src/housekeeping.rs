@@ -82,6 +82,7 @@ impl<D: Disk> Engine<D> {
         self.expire_some(missed.max(EXPIRIES_PER_ITERATION));
         self.admission.tick(self.now_us, now_ms);
         if self.is_memory() {
+            self.evict_on_tick();
             return self.release_transfers();
         }
         self.watch_disk(now_ms);
@@ -407,9 +408,10 @@ impl<D: Disk> Engine<D> {
         !self.failures.read_only && !self.disk_state.is_full && self.disk_state.level < DiskLevel::NoWrites
     }
 
-    /// Whether a value under a new key would be accepted: the disk allows it, and memory is below its limit.
+    /// Whether a value under a new key would be accepted: the disk allows it, and memory is below its limit or can be
+    /// freed.
     pub fn takes_new_keys(&self) -> bool {
-        self.takes_values() && self.memory_bytes() <= self.config.memory_bytes
+        self.takes_values() && (self.memory_bytes() <= self.config.memory_bytes || self.can_evict())
     }
 
     /// The refusal of every write while the store is read-only.

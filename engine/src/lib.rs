@@ -6,7 +6,7 @@
 //! * [`mod@format`]: the disk formats. `log`: the write-ahead log. `partition_files`: where the log is flushed to.
 //! * [`index`]: the current version and location of each key. `storage`: its record, in files or `memory_store`.
 //! * `compaction`: log flush and compaction of partition files. `gc`: tombstone GC and the purge of expired versions.
-//! * `admission`: the controller that gives background work its share of time.
+//! * `admission`: the controller that gives background work its share of time. `eviction`: a cache at its limit.
 //! * `recovery`: opening a store. `scrub`: detection and repair of damaged records. [`snapshot`]: point-in-time copies.
 //! * [`merkle`]: Merkle trees for anti-entropy. `hints`: hinted handoff. `transfer`: partition handoff.
 //! * [`disk`]: the disk interface, and an in-memory disk that injects faults and builds crash images.
@@ -21,6 +21,7 @@ mod config;
 pub mod disk;
 mod engine;
 mod error;
+mod eviction;
 pub mod format;
 mod gc;
 mod hints;

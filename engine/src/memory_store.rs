@@ -9,7 +9,7 @@
 //! cell   value_bytes u16 │ key_bytes u8 │ optional_bytes u8 │ optional fields │ key │ value
 //! ```
 //!
-//! Nothing is evicted. A record gets its checksum when it leaves memory.
+//! A record gets its checksum when it leaves memory.
 //!
 //! Invariant: a number is valid from `insert` to `remove`; using any other number panics.
 

@@ -60,9 +60,9 @@ impl<D: Disk> Engine<D> {
     ) -> Option<Commit> {
         match destination {
             Destination::Memory => {
-                if !presence
-                    .entry
-                    .is_some_and(|old| self.memory_store.write_in_place(&mut self.keydir, key, fields, bytes, &old))
+                // The entry of a rewrite in a cache needs a flag.
+                let old = presence.entry.filter(|_| fields.value_dot.is_none() || !self.evicts());
+                if !old.is_some_and(|old| self.memory_store.write_in_place(&mut self.keydir, key, fields, bytes, &old))
                 {
                     self.enter_in_memory(key.partition, record::in_memory(fields));
                 }
@@ -216,14 +216,25 @@ impl<D: Disk> Engine<D> {
 
     /// Stores a key's newest record in the memory store and frees the previous one.
     pub(crate) fn enter_in_memory(&mut self, partition: u16, encoded: Vec<u8>) {
+        if self.evicts() && RecordRef::checked_before(&encoded).has_value_dots() {
+            return self.enter_rewrite(partition, encoded);
+        }
+        self.enter_record(partition, encoded);
+    }
+
+    /// As [`Engine::enter_in_memory`], for any record as it is. Returns its entry.
+    #[inline]
+    pub(crate) fn enter_record(&mut self, partition: u16, encoded: Vec<u8>) -> Entry {
         let record = RecordRef::checked_before(&encoded);
         let (lists, bytes) = (RecordLists::of(&record), record.total_bytes());
         let view = FieldsView::of_record(&record, &lists);
         let place = Place::from_raw(self.memory_store.insert(encoded));
-        if let (_, Some(old)) = self.enter(partition, &view, place, bytes) {
+        let (entry, old) = self.enter(partition, &view, place, bytes);
+        if let Some(old) = old {
             assert!(old.place != place, "a record is stored before the one that it replaces goes");
             self.memory_store.remove(old.place.raw());
         }
+        entry
     }
 
     /// An entry's record in the memory store. `hash` is the key's full hash, if known.

@@ -143,6 +143,7 @@ pub struct Written {
 impl<D: Disk> Engine<D> {
     /// Stores a value that expires at `expires_at_ms`, which is 0 (never) or in the future.
     pub fn put(&mut self, key: &Key<'_>, value: &[u8], expires_at_ms: u64, now_ms: u64) -> Result<Written, Refusal> {
+        self.make_room_for_value(key, value)?;
         let before = self.before(key, now_ms);
         self.check_may_assign_dot()?;
         self.check_may_write(!before.counted.known, false)?;
@@ -228,9 +229,9 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Checks the memory limit for a small request that grows a value by `bytes`. Other writes to existing keys are
-    /// exempt from the limit.
+    /// exempt from the limit, and a cache makes room when it writes.
     pub fn check_may_grow(&mut self, bytes: usize) -> Result<(), Refusal> {
-        if self.is_memory() && self.memory_bytes() + bytes > self.config.memory_bytes {
+        if self.is_memory() && !self.evicts() && self.memory_bytes() + bytes > self.config.memory_bytes {
             self.counts.refused_memory += 1;
             return Err(Refusal::OutOfMemory);
         }
@@ -251,7 +252,7 @@ impl<D: Disk> Engine<D> {
             }
             return Err(refusal);
         }
-        if is_new && self.memory_bytes() > self.config.memory_bytes {
+        if is_new && self.memory_bytes() > self.config.memory_bytes && !self.can_evict() {
             self.counts.refused_memory += 1;
             return Err(Refusal::OutOfMemory);
         }

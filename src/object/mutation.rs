@@ -353,14 +353,8 @@ mutations! {
     AbsentDeleteSkipped = "absent-delete-skipped",
     /// Under last-writer-wins, a version gets a purge time.
     LwwTombstoneEnds = "lww-tombstone-ends",
-    /// Anti-entropy does not exchange eviction horizons.
+    /// Messages do not carry eviction horizons.
     HorizonNotShared = "horizon-not-shared",
-    /// A version that arrives at or below the eviction horizon is stored.
-    BelowHorizonKept = "below-horizon-kept",
-    /// A new dot need not be above the eviction horizon.
-    StampBelowHorizon = "stamp-below-horizon",
-    /// A store that does not evict adopts a peer's eviction horizon.
-    DiskTakesHorizon = "disk-takes-horizon",
     /// The replication factor changes by more than one in a step.
     CopiesJump = "copies-jump",
     /// A key that is written while the ordered index is built does not enter it.
@@ -383,6 +377,12 @@ mutations! {
     StrayTaken = "stray-taken",
     /// A replica's tree counts as equal while it lacks a write that the replica has acknowledged (F9).
     FloorOverUnwritten = "floor-over-unwritten",
+    /// A version that arrives at or below the eviction horizon is stored.
+    BelowHorizonKept = "below-horizon-kept",
+    /// A new dot need not be above the eviction horizon.
+    StampBelowHorizon = "stamp-below-horizon",
+    /// A store that does not evict adopts a peer's eviction horizon.
+    DiskTakesHorizon = "disk-takes-horizon",
     /// A partial replica discards its damaged files before other replicas have restored the lost data.
     DamageDiscardedEarly = "damage-discarded-early",
     /// A write is sent before the digest read of an earlier read of its key.

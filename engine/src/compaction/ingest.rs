@@ -134,6 +134,7 @@ impl<D: Disk> Engine<D> {
     ///
     /// [`Refusal::Stall`] means that too much is queued: try again after the next event.
     pub fn take_records(&mut self, token: u64, partition: u16, bytes: &[u8]) -> Result<(), Refusal> {
+        self.make_room(bytes.len());
         self.check_may_take(bytes.len())?;
         if self.is_memory() {
             let result = self.check_records(partition, bytes);
@@ -203,7 +204,8 @@ impl<D: Disk> Engine<D> {
     fn supersedes_stored(&self, record: &RecordRef<'_>) -> bool {
         let (partition, hash) = (record.partition(), record.hash());
         let is_arriving = self.pending.get(hash).is_some() || self.waiting_merges.is_waiting(hash);
-        if is_arriving || self.flush_all.hides(record.oldest_clock()) || self.gc.is_purgeable(record) {
+        let is_evicted = record.oldest_clock() <= self.horizon_on_arrival(partition, hash);
+        if is_arriving || is_evicted || self.flush_all.hides(record.oldest_clock()) || self.gc.is_purgeable(record) {
             return false;
         }
         self.keydir.index.get(partition, IndexHash::of(hash)).is_none_or(|entry| {

@@ -116,8 +116,13 @@ impl<D: Disk> Engine<D> {
 /// Re-encodes an expired value's record as a tombstone.
 pub(crate) fn as_tombstone(record: &RecordRef<'_>) -> Vec<u8> {
     let context: Vec<_> = record.context_entries().collect();
-    let fields = fields_of_single(record, &context);
-    record::to_vec(&RecordFields { kind: Kind::Tombstone, expires_at_ms: 0, value_dot: None, value: &[], ..fields })
+    record::to_vec(&tombstone_fields(record, &context))
+}
+
+/// The fields of the tombstone that takes the place of a single-value record.
+pub(crate) fn tombstone_fields<'a>(record: &RecordRef<'a>, context: &'a [(Actor, Clock)]) -> RecordFields<'a> {
+    let fields = fields_of_single(record, context);
+    RecordFields { kind: Kind::Tombstone, expires_at_ms: 0, value_dot: None, value: &[], ..fields }
 }
 
 /// The fields of a single-value record, with `context` as its causal context.

@@ -126,10 +126,12 @@ impl<D: Disk> Engine<D> {
     /// Merges an object into the stored state of a key. A refusal changes nothing. A tombstone is an ordinary version.
     /// The number of siblings is limited only by the length of a record.
     ///
-    /// Versions past their purge time count as merged, but are not stored.
+    /// Versions past their purge time, or at or below the eviction horizon, count as merged, but are not stored.
     pub fn merge(&mut self, key: &Key<'_>, object: &ObjectView<'_>, now_ms: u64) -> Result<Merge, Refusal> {
-        let mut rest = Vec::new();
-        let Some(object) = &self.gc.without_purgeable(object, &mut rest) else {
+        self.make_room(key.bytes.len() + object.bytes().len());
+        let (mut unpurged, mut unevicted) = (Vec::new(), Vec::new());
+        let object = self.gc.without_purgeable(object, &mut unpurged);
+        let Some(object) = &object.and_then(|object| self.without_evicted(key, object, &mut unevicted)) else {
             self.counts.merges_unchanged += 1;
             return Ok(Merge::Done(Merged { changed: false, after: None }));
         };
@@ -301,11 +303,13 @@ impl<D: Disk> Engine<D> {
 
     /// Advances the hybrid logical clock past other nodes' dots. Clocks far ahead are ignored, so that one wrong clock
     /// does not spread through the cluster. Only a write that replaces such a version gets a dot above it.
+    ///
+    /// A cache adopts every clock. It evicts in their order, so the writes of a node that lags would go first.
     pub(crate) fn adopt_clocks(&mut self, dots: impl Iterator<Item = Dot>, now_ms: u64) {
         let latest = Clock::from_unix_ms(now_ms.saturating_add(self.config.limits.clock_adopt_ms), 0);
         for dot in dots {
             self.dots.highest = self.dots.highest.max(dot.clock);
-            if dot.clock <= latest {
+            if dot.clock <= latest || self.evicts() {
                 self.dots.clock.observe(dot.clock);
             }
         }

@@ -11,6 +11,7 @@ mod crash_images;
 mod crash_rules;
 mod damage;
 mod databases;
+mod eviction;
 mod flush_all;
 mod full_disk;
 mod histories;

@@ -1,0 +1,266 @@
+//! Eviction for a cache: first in, first out by the clock of a key's last write, which approximates Redis'
+//! `allkeys-lrm` (least recently modified). LRU would let each replica evict other keys, and an evicted tombstone or
+//! value would then uncover the older value of a stale replica.
+//!
+//! Each partition has an *eviction horizon*: a version at or below that clock is dead, tombstones and hints included.
+//! A version has a higher clock than all that it has replaced, so a replaced value never outlives its successor on a
+//! replica that knows the horizon. Replicas share horizons, and the highest counts.
+//!
+//! A store at its memory limit samples the clocks of its entries, and picks the one below which about 1/32 of them lie.
+//! It then raises the horizons to that clock, one partition at a time as writes need room.
+//!
+//! A rewrite, such as INCR or EXPIRE in a cluster, keeps the birth of its value, and may have missed a later SET. So
+//! its value is dead once the horizon passes its *birth*. It becomes a tombstone with the same dot, as at an expiry.
+//!
+//! Invariants: a horizon never falls, and every new dot is above it. A data partition has no version at or below its
+//! horizon. A store that does not evict has no horizon.
+
+use annulus_object::mutation::{Mutation, mutated};
+use annulus_object::{Clock, ObjectView, SiblingRef, Write, encode_object, lww};
+
+use crate::Refusal;
+use crate::disk::Disk;
+use crate::engine::{Engine, Key};
+use crate::format::record::{self, Kind, RecordFields, RecordRef};
+use crate::gc::purge::tombstone_fields;
+use crate::hints::home_of;
+use crate::index::{Entry, Flags};
+use crate::partitions::Partitions;
+
+/// The entries whose clocks choose the target of a pass.
+const SAMPLES: usize = 1024;
+/// A pass evicts one in so many entries. Each eviction then costs as many steps of an index scan.
+const PASS_SHARE: usize = 32;
+/// An upper estimate of a key's memory beside its name and value.
+const ENTRY_BYTES: usize = 256;
+/// The most bytes that a tick frees, when memory outside the store has grown.
+const TICK_BYTES: usize = 1 << 20;
+/// In a full cache, one in so many entries may be a spare hint.
+const SPARE_HINT_SHARE: usize = 32;
+
+/// A store's eviction horizons, and the pass that raises them.
+pub(crate) struct Eviction {
+    pub(crate) is_enabled: bool,
+    /// By the slot of a data partition.
+    horizons: Vec<Clock>,
+    /// The clock up to which the current pass evicts.
+    target: Clock,
+    /// The partitions that the pass has yet to visit, the next one last.
+    unvisited: Vec<u16>,
+    evicted_keys: u64,
+}
+
+impl Eviction {
+    pub(crate) fn new(partitions: &Partitions) -> Self {
+        let horizons = vec![Clock::ZERO; partitions.owned().len()];
+        Self { is_enabled: false, horizons, target: Clock::ZERO, unvisited: Vec::new(), evicted_keys: 0 }
+    }
+}
+
+impl<D: Disk> Engine<D> {
+    /// Makes the store a cache: it evicts at its memory limit. It must have memory durability (asserted).
+    pub fn enable_eviction(&mut self) {
+        assert!(self.is_memory(), "a store on a disk never evicts");
+        self.eviction.is_enabled = true;
+    }
+
+    /// Whether the store is a cache.
+    #[inline]
+    pub fn evicts(&self) -> bool {
+        self.eviction.is_enabled
+    }
+
+    /// The number of keys with a value that were evicted, for this store's limit or another replica's.
+    pub fn evicted_keys(&self) -> u64 {
+        self.eviction.evicted_keys
+    }
+
+    /// The eviction horizon of a data partition. Zero until something of it is evicted, and for other cores' partitions.
+    #[inline]
+    pub fn eviction_horizon(&self, partition: u16) -> Clock {
+        let is_known = self.evicts() && self.partitions.owned().contains(&partition);
+        if is_known { self.eviction.horizons[self.partitions.slot(partition)] } else { Clock::ZERO }
+    }
+
+    /// Adopts another node's eviction horizon, if it is higher. A store that is no cache ignores it: one wrong setting
+    /// must not erase durable data.
+    pub fn raise_eviction_horizon(&mut self, partition: u16, horizon: Clock) {
+        let may_evict = self.evicts() || mutated(Mutation::DiskTakesHorizon);
+        if may_evict && self.partitions.owned().contains(&partition) && horizon > self.eviction_horizon(partition) {
+            self.evict_partition(partition, horizon);
+        }
+    }
+
+    /// Whether there is room for a hint that counts towards no quorum. With a node down, such hints would take a third
+    /// of a cache.
+    pub fn takes_spare_hint(&self) -> bool {
+        let hints = || self.partitions.hints().map(|partition| self.keydir.index.len_in(partition)).sum::<usize>();
+        !self.evicts()
+            || self.memory_bytes() < self.config.memory_bytes / 2
+            || hints() * SPARE_HINT_SHARE < self.keydir.index.len()
+    }
+
+    /// Whether a write can make room for itself.
+    #[inline]
+    pub(crate) fn can_evict(&self) -> bool {
+        self.evicts() && !self.keydir.index.is_empty()
+    }
+
+    /// A longer value would displace most of a cache.
+    #[inline]
+    pub(crate) fn cached_value_bytes_max(&self) -> usize {
+        if self.evicts() { self.config.memory_bytes / 2 } else { usize::MAX }
+    }
+
+    /// As [`Engine::make_room`], for a client's value, which may be too long.
+    #[inline]
+    pub(crate) fn make_room_for_value(&mut self, key: &Key<'_>, value: &[u8]) -> Result<(), Refusal> {
+        if value.len() > self.cached_value_bytes_max() {
+            return Err(Refusal::TooLarge { bytes: value.len(), max: self.cached_value_bytes_max() });
+        }
+        self.make_room(key.bytes.len() + value.len());
+        Ok(())
+    }
+
+    /// Evicts until `bytes` more fit. Far above the limit it frees only twice as much, so that no write waits long.
+    /// Call it before the key is looked up.
+    #[inline]
+    pub(crate) fn make_room(&mut self, bytes: usize) {
+        if self.evicts() {
+            let bytes = bytes + ENTRY_BYTES;
+            self.evict_down_to(self.config.memory_bytes.saturating_sub(bytes), 2 * bytes);
+        }
+    }
+
+    /// Evicts without a write.
+    pub(crate) fn evict_on_tick(&mut self) {
+        if self.evicts() {
+            self.evict_down_to(self.config.memory_bytes, TICK_BYTES);
+        }
+    }
+
+    fn evict_down_to(&mut self, limit_bytes: usize, freed_bytes_max: usize) {
+        let mut used = self.memory_bytes();
+        let goal = limit_bytes.max(used.saturating_sub(freed_bytes_max));
+        while used > goal && self.can_evict() {
+            match self.eviction.unvisited.pop() {
+                None => self.begin_eviction_pass(),
+                // The horizon of a partition that is not stored here would evict its keys on its replicas.
+                Some(partition) if self.keydir.index.len_in(partition) == 0 => continue,
+                Some(partition) if self.partitions.is_hints(partition) => self.evict_hints(partition),
+                Some(partition) => self.evict_partition(partition, self.eviction.target),
+            }
+            used = self.memory_bytes();
+        }
+    }
+
+    /// Samples each partition in proportion to its size. Hash order does not depend on clocks, so its first entries are
+    /// a random sample. The target is the clock of an entry, so every pass evicts one.
+    fn begin_eviction_pass(&mut self) {
+        let index = &self.keydir.index;
+        let (mut clocks, mut entries) = (Vec::with_capacity(SAMPLES), 0);
+        for partition in self.partitions.all() {
+            entries += index.len_in(partition);
+            let wanted = (entries * SAMPLES.min(index.len()) / index.len()).saturating_sub(clocks.len());
+            if wanted > 0 {
+                index.scan(partition, 0, wanted, |entry| clocks.push(entry.clock));
+            }
+        }
+        if self.eviction.target == Clock::ZERO {
+            let (core, keys) = (self.config.core, self.keys());
+            tracing::info!(core, keys, "the memory limit is reached: the least recently written keys are evicted");
+        }
+        let rank = clocks.len() / PASS_SHARE;
+        self.eviction.target = *clocks.select_nth_unstable(rank).1;
+        self.eviction.unvisited = self.partitions.all().collect();
+        self.eviction.unvisited.reverse();
+    }
+
+    /// Raises the horizon of a data partition to at least `clock`, and removes all that is dead.
+    fn evict_partition(&mut self, partition: u16, clock: Clock) {
+        let slot = self.partitions.slot(partition);
+        let horizon = self.eviction.horizons[slot].max(clock);
+        self.eviction.horizons[slot] = horizon;
+        if !mutated(Mutation::StampBelowHorizon) {
+            self.dots.clock.observe(horizon);
+        }
+        let (keys_before, mut affected) = (self.keydir.index.live_in(partition), Vec::new());
+        self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
+            if entry.clock <= horizon || entry.has_siblings() || entry.flags.contains(Flags::REWRITE) {
+                affected.push(entry);
+            }
+        });
+        for entry in affected {
+            if entry.clock <= horizon {
+                self.remove_entry(partition, entry.hash);
+            } else if entry.has_siblings() {
+                self.purge_siblings(partition, &entry, |version| version.dot.clock <= horizon);
+            } else {
+                self.rewrite_now(partition, &entry, |record| without_dead_value(record, horizon));
+            }
+        }
+        self.eviction.evicted_keys += keys_before.saturating_sub(self.keydir.index.live_in(partition)) as u64;
+    }
+
+    /// Evicts the hints of one node. A hint may be the only copy of a write, so the horizon of its key's partition
+    /// rises too, and takes the hint's place in removing the older value from the replicas.
+    fn evict_hints(&mut self, partition: u16) {
+        let (target, mut old): (Clock, Vec<Entry>) = (self.eviction.target, Vec::new());
+        self.keydir.index.scan(partition, 0, usize::MAX, |entry| old.extend((entry.clock <= target).then_some(entry)));
+        for entry in old {
+            self.remove_entry(partition, entry.hash);
+            self.raise_eviction_horizon(home_of(entry.hash.widen()), target);
+        }
+    }
+
+    /// The horizon that applies to versions that arrive for a data partition, or as the hint of this name.
+    #[inline]
+    pub(crate) fn horizon_on_arrival(&self, partition: u16, hash: u128) -> Clock {
+        if !self.evicts() || mutated(Mutation::BelowHorizonKept) {
+            return Clock::ZERO;
+        }
+        self.eviction_horizon(if self.partitions.is_hints(partition) { home_of(hash) } else { partition })
+    }
+
+    /// An arriving object without its dead siblings; `None` if no sibling remains. `rest` is scratch.
+    #[inline]
+    pub(crate) fn without_evicted<'a>(
+        &self,
+        key: &Key<'_>,
+        object: ObjectView<'a>,
+        rest: &'a mut Vec<u8>,
+    ) -> Option<ObjectView<'a>> {
+        let horizon = self.horizon_on_arrival(key.partition, key.hash);
+        let is_live = |sibling: &SiblingRef<'_>| sibling.dot.clock > horizon;
+        if horizon == Clock::ZERO || object.siblings().all(|sibling| is_live(&sibling)) {
+            return Some(object);
+        }
+        let mut left = object.siblings().filter(is_live).peekable();
+        left.peek()?;
+        encode_object(&object.context().to_context(), left, rest);
+        Some(ObjectView::checked_before(rest))
+    }
+
+    /// Stores a rewrite in a cache: flagged, so that a pass looks at its birth, or as a tombstone if that is dead.
+    pub(crate) fn enter_rewrite(&mut self, partition: u16, encoded: Vec<u8>) {
+        let horizon = self.eviction_horizon(partition);
+        if let Some(tombstone) = without_dead_value(&RecordRef::checked_before(&encoded), horizon) {
+            self.enter_record(partition, tombstone);
+            return;
+        }
+        let hash = self.enter_record(partition, encoded).hash;
+        self.keydir.index.update(partition, hash, |entry| entry.flags = entry.flags.with(Flags::REWRITE));
+    }
+}
+
+/// The tombstone for a record of one value that was born at or below the horizon. It records that birth, so that it
+/// discards no concurrent SET.
+fn without_dead_value(record: &RecordRef<'_>, horizon: Clock) -> Option<Vec<u8>> {
+    let birth = record.siblings().next()?.made_by();
+    if record.kind() != Kind::Value || birth.clock > horizon {
+        return None;
+    }
+    let context: Vec<_> = record.context_entries().collect();
+    let ends_at_ms = lww::purge_time_of(&Write { value_dot: Some(birth), ..Write::DELETE });
+    Some(record::in_memory(&RecordFields { ends_at_ms, ..tombstone_fields(record, &context) }))
+}
