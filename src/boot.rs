@@ -131,7 +131,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
         loading.map_err(|error| BootError::System(format!("clients cannot be answered while loading: {error}")))?;
     let http = http::start(config.http, Arc::clone(&health)).map_err(|error| BootError::System(error.to_string()))?;
     let (meta_file, mut meta, migrate_from) =
-        identify(&config, secrets.as_ref(), &peers::introducer(secrets.as_ref()), &health.startup)?;
+        identify(&config, secrets.as_ref(), &peers::introducer(secrets.as_ref(), config.is_cache()), &health.startup)?;
     let meta_file = Arc::new(Mutex::new((meta_file, meta.clone())));
     let mut files = Files::begin(&config, &meta_file)?;
     let map = membership::stored_map(&config)?;

@@ -166,6 +166,9 @@ struct NodeFlags {
     /// Limit of index, cache and buffers [default: 80 % of the cgroup or machine]
     #[arg(long, value_name = "BYTES")]
     memory_limit: Option<String>,
+    /// At the limit: refuse new keys, or evict as a cache, which needs --durability memory [default: noeviction]
+    #[arg(long, value_name = "noeviction|allkeys-lrm")]
+    maxmemory_policy: Option<String>,
     /// Size of the write-ahead log [default: 5 % of the live bytes, at least 256mb]
     #[arg(long, value_name = "BYTES")]
     hot_log_bytes: Option<String>,
@@ -399,6 +402,7 @@ impl NodeFlags {
             ("durability", self.durability),
             ("cache", self.cache),
             ("memory-limit", self.memory_limit),
+            ("maxmemory-policy", self.maxmemory_policy),
             ("hot-log-bytes", self.hot_log_bytes),
             ("http", self.http),
             ("announce-host", self.announce_host),

@@ -10,6 +10,7 @@
 mod cluster;
 pub mod cores;
 mod environment;
+mod eviction;
 mod keys;
 mod limits;
 mod listing;
@@ -30,6 +31,7 @@ pub use annulus_node_meta::Durability;
 pub(crate) use cluster::cluster_name;
 pub use cluster::{ClusterConfig, QuorumConfig, Seed};
 pub use environment::Environment;
+pub use eviction::MaxmemoryPolicy;
 pub use limits::ConfigLimits;
 pub use listing::{Setting, settings};
 pub(crate) use parse::{duration_of_text, format_duration};
@@ -80,6 +82,8 @@ pub struct Config {
     pub cache_bytes: u64,
     /// Limit of index, cache and buffers together.
     pub memory_limit_bytes: u64,
+    /// The behaviour at that limit.
+    pub maxmemory_policy: MaxmemoryPolicy,
     /// Size of the hot log; `None` = chosen from the live bytes, see [`Config::hot_log_bytes_per_core`].
     pub hot_log_bytes: Option<u64>,
     /// Where health and metrics are served; `None` = nowhere.
@@ -133,6 +137,7 @@ impl Config {
             None => ports::default_http(listen).map(Some).map_err(|text| sources.error("listen", text))?,
         };
         let durability = sources.get("durability", parse::durability)?.unwrap_or(Durability::Sync);
+        let maxmemory_policy = sources.get("maxmemory-policy", |raw| MaxmemoryPolicy::parse(raw, durability))?;
         let config = Self {
             data: sources
                 .get("data", parse::path)?
@@ -144,6 +149,7 @@ impl Config {
             interval: sources.get("interval", parse::duration)?.unwrap_or(Limits::INTERVAL),
             cache_bytes,
             memory_limit_bytes,
+            maxmemory_policy: maxmemory_policy.unwrap_or(MaxmemoryPolicy::NoEviction),
             hot_log_bytes: sources.get("hot-log-bytes", parse::bytes)?,
             http,
             insecure: sources.get("insecure", parse::boolean)?.unwrap_or(false),
@@ -193,6 +199,11 @@ impl Config {
         (node / self.cores.len() as u64).clamp(Limits::HOT_LOG_CORE_BYTES_MIN, Limits::HOT_LOG_CORE_BYTES_MAX)
     }
 
+    /// Whether the node evicts keys at its memory limit.
+    pub fn is_cache(&self) -> bool {
+        self.maxmemory_policy.evicts()
+    }
+
     /// True when only this machine can reach the client ports.
     pub fn is_loopback(&self) -> bool {
         is_loopback(self.listen.ip())
@@ -203,6 +214,7 @@ impl Config {
         for (section, text) in listing::sections(self) {
             tracing::info!(target: "annulus::config", "configuration [{section}] {text}");
         }
+        self.maxmemory_policy.warn_if_replaced();
     }
 
     /// Every key as (name, value as it would be written, origin), in the order of the documentation. A password is

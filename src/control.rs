@@ -228,7 +228,7 @@ impl<H: Host> Control<H> {
         let has_others = map.stamps().any(|(other, _)| other != own);
         let identity = Identity::new(own, generation, address);
         let partitions = u16::try_from(node.map.partitions()).expect("at most 16384 partitions");
-        let mut routing = Routing::new(own, partitions, config.quorums.copies);
+        let mut routing = Routing::new(own, partitions, config.quorums.copies).for_cache(config.is_cache());
         if founding == 0 {
             routing.on_ring(Ring::of(&map, partitions, config.quorums.copies));
         }
@@ -330,7 +330,8 @@ impl<H: Host> Control<H> {
         self.routing.set_members(self.control.map(), &self.reports.health.demoted);
         let mut routes = Arc::clone(self.routing.table(self.control.holdings()));
         if self.awaits_map {
-            let mut empty = Routing::new(self.own, self.routing.ring().partitions(), self.node.config.quorums.copies);
+            let (config, partitions) = (&self.node.config, self.routing.ring().partitions());
+            let mut empty = Routing::new(self.own, partitions, config.quorums.copies).for_cache(config.is_cache());
             routes = Arc::clone(empty.table(self.control.holdings()));
         }
         let heard = |node| self.control.detector().members().find(|member| member.node() == node);

@@ -76,6 +76,8 @@ pub static PAGES: &[Page] = pages! {
         "pubsub, subscriber, channel, burst, backpressure, flow control";
     "databases" "What do SELECT, FLUSHDB, KEYS and SCAN cover?"
         "db";
+    "cache" "How do I run a cache that evicts keys? How does that differ from Redis' LRU?"
+        "eviction, evict, evicted, lru, lrm, lfu, maxmemory, allkeys-lru, allkeys-lrm, eviction horizon, hit ratio";
     "server-commands" "Which commands on connections, the server and the cluster are served?"
         "connection";
     "refused-commands" "Which Redis commands are refused, and what do I use instead?"
@@ -112,7 +114,7 @@ pub static PAGES: &[Page] = pages! {
     "administration" "What can `annulus admin` show and change?"
         "status, dyn.admin, admin request";
     "limits" "How large may keys and values be? What is missing?"
-        "maximum, missing, faq, eviction";
+        "maximum, missing, faq";
     "glossary" "What does a term mean, and what do Dynamo, Cassandra and Riak call it?"
         "words, terms, cassandra, riak, owner, whole, filling, claim, errand, floor, stray, drain, hot log, turn";
 };

@@ -120,7 +120,10 @@ pub struct Shard<D: Disk> {
 
 impl<D: Disk> Shard<D> {
     /// Creates a core over a recovered engine.
-    pub fn new(node: Arc<Node>, engine: Engine<D>, mesh: Mesh, life: Life, stopwatch: SteadyClock) -> Self {
+    pub fn new(node: Arc<Node>, mut engine: Engine<D>, mesh: Mesh, life: Life, stopwatch: SteadyClock) -> Self {
+        if node.config.is_cache() {
+            engine.enable_eviction();
+        }
         let core = Core::new(node, mesh.core(), stopwatch);
         let mut shard = Self {
             clients: Clients::default(),

@@ -40,6 +40,9 @@ pub const HOST_BYTES_MAX: usize = 255;
 /// digest reads, and 7 conflict reports by replicas.
 pub const VERSIONS: RangeInclusive<u16> = 1..=7;
 
+/// The capability of a node that evicts keys. Unlike other capabilities, both sides must agree on it.
+pub const EVICTS: u64 = 1 << 32;
+
 /// A node's description of itself, which the peer checks for compatibility.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
@@ -124,6 +127,17 @@ pub struct KnownNode {
     pub incarnation: u16,
     /// Its highest known generation.
     pub generation: u64,
+}
+
+/// Refuses a link between a cache and a node that keeps its keys. Both sides check it, because older releases do not.
+fn check_eviction(of_dialler: u64, of_acceptor: u64) -> Result<(), HandshakeError> {
+    if (of_dialler ^ of_acceptor) & EVICTS == 0 {
+        return Ok(());
+    }
+    let policy = |capabilities: u64| if capabilities & EVICTS == 0 { "noeviction" } else { "allkeys-lrm" };
+    let detail =
+        format!("the dialler's maxmemory-policy is {}, the acceptor's {}", policy(of_dialler), policy(of_acceptor));
+    Err(HandshakeError::ours(RefusalCode::OtherEviction, &detail))
 }
 
 /// The newest version in both ranges.

@@ -24,10 +24,12 @@ use crate::peers::{HandshakeContext, HandshakeCounters, HandshakeFailed, Offered
 /// Returns a function that asks a node for its cluster's identity, by a handshake.
 pub(super) fn introducer(
     secrets: Option<&ClusterSecrets>,
+    is_cache: bool,
 ) -> impl Fn(&Applicant, SocketAddr) -> Result<Introduced, String> {
     move |applicant, address| {
         let secrets = secrets.ok_or("this node has no secret of a cluster")?;
-        let told = ask_for_introduction(secrets, applicant, address).map_err(|error| format!("{address} {error}"))?;
+        let told = ask_for_introduction(secrets, applicant, is_cache, address)
+            .map_err(|error| format!("{address} {error}"))?;
         let known = told.known.and_then(|known| {
             let node = NodeId::checked(known.node)?;
             let generation = u32::try_from(known.generation).ok()?;
@@ -42,9 +44,10 @@ pub(super) fn introducer(
 pub(super) fn ask_for_introduction(
     secrets: &ClusterSecrets,
     applicant: &Applicant,
+    is_cache: bool,
     address: SocketAddr,
 ) -> Result<handshake::Introduced, HandshakeFailed> {
-    let offered = Offered::here();
+    let offered = Offered::here().for_cache(is_cache);
     let identity = handshake::Identity {
         node: applicant.node.raw(),
         generation: 0,
@@ -81,7 +84,7 @@ impl Links {
     pub(super) fn of(node: &Arc<Node>, meta: &NodeMeta, secrets: Option<&ClusterSecrets>) -> Option<Self> {
         let secrets = secrets?;
         let peers = announced(&node.config, meta.incarnation, meta.cores).peers;
-        let offered = Offered::here();
+        let offered = Offered::here().for_cache(node.config.is_cache());
         let identity = handshake::Identity {
             node: meta.node_id,
             generation: meta.cluster.generation.into(),

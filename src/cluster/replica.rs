@@ -270,7 +270,8 @@ impl Replica {
         let mut digest_replies = std::mem::take(&mut self.digest_replies);
         digest_replies.clear();
         digest_requests.iter().for_each(|request| self.digest_of(turn, request).write(&mut digest_replies));
-        turn.reply(from, asked, &Message::BundleReply(DigestReplies::written(&digest_replies)));
+        let partitions = digest_requests.iter().map(|request| request.partition);
+        turn.reply_about(from, asked, &Message::BundleReply(DigestReplies::written(&digest_replies)), partitions);
         self.digest_replies = digest_replies;
     }
 

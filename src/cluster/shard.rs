@@ -35,6 +35,7 @@ use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
 use crate::data_plane::versions::VersionsView;
 use crate::gc::clocks::MemberClocks;
+use crate::gc::eviction::HorizonAnnouncer;
 use crate::gc::horizon::{Horizons, mark_of};
 use crate::paxos::acceptor::{Acceptor, majority_of, promises_needed};
 use crate::placement::route::Routes;
@@ -77,6 +78,7 @@ struct Parts {
     exchanges: Exchanges,
     clocks: MemberClocks,
     horizons: Horizons,
+    eviction: HorizonAnnouncer,
     once: Once,
     /// Scratch space for the context of a forwarded write.
     context: Context,
@@ -95,6 +97,7 @@ impl Shard {
             exchanges: Exchanges::new(&limits),
             clocks: MemberClocks::default(),
             horizons: Horizons::new(),
+            eviction: HorizonAnnouncer::default(),
             once: Once::new(limits.forwarders_max),
             context: Context::default(),
         };
@@ -324,6 +327,7 @@ impl Parts {
         if turn.routes.is_demoted(turn.common.node) {
             turn.common.demoted_until_us = turn.now.steady_us + DEMOTION_TAIL_US;
         }
+        self.eviction.on_tick(turn);
         self.hints.on_tick(turn);
         self.exchanges.on_tick(turn);
         self.horizons.on_tick(turn);
@@ -441,11 +445,13 @@ impl Parts {
 
     /// Dispatches a peer's message. Returns true if it releases a Paxos round.
     fn on_message(&mut self, turn: &mut EventContext<'_>, from: NodeId, bytes: &[u8]) -> bool {
-        let checked = Unverified::new(bytes).check(turn.common.limits.message_bytes_max);
+        let (unverified, horizons) = Unverified::with_horizons(bytes);
+        let checked = unverified.check(turn.common.limits.message_bytes_max);
         let Some((header, message)) = checked.ok().filter(|(header, _)| turn.routes.has(header.partition)) else {
             turn.common.counters.bad_messages += 1;
             return false;
         };
+        horizons.for_each(|(partition, horizon)| turn.store.raise_eviction_horizon(partition, horizon));
         let is_release = matches!(message, Message::Release { .. });
         turn.common.silent_acceptors.retain(|silent| *silent != from);
         turn.common.clock.observe(header.sent_ms, turn.now);
@@ -456,6 +462,7 @@ impl Parts {
         let is_foreign = turn.store.partition_from(partition) != Some(partition);
         match message {
             Message::BundleRead(digest_requests) => self.replica.on_digest_read(turn, from, &header, digest_requests),
+            Message::EvictionHorizons => {}
             _ if is_foreign => refuse_foreign(turn, from, &header, &message),
             Message::Write { target, hash, key, object, is_claimed, is_early, .. } => {
                 let key = Key { bytes: key, partition, hash };

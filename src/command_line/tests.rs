@@ -28,14 +28,14 @@ fn every_flag_reaches_the_configuration() {
                 --memory-limit 256mb --hot-log-bytes 128mb --http off --insecure --log-level debug \
                 --announce-host db1 --announce-port 17379 --cluster c --secret-file s --seeds db2:7000 --found 3 --zone z \
                 --peer-listen 0.0.0.0:17001 --copies 2 --read-quorum 1 --write-quorum 2 --durable-quorum 0 --deadline 2s --when-cut-off serve \
-                --replace-dead-after 30m --shed-after 50ms";
+                --replace-dead-after 30m --shed-after 50ms --maxmemory-policy allkeys-lrm";
     let Invocation::Serve(config) = parse(line).unwrap() else { panic!("not serve") };
     assert_eq!(config.data.to_str(), Some("/tmp/d"));
     assert_eq!((config.listen.to_string().as_str(), config.cores.len()), ("0.0.0.0:7000", 1));
     assert_eq!((config.durability, config.http), (Durability::Memory, None));
     assert_eq!((config.cache_bytes, config.memory_limit_bytes), (64 << 20, 256 << 20));
     assert_eq!(config.hot_log_bytes, Some(128 << 20));
-    assert!(config.insecure);
+    assert!(config.insecure && config.is_cache());
     assert_eq!(config.runtime.log_level, LogLevel::Debug);
     assert_eq!((config.announce_host.as_deref(), config.announced_port()), (Some("db1"), 17_379));
     assert_eq!((config.when_cut_off.name(), config.runtime.shed_after.as_millis()), ("serve", 50));

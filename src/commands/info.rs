@@ -144,7 +144,7 @@ fn memory(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("mem_clients_normal", sum(Metric::ClientBufferBytes));
     lines.add_bytes("total_system_memory", system_bytes());
     lines.add_bytes("maxmemory", node.config.memory_limit_bytes);
-    lines.add("maxmemory_policy", "noeviction");
+    lines.add("maxmemory_policy", node.config.maxmemory_policy.effective().name());
     lines.add("mem_allocator", "mimalloc");
     lines.add("used_memory_lua", sum(Metric::ScriptBytes));
 }
@@ -184,7 +184,7 @@ fn statistics(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("instantaneous_output_kbps", kilobytes(rates.sent));
     lines.add("rejected_connections", sum(Metric::ConnectionsRefused));
     lines.add("expired_keys", sum(Metric::KeysExpired));
-    lines.add("evicted_keys", 0);
+    lines.add("evicted_keys", sum(Metric::KeysEvicted));
     lines.add("evicted_clients", 0);
     lines.add("keyspace_hits", sum(Metric::KeyHits));
     lines.add("keyspace_misses", sum(Metric::KeyMisses));

@@ -53,6 +53,12 @@ pub(super) const KEYS: &[Key] = &[
         .by_default("80 % of the cgroup or machine"),
     key("memory", "cache", "the newest part of the log, and values that were read; at most half of `memory-limit`")
         .by_default("a quarter of `memory-limit`"),
+    key(
+        "memory",
+        "maxmemory-policy",
+        "at `memory-limit`, `noeviction` refuses new keys; with memory durability, `allkeys-lrm` [evicts](cache.md); the \
+         same on every node",
+    ),
     key("network", "listen", "base address; the port is at most 55535"),
     key("network", "http", "health and metrics, or `off`").by_default("`127.0.0.1`, base port + 2000"),
     key("network", "insecure", "the node may listen beyond loopback without a password"),

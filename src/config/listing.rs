@@ -58,6 +58,7 @@ fn value(config: &Config, key: &str) -> String {
         "hot-log-bytes" => config.hot_log_bytes.map_or_else(|| "auto".to_owned(), parse::format_bytes),
         "partitions" => config.partitions.to_string(),
         "memory-limit" => parse::format_bytes(config.memory_limit_bytes),
+        "maxmemory-policy" => config.maxmemory_policy.name().to_owned(),
         "cache" => parse::format_bytes(config.cache_bytes),
         "listen" => config.listen.to_string(),
         "http" => config.http.map_or_else(|| "off".to_owned(), |address| address.to_string()),

@@ -253,7 +253,7 @@ pub(super) fn output_limit(raw: &Raw) -> Result<OutputLimit, String> {
     OutputLimit::parse(&text).ok_or_else(|| format!("`{text}` is not HARD SOFT SECONDS, for example 256mb 64mb 60"))
 }
 
-fn one_of<T: Copy>(raw: &Raw, values: &[T], name: impl Fn(T) -> &'static str) -> Result<T, String> {
+pub(super) fn one_of<T: Copy>(raw: &Raw, values: &[T], name: impl Fn(T) -> &'static str) -> Result<T, String> {
     let text = raw.text()?;
     let wanted = text.trim().to_lowercase();
     let found = values.iter().copied().find(|value| name(*value) == wanted);

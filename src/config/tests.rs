@@ -67,6 +67,7 @@ cores = "0,4-5"
 durability = "interval"
 interval = "50ms"
 cache = 1048576
+maxmemory-policy = "noeviction"
 memory-limit = "2gb"
 hot-log-bytes = "512 MiB"
 http = "off"
@@ -352,7 +353,7 @@ fn the_listing_is_one_line_a_section_and_hides_the_password() {
     let sections = listing::sections(&config);
     let names: Vec<&str> = sections.iter().map(|(section, _)| *section).collect();
     assert_eq!(names, ["storage", "memory", "network", "cluster", "clients", "cores", "observability"]);
-    assert_eq!(sections[1].1, "memory-limit=8GiB cache=1GiB (a.toml:2)");
+    assert_eq!(sections[1].1, "memory-limit=8GiB cache=1GiB (a.toml:2) maxmemory-policy=noeviction");
     assert!(sections[2].1.contains("requirepass=(set) (a.toml:1)"));
     assert!(!format!("{sections:?} {config:?}").contains("hush"));
 }

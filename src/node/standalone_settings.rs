@@ -23,7 +23,8 @@ impl Node {
     pub fn publish_settings(&self, settings: &Settings) {
         assert!(self.control.is_none(), "only one thread numbers the views");
         let view = self.view.get();
-        let routes = Arc::new(RouteTable::clone(&view.routes).with_keyspaces(Arc::new(settings.keyspaces())));
+        let keyspaces = Arc::new(settings.keyspaces_in_force(self.config.is_cache()));
+        let routes = Arc::new(RouteTable::clone(&view.routes).with_keyspaces(keyspaces));
         self.view.publish(ClusterView { number: view.number + 1, routes, ..ClusterView::clone(&view) });
         self.inboxes.iter().filter_map(|sender| sender.get()).for_each(|sender| sender.ring());
     }

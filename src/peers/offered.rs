@@ -9,9 +9,9 @@
 
 use std::ops::RangeInclusive;
 
-use annulus_net::handshake::VERSIONS;
+use annulus_net::handshake::{EVICTS, VERSIONS};
 
-/// This build's capability flags, beyond the protocol version; none so far.
+/// This build's capability flags, beyond the protocol version; none so far. A cache adds [`EVICTS`].
 pub const CAPABILITIES: u64 = 0;
 /// The capability of the simulated next version: the top bit, which no real version will use.
 #[cfg(debug_assertions)]
@@ -37,6 +37,11 @@ impl Offered {
             return Self::this_version().next();
         }
         Self::this_version()
+    }
+
+    /// This offer for a node that may be a cache.
+    pub(crate) fn for_cache(self, is_cache: bool) -> Self {
+        Self { capabilities: self.capabilities | if is_cache { EVICTS } else { 0 }, ..self }
     }
 
     fn this_version() -> Self {

@@ -194,6 +194,22 @@ impl<D: Disk> Store for ReplicaStore<D> {
         self.is_stable
     }
 
+    fn evicts(&self) -> bool {
+        self.engine.evicts()
+    }
+
+    fn eviction_horizon(&self, partition: PartitionId) -> Clock {
+        self.engine.eviction_horizon(partition)
+    }
+
+    fn raise_eviction_horizon(&mut self, partition: PartitionId, horizon: Clock) {
+        self.engine.raise_eviction_horizon(partition, horizon);
+    }
+
+    fn takes_spare_hint(&self) -> bool {
+        self.engine.takes_spare_hint()
+    }
+
     /// The engine enters a write into its Merkle trees only after the commit.
     fn is_at_risk(&self, _: PartitionId) -> bool {
         false

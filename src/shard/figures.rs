@@ -60,6 +60,7 @@ pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links
         (Metric::IndexBytes, statistics.index_bytes),
         (Metric::MemoryBytes, statistics.memory_bytes),
         (Metric::Keys, statistics.keys),
+        (Metric::KeysEvicted, engine.evicted_keys()),
         (Metric::KeysWithExpiry, statistics.expiring),
         (Metric::PendingBytes, statistics.pending_bytes),
         (Metric::WritesRefused, counts.refused_memory + counts.refused_disk),

@@ -5,6 +5,7 @@
 //! only after its close) and asserts it.
 
 mod admin;
+mod cache;
 mod clients;
 mod cluster;
 mod databases;
@@ -194,12 +195,12 @@ impl Cluster {
                 cluster_id: [9; 16],
                 actor: Actor::new(node_id, incarnation),
                 clock: Clock::ZERO,
-                durability: Durability::Sync,
+                durability: if node.config.is_cache() { Durability::Memory } else { Durability::Sync },
                 is_alone,
                 hot_log_bytes: 4 << 20,
                 hot_log_bytes_max: 4 << 20,
                 cache_bytes,
-                memory_bytes: 256 << 20,
+                memory_bytes: if node.config.is_cache() { node.config.memory_limit_bytes as usize } else { 256 << 20 },
                 limits: limits.clone(),
                 now_unix_ms: START_MS,
                 progress: Default::default(),

@@ -168,6 +168,7 @@ fn check(identity: &Identity, cores: u16, gate: Gate, hello: &HelloView<'_>) -> 
         let detail = format!("the dialler's {}, the acceptor's {}", hello.copies(), identity.copies);
         return Err(ours(RefusalCode::OtherCopies, &detail));
     }
+    super::check_eviction(u64::from_le_bytes(hello.raw.capabilities), identity.capabilities)?;
     if hello.is_introduction {
         if identity.cluster_id == [0; 16] {
             return Err(ours(RefusalCode::NoCluster, ""));

@@ -105,7 +105,7 @@ impl<'a> Dialler<'a> {
                 return Err(ours(RefusalCode::OtherClusterId, ""));
             }
         }
-        Ok(())
+        super::check_eviction(self.identity.capabilities, challenge.capabilities())
     }
 }
 

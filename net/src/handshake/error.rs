@@ -38,12 +38,14 @@ pub enum RefusalCode {
     NoCluster,
     /// The received bytes are not a valid handshake.
     Malformed,
+    /// One node is a cache, and the other is not.
+    OtherEviction,
     /// An unknown code, from a newer build.
     Other,
 }
 
 /// Each code with its wire number and its text.
-const CODES: [(RefusalCode, u8, &str); 15] = [
+const CODES: [(RefusalCode, u8, &str); 16] = [
     (RefusalCode::OtherClusterName, 1, "other cluster name"),
     (RefusalCode::OtherClusterId, 2, "other cluster id"),
     (RefusalCode::WrongSecret, 3, "wrong secret"),
@@ -58,6 +60,7 @@ const CODES: [(RefusalCode, u8, &str); 15] = [
     (RefusalCode::TooMany, 12, "too many connections"),
     (RefusalCode::NoCluster, 13, "has no cluster yet"),
     (RefusalCode::Malformed, 14, "malformed"),
+    (RefusalCode::OtherEviction, 15, "different eviction policy"),
     (RefusalCode::Other, 255, "refused"),
 ];
 

@@ -232,6 +232,28 @@ fn a_newer_build_with_one_more_capability_is_served_by_an_older_one() {
 }
 
 #[test]
+fn a_cache_and_a_node_that_keeps_its_keys_refuse_each_other() {
+    let (mut dialler, mut acceptor) = pair();
+    dialler.identity.capabilities |= EVICTS;
+    for intent in [LINK, Wish::Introduction] {
+        let text = plain(&dialler, &acceptor, intent).0.unwrap_err().to_string();
+        let detail = "(the dialler's maxmemory-policy is allkeys-lrm, the acceptor's noeviction)";
+        assert_eq!(text, format!("the peer refuses: different eviction policy {detail}"));
+    }
+    // An older release accepts any capabilities.
+    let hide = |number: usize, hello: Vec<u8>| {
+        let without = Identity { capabilities: 0, ..dialler.identity.clone() };
+        if number == 0 { Dialler::hello(&without, &dialler.keys, LINK, [1; 16], 0).1 } else { hello }
+    };
+    let error = shake_hands(&dialler, &acceptor, LINK, hide).0.0.unwrap_err();
+    assert_eq!((error.code, error.is_by_peer), (RefusalCode::OtherEviction, false));
+    acceptor.identity.capabilities |= EVICTS;
+    assert_eq!(link(&dialler, &acceptor).0.capabilities & EVICTS, EVICTS);
+    dialler.identity.capabilities ^= EVICTS;
+    assert_eq!(plain(&dialler, &acceptor, LINK).1.unwrap_err().code, RefusalCode::OtherEviction);
+}
+
+#[test]
 fn a_newer_build_may_say_more_in_its_hello() {
     let (mut dialler, acceptor) = pair();
     let longer = |bytes: Vec<u8>| {

@@ -24,7 +24,7 @@ use annulus_object::keyspace::Keyspaces;
 use smallvec::SmallVec;
 
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
-use crate::control_plane::membership::{EntryStamp, Membership, Role, Zone};
+use crate::control_plane::membership::{EntryStamp, Membership, Role, Settings, Zone};
 use crate::control_plane::node::NodeEffect;
 use crate::placement::ring::{Move, Ring};
 use crate::placement::route::{PartitionState, Routes, serves_complete};
@@ -383,6 +383,8 @@ pub struct Routing {
     keyspaces: Arc<Keyspaces>,
     /// The version of the settings from which `keyspaces` was built.
     settings: Option<EntryStamp>,
+    /// The cluster is a cache, whose keys are all last-writer-wins.
+    is_cache: bool,
     table: Arc<RouteTable>,
     /// The replica states from which `table` was built; `None` once the ring or liveness has changed.
     holdings: Option<ReplicaStates>,
@@ -404,6 +406,7 @@ impl Routing {
             demoted: Vec::new(),
             keyspaces: Arc::default(),
             settings: None,
+            is_cache: false,
             table,
             holdings: None,
             is_stale: false,
@@ -457,6 +460,13 @@ impl Routing {
         self.is_stale = true;
     }
 
+    /// Makes every key last-writer-wins if `is_cache`, whatever its keyspace says. Call it before any other method.
+    #[must_use]
+    pub fn for_cache(self, is_cache: bool) -> Self {
+        let keyspaces = Arc::new(Settings::default().keyspaces_in_force(is_cache));
+        Self { is_cache, keyspaces, is_stale: self.is_stale || is_cache, ..self }
+    }
+
     /// Sets the members' zones, the keyspaces, and the demoted members.
     pub fn set_members(&mut self, map: &Membership, demoted: &[NodeId]) {
         let zones = number_zones(map);
@@ -464,7 +474,7 @@ impl Routing {
         (self.zones, self.demoted) = (zones, demoted.to_vec());
         if self.settings != map.stamp(NodeId::SETTINGS) {
             self.settings = map.stamp(NodeId::SETTINGS);
-            (self.keyspaces, self.is_stale) = (Arc::new(map.settings().keyspaces()), true);
+            (self.keyspaces, self.is_stale) = (Arc::new(map.settings().keyspaces_in_force(self.is_cache)), true);
         }
     }
 

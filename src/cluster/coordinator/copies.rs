@@ -37,7 +37,7 @@ use crate::data_plane::effect::{Effect, Span};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::latency::Timing;
-use crate::data_plane::message::{Message, WRITE_KEY_AT};
+use crate::data_plane::message::{Message, WRITE_KEY_AT, declared_bytes};
 use crate::data_plane::quorum::{Keeping, SlotState, Verdict, WriteTally};
 use crate::replica::is_young;
 
@@ -150,7 +150,8 @@ impl Copies {
             if owner == turn.common.node {
                 self.tally.ask(owner, slot, true);
                 let home = Home::Owned(self.partition);
-                turn.store_object(id.token(OWN_COPY).early_if(self.is_early), home, self.hash, self.spans(&message));
+                let spans = self.spans(turn, &message);
+                turn.store_object(id.token(OWN_COPY).early_if(self.is_early), home, self.hash, spans);
                 if mutated(Mutation::AckBeforeStored) {
                     self.tally.answer(owner, Keeping::Durable);
                 }
@@ -227,7 +228,8 @@ impl Copies {
         turn.common.counters.fallback_puts += 1;
         self.tally.ask(turn.common.node, slot, false);
         let home = Home::Hinted { partition: self.partition, target: self.owners[slot] };
-        turn.store_object(id.token(OWN_COPY).early_if(self.is_early), home, self.hash, self.spans(message));
+        let spans = self.spans(turn, message);
+        turn.store_object(id.token(OWN_COPY).early_if(self.is_early), home, self.hash, spans);
     }
 
     /// Asks the next healthy fallback to store the slot's copy as a hint. Returns false if there is none.
@@ -273,7 +275,8 @@ impl Copies {
             return;
         }
         self.own_hints |= bit;
-        let has_room = turn.store.hint_count(target) < turn.common.limits.hints_per_target_max;
+        let has_room =
+            turn.store.hint_count(target) < turn.common.limits.hints_per_target_max && turn.store.takes_spare_hint();
         // A hint that is too old would be lost at the next restart.
         if target == turn.common.node || !has_room || !is_young(turn, &self.object) {
             self.give_up(turn, target);
@@ -512,13 +515,14 @@ impl Copies {
 
     /// The key and object within a message. The local store gets the same bytes as the peers, possibly without purge
     /// times.
-    fn spans(&self, message: &Span) -> (Span, Span) {
+    fn spans(&self, turn: &EventContext<'_>, message: &Span) -> (Span, Span) {
+        let end = message.start + declared_bytes(turn.effects.bytes(message)).expect("a message has a header");
         let key = message.start + WRITE_KEY_AT as u32;
         let object = key + self.key.len() as u32;
-        let bytes = (message.end as usize).checked_sub(object as usize).expect("a message ends with its object");
+        let bytes = (end as usize).checked_sub(object as usize).expect("a message ends with its object");
         let is_whole = bytes == self.object.len();
         assert!(is_whole || (bytes < self.object.len() && self.has_ends()), "the store gets what the others get");
-        (key..object, object..message.end)
+        (key..object, object..end)
     }
 }
 

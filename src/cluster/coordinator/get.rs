@@ -184,8 +184,8 @@ impl Get {
         assert!(self.loads == 0 && !self.is_answered, "none of it is in flight");
         self.phase = Phase::Reading;
         (self.has_object, self.asked, self.is_late) = (false, Asked::Nobody, false);
-        // A write below the GC horizon that is not here was replaced or deleted, so no replica is asked for it.
-        self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
+        // No replica is asked for a write that was replaced, deleted or evicted for good.
+        self.own_last = self.own_last.filter(|own| own.clock > turn.store.settled_to(self.partition));
         let list = turn.preference_list(self.partition, self.quorum.n);
         let node = turn.common.node;
         let is_cold = std::mem::take(&mut self.is_cold);
@@ -248,7 +248,7 @@ impl Get {
         assert!(self.phase == Phase::Done, "a free slot holds no read in flight");
         (self.phase, self.asked) = (Phase::Reading, if begun.owners > 2 { Asked::Enough } else { Asked::All });
         (self.is_owner, self.counts, self.has_object) = (true, true, true);
-        self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
+        self.own_last = self.own_last.filter(|own| own.clock > turn.store.settled_to(self.partition));
         self.start_counting(turn, begun);
         self.resolver.start_with(turn.common.node, object, self.own_last);
         self.tally.answer(turn.common.node, if object.is_empty() { Knowing::Absent } else { Knowing::Found }, true);

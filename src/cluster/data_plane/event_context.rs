@@ -4,7 +4,7 @@
 //! Invariant: an avoided replica is still sent its writes; requests only do not wait for it.
 
 use annulus_object::keyspace::Policy;
-use annulus_object::{Dot, ObjectView};
+use annulus_object::{Clock, Dot, ObjectView};
 
 use crate::anti_entropy::exchange::{DirtyPairs, Taking};
 use crate::anti_entropy::pair_status::{PairFact, PairFacts};
@@ -20,7 +20,7 @@ use crate::data_plane::effect::{Answer, Effect, Effects, Failure, Reach, Span};
 use crate::data_plane::event::{Key, Now};
 use crate::data_plane::latency::{Latencies, Rank, Timing};
 use crate::data_plane::local_versions::LocalVersions;
-use crate::data_plane::message::{ForwardOutcome, Header, Message, NotCarriedOut, Unverified};
+use crate::data_plane::message::{ForwardOutcome, Header, Message, NotCarriedOut, Unverified, write_horizon};
 use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
 use crate::paxos::acceptor::Acceptor;
@@ -271,7 +271,25 @@ impl<'a> EventContext<'a> {
             Unverified::new(self.effects.bytes(&span)).check(usize::MAX).is_ok(),
             "the other side would drop what it cannot read: {message:?}"
         );
-        span
+        self.append_horizons(span, [partition])
+    }
+
+    /// Appends the eviction horizons of some partitions to the message that was encoded last (asserted).
+    #[inline]
+    pub(crate) fn append_horizons(
+        &mut self,
+        mut message: Span,
+        partitions: impl IntoIterator<Item = PartitionId>,
+    ) -> Span {
+        for partition in partitions {
+            let horizon = self.store.eviction_horizon(partition);
+            if horizon > Clock::ZERO && !mutated(Mutation::HorizonNotShared) {
+                let appended = self.effects.write(|out| write_horizon(partition, horizon, out));
+                assert!(appended.start == message.end, "horizons follow their message");
+                message.end = appended.end;
+            }
+        }
+        message
     }
 
     /// Sends an encoded message.
@@ -287,6 +305,21 @@ impl<'a> EventContext<'a> {
     /// Replies to another core's request.
     pub(crate) fn reply(&mut self, to: NodeId, asked: &Header, message: &Message<'_>) {
         let span = self.encode(asked.partition, asked.session, asked.request, message);
+        self.send(to, asked.partition, &span);
+    }
+
+    /// Replies to a request about the keys of several partitions.
+    pub(crate) fn reply_about(
+        &mut self,
+        to: NodeId,
+        asked: &Header,
+        message: &Message<'_>,
+        partitions: impl Iterator<Item = PartitionId>,
+    ) {
+        let mut span = self.encode(asked.partition, asked.session, asked.request, message);
+        if self.store.evicts() {
+            span = self.append_horizons(span, partitions.filter(|partition| *partition != asked.partition));
+        }
         self.send(to, asked.partition, &span);
     }
 

@@ -14,6 +14,8 @@
 //! 44  body │ key │ rest
 //! ```
 //!
+//! In a cache, eviction horizons follow: see `horizons`.
+//!
 //! Bytes from a peer are [`Unverified`] until [`Unverified::check`] has looked at all of them.
 //!
 //! Invariant: a checked message needs no second check: its objects, versions and contexts decode, and no clock in it is
@@ -29,6 +31,7 @@ mod decode;
 mod digests;
 mod encode;
 mod exchange;
+mod horizons;
 #[cfg(test)]
 mod tests;
 
@@ -37,6 +40,7 @@ pub use digests::{DigestReplies, DigestReply, DigestRequest, DigestRequests, QUE
 pub(crate) use encode::WRITE_KEY_AT;
 pub use exchange::{ExchangeMessage, ExchangeRefusal, HashList, KeyList, NodeList, SumList, ToldVersions};
 pub(crate) use exchange::{STEP_BITS, write_hash, write_key, write_nodes};
+pub(crate) use horizons::{declared_bytes, write_horizon};
 
 /// The format that this build speaks.
 pub const VERSION: u8 = 1;
@@ -201,6 +205,8 @@ pub enum Message<'a> {
         /// In Unix milliseconds.
         unix_ms: u64,
     },
+    /// Only carries the eviction horizons that follow it, and gets no reply. Since version 7.
+    EvictionHorizons,
 }
 
 impl<'a> Message<'a> {
@@ -404,6 +410,7 @@ mod kind {
     pub(super) const RELEASE: u8 = 31;
     pub(super) const DIGEST_READ: u8 = 32;
     pub(super) const DIGEST_REPLY: u8 = 33;
+    pub(super) const EVICTION_HORIZONS: u8 = 34;
 }
 
 /// Bits of the flags; each kind uses some.

@@ -30,8 +30,9 @@ pub const LEAF_BITS_MAX: u32 = 16;
 
 /// The synchronous operations of the local store.
 ///
-/// Only the three optimisations have defaults: [`Store::object_at_once`], [`Store::has_only`] and [`Store::key_count`].
-/// Every other method guards data, so a store or a wrapper that omits one must not compile.
+/// Only the three optimisations have defaults, [`Store::object_at_once`], [`Store::has_only`] and [`Store::key_count`],
+/// and the methods of a cache, which describe a store that never evicts. Every other method guards data, so a store or a
+/// wrapper that omits one must not compile.
 pub trait Store {
     /// Overwrites `versions` with the key's versions in `home`.
     fn versions(&self, home: Home, key: &Key<'_>, versions: &mut Versions);
@@ -180,4 +181,30 @@ pub trait Store {
     /// Whether an acknowledged write of this key is on stable storage, and so counts for DW. False if the key's
     /// durability level guarantees less.
     fn is_stable(&self, key: &Key<'_>) -> bool;
+
+    /// Whether the store is a cache, which evicts at its memory limit.
+    fn evicts(&self) -> bool {
+        false
+    }
+
+    /// The eviction horizon of a partition: a version at or below it is dead, and counts as stored when it arrives.
+    /// Later dots are above it. Zero while nothing was evicted.
+    fn eviction_horizon(&self, _partition: PartitionId) -> Clock {
+        Clock::ZERO
+    }
+
+    /// Adopts another node's eviction horizon if it is higher, and evicts up to it.
+    fn raise_eviction_horizon(&mut self, _partition: PartitionId, _horizon: Clock) {}
+
+    /// Whether there is room for a hint that counts towards no quorum.
+    fn takes_spare_hint(&self) -> bool {
+        true
+    }
+}
+
+impl dyn Store + '_ {
+    /// A version at or below this clock that the store lacks was replaced, deleted or evicted.
+    pub(crate) fn settled_to(&self, partition: PartitionId) -> Clock {
+        self.floor(partition).max(self.eviction_horizon(partition))
+    }
 }

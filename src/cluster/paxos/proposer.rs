@@ -168,8 +168,8 @@ impl Proposer {
         (self.has_object, self.loads) = (false, 0);
         self.promised.clear();
         self.waiting.clear();
-        // A write below the GC horizon that is not here was replaced or deleted, so no replica is asked for it.
-        self.own_last = self.own_last.filter(|own| own.clock > turn.store.floor(self.partition));
+        // No replica is asked for a write that was replaced, deleted or evicted for good.
+        self.own_last = self.own_last.filter(|own| own.clock > turn.store.settled_to(self.partition));
         let is_able = is_acceptor(turn, self.partition, self.mark) && self.has_disk(turn);
         let acceptors = acceptors(turn, self.partition, self.quorum.n);
         if self.origin.is_forward() && (!is_able || self.yields(turn, &acceptors)) {
@@ -456,6 +456,8 @@ impl Proposer {
         }
         let object = self.resolver.object();
         let seen = ObjectView::check(object).map_or(Clock::ZERO, |object| object.context().highest());
+        // The write of a ballot at or below an acceptor's eviction horizon would be dead on arrival.
+        let seen = seen.max(turn.store.eviction_horizon(self.partition));
         if self.ballot.is_some_and(|ballot| seen >= ballot.clock) {
             return self.begin_anew(seen);
         }

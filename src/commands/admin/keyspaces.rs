@@ -80,7 +80,8 @@ fn name_fields(protocol: Protocol, name: &KeyspaceName) -> Fields {
 
 /// KEYSPACE SET and KEYSPACE DROP. [`write_changed`] writes the reply.
 pub(super) fn change(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
-    let limits = PolicyLimits { copies: context.node.view.get().wanted, durability: context.node.config.durability };
+    let (config, copies) = (&context.node.config, context.node.view.get().wanted);
+    let limits = PolicyLimits { copies, durability: config.durability, is_cache: config.is_cache() };
     match parse::change(&args[2..], limits) {
         Ok(change) => Answer::Operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Configure(change) }),
         Err(text) => context.refuse(&text),
@@ -91,7 +92,7 @@ pub(super) fn change(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer
 pub(crate) fn write_changed(node: &Node, protocol: Protocol, configured: &Configured, out: &mut Vec<u8>) {
     let (SettingChange::Keyspace(name, _), view) = (configured.change, node.view.get());
     let effective = |settings: &Settings| {
-        let table = settings.keyspaces();
+        let table = settings.keyspaces_in_force(node.config.is_cache());
         EffectivePolicy::new(table.policy_at(table.find_in(name.database(), name.prefix())), &node.config, &view)
     };
     let (before, after) = (effective(&configured.before), effective(&configured.after));

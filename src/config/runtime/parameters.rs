@@ -8,7 +8,7 @@ use annulus_object::Database;
 
 use super::super::limits::ConfigLimits as Limits;
 use super::super::source::Raw;
-use super::super::{Announce, Config, Durability, Password, parse};
+use super::super::{Announce, Config, Durability, MaxmemoryPolicy, Password, parse};
 use super::{CommandOrder, LogLevel, OutputLimit, RuntimeConfig, SentinelMaster};
 
 /// How a parameter can be changed.
@@ -75,8 +75,8 @@ const PARAMETERS: &[Parameter] = &[
     ),
     fixed(
         "maxmemory-policy",
-        |_, _| "noeviction".to_owned(),
-        "nothing is ever evicted here; above the limit new keys are refused",
+        |config, _| config.maxmemory_policy.effective().name().to_owned(),
+        "is fixed while the node runs, and the same on every node: see `annulus help cache`",
     ),
     immutable("partitions", |config, _| config.partitions.to_string()),
     immutable("port", |config, _| config.listen.port().to_string()),
@@ -174,6 +174,7 @@ pub fn set(config: &Config, runtime: &RuntimeConfig, pairs: &[(&[u8], &[u8])]) -
         match parameter.change {
             Change::Hot(set) => set(&mut changed, value).map_err(|why| failed(&why))?,
             Change::Fixed(_) if (parameter.get)(config, runtime).eq_ignore_ascii_case(value) => {}
+            Change::Fixed(_) if parameter.name == "maxmemory-policy" && is_same_policy(config, value) => {}
             Change::Fixed(why) => return Err(failed(why)),
             Change::Immutable => return Err(failed("can't set immutable config")),
         }
@@ -187,6 +188,13 @@ pub fn set(config: &Config, runtime: &RuntimeConfig, pairs: &[(&[u8], &[u8])]) -
         return Err(relation(("requirepass", why.to_owned())));
     }
     Ok(changed)
+}
+
+/// Whether `value` is another name of the node's eviction policy.
+fn is_same_policy(config: &Config, value: &str) -> bool {
+    let policy = MaxmemoryPolicy::parse(&Raw::Text(value.to_owned()), config.durability);
+    let same = policy.ok().filter(|policy| policy.effective() == config.maxmemory_policy.effective());
+    same.inspect(|policy| policy.warn_if_replaced()).is_some()
 }
 
 fn find(name: &str) -> Option<&'static Parameter> {

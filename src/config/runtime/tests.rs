@@ -151,7 +151,7 @@ fn fixed_parameters_accept_what_they_are() {
         assert_eq!(change(&config, &[(name, value)]).as_ref(), Ok(&config.runtime));
         assert!(!is_hot(name));
     }
-    assert!(change(&config, &[("maxmemory-policy", "allkeys-lru")]).unwrap_err().contains("nothing is ever evicted"));
+    assert!(change(&config, &[("maxmemory-policy", "allkeys-lru")]).unwrap_err().contains("annulus help cache"));
     assert!(change(&config, &[("save", "900 1")]).unwrap_err().contains("the log itself is the data"));
 }
 

@@ -193,7 +193,8 @@ pub fn alone(config: &Config, node: u64, incarnation: u16, cores: u16) -> Cluste
     map.announce(own, first, announced(config, incarnation, cores)).expect(room);
     let partitions = u16::try_from(config.partitions).expect("validated: at most 16384 partitions");
     let ring = Ring::of(&map, partitions, config.quorums.copies);
-    let routes = Arc::new(RouteTable::new(own, &ring, &BTreeSet::new()));
+    let keyspaces = Arc::new(map.settings().keyspaces_in_force(config.is_cache()));
+    let routes = Arc::new(RouteTable::new(own, &ring, &BTreeSet::new()).with_keyspaces(keyspaces));
     ClusterView::of(1, own, &map, routes, &ring, |_| None)
 }
 

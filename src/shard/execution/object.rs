@@ -127,15 +127,22 @@ pub(super) fn blind_write<'a>(change: &'a Change, args: Args<'a>) -> Write<'a> {
 /// version by its own dot, so it still has these; `purge` deletes them.
 #[inline]
 pub(super) fn without_flushed(bytes: &[u8], flushed_to: Clock) -> Cow<'_, [u8]> {
-    if !is_by_birth(flushed_to) || bytes.is_empty() || mutated(Mutation::FlushIgnoresBirth) {
+    let applies = is_by_birth(flushed_to) && !mutated(Mutation::FlushIgnoresBirth);
+    without_values_born_by(bytes, if applies { flushed_to } else { Clock::ZERO })
+}
+
+/// The object with those values expired that were born at or below a clock. It keeps its context.
+#[inline]
+pub(super) fn without_values_born_by(bytes: &[u8], clock: Clock) -> Cow<'_, [u8]> {
+    if clock == Clock::ZERO || bytes.is_empty() {
         return Cow::Borrowed(bytes);
     }
     let view = ObjectView::checked_before(bytes);
-    let is_flushed = |sibling: &SiblingRef<'_>| sibling.value.is_some() && sibling.made_by().clock <= flushed_to;
-    if !view.siblings().any(|sibling| is_flushed(&sibling)) {
+    let is_dead = |sibling: &SiblingRef<'_>| sibling.value.is_some() && sibling.made_by().clock <= clock;
+    if !view.siblings().any(|sibling| is_dead(&sibling)) {
         return Cow::Borrowed(bytes);
     }
-    let expire = |sibling| if is_flushed(&sibling) { SiblingRef { expires_at_ms: 1, ..sibling } } else { sibling };
+    let expire = |sibling| if is_dead(&sibling) { SiblingRef { expires_at_ms: 1, ..sibling } } else { sibling };
     let mut encoded = Vec::with_capacity(bytes.len());
     encode_object(&view.context().to_context(), view.siblings().map(expire), &mut encoded);
     Cow::Owned(encoded)

@@ -204,8 +204,9 @@ impl<D: Disk> Execution<D> {
                 return self.proposers.retry(round.hash, round.tasks);
             }
         }
-        // A FLUSHALL may have removed that write since.
-        let own = round.own.filter(|own| own.dot.clock > core.cluster.view.dead);
+        // A FLUSHALL or an eviction may have removed that write since.
+        let own =
+            round.own.filter(|own| own.dot.clock > core.cluster.view.dead && !self.is_evicted(first.partition, *own));
         if own.is_some_and(|own| misses_own_write(core, &object, reach, own)) {
             self.release(core, proposer, &round);
             self.proposers.put_back(hash, round.tasks.split_off(1));

@@ -20,7 +20,7 @@ use annulus_object::{Dot, Write, lww};
 use super::conflict::Conflict;
 use super::executor::run_handler;
 use super::key_queue::QueueId;
-use super::object::{ReadObject, blind_write, without_flushed};
+use super::object::{ReadObject, blind_write, without_flushed, without_values_born_by};
 use super::own_writes::OwnWrite;
 use super::paxos::Round;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
@@ -67,6 +67,7 @@ enum Purpose {
 struct Operation {
     to: ReplyTo,
     client: u64,
+    partition: u16,
     hash: u128,
     written: WriteFacts,
     purpose: Purpose,
@@ -160,7 +161,9 @@ impl Operations {
         self.reserved += usize::from(is_reserved);
         self.window.on_begun(self.all.len() + 1 - self.reserved);
         let (began_us, is_lww) = (core.now_us(), request.policy.is_lww());
-        let operation = Operation { to, client, hash, written, purpose, class, began_us, is_reserved, is_lww };
+        let partition = request.the_key().partition;
+        let operation =
+            Operation { to, client, partition, hash, written, purpose, class, began_us, is_reserved, is_lww };
         ClientToken(self.all.insert(operation).into())
     }
 
@@ -191,6 +194,12 @@ impl<D: Disk> Execution<D> {
     #[inline]
     pub(super) fn own_write(&self, core: &Core, client: u64, hash: u128) -> Option<OwnWrite> {
         self.own_writes.last(client, hash).filter(|own| own.dot.clock > core.cluster.view.dead)
+    }
+
+    /// Whether a cache has evicted a write, so that a read need not show it.
+    #[inline]
+    pub(super) fn is_evicted(&self, partition: u16, own: OwnWrite) -> bool {
+        own.dot.clock <= self.engine().eviction_horizon(partition)
     }
 
     /// Begins a GET. It is counted here, where its arguments are known.
@@ -313,7 +322,10 @@ impl<D: Disk> Execution<D> {
             // The client asked for R replicas.
             Answer::Found { reach: Reach::Fewer, .. } => self.on_failed(core, answers, operation, Failure::ReadTimeout),
             Answer::Found { object, reach } => {
-                let object = without_flushed(effects.bytes(object), core.cluster.view.dead);
+                // A replica may have replied before it knew the eviction horizon that another reply has brought.
+                let horizon = self.engine().eviction_horizon(operation.partition);
+                let object = without_values_born_by(effects.bytes(object), horizon);
+                let object = without_flushed(&object, core.cluster.view.dead);
                 // The replicas may not have merged the siblings yet.
                 let object = if operation.is_lww { lww::without_losers(object) } else { object };
                 self.on_found(core, answers, (token, operation), &object, *reach);
@@ -346,10 +358,12 @@ impl<D: Disk> Execution<D> {
         bytes: &[u8],
         reach: Reach,
     ) {
-        let Operation { to, client, hash, purpose, .. } = operation;
+        let Operation { to, client, partition, hash, purpose, .. } = operation;
         let (id, mut object) = (QueueId::new(client, hash), ReadObject::new(bytes, core.now.unix_ms));
         let reader = match purpose {
-            Purpose::Read(_, Some(own)) if misses_own_write(core, &object, reach, own) => {
+            Purpose::Read(_, Some(own))
+                if !self.is_evicted(partition, own) && misses_own_write(core, &object, reach, own) =>
+            {
                 return self.fail(core, answers, id, to, Failure::ReadTimeout);
             }
             Purpose::Read(reader, _) => reader,

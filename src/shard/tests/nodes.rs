@@ -110,7 +110,9 @@ impl Fleet {
             let up: BTreeSet<NodeId> = (0..self.nodes.len()).filter(reaches).map(node_id).collect();
             let demoted = self.demoted.map(node_id);
             let routes = RouteTable::new(node_id(at), &ring, &up).with_demoted(demoted.as_slice());
-            let routes = Arc::new(routes.with_keyspaces(Arc::new(self.settings.keyspaces())));
+            let routes = Arc::new(
+                routes.with_keyspaces(Arc::new(self.settings.keyspaces_in_force(cluster.node.config.is_cache()))),
+            );
             cluster.node.view.publish(ClusterView::of(self.views, node_id(at), &map, routes, &ring, |_| None));
         }
     }

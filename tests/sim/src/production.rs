@@ -185,6 +185,7 @@ fn describe(message: &Message<'_>) -> Described {
         Message::Claim { ballot, .. } => plain(format!("promise it to {ballot:?}; which versions have you?")),
         Message::Release { .. } => plain("it stays as it is".to_owned()),
         Message::Ahead { clock } => plain(format!("it is promised, up to {clock:?}")),
+        Message::EvictionHorizons => plain("eviction horizons".to_owned()),
         Message::ClockRead => plain("what time is it?".to_owned()),
         Message::ClockReply { unix_ms } => plain(format!("it is {unix_ms}")),
     }

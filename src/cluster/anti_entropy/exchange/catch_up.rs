@@ -96,7 +96,7 @@ impl CatchUp {
 
 /// Whether the local disk has all versions that the peer listed for a key.
 fn has(store: &dyn Store, partition: PartitionId, hash: u128, told: &Versions) -> bool {
-    let (high, floor) = ((hash >> 64) as u64, store.floor(partition));
+    let (high, floor) = ((hash >> 64) as u64, store.settled_to(partition));
     let mut has = None;
     store.visit_versions(partition, high..=high, 1, &mut |own_hash, own| {
         if own_hash == hash {

@@ -77,6 +77,13 @@ impl Settings {
         Keyspaces::new(self.live())
     }
 
+    /// The same for a node that may be a cache. A replica that has evicted a value has lost its context too, so only
+    /// last-writer-wins makes its next write replace that value on the others.
+    #[must_use]
+    pub fn keyspaces_in_force(&self, is_cache: bool) -> Keyspaces {
+        if is_cache { self.keyspaces().with_lww_everywhere() } else { self.keyspaces() }
+    }
+
     fn live(&self) -> impl Iterator<Item = Keyspace> {
         self.keyspaces.iter().filter_map(|(name, register)| Some(Keyspace { name: *name, policy: register.value? }))
     }

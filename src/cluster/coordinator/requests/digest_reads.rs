@@ -221,8 +221,8 @@ fn read_own(turn: &mut EventContext<'_>, command: &GetCommand<'_>, out: &mut Vec
     if !turn.store.object_at_once(Home::Owned(key.partition), key, out) {
         return Err(SlowPath::IsCold);
     }
-    // A write below the GC horizon that is not here was replaced or deleted.
-    let own_last = command.own_last.filter(|own| own.clock > turn.store.floor(key.partition));
+    // A write below these horizons that is not here was replaced, deleted or evicted.
+    let own_last = command.own_last.filter(|own| own.clock > turn.store.settled_to(key.partition));
     if out.len() == start {
         turn.common.held.look_up(&*turn.store, key);
         return (turn.common.held.versions.is_empty() && own_last.is_none()).then_some(None).ok_or(SlowPath::IsUnusual);

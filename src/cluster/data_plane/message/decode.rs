@@ -158,6 +158,7 @@ impl<'a> Parts<'a> {
             kind::FORWARD_PUT => self.forward_put(),
             kind::FORWARD_GET => self.forward_get(),
             kind::FORWARD_REPLY => self.forward_reply(),
+            kind::EVICTION_HORIZONS => Ok(Message::EvictionHorizons),
             kind::CLOCK_READ => Ok(Message::ClockRead),
             kind::CLOCK_REPLY => match self.reader.u64()? {
                 unix_ms if unix_ms <= CLOCK_LAST.unix_ms() => Ok(Message::ClockReply { unix_ms }),

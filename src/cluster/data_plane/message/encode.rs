@@ -20,6 +20,7 @@
 //! prepare         hash u128 │ ballot 16                                         no rest
 //! ahead           clock u64                                                     no rest
 //! release         hash u128                                                     no rest
+//! eviction horizons           nothing                                           no rest
 //! digest read, digest reply   nothing                                           rest: see `digests.rs`
 //! ```
 //!
@@ -109,6 +110,7 @@ impl Message<'_> {
                 (kind::FORWARD_REPLY, flags, detail)
             }
             Message::Exchange(message) => message.head(),
+            Message::EvictionHorizons => (kind::EVICTION_HORIZONS, 0, 0),
             Message::ClockRead => (kind::CLOCK_READ, 0, 0),
             Message::ClockReply { .. } => (kind::CLOCK_REPLY, 0, 0),
             Message::LowRead => (kind::HINT_WATERMARK_READ, 0, 0),
@@ -128,6 +130,7 @@ impl Message<'_> {
             | Message::ForwardGet { key, .. }
             | Message::Claim { key, .. } => (key, &[]),
             Message::WriteReply(_)
+            | Message::EvictionHorizons
             | Message::ClockRead
             | Message::ClockReply { .. }
             | Message::LowRead
@@ -184,6 +187,7 @@ impl Message<'_> {
                 out.extend_from_slice(&keepers.to_le_bytes());
             }
             Message::WriteReply(_)
+            | Message::EvictionHorizons
             | Message::ClockRead
             | Message::LowRead
             | Message::VersionReply { .. }

@@ -42,6 +42,7 @@ pub(super) struct PolicyLimits {
     /// The replication factor.
     pub(super) copies: usize,
     pub(super) durability: Durability,
+    pub(super) is_cache: bool,
 }
 
 /// Parses the words after KEYSPACE, of which there are at least two. The error is the reply.
@@ -77,6 +78,13 @@ pub(super) fn change(words: Args<'_>, limits: PolicyLimits) -> Result<SettingCha
     let mut policy = preset.map_or(Ok(Policy::DEFAULT), |preset| choice("preset", preset, &PRESETS))?;
     for (name, value) in &fields {
         set_field(&mut policy, name, value, limits)?;
+    }
+    let is_cart = preset.is_some_and(|preset| preset.eq_ignore_ascii_case(b"cart"));
+    if limits.is_cache && !policy.is_lww() && (is_cart || fields.iter().any(|(name, _)| name == "conflicts")) {
+        let asked = if is_cart { "preset cart keeps siblings, but conflicts" } else { "conflicts" };
+        return Err(format!(
+            "ERR {asked} cannot be 'siblings' in a cache: with maxmemory-policy allkeys-lrm every key is lww"
+        ));
     }
     if policy.dw.is_some_and(|dw| dw != Replicas::Count(0))
         && (policy.acks_early || limits.durability != Durability::Sync)

@@ -64,6 +64,7 @@ metrics! {
     Counter KeyHits "key_hits" "Lookups of keys that were there";
     Counter KeyMisses "key_misses" "Lookups of keys that were not there";
     Counter KeysExpired "keys_expired" "Keys that expired";
+    Counter KeysEvicted "keys_evicted" "Keys that a cache has evicted from this node, for its own memory limit or another replica's";
     Counter KeysEnded "keys_ended" "Keys of which nothing is left, because they and all that they replaced had expired everywhere";
     Counter MeshSent "mesh_sent" "Messages sent to other cores";
     Counter CoreForwards "core_forwards" "Clients' commands on keys of which another core of the node has one or more";

@@ -63,7 +63,8 @@ impl Wiretap {
             }
             Message::Release { hash, .. } => self.keys_by_hash.get(&hash).copied(),
             Message::BundleRead(_) => {
-                let mut keys = Unverified::new(bytes).likely_bundle()?.map(|(_, hash)| self.keys_by_hash.get(&hash));
+                let mut keys =
+                    Unverified::with_horizons(bytes).0.likely_bundle()?.map(|(_, hash)| self.keys_by_hash.get(&hash));
                 let first = keys.next()?;
                 first.copied().filter(|_| keys.all(|other| other == first))
             }
@@ -79,7 +80,7 @@ fn visit_messages(decoder: &mut FrameDecoder, mut bytes: &[u8], mut visit: impl 
     while let Some(frame) = decoder.next(&mut bytes).expect("a link sends valid frames") {
         if frame.label.channel == Channel::Data.number() {
             let (header, message) =
-                Unverified::new(frame.payload).check(usize::MAX).expect("a node sends valid messages");
+                Unverified::with_horizons(frame.payload).0.check(usize::MAX).expect("a node sends valid messages");
             visit(&header, &message, frame.payload);
         }
     }
@@ -204,6 +205,7 @@ fn describe(message: &Message<'_>) -> Option<String> {
         Message::Exchange(_)
         | Message::LowRead
         | Message::LowReply { .. }
+        | Message::EvictionHorizons
         | Message::ClockRead
         | Message::ClockReply { .. } => return None,
         ref other => format!("{other:?}"),
