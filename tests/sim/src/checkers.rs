@@ -81,6 +81,8 @@ pub enum Promise {
     Keyspaces,
     /// Under last-writer-wins every replica ends with the later write, and the other one is counted.
     LastWriter,
+    /// A cache takes every write within its memory limit, and returns no replaced value.
+    Eviction,
 }
 
 impl Promise {
@@ -125,6 +127,7 @@ impl Promise {
             Promise::Assertions => "the product's own assertions hold",
             Promise::History => "the clients' history is legal",
             Promise::Status => "the status line is true",
+            Promise::Eviction => "a cache keeps its limit, and returns no replaced value",
             Promise::TwoZones => "an acknowledged write is in two zones",
             Promise::Distance => "distance alone causes no hints and no errors",
             Promise::Demotion => "demotion refuses no command, and ends",

@@ -12,6 +12,7 @@
 //!
 //! Invariant: a run is a function of its seed and its options.
 
+mod cache;
 mod clients;
 mod cores;
 mod faults;
@@ -42,6 +43,7 @@ use crate::report::Tally;
 use crate::seeds::{Consumer, Random};
 use crate::trace::Trace;
 use crate::{Options, Report, StoreKind};
+use cache::CacheClients;
 use clients::Clients;
 use cores::{CoreId, Input};
 use faults::Faults;
@@ -106,6 +108,7 @@ struct World {
     network: Network,
     wiretap: Wiretap,
     clients: Clients,
+    cache: CacheClients,
     probes: Probes,
     policies: Policies,
     faults: Faults,
@@ -141,7 +144,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
 
 impl World {
     fn new(seed: u64, options: &Options) -> Self {
-        let shape = Shape::draw(seed, options.kinds);
+        let shape = Shape::draw(seed, options.kinds).maybe_cache(seed, options.kinds);
         Self {
             seed,
             cluster_name: "simulated",
@@ -152,6 +155,7 @@ impl World {
             network: Network::new(seed, &shape),
             wiretap: Wiretap::default(),
             clients: Clients::new(seed, &shape),
+            cache: CacheClients::default(),
             probes: Probes::default(),
             policies: Policies::new(seed, &shape),
             faults: Faults::new(seed),

@@ -35,6 +35,8 @@ pub enum Consumer {
     Everything = 12,
     /// The keyspaces of whole nodes, and their changes.
     Policies = 13,
+    /// Whether whole nodes are a cache, their memory, and its clients.
+    Cache = 20,
 }
 
 /// A pseudorandom stream (SplitMix64).

@@ -50,6 +50,8 @@ pub(super) enum Purpose {
     /// The probe write of this number, and its read after healing.
     Trickle(usize),
     TrickleRead(usize),
+    /// The operation of this number on a cache.
+    Cache(usize),
 }
 
 struct Pending {
@@ -213,7 +215,7 @@ impl World {
     }
 
     pub(super) fn burst(&mut self) {
-        if !self.clients.active.contains(&self.now) {
+        if !self.clients.active.contains(&self.now) || self.shape.is_cache {
             return;
         }
         for client in 0..self.clients.all.len() {
@@ -360,6 +362,7 @@ impl World {
                 self.policies.replies.push(String::from_utf8_lossy(reply).trim_end().replace("\r\n", " "))
             }
             Purpose::Probe => {}
+            Purpose::Cache(number) => self.on_cache_reply(number, reply),
             Purpose::Trickle(number) => self.on_probe_reply(number, is_error),
             Purpose::TrickleRead(number) => self.on_probe_read(number, reply),
             Purpose::History => {

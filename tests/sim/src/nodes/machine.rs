@@ -228,7 +228,12 @@ impl Machine {
     }
 
     /// Recovers every core's engine. Moves the data into a new layout when the number of cores has changed.
-    fn recover(&mut self, meta: &mut NodeMeta, now: Now) -> Vec<(Engine<MemoryDisk>, Mesh)> {
+    fn recover(
+        &mut self,
+        meta: &mut NodeMeta,
+        now: Now,
+        cache_bytes: Option<usize>,
+    ) -> Vec<(Engine<MemoryDisk>, Mesh)> {
         let partition = |number: u32| u16::try_from(number).expect("partitions are few");
         let ranges = |cores: u16| -> Vec<Range<u16>> {
             let map = CoreMap::new(meta.partitions, cores);
@@ -250,12 +255,12 @@ impl Machine {
                 cluster_id: meta.cluster_id,
                 actor: Actor::new(meta.node_id, meta.incarnation),
                 clock: Clock::from_raw(meta.clock).unwrap_or(Clock::ZERO),
-                durability: Durability::Sync,
+                durability: if cache_bytes.is_some() { Durability::Memory } else { Durability::Sync },
                 is_alone: !meta.cluster.has_others && meta.cluster.founding == 0,
                 hot_log_bytes: self.sizes.hot_log_bytes,
                 hot_log_bytes_max: self.sizes.hot_log_bytes,
                 cache_bytes: self.sizes.cache_bytes,
-                memory_bytes: 64 << 20,
+                memory_bytes: cache_bytes.unwrap_or(64 << 20),
                 limits: self.sizes.limits.clone(),
                 now_unix_ms: now.unix_ms,
                 progress: Arc::default(),
@@ -317,6 +322,9 @@ fn config(shape: &Shape, cluster_name: &str, machine: &Machine) -> Config {
         let original = usize::try_from(machine.id.raw() - 1).expect("nodes are few");
         flags.push(("zone", format!("zone-{}", zone_of(original))));
     }
+    if shape.is_cache {
+        flags.extend([("durability", "memory".to_owned()), ("maxmemory-policy", "allkeys-lrm".to_owned())]);
+    }
     let mut sources = Sources::none();
     flags.into_iter().for_each(|(key, value)| sources.flag(key, Raw::Text(value)));
     let environment = Environment { affinity: (0..cores.into()).collect(), cpu_quota: None, memory_bytes: 1 << 30 };
@@ -333,7 +341,8 @@ impl World {
         assert!(machine.process.is_none(), "a machine runs one process");
         (machine.life, machine.started, machine.paused_until) = (machine.life + 1, self.now, 0);
         let (now, cores) = (machine.read_clock(self.now), machine.cores);
-        let mut loading = machine.recover(&mut meta, now);
+        let cache_bytes = self.shape.is_cache.then(|| super::cache::memory_bytes(self.seed, index));
+        let mut loading = machine.recover(&mut meta, now, cache_bytes);
         if loading.iter().any(|(engine, _)| !engine.recovery().corruption.is_empty()) {
             meta.take_incarnation().expect("a run uses few incarnations");
             meta.note_loss(node_meta::Loss::Damage);

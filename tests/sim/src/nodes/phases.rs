@@ -28,6 +28,9 @@ impl World {
         let shape = self.shape.clone();
         self.tell(|| format!("{shape:?}"));
         self.found()?;
+        if shape.is_cache {
+            return self.run_cache();
+        }
         if shape.kinds.contains(&Kind::Rollback) {
             self.machines.iter_mut().for_each(super::Machine::take_image);
             self.run_until(self.now + WITNESSED + shape.round_trip())?;

@@ -85,6 +85,7 @@ impl Policies {
         // The other runs expect service without one node, which a quorum of N does not give.
         let is_possible = matches!(shape.scenario, Scenario::Local | Scenario::Stretched)
             && !shape.is_standalone()
+            && !shape.is_cache
             && !shape.checks_status;
         let families = [Family::Majorities, Family::WriteAll, Family::Lww, Family::Interval, Family::Any];
         let family = families.get(random.weighted(&[6, 2, 6, 3, 2, 17])).copied().filter(|_| is_possible);

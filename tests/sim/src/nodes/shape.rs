@@ -137,6 +137,8 @@ pub(super) struct Shape {
     pub awaits_replies: bool,
     /// After healing, the status line is held against a lasting fault. That takes three times as long as the rest of a run.
     pub checks_status: bool,
+    /// The nodes are a cache: see `cache`.
+    pub is_cache: bool,
     /// One of [`LAST`].
     pub last_fault: Option<Kind>,
 }
@@ -203,6 +205,7 @@ impl Shape {
             awaits_replies: random.one_in(4),
             client_nodes: *random.pick(&[2, machines]),
             checks_status: founders > 1 && random.one_in(10) && may_go_on,
+            is_cache: false,
             last_fault: LAST
                 .into_iter()
                 .find(|kind| may_go_on && founders > 1 && allowed.has(*kind) && (has_only_last || random.one_in(16))),

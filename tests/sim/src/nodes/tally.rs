@@ -48,6 +48,9 @@ tally! {
     probations = "peers put on probation",
     demotions = "nodes that demoted themselves",
     demotion_checks = "runs in which exact commands needed a demoted node",
+    cache_runs = "runs of a cache",
+    cache_hits = "reads of a cache that found a value",
+    evictions = "keys evicted, by each replica",
     virtual_ms = "milliseconds of virtual time",
     events = "events",
     turns = "turns of cores",
@@ -118,6 +121,7 @@ impl NodeTally {
             (self.policy_changes > 0 || kinds != super::KINDS, "no policy was changed"),
             (self.lww_checks > 0 || kinds != super::KINDS, "no writes met under last-writer-wins"),
             (self.power_losses > 0 || kinds != super::KINDS, "no interval keyspace lost power"),
+            (self.evictions.min(self.cache_hits) > 0 || kinds != super::KINDS, "no cache evicted and served keys"),
             (self.messages > 0, "no subscriber received a message"),
             (self.undecided * 20 <= self.keys, "the checker left more than one key in twenty undecided"),
         ];
