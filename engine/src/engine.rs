@@ -27,6 +27,7 @@ use crate::keyspaces::KeyspaceState;
 use crate::log::WriteAheadLog;
 use crate::log::instance::{Commit, LogInstance};
 use crate::memory_store::MemoryStore;
+use crate::ordered::OrderedIndexes;
 use crate::partition_files::PartitionFiles;
 use crate::partitions::Partitions;
 use crate::read::{ReadCaches, Reading, Record};
@@ -89,6 +90,7 @@ pub struct Engine<D: Disk> {
     pub(crate) hints: Hints,
     pub(crate) keydir: KeyDirectory,
     pub(crate) keyspaces: KeyspaceState,
+    pub(crate) ordered: OrderedIndexes,
     pub(crate) gc: GcState,
     pub(crate) eviction: Eviction,
     pub(crate) caches: ReadCaches,
@@ -139,6 +141,7 @@ impl<D: Disk> Engine<D> {
             hints: Hints::new(config.hints_from),
             keydir: KeyDirectory::new(&partitions),
             keyspaces: KeyspaceState::default(),
+            ordered: OrderedIndexes::default(),
             gc: GcState::new(&partitions),
             eviction: Eviction::new(&partitions),
             caches: ReadCaches::new(cache_bytes, config.limits.resident_bytes_max),
@@ -349,6 +352,7 @@ impl<D: Disk> Engine<D> {
     pub fn memory_bytes(&self) -> usize {
         self.outside_bytes
             + self.keydir.memory_bytes()
+            + self.ordered.memory_bytes()
             + self.caches.capacity_bytes()
             + self.memory_store.bytes()
             + self.pending.table.bytes()

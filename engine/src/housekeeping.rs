@@ -81,6 +81,7 @@ impl<D: Disk> Engine<D> {
         let missed = std::mem::replace(&mut self.gc.expiries_left, self.config.limits.expire_per_tick);
         self.expire_some(missed.max(EXPIRIES_PER_ITERATION));
         self.admission.tick(self.now_us, now_ms);
+        self.tend_ordered_indexes();
         if self.is_memory() {
             self.evict_on_tick();
             return self.release_transfers();

@@ -78,6 +78,7 @@ impl<D: Disk> Engine<D> {
     pub fn set_keyspaces(&mut self, table: Arc<Keyspaces>) {
         self.keyspaces.table = table;
         self.keyspaces.conflicts.clear();
+        self.follow_index_policies();
     }
 
     /// The conflicts since the last call, by the index of the keyspace; empty if there were none.

@@ -5,6 +5,7 @@
 //! * [`Engine`]: the store of one core. `read` and `write` are its two paths, `housekeeping` is its periodic work.
 //! * [`mod@format`]: the disk formats. `log`: the write-ahead log. `partition_files`: where the log is flushed to.
 //! * [`index`]: the current version and location of each key. `storage`: its record, in files or `memory_store`.
+//! * `ordered`: sorted names in memory, for ranges and prefix scans.
 //! * `compaction`: log flush and compaction of partition files. `gc`: tombstone GC and the purge of expired versions.
 //! * `admission`: the controller that gives background work its share of time. `eviction`: a cache at its limit.
 //! * `recovery`: opening a store. `scrub`: detection and repair of damaged records. [`snapshot`]: point-in-time copies.
@@ -32,6 +33,7 @@ mod limits;
 mod log;
 mod memory_store;
 pub mod merkle;
+mod ordered;
 mod partition_files;
 mod partitions;
 mod read;
@@ -58,6 +60,7 @@ pub use index::versions::{SiblingDots, Versions};
 pub use keyspaces::ConflictCounts;
 pub use limits::Limits;
 pub use log::instance::Commit;
+pub use ordered::{KeyRange, NoIndex, OrderedState, OrderedStatus, RangeQuery};
 pub use partition_files::{parse_partition_name, partition_path};
 pub use read::{Description, Found, Need, ObjectFound, ReadPlan, Record, ScanBatch, ScanEntry, WARM_STEPS};
 pub use recovery::{Corruption, Progress, RecoveryReport, is_file_name};

@@ -226,6 +226,7 @@ impl<D: Disk> Engine<D> {
     #[inline]
     pub(crate) fn enter_record(&mut self, partition: u16, encoded: Vec<u8>) -> Entry {
         let record = RecordRef::checked_before(&encoded);
+        self.index_name(&record);
         let (lists, bytes) = (RecordLists::of(&record), record.total_bytes());
         let view = FieldsView::of_record(&record, &lists);
         let place = Place::from_raw(self.memory_store.insert(encoded));

@@ -84,9 +84,18 @@ impl Position {
     }
 }
 
-/// A `read_records` request in flight.
+/// The recipient of a request's records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Recipient {
+    /// The caller of [`Engine::read_records`], with its token.
+    Caller(u64),
+    /// The build of the ordered indexes, which needs only the keys.
+    OrderedIndex,
+}
+
+/// A request in flight.
 pub(crate) struct Transfer<F> {
-    token: u64,
+    recipient: Recipient,
     partition: u16,
     bytes_max: usize,
     position: Position,
@@ -120,9 +129,14 @@ impl<D: Disk> Engine<D> {
         if !self.partitions.owned().contains(&partition) {
             return self.events.push_back(Event::Records { token, result: Err(ReadError::Gone) });
         }
+        self.begin_transfer(Recipient::Caller(token), partition, from, bytes_max);
+    }
+
+    /// As [`Engine::read_records`], for a data partition of this core.
+    pub(crate) fn begin_transfer(&mut self, recipient: Recipient, partition: u16, from: u64, bytes_max: usize) {
         let (bytes_max, position) = (bytes_max.clamp(1, BYTES_MAX), Position::decode(from));
         let transfer = Box::new(Transfer {
-            token,
+            recipient,
             partition,
             bytes_max,
             position,
@@ -178,13 +192,20 @@ impl<D: Disk> Engine<D> {
     }
 
     fn end_transfer(&mut self, transfer: Transfer<D::File>) {
-        let Transfer { token, partition, position, bytes, .. } = transfer;
+        let Transfer { recipient, partition, position, bytes, .. } = transfer;
         let has_more = match position {
             Position::Index(_) => true,
             Position::Files(number, offset) => self.reader_behind(partition, (number, offset)).is_some(),
         };
         let next = has_more.then(|| position.encode());
-        self.events.push_back(Event::Records { token, result: Ok(Records { bytes, next }) });
+        self.deliver_records(recipient, partition, Ok(Records { bytes, next }));
+    }
+
+    fn deliver_records(&mut self, recipient: Recipient, partition: u16, result: Result<Records, ReadError>) {
+        match recipient {
+            Recipient::Caller(token) => self.events.push_back(Event::Records { token, result }),
+            Recipient::OrderedIndex => self.on_index_records(partition, result),
+        }
     }
 
     /// Handles the completion of a request's reads.
@@ -194,8 +215,7 @@ impl<D: Disk> Engine<D> {
                 unreachable!("a piece was read")
             };
             if let Some(error) = error {
-                let result = Err(ReadError::Disk(error));
-                return self.events.push_back(Event::Records { token: transfer.token, result });
+                return self.deliver_records(transfer.recipient, transfer.partition, Err(ReadError::Disk(error)));
             }
             self.take_piece(&mut transfer, &bytes);
         } else {
@@ -204,7 +224,7 @@ impl<D: Disk> Engine<D> {
                 let start = usize::try_from(entry.place.offset() % BLOCK_BYTES as u64).expect("below a block");
                 match RecordRef::check(&fetched.bytes.as_slice()[start..]) {
                     Ok(record) if (IndexHash::of(record.hash()), record.dot().clock) == (entry.hash, entry.clock) => {
-                        give(&self.flush_all, &record, &mut transfer.bytes);
+                        transfer.give(&self.flush_all, &record);
                     }
                     _ => self.counts.transfer_damaged_records += 1,
                 }
@@ -250,7 +270,7 @@ impl<D: Disk> Engine<D> {
             last = Some(hash);
             let flush_all = self.flush_all;
             if let Some(bytes) = self.checksummed_record(transfer.partition, &entry) {
-                give(&flush_all, &RecordRef::checked_before(&bytes), &mut transfer.bytes);
+                transfer.give(&flush_all, &RecordRef::checked_before(&bytes));
                 continue;
             }
             let (segment, offset) = (self.wal.segments.get_mut(entry.place.file), entry.place.offset());
@@ -303,7 +323,7 @@ impl<D: Disk> Engine<D> {
             for &(offset, bytes) in &records {
                 let record = reader.record(offset, bytes);
                 if self.keydir.is_current(&record, Place::at(reader.place_file, offset)) {
-                    give(&self.flush_all, &record, &mut transfer.bytes);
+                    transfer.give(&self.flush_all, &record);
                 }
             }
             match end {
@@ -322,9 +342,11 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// Appends a record to `bytes`, unless a FLUSHALL has deleted any of its versions.
-fn give(flush_all: &FlushAllState, record: &RecordRef<'_>, bytes: &mut Vec<u8>) {
-    if !flush_all.hides(record.oldest_clock()) {
-        bytes.extend_from_slice(record.bytes());
+impl<F> Transfer<F> {
+    /// Appends a record to the result. Another node gets none of which a FLUSHALL has deleted any version.
+    fn give(&mut self, flush_all: &FlushAllState, record: &RecordRef<'_>) {
+        if self.recipient == Recipient::OrderedIndex || !flush_all.hides(record.oldest_clock()) {
+            self.bytes.extend_from_slice(record.bytes());
+        }
     }
 }

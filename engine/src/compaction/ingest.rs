@@ -14,6 +14,10 @@
 
 use std::collections::{HashSet, VecDeque};
 
+use annulus_object::Dot;
+use annulus_object::mutation::{Mutation, mutated};
+use smallvec::SmallVec;
+
 use super::Compaction;
 use super::output::Sealed;
 use crate::Refusal;
@@ -21,10 +25,11 @@ use crate::base::keyed_hash::{BuildPassThrough, KeyedHash};
 use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event, keyed_hash};
-use crate::format::record::{Kind, RecordError, RecordRef};
+use crate::format::record::{Kind, RecordError, RecordRef, records_of};
 use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::Relation;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
+use crate::read::expiries_in;
 
 /// Why a batch of records was rejected. None of its records takes effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -60,6 +65,13 @@ struct Batch {
     error: Option<TakeError>,
 }
 
+/// The expiry times of a copied record's siblings. A footer may lack them, and ranges read no records.
+struct SiblingExpiries {
+    partition: u16,
+    hash: IndexHash,
+    expiries: SmallVec<[(Dot, u64); 2]>,
+}
+
 /// The uncompleted batches, oldest first.
 #[derive(Default)]
 pub(crate) struct Received {
@@ -70,6 +82,7 @@ pub(crate) struct Received {
     copied: usize,
     /// The keys whose records were copied, and their partitions.
     keys: HashSet<KeyedHash, BuildPassThrough>,
+    sibling_expiries: Vec<SiblingExpiries>,
     /// Bytes of all batches.
     bytes: usize,
     /// Bytes of the `begun` batches.
@@ -105,6 +118,10 @@ impl Received {
         self.bytes + self.keys.capacity() * size_of::<KeyedHash>()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
     /// Whether a partition has an uncompleted batch.
     pub(crate) fn has_any_of(&self, partition: u16) -> bool {
         self.batches.iter().any(|batch| batch.partition == partition)
@@ -116,15 +133,6 @@ impl Received {
         let hash = IndexHash::of(record.hash()).widen();
         self.keys.insert(KeyedHash::new(hash | u128::from(record.partition())))
     }
-}
-
-/// Iterates over the records in validated bytes.
-fn records_of(mut bytes: &[u8]) -> impl Iterator<Item = RecordRef<'_>> {
-    std::iter::from_fn(move || {
-        let record = (!bytes.is_empty()).then(|| RecordRef::checked_before(bytes))?;
-        bytes = &bytes[record.total_bytes()..];
-        Some(record)
-    })
 }
 
 impl<D: Disk> Engine<D> {
@@ -237,6 +245,9 @@ impl<D: Disk> Engine<D> {
             self.keydir.prefetch_next(&mut cursor);
             if self.supersedes_stored(&record) && self.received.note(&record) {
                 self.copy(job, &record).map_err(TakeError::NotStored)?;
+                if self.ordered.is_in_use() && !mutated(Mutation::BatchNotIndexed) {
+                    self.index_received(&record);
+                }
                 // The run exists now. Its buffer grows once for the batch, with room for a footer.
                 if !std::mem::replace(&mut has_room, true)
                     && let Some((_, writer)) = job.writers.range_mut((partition, 0)..=(partition, u16::MAX)).next_back()
@@ -246,6 +257,15 @@ impl<D: Disk> Engine<D> {
             }
         }
         Ok(())
+    }
+
+    /// Notes the parts of a record that the ordered indexes need, because it enters the hash index from a footer.
+    fn index_received(&mut self, record: &RecordRef<'_>) {
+        self.index_name(record);
+        if record.kind() == Kind::Siblings {
+            let (partition, hash, expiries) = (record.partition(), IndexHash::of(record.hash()), expiries_in(record));
+            self.received.sibling_expiries.push(SiblingExpiries { partition, hash, expiries });
+        }
     }
 
     /// Indexes a run's records, except those whose keys have changed in conflict meanwhile. Returns the number
@@ -292,6 +312,9 @@ impl<D: Disk> Engine<D> {
         let count = std::mem::take(&mut self.received.begun);
         (self.received.copied, self.received.begun_bytes) = (0, 0);
         self.received.keys.clear();
+        for SiblingExpiries { partition, hash, expiries } in std::mem::take(&mut self.received.sibling_expiries) {
+            self.keydir.learn_expiry(partition, hash, &expiries);
+        }
         self.end_batches(count, result);
     }
 

@@ -339,5 +339,14 @@ fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     *bytes[at..].first_chunk::<N>().expect("the length was checked")
 }
 
+/// Iterates over the records in validated bytes.
+pub(crate) fn records_of(mut bytes: &[u8]) -> impl Iterator<Item = RecordRef<'_>> {
+    std::iter::from_fn(move || {
+        let record = (!bytes.is_empty()).then(|| RecordRef::checked_before(bytes))?;
+        bytes = &bytes[record.total_bytes()..];
+        Some(record)
+    })
+}
+
 #[cfg(test)]
 mod tests;

@@ -146,6 +146,7 @@ impl<D: Disk> Engine<D> {
                 return;
             }
         }
+        self.index_name(record);
         let (entry, old) = self.enter(partition, &view, place, record.total_bytes());
         self.gained(partition, &entry);
         match old {

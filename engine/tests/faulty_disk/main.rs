@@ -19,6 +19,7 @@ mod joining;
 mod log_cache;
 mod object_crash_images;
 mod objects;
+mod ordered;
 mod partition_damage;
 mod portions;
 mod purge;
