@@ -29,6 +29,7 @@ pub mod keys;
 pub mod latency;
 pub mod messages;
 pub mod packed;
+pub(crate) mod range;
 pub mod scan_options;
 pub mod scripts;
 pub mod sentinel;

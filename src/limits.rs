@@ -44,6 +44,12 @@ pub const SCAN_STEPS_MAX: u32 = 32;
 pub const SCAN_STEP_KEYS_MAX: usize = 1024;
 /// Bytes of keys after which a SCAN on the base port replies. The same limit applies to each core's part.
 pub const SCAN_STEP_BYTES: usize = 1 << 20;
+/// A SCAN takes a partition with at most so many matches from an ordered index, and returns all of them at once.
+pub(crate) const SCAN_INDEXED_KEYS_MAX: usize = 1024;
+/// Keys in the reply to DYN.RANGE.
+pub(crate) const RANGE_KEYS_MAX: u32 = 10_000;
+/// Bytes of those keys.
+pub(crate) const RANGE_BYTES_MAX: usize = 8 << 20;
 /// Sub-requests that a core has in flight to other nodes: enough to query every core of the largest cluster.
 pub const REMOTE_ASKED_MAX: usize = 16_384;
 /// Sub-requests from other nodes that a core serves concurrently.

@@ -78,6 +78,8 @@ pub static PAGES: &[Page] = pages! {
         "db";
     "cache" "How do I run a cache that evicts keys? How does that differ from Redis' LRU?"
         "eviction, evict, evicted, lru, lrm, lfu, maxmemory, allkeys-lru, allkeys-lrm, eviction horizon, hit ratio";
+    "ranges" "How do I list keys in order, or find those with a prefix quickly?"
+        "range, range query, prefix scan, ordered index, sorted keys, pagination, b-tree";
     "server-commands" "Which commands on connections, the server and the cluster are served?"
         "connection";
     "refused-commands" "Which Redis commands are refused, and what do I use instead?"

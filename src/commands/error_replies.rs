@@ -111,6 +111,11 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
         remedy: "check which nodes are down, or lower the quorum: `DYN.CONSISTENCY`",
     },
     ErrorReply {
+        begins: "NOINDEX",
+        why: "DYN.RANGE needs an [ordered index](ranges.md#the-index) that is being built, or cannot be built",
+        remedy: "send it again while the reply shows progress; otherwise what the text says",
+    },
+    ErrorReply {
         begins: "TRYAGAIN the node is shutting down",
         why: "the node is stopping",
         remedy: "connect to another node, or again later",

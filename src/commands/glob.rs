@@ -19,7 +19,13 @@ pub fn matches_ignoring_case(pattern: &[u8], text: &[u8]) -> bool {
 
 /// Whether a pattern has no special characters, so that a lookup can replace a scan.
 pub fn is_literal(pattern: &[u8]) -> bool {
-    !pattern.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'))
+    literal_prefix(pattern).len() == pattern.len()
+}
+
+/// The bytes before a pattern's first special character. Every text that matches begins with them.
+pub(crate) fn literal_prefix(pattern: &[u8]) -> &[u8] {
+    let special = pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
+    &pattern[..special.unwrap_or(pattern.len())]
 }
 
 fn glob(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool {

@@ -141,6 +141,8 @@ pub enum Route {
     EveryCore(Gather),
     /// On the core of the partition that the cursor names.
     Cursor,
+    /// On the cores of one replica of each partition that a range of keys includes.
+    Range,
     /// Pub/sub: on the connection's own core, and on the cores of a message's subscribers.
     Messages,
     /// In rounds, each on the cores of some keys.
@@ -177,6 +179,13 @@ pub enum Gather {
     AnyOr(&'static str),
     /// Arrays of arrays whose first element is an integer: those with the largest, as many as this.
     Newest(u32),
+    /// Arrays of keys are merged in byte order.
+    Sorted {
+        /// The first so many are kept.
+        count: u32,
+        /// The greatest comes first.
+        is_reverse: bool,
+    },
 }
 
 /// Redis' groups of commands.

@@ -9,3 +9,4 @@ pub(crate) mod keyspaces;
 pub mod latency;
 pub mod logging;
 pub mod metrics;
+pub(crate) mod ordered_indexes;

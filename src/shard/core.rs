@@ -212,7 +212,7 @@ static FAMILIES: LazyLock<Vec<Family>> = LazyLock::new(|| {
 
 fn family_of(row: &Row, command: Command) -> Family {
     match (row.group, command) {
-        (_, Command::Scan | Command::Keys | Command::RandomKey | Command::DbSize) => Family::Scan,
+        (_, Command::Scan | Command::Keys | Command::DynRange | Command::RandomKey | Command::DbSize) => Family::Scan,
         (Group::Connection, _) => Family::Connection,
         (Group::Server, _) => Family::Server,
         (Group::Cluster, _) => Family::Cluster,

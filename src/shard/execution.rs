@@ -20,6 +20,7 @@ mod paxos;
 mod proposers;
 mod purge;
 mod quorum;
+mod range;
 pub mod replication;
 pub mod request;
 pub mod scan;
@@ -40,6 +41,7 @@ use annulus_replica_store::ReplicaStore;
 
 use super::core::{Core, Now};
 use super::slab::Slab;
+use crate::commands::table::Route;
 use crate::limits;
 use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
 use crate::peers::Channel;
@@ -222,6 +224,10 @@ impl<D: Disk> Execution<D> {
         }
         match request.key {
             Some(_) => self.run_on_key(core, request, to, out),
+            None if request.row.route == Route::Range => {
+                self.list_range(core, request, out);
+                Reply::Ready
+            }
             None => self.start_scan(core, request, to, out),
         }
     }

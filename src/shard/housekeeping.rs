@@ -56,6 +56,7 @@ impl<D: Disk> Shard<D> {
         self.core.counts.set(Metric::ScriptBytes, script_bytes as u64);
         self.execution.engine_mut().set_outside_bytes(client_bytes + script_bytes);
         self.publish_keyspace_usage(&Arc::clone(&self.core.cluster.keyspaces));
+        self.publish_ordered_indexes();
         figures::publish(&mut self.core, &self.execution, &self.links);
         // A process's first view does not describe the cluster yet.
         if self.core.cluster.view.number > 1 && self.execution.is_carried_out() {

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use annulus_engine::Disk;
+use annulus_engine::{Disk, OrderedState};
 use annulus_object::keyspace::Keyspaces;
 
 use super::Shard;
 use super::core::Surroundings;
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
+use crate::node::telemetry::metrics::Metric;
 
 impl<D: Disk> Shard<D> {
     /// Follows the keyspaces of a new view.
@@ -33,6 +34,19 @@ impl<D: Disk> Shard<D> {
         // The newest view decides, because the cores adopt views at different times.
         self.core.node.metrics.keyspaces.follow(self.core.node.view.get().routes.shared_keyspaces());
         self.engine().set_keyspaces(table);
+    }
+
+    /// Reports this core's ordered indexes to the node.
+    pub(super) fn publish_ordered_indexes(&mut self) {
+        let (indexes, core) = (self.execution.engine().ordered_indexes(), &mut self.core);
+        if indexes.is_empty() && core.counts.get(Metric::OrderedIndexes) == 0 {
+            return;
+        }
+        let unready = indexes.iter().filter(|index| index.state != OrderedState::Ready).count();
+        core.counts.set(Metric::OrderedIndexes, indexes.len() as u64);
+        core.counts.set(Metric::OrderedIndexesUnready, unready as u64);
+        core.counts.set(Metric::OrderedIndexBytes, indexes.iter().map(|index| index.bytes as u64).sum());
+        core.node.metrics.ordered_indexes.note(core.number, indexes);
     }
 
     /// Adds this core's counts, which are indexed by `table`, to the node's totals.

@@ -5,7 +5,7 @@
 //! dispatch ─┬─ run here ──▶ execution
 //!           ├─ mesh ──────▶ another core of this node
 //!           ├─ peer_parts ▶ cores of other nodes
-//!           ├─ gather, wide: scatter-gather, one reply from many parts
+//!           ├─ gather, wide, range: scatter-gather, one reply from many parts
 //!           ├─ rounds: transactions, key by key
 //!           └─ messages: to all subscribers, at the pace that flow_control allows
 //! ```
@@ -24,6 +24,7 @@ pub mod mesh;
 pub mod messages;
 mod ordering;
 pub mod peer_parts;
+mod range;
 mod referral;
 pub mod remote;
 pub mod rounds;

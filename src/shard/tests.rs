@@ -23,6 +23,7 @@ mod overload;
 mod paxos;
 mod pipelines;
 mod random;
+mod ranges;
 mod sentinel;
 mod support;
 mod timing;

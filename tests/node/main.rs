@@ -22,6 +22,7 @@ mod messages;
 mod missing_files;
 mod overload;
 mod paxos;
+mod ranges;
 mod readme;
 mod recovery;
 mod refusals;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use annulus_cluster::control_plane::membership::{SettingChange, Settings};
 use annulus_cluster::data_plane::event::Quorum;
 use annulus_cluster::placement::route::Routes;
+use annulus_engine::OrderedState;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::keyspace::{KeyspaceName, Policy};
 
@@ -121,7 +122,7 @@ pub(super) fn write_list(context: &mut SessionCommand<'_>) {
         (keyspace.name, EffectivePolicy::new(&keyspace.policy, &node.config, &view), usage)
     });
     let rows: Vec<_> = rows.collect();
-    writer::map_header(out, protocol, 3);
+    writer::map_header(out, protocol, 4);
     writer::bulk(out, b"policies");
     writer::array_header(out, rows.len());
     rows.iter().for_each(|(name, effective, _)| effective.add_to(name_fields(protocol, name)).write(out));
@@ -144,6 +145,29 @@ pub(super) fn write_list(context: &mut SessionCommand<'_>) {
     writer::bulk(out, b"advice");
     writer::array_header(out, advice.len());
     advice.iter().for_each(|text| writer::bulk(out, text.as_bytes()));
+    writer::bulk(out, b"ordered_indexes_on_this_node");
+    write_ordered_indexes(node, protocol, out);
+}
+
+fn write_ordered_indexes(node: &Node, protocol: Protocol, out: &mut Vec<u8>) {
+    let indexes = node.metrics.ordered_indexes.totals();
+    writer::array_header(out, indexes.len());
+    for index in indexes {
+        let state = match index.state {
+            OrderedState::Ready => "ready",
+            OrderedState::Building => "building",
+            OrderedState::OutOfMemory => "out-of-memory",
+            OrderedState::Unreadable => "unreadable",
+            OrderedState::TooLarge => "too-large",
+        };
+        name_fields(protocol, &index.name)
+            .text("index", if index.is_automatic { "auto" } else { "ordered" })
+            .text("state", state)
+            .number("built_percent", (index.built * 100 / index.partitions) as u64)
+            .number("keys", index.keys as u64)
+            .number("bytes", index.bytes as u64)
+            .write(out);
+    }
 }
 
 /// DYN.KEYSPACE. The prefix is null for a key outside all keyspaces.

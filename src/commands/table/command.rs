@@ -25,7 +25,7 @@ commands! {
     Get Set SetEx PSetEx GetSet GetDel GetEx MGet MSet StrLen GetRange Substr
     SetNx Incr IncrBy Decr DecrBy IncrByFloat Append SetRange
     Del Unlink Exists Touch Type Expire PExpire ExpireAt PExpireAt Ttl PTtl ExpireTime PExpireTime Persist
-    Keys Scan RandomKey
+    Keys Scan RandomKey DynRange
     Ping Echo Quit Reset Hello Auth Select
     Client ClientId ClientGetName ClientSetName ClientSetInfo ClientInfo ClientList ClientKill ClientReply
     ClientNoEvict ClientNoTouch

@@ -16,6 +16,10 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
         => served(Scan, Cursor, "cursor [MATCH pattern] [COUNT count] [TYPE type]", "O(1) for each call",
             "Returns some of the keys and the cursor with which to go on.")
         .tips(&["nondeterministic_output", "request_policy:special"]).promise(Promise::Listing);
+    "dyn.range" -3 () [READONLY NOSCRIPT] "0.2.0"
+        => served(DynRange, Range, "min max [COUNT count] [REV]", "O(log N + M) for M keys returned",
+            "Returns the keys between two bounds, in byte order.")
+        .tips(&["nondeterministic_output"]).promise(Promise::Listing);
     "randomkey" 1 () [READONLY] "1.0.0"
         => served(RandomKey, EveryCore(AnyKey), "", "O(1)", "Returns a key chosen at random.")
         .tips(&["request_policy:all_shards", "nondeterministic_output"]).promise(Promise::Listing);

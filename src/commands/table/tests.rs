@@ -92,7 +92,10 @@ fn served_is_sane(row: &Row) {
         }
         (Route::Gather(_), Some(keys)) => assert_eq!(keys.last, -1, "{name}"),
         (Route::Slot, None) => assert!(row.check_arity(row.arity.unsigned_abs().max(3).into()), "{name}"),
-        (Route::Session | Route::EveryCore(_) | Route::Cursor | Route::Script | Route::Scripts, None)
+        (
+            Route::Session | Route::EveryCore(_) | Route::Cursor | Route::Range | Route::Script | Route::Scripts,
+            None,
+        )
         | (Route::Messages | Route::Rounds, _) => {}
         (route, keys) => panic!("{name}: {route:?} and {keys:?}"),
     }

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::keyspaces::KeyspaceTotals;
+use super::ordered_indexes::OrderedIndexReports;
 pub use export::{CONTENT_TYPE, render};
 pub use histogram::{BUCKETS, Histogram, HistogramSnapshot, bucket_of, bucket_upper_us};
 pub use rates::{Counted, Rates};
@@ -41,6 +42,8 @@ pub struct NodeMetrics {
     pub rates: Rates,
     /// The use of each keyspace.
     pub(crate) keyspaces: KeyspaceTotals,
+    /// The ordered indexes of each core.
+    pub(crate) ordered_indexes: OrderedIndexReports,
 }
 
 /// One core's published numbers. Aligned so that no two cores share a cache line, nor a pair that is fetched together.
@@ -72,7 +75,13 @@ impl NodeMetrics {
     pub fn new(cores: u16) -> Arc<Self> {
         assert!(cores > 0);
         let cores = (0..cores).map(|_| CoreMetrics::new()).collect();
-        Arc::new(Self { started: Instant::now(), cores, rates: Rates::default(), keyspaces: KeyspaceTotals::default() })
+        Arc::new(Self {
+            started: Instant::now(),
+            cores,
+            rates: Rates::default(),
+            keyspaces: KeyspaceTotals::default(),
+            ordered_indexes: OrderedIndexReports::default(),
+        })
     }
 
     /// As if the node had started that long ago.

@@ -78,6 +78,13 @@ pub fn first_up_core(view: &ClusterView, map: &CoreMap, partition: PartitionId) 
     core_at(view, map, first_up(view, map.partitions(), partition), partition)
 }
 
+/// The core of the first reachable replica that has all keys of a partition.
+pub(crate) fn first_complete_core(view: &ClusterView, map: &CoreMap, partition: PartitionId) -> Option<PeerCore> {
+    let serves =
+        |node: &&NodeId| view.routes.is_complete_replica(partition, **node) && answers(view, map.partitions(), **node);
+    view.routes.owners(partition).iter().find(serves).map(|node| core_at(view, map, *node, partition))
+}
+
 fn core_at(view: &ClusterView, map: &CoreMap, node: NodeId, partition: PartitionId) -> PeerCore {
     let announced = view.member(node).filter(|_| node != view.own).and_then(|other| reachable(other, map.partitions()));
     let core = match announced {

@@ -1,5 +1,5 @@
 //! SCAN, KEYS and RANDOMKEY on one core. They walk the index and read its records in parallel batches, because keys are
-//! not held in memory.
+//! not held in memory. If a pattern begins with a prefix that has an ordered index, whole partitions come from there.
 //!
 //! A cursor is a partition and the upper bits of a key's hash, so it stays valid across writes and restarts. A key that
 //! shares those bits with the last key may be returned twice, but is never left out.
@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use annulus_engine::{Disk, ReadPlan, Record, ScanEntry};
+use annulus_engine::{Disk, KeyRange, RangeQuery, ReadPlan, Record, ScanEntry};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 
@@ -65,6 +65,7 @@ pub fn is_scan(row: &Row) -> bool {
         Some(
             Command::Scan
                 | Command::Keys
+                | Command::DynRange
                 | Command::RandomKey
                 | Command::ClusterCountKeysInSlot
                 | Command::ClusterGetKeysInSlot
@@ -80,6 +81,8 @@ pub(in crate::shard) struct Scan {
     /// Only keys of this database.
     database: Database,
     pattern: Option<Vec<u8>>,
+    /// The keys with the pattern's literal prefix, while an ordered index may have them.
+    range: Option<KeyRange>,
     /// Only keys of this slot.
     slot: Option<u16>,
     /// False when a TYPE was asked for that no key has.
@@ -182,6 +185,7 @@ impl<D: Disk> Execution<D> {
             protocol: request.protocol,
             database: request.database,
             pattern: None,
+            range: None,
             slot: None,
             any_type: true,
             position: start,
@@ -234,8 +238,55 @@ impl<D: Disk> Execution<D> {
             }
             other => unreachable!("{other:?} is no walk, and its request has no key"),
         }
+        self.note_prefix(core, &mut scan);
         let number = self.scans.walks.insert(scan);
         self.step_scan(core, number, out)
+    }
+
+    /// Sets the range of a walk whose pattern has a literal prefix. The engine counts each iteration once: when it
+    /// reaches this core's first partition.
+    fn note_prefix(&mut self, core: &Core, scan: &mut Scan) {
+        let prefix = glob::literal_prefix(scan.pattern.as_deref().unwrap_or_default());
+        if prefix.is_empty() || !scan.any_type {
+            return;
+        }
+        let range = scan.range.insert(KeyRange::of_prefix(scan.database, prefix));
+        let first = if core.cluster.is_alone { None } else { core.cluster.coverage().next(0) };
+        if scan.position <= Position::at(first.map_or(core.map.owned(core.number).start, u32::from)) {
+            self.engine_mut().note_prefix_scan(range);
+        }
+    }
+
+    /// Takes the matches of the next partitions from an ordered index. `None` if the next partition must be walked.
+    fn take_from_index(&mut self, core: &Core, number: u32) -> Option<Position> {
+        let (scan, engine) = (self.scans.walks.get_mut(number), self.store.engine_mut());
+        let range = scan.range.take_if(|_| scan.position.hash == 0)?;
+        let sizes = engine.range_sizes(&range)?;
+        let range = scan.range.insert(range);
+        let is_covered = |partition| !scan.covered_only || core.cluster.coverage().covers(partition);
+        let from = u16::try_from(scan.position.partition).expect("partitions are at most 16384");
+        let sizes = &sizes[(scan.position.partition - core.map.owned(core.number).start) as usize..];
+        let (mut end, mut names) = (from, 0);
+        while u32::from(end) < scan.end && names < scan.budget.max(1) {
+            let size = if is_covered(end) { sizes[usize::from(end - from)] } else { 0 };
+            if scan.kind == Kind::Scan && size > limits::SCAN_INDEXED_KEYS_MAX {
+                break;
+            }
+            (end, names) = (end + 1, names + size);
+        }
+        if end == from {
+            return None;
+        }
+        let is_wanted = &|partition| (from..end).contains(&partition) && is_covered(partition);
+        let query = RangeQuery { range, is_wanted, is_reverse: false, count: usize::MAX, bytes_max: usize::MAX };
+        for key in engine.keys_in_range(&query, core.now.unix_ms).ok()? {
+            if scan.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, &key)) {
+                writer::bulk(&mut scan.found, &key);
+                scan.found_count += 1;
+            }
+        }
+        scan.budget = scan.budget.saturating_sub(names);
+        Some(Position::at(end.into()))
     }
 
     /// Looks at the next keys, until records must be read or the walk is over: then its reply is in `out`.
@@ -297,6 +348,10 @@ impl<D: Disk> Execution<D> {
         if partition >= scan.end {
             return (None, None);
         }
+        if let Some(next) = self.take_from_index(core, number) {
+            return (Some(Vec::new()), Some(next));
+        }
+        let scan = self.scans.walks.get_mut(number);
         let most = scan.budget.clamp(1, limits::SCAN_READS_MAX);
         let mut batch = self.store.engine_mut().scan(
             u16::try_from(partition).expect("partitions are at most 16384"),

@@ -157,11 +157,15 @@ impl<D: Disk> Dispatch<'_, D> {
             Route::Session => self.answer(row, args),
             Route::Gather(kind) => self.route_keys(row, kind, args),
             Route::EveryCore(_) if row.command() == Some(Command::FlushDb) => self.empty_database(args),
-            Route::EveryCore(kind) if !self.core.cluster.is_alone => self.route_wide(row, kind, args),
             Route::EveryCore(kind) => {
-                let cores = self.covered_cores();
-                self.route_every_core(row, kind, cores, args);
+                self.count_keys(row, args);
+                if self.core.cluster.is_alone {
+                    self.route_every_core(row, kind, self.covered_cores(), args);
+                } else {
+                    self.route_wide(row, kind, args);
+                }
             }
+            Route::Range => self.route_range(row, args),
             Route::Slot => match slot::parse(args[2]) {
                 Ok(slot) => self.route_slot(row, slot::partition(slot, self.core.map.partitions()), args),
                 Err(text) => self.refuse(text),
@@ -408,6 +412,7 @@ impl<D: Disk> Dispatch<'_, D> {
         else {
             return self.refuse("ERR invalid cursor");
         };
+        self.count_pattern(options.pattern.unwrap_or_default());
         if !self.core.cluster.is_alone {
             return self.route_wide_scan(row, args, position);
         }

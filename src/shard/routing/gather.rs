@@ -6,7 +6,9 @@
 use annulus_net::resp::{Protocol, reader, writer};
 
 use crate::commands::failures::says_nothing_done;
+use crate::commands::range;
 use crate::commands::table::Gather as Kind;
+use crate::limits;
 use crate::shard::clients::replies::Says;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo};
 
@@ -131,6 +133,7 @@ impl Gather {
                 writer::array_header(out, items.len());
                 items.iter().for_each(|item| out.extend_from_slice(item));
             }
+            Kind::Sorted { count, is_reverse } => write_sorted(parts(), count as usize, is_reverse, out),
             Kind::Text => {
                 let mut text = Vec::new();
                 parts().for_each(|part| text.extend_from_slice(reader::read_bulk(part).unwrap_or_default()));
@@ -138,6 +141,20 @@ impl Gather {
             }
         }
     }
+}
+
+/// Writes the first `count` keys of sorted arrays.
+fn write_sorted<'a>(parts: impl Iterator<Item = &'a [u8]>, count: usize, is_reverse: bool, out: &mut Vec<u8>) {
+    let mut keys: Vec<&[u8]> = parts.filter_map(reader::array_items).flatten().filter_map(reader::read_bulk).collect();
+    // The stable sort merges runs that are sorted already.
+    keys.sort_by(|one, other| if is_reverse { other.cmp(one) } else { one.cmp(other) });
+    keys.truncate(count);
+    let bytes: usize = keys.iter().map(|key| key.len()).sum();
+    if keys.len() > limits::RANGE_KEYS_MAX as usize || bytes > limits::RANGE_BYTES_MAX {
+        return writer::error(out, range::TOO_LONG);
+    }
+    writer::array_header(out, keys.len());
+    keys.iter().for_each(|key| writer::bulk(out, key));
 }
 
 /// The integer at the start of an array.

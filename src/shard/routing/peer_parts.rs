@@ -64,7 +64,7 @@ fn takes_long(command: Command) -> bool {
 fn expected_of(command: Command) -> Expected {
     match command {
         Command::DbSize | Command::ClusterCountKeysInSlot => Expected::Count,
-        Command::Keys | Command::ClusterGetKeysInSlot => Expected::Keys,
+        Command::Keys | Command::DynRange | Command::ClusterGetKeysInSlot => Expected::Keys,
         Command::RandomKey => Expected::Key,
         other => unreachable!("{other:?} has no part for other nodes, or it is a step of a SCAN"),
     }

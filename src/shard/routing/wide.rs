@@ -147,7 +147,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Checks that the command can be sent to `cores` cores of other nodes. Otherwise replies with an error and returns
     /// `None`.
-    fn may_ask(&mut self, row: &Row, cores: usize, args: Args<'_>) -> Option<Command> {
+    pub(super) fn may_ask(&mut self, row: &Row, cores: usize, args: Args<'_>) -> Option<Command> {
         let bytes: usize = args.iter().map(|arg| arg.len()).sum();
         let most = limits::REMOTE_COMMAND_BYTES_MAX;
         if bytes > most || args.len() > limits::REMOTE_ARGUMENTS_MAX {

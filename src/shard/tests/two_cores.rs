@@ -7,7 +7,7 @@ use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 
 /// Every key that SCAN finds, from the first cursor to the end.
-fn scan(cluster: &mut Cluster, client: usize, options: &str) -> BTreeSet<String> {
+pub(super) fn scan(cluster: &mut Cluster, client: usize, options: &str) -> BTreeSet<String> {
     let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
     for _ in 0..10_000 {
         let replies = cluster.ask(client, &format!("SCAN {cursor} {options}"));
@@ -23,7 +23,7 @@ fn scan(cluster: &mut Cluster, client: usize, options: &str) -> BTreeSet<String>
 }
 
 /// Two cores with keys on both, half of them still in memory when there is a cache.
-fn filled(cache_bytes: usize, keys: usize) -> (Cluster, usize, BTreeSet<String>) {
+pub(super) fn filled(cache_bytes: usize, keys: usize) -> (Cluster, usize, BTreeSet<String>) {
     let mut cluster = Cluster::new(2, cache_bytes);
     let client = cluster.connect(0);
     let names: BTreeSet<String> = (0..keys).map(|at| format!("{}:{at}", if at % 3 == 0 { "a" } else { "b" })).collect();

@@ -26,7 +26,7 @@ impl Fleet {
     }
 
     /// All that a chain of cursors shows, or the error that ends it; and the number of commands.
-    fn scan(&mut self, at: (usize, usize), options: &str) -> (Result<Vec<String>, String>, usize) {
+    pub(super) fn scan(&mut self, at: (usize, usize), options: &str) -> (Result<Vec<String>, String>, usize) {
         let (mut found, mut cursor) = (Vec::new(), "0".to_owned());
         for commands in 1..5000 {
             let said = self.ask(at, &format!("SCAN {cursor} {options}")).remove(0);

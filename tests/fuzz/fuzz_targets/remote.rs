@@ -47,7 +47,7 @@ fn check_command(parser: &mut Parser, message: &[u8]) {
                 let command = part.row.command().expect("refused rows are not accepted");
                 assert!(part.row.check_arity(part.args.len()));
                 match command {
-                    Command::DbSize | Command::RandomKey | Command::Keys => {}
+                    Command::DbSize | Command::RandomKey | Command::Keys | Command::DynRange => {}
                     Command::Publish | Command::SPublish | Command::Ping => {}
                     Command::Scan => assert!(step_end(flags.partition()).is_some_and(|end| end <= OWNED.end)),
                     Command::ClusterCountKeysInSlot | Command::ClusterGetKeysInSlot => {

@@ -112,6 +112,9 @@ metrics! {
     Gauge ClientBufferBytes "client_buffer_bytes" "Bytes of incomplete requests, and of replies that were not read";
     Gauge ScriptBytes "script_bytes" "Bytes of the Lua state and of the sources of scripts";
     Gauge IndexBytes "index_bytes" "Bytes that the index takes";
+    Gauge OrderedIndexes "ordered_indexes" "Ordered indexes, counted for each core";
+    Gauge OrderedIndexesUnready "ordered_indexes_unready" "Those that serve no ranges: incomplete, or too large";
+    Gauge OrderedIndexBytes "ordered_index_bytes" "Bytes that the ordered indexes take";
     Gauge MemoryBytes "memory_bytes" "Bytes that count towards the memory limit";
     Gauge Keys "keys" "Keys that are held";
     Gauge KeysWithExpiry "keys_with_expiry" "Keys that are held and will expire";

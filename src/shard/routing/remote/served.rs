@@ -77,6 +77,8 @@ fn check_arguments(
 ) -> Result<(), &'static str> {
     match row.command() {
         Some(Command::DbSize | Command::RandomKey | Command::Keys | Command::Publish | Command::SPublish) => Ok(()),
+        // Its part checks its own arguments.
+        Some(Command::DynRange) => Ok(()),
         // The probe of flow control.
         Some(Command::Ping) => Ok(()),
         Some(Command::Scan) => {

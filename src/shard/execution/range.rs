@@ -1,0 +1,53 @@
+//! A core's part of DYN.RANGE: the first keys of the range in the given partitions, from the engine's ordered index.
+
+use annulus_cluster::placement::route::Routes;
+use annulus_engine::{Disk, RangeQuery};
+use annulus_net::resp::writer;
+
+use super::Execution;
+use super::request::Request;
+use crate::commands::range;
+use crate::limits;
+use crate::shard::core::Core;
+
+impl<D: Disk> Execution<D> {
+    /// Runs the part, and appends its reply.
+    pub(super) fn list_range(&mut self, core: &Core, request: &Request<'_>, out: &mut Vec<u8>) {
+        match self.keys_of_range(core, request) {
+            Ok(keys) => {
+                writer::array_header(out, keys.len());
+                keys.iter().for_each(|key| writer::bulk(out, key));
+            }
+            Err(text) => writer::error(out, &text),
+        }
+    }
+
+    fn keys_of_range(&mut self, core: &Core, request: &Request<'_>) -> Result<Vec<Vec<u8>>, String> {
+        let (options, partitions) = range::parse_part(request.database, request.args)?;
+        let (view, owned) = (&core.cluster.view, core.map.owned(core.number));
+        let place = || format!("node {} core {}", view.own, core.number);
+        let mut wanted = vec![false; core.map.partitions() as usize];
+        for partition in partitions {
+            let is_complete = || core.cluster.is_alone || view.routes.is_complete_replica(partition, view.own);
+            if !owned.contains(&partition.into()) || !is_complete() {
+                let place = place();
+                return Err(format!("NOQUORUM {place} is no complete replica of partition {partition}: send it again"));
+            }
+            wanted[usize::from(partition)] = true;
+        }
+        if options.range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let query = RangeQuery {
+            range: &options.range,
+            is_wanted: &|partition| wanted[usize::from(partition)],
+            is_reverse: options.is_reverse,
+            count: options.count as usize,
+            bytes_max: limits::RANGE_BYTES_MAX,
+        };
+        let keys = self.engine_mut().keys_in_range(&query, core.now.unix_ms);
+        let keys = keys.map_err(|reason| range::no_index(&reason, &place()))?;
+        let is_too_long = keys.iter().map(Vec::len).sum::<usize>() > limits::RANGE_BYTES_MAX;
+        if is_too_long { Err(range::TOO_LONG.to_owned()) } else { Ok(keys) }
+    }
+}

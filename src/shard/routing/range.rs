@@ -1,0 +1,101 @@
+//! DYN.RANGE: each partition that the range can have keys in is assigned to one complete replica, and the sorted
+//! replies are merged.
+//!
+//! A part names its partitions, so nodes with different views cannot both leave one out. On every port the range is
+//! that of the whole cluster.
+
+use std::collections::BTreeMap;
+
+use annulus_cluster::control_plane::membership::SETTINGS_SINCE_VERSION;
+use annulus_cluster::placement::route::Routes;
+use annulus_engine::{Disk, KeyRange};
+use annulus_net::resp::writer;
+
+use super::dispatch::{Dispatch, request_head};
+use super::gather::Gather;
+use crate::commands::table::{Command, Gather as GatherKind, Row};
+use crate::commands::{Args, glob, range};
+use crate::node::slot;
+use crate::node::view::coverage;
+use crate::peers::core_inbox::PeerCore;
+use crate::shard::core::Core;
+use crate::shard::execution::request::ReplyTo;
+
+/// The partitions of a nonempty range: one if all its keys have the same hash tag.
+fn partitions_of(range: &KeyRange, partitions: u32) -> std::ops::RangeInclusive<u16> {
+    let prefix = range.common_prefix();
+    if slot::hash_tag(prefix).len() == prefix.len() {
+        return 0..=slot::partition(slot::SLOTS - 1, partitions);
+    }
+    let only = slot::partition(slot::of_key(prefix), partitions);
+    only..=only
+}
+
+/// The core that lists a partition: the covering one, unless its replica is partial.
+fn core_for(core: &Core, partition: u16) -> Option<PeerCore> {
+    let view = &*core.cluster.view;
+    if core.cluster.is_alone {
+        return Some(PeerCore { node: view.own, core: core.map.core_of(partition) });
+    }
+    let covering = Some(core.cluster.coverage().all().core_of(partition));
+    let covering = covering.filter(|peer| view.routes.is_complete_replica(partition, peer.node));
+    covering.or_else(|| coverage::first_complete_core(view, &core.map, partition))
+}
+
+impl<D: Disk> Dispatch<'_, D> {
+    /// Routes DYN.RANGE.
+    pub(super) fn route_range(&mut self, row: &'static Row, args: Args<'_>) {
+        let options = match range::parse(self.requester.client.database, args) {
+            Ok(options) => options,
+            Err(text) => return self.refuse(text),
+        };
+        if options.range.is_empty() {
+            return self.reply(|out| writer::array_header(out, 0));
+        }
+        if let Some(old) = self.core.cluster.view.older_than(SETTINGS_SINCE_VERSION.into()) {
+            return self.refuse(&format!("ERR DYN.RANGE needs a newer version on node {old}: upgrade it"));
+        }
+        let mut lists: BTreeMap<PeerCore, Vec<u8>> = BTreeMap::new();
+        for partition in partitions_of(&options.range, self.core.map.partitions()) {
+            let Some(peer) = core_for(self.core, partition) else {
+                return self.refuse(&format!("NOQUORUM no complete replica of partition {partition} is reachable"));
+            };
+            lists.entry(peer).or_default().extend(partition.to_le_bytes());
+        }
+        let Some(command) = self.may_ask(row, lists.len(), args) else { return };
+        self.count_scan(options.range.common_prefix());
+        let kind = GatherKind::Sorted { count: options.count, is_reverse: options.is_reverse };
+        let to = (self.requester.reserve(), self.requester.client.protocol);
+        let gather = self.routing.gathers.insert(Gather::new(kind, to, (lists.len(), false), 0));
+        let (flags, _) = request_head(&self.requester.client, 0);
+        for (part, (peer, list)) in (0..).zip(&lists) {
+            let (to, args) = (ReplyTo::Gather { gather, part }, [args, &[list.as_slice()]].concat());
+            if peer.node == self.core.cluster.view.own {
+                self.give(peer.core, row, 0, &args, to);
+            } else {
+                self.routing.parts.ask(self.core, self.links, *peer, (command, flags), &args, to);
+            }
+        }
+    }
+
+    /// Counts KEYS in the use of its keyspace.
+    pub(super) fn count_keys(&mut self, row: &Row, args: Args<'_>) {
+        if row.command() == Some(Command::Keys) {
+            self.count_pattern(args[1]);
+        }
+    }
+
+    /// Counts a scan with a pattern that begins with a literal prefix.
+    pub(super) fn count_pattern(&mut self, pattern: &[u8]) {
+        let prefix = glob::literal_prefix(pattern);
+        if !prefix.is_empty() {
+            self.count_scan(prefix);
+        }
+    }
+
+    fn count_scan(&mut self, prefix: &[u8]) {
+        if let Some(index) = self.core.cluster.keyspaces.find_in(self.requester.client.database, prefix) {
+            self.core.keyspace_usage[index].scans += 1;
+        }
+    }
+}
