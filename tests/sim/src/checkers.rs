@@ -83,6 +83,8 @@ pub enum Promise {
     LastWriter,
     /// A cache takes every write within its memory limit, and returns no replaced value.
     Eviction,
+    /// An ordered index lists exactly the keys that exist.
+    Ranges,
 }
 
 impl Promise {
@@ -133,6 +135,7 @@ impl Promise {
             Promise::Demotion => "demotion refuses no command, and ends",
             Promise::Keyspaces => "the members agree on the keyspaces",
             Promise::LastWriter => "the last writer wins on every replica",
+            Promise::Ranges => "a range has exactly the keys that exist",
             Promise::Ends => "what has ended leaves by itself",
             Promise::Claims => "of any two Paxos writes one has seen the other",
             Promise::Rot => "I8: damaged bytes are neither returned nor replicated",

@@ -23,6 +23,7 @@ mod phases;
 mod policies;
 mod policy_checks;
 mod probes;
+mod ranges;
 mod recovery;
 mod shape;
 mod slow_nodes;
@@ -90,6 +91,8 @@ enum Event {
     PolicyChange,
     /// A scripted network partition goes on.
     RenewCut,
+    /// The next step of the scenario with ordered indexes is due.
+    RangeStep,
     /// A stuttering node stands still once more.
     Stutter { node: usize, until: Instant },
 }
@@ -111,6 +114,7 @@ struct World {
     cache: CacheClients,
     probes: Probes,
     policies: Policies,
+    ranges: Option<ranges::Ranges>,
     faults: Faults,
     /// Draws the durations of turns and disk operations.
     timing: Random,
@@ -158,6 +162,7 @@ impl World {
             cache: CacheClients::default(),
             probes: Probes::default(),
             policies: Policies::new(seed, &shape),
+            ranges: None,
             faults: Faults::new(seed),
             timing: Random::new(seed, Consumer::Turns, 0),
             trace: Trace::new(options.keeps_story),
@@ -202,6 +207,7 @@ impl World {
             Event::Probe => self.probe(),
             Event::PolicyChange => self.change_policy(),
             Event::RenewCut => self.renew_cut(),
+            Event::RangeStep => self.range_step(),
             Event::Stutter { node, until } => self.stutter(node, until),
         }
     }

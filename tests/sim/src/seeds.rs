@@ -37,6 +37,8 @@ pub enum Consumer {
     Policies = 13,
     /// Whether whole nodes are a cache, their memory, and its clients.
     Cache = 20,
+    /// The scenario with ordered indexes.
+    Ranges = 21,
 }
 
 /// A pseudorandom stream (SplitMix64).

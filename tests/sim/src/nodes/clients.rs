@@ -47,6 +47,8 @@ pub(super) enum Purpose {
     Scripted,
     /// A write outside the workload, of which only errors count.
     Probe,
+    /// DYN.RANGE or KEYS, whose replies are compared.
+    Listing,
     /// The probe write of this number, and its read after healing.
     Trickle(usize),
     TrickleRead(usize),
@@ -363,6 +365,7 @@ impl World {
             }
             Purpose::Probe => {}
             Purpose::Cache(number) => self.on_cache_reply(number, reply),
+            Purpose::Listing => self.on_listing(reply),
             Purpose::Trickle(number) => self.on_probe_reply(number, is_error),
             Purpose::TrickleRead(number) => self.on_probe_read(number, reply),
             Purpose::History => {

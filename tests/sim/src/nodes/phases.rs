@@ -38,6 +38,7 @@ impl World {
         self.start_policies()?;
         self.start_clients(shape.duration);
         self.schedule_faults();
+        self.maybe_start_ranges();
         self.injected.add(Kind::Stretch, u64::from(shape.scenario.is_stretched()));
         match shape.scenario {
             Scenario::Local | Scenario::Stretched => {}
@@ -47,6 +48,7 @@ impl World {
         self.run_until(self.clients.active.end)?;
         // A wrong answer says more than a cluster that does not heal, so the history is checked in any case.
         let mut healed = self.heal();
+        healed = healed.and_then(|()| self.check_ranges());
         if shape.checks_status {
             healed = healed.and_then(|()| self.check_status()).and_then(|()| self.heal());
         }

@@ -51,6 +51,7 @@ tally! {
     cache_runs = "runs of a cache",
     cache_hits = "reads of a cache that found a value",
     evictions = "keys evicted, by each replica",
+    range_runs = "runs in which ordered indexes were checked",
     virtual_ms = "milliseconds of virtual time",
     events = "events",
     turns = "turns of cores",
