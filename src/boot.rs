@@ -441,7 +441,8 @@ fn print_ready(node: &Node) {
     let http = config.http.map_or_else(|| "off".to_owned(), |address| format!("http://{address}"));
     let durability = config.durability.name();
     let peers = config.cluster.as_ref().map_or_else(|| "off".to_owned(), |cluster| cluster.peer_listen.to_string());
-    let QuorumConfig { copies, read, write, .. } = config.quorums.capped(node.view.get().copies);
+    let QuorumConfig { copies, read, write, .. } =
+        config.quorums_at(node.view.get().wanted).capped(node.view.get().copies);
     let line = format!(
         "ready clients={} cores={host}:{ports} http={http} peers={peers} durability={durability} N={copies} R={read} W={write} \
          data={}",

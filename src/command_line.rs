@@ -86,6 +86,7 @@ Questions:
   remove NODE               take a dead node out of the ring, and rebalance
   forget NODE               give a removed node up for good
   weight NODE WEIGHT        set a node's share of the data; the default weight is 100
+  copies [NUMBER]           the replication factor, or change it and wait until the data has moved
   plan CHANGES              the rebalance that several changes would cause: join NODE... leave NODE... weight NODE WEIGHT
   apply NUMBER CHANGES      make the changes of a plan
   keyspaces                 the policies for key prefixes, their use, and advice
@@ -254,8 +255,8 @@ struct AdminFlags {
     /// Only for join and leave: the node that is meant, by its id or its HOST:PORT [default: the one that is asked]
     #[arg(long, value_name = "ID|ADDRESS")]
     node: Option<String>,
-    /// Only for leave: answer at once; the node must not be stopped before `admin status` shows that it hands nothing
-    /// over
+    /// Only for leave and copies: answer at once; a leaving node must not be stopped before `admin status` shows that it
+    /// hands nothing over
     #[arg(long)]
     no_wait: bool,
     /// Only for leave and apply: go on although fewer members remain than a key has copies
@@ -332,10 +333,11 @@ impl AdminFlags {
             words.push(node);
         }
         let leaves = words.first().is_some_and(|word| word.eq_ignore_ascii_case("leave"));
-        if no_wait && !leaves {
-            return Err(refused("--no-wait is for leave alone"));
+        let may_wait = leaves || matches!(words.as_slice(), [word, _] if word.eq_ignore_ascii_case("copies"));
+        if no_wait && !may_wait {
+            return Err(refused("--no-wait is for leave alone, or for copies with a number"));
         }
-        if leaves && !no_wait {
+        if may_wait && !no_wait {
             words.push("WAIT".to_owned());
         }
         if force && !leaves && !words.first().is_some_and(|word| word.eq_ignore_ascii_case("apply")) {

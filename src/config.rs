@@ -177,6 +177,22 @@ impl Config {
         u16::try_from(self.cores.len()).expect("validated: at most CORES_MAX cores")
     }
 
+    /// The default quorums at a replication factor. Those that no setting names follow it, and the others are capped.
+    pub(crate) fn quorums_at(&self, copies: usize) -> QuorumConfig {
+        let (founding, copies) = (self.quorums, u8::try_from(copies).expect("few copies"));
+        if copies == founding.copies {
+            return founding;
+        }
+        let resolve = |key: &str, configured: u8, default: u8| {
+            let is_given = self.origins.iter().any(|(name, origin)| *name == key && *origin != Origin::Default);
+            if is_given { configured.min(copies) } else { default }
+        };
+        let read = resolve("read-quorum", founding.read, copies / 2 + 1);
+        let write = resolve("write-quorum", founding.write, copies / 2 + 1);
+        let durable = resolve("durable-quorum", founding.durable, if founding.durable > 0 { write } else { 0 });
+        QuorumConfig { copies, read, write, durable, ..founding }
+    }
+
     /// The base port that is announced to clients.
     pub fn announced_port(&self) -> u16 {
         self.announce_port.unwrap_or(self.listen.port())

@@ -15,6 +15,7 @@
 //!
 //! Invariant: the map is persisted before it is exposed in datagrams or messages, or to cores or operators.
 
+mod copies;
 mod deliver;
 mod demotion;
 mod flushall;
@@ -58,6 +59,7 @@ use crate::node::view::announced::announced;
 use crate::node::view::cluster_view::{ClusterView, Progress};
 use crate::node::{Node, Phase};
 use crate::node_meta::SharedMeta;
+use copies::Copies;
 use deliver::Outgoing;
 use demotion::Demotion;
 use flushall::Flushing;
@@ -193,6 +195,7 @@ pub struct Control<H> {
     reports: Reports,
     operations: Operations,
     flushing: Flushing,
+    copies: Copies,
     on_fatal: Box<dyn Fn(Fatal) + Send>,
     /// A seed introduced this node to a cluster, and the node started without that cluster's map.
     is_newcomer: bool,
@@ -261,6 +264,7 @@ impl<H: Host> Control<H> {
             reports,
             operations: Operations::default(),
             flushing: Flushing::default(),
+            copies: Copies::default(),
             on_fatal,
             is_newcomer,
             awaits_map: is_newcomer,
@@ -356,6 +360,8 @@ impl<H: Host> Control<H> {
         view.progress = Progress::next(self.node.view.get().progress, view.safety.moving, now.unix_ms);
         view.held_back = self.control.held_back();
         view.decided = self.control.decided().into();
+        view.copies_change = self.copies.change;
+        self.report_copies(&view);
         self.outgoing.view_is_new();
         self.node.view.publish(view);
         self.host.wake_cores();

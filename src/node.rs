@@ -68,7 +68,7 @@ pub struct Node {
     pub topologies: TopologyCache,
     /// How far other nodes' clocks are from this one's.
     pub skews: ClockSkews,
-    /// The configured default quorums.
+    /// The default quorums at the replication factor with which the cluster was founded.
     pub wanted: Quorums,
     /// Start time of the process, in Unix milliseconds.
     pub started_ms: u64,

@@ -50,8 +50,7 @@ use annulus_object::Actor;
 use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
-use crate::commands::admin::keyspaces::write_changed;
-use crate::commands::admin::write_plan;
+use crate::commands::admin::{write_configured, write_plan};
 use crate::commands::consistency::{Asker, Consistency};
 use crate::commands::table::Route;
 use crate::config::QuorumConfig;
@@ -184,6 +183,11 @@ impl<D: Disk> Shard<D> {
         if self.core.cluster.is_cut_off && !before.is_cut_off {
             // Writes in flight are guaranteed only on as many replicas as are reachable now.
             let QuorumConfig { write, durable, .. } = self.core.cluster.quorums;
+            self.clients.promise_at_most(write, durable);
+        }
+        if view.wanted > before.view.wanted {
+            // Earlier writes had the smaller quorums.
+            let QuorumConfig { write, durable, .. } = before.quorums;
             self.clients.promise_at_most(write, durable);
         }
         let is_demoted = |view: &ClusterView| view.health.demoted.contains(&view.own);
@@ -457,7 +461,7 @@ impl<D: Disk> Shard<D> {
                 // Only a FLUSHDB gets this result, and then takes another path.
                 Ok(Fulfilled::Shared) => writer::integer(out, 1),
                 Ok(Fulfilled::Planned(plan)) => write_plan(&core.node.view.get(), protocol, &plan, out),
-                Ok(Fulfilled::Configured(configured)) => write_changed(&core.node, protocol, &configured, out),
+                Ok(Fulfilled::Configured(configured)) => write_configured(&core.node, protocol, &configured, out),
                 Err(why) => writer::error(out, &why.to_string()),
             }
             Reply::Ready

@@ -145,7 +145,12 @@ fn recognise(meta: &mut NodeMeta, config: &Config) -> Result<(), String> {
     let copies = config.quorums.copies;
     if was_in_one && meta.cluster.copies != copies {
         let before = meta.cluster.copies;
-        tracing::warn!(before, copies, "the replication factor has changed: nodes with the old one refuse this node");
+        tracing::warn!(
+            before,
+            copies,
+            "the replication factor has changed: nodes with the old one refuse this node. `annulus admin copies` changes it \
+             without this setting"
+        );
     }
     (meta.cluster.name_hash, meta.cluster.copies) = (name_hash(name), copies);
     Ok(())

@@ -568,8 +568,7 @@ impl Parts {
 
     /// Handles a write forwarded by a node that takes this one for a replica.
     fn on_forward_put(&mut self, turn: &mut EventContext<'_>, from: NodeId, header: &Header, put: &ForwardPut<'_>) {
-        let origin = origin(from, header);
-        let partition = header.partition;
+        let (origin, partition, quorum) = (origin(from, header), header.partition, turn.current_quorum(put.quorum));
         // A duplicate gets no second reply: the two replies might differ.
         if !self.once.is_new(header.session, put.number) && !mutated(Mutation::ForwardExecutedTwice) {
             turn.common.counters.forwards_dropped += 1;
@@ -587,7 +586,7 @@ impl Parts {
             own: put.own_last,
             own_is_alone: put.own_is_alone,
         };
-        let command = PutCommand { origin, write, quorum: put.quorum, deadline_us, repetition: Repetition::Forbidden };
+        let command = PutCommand { origin, write, quorum, deadline_us, repetition: Repetition::Forbidden };
         let bytes = put.key.len() + put.write.value_bytes();
         if put.is_claimed && put.context.is_some() {
             self.on_accept(turn, origin, &command);
@@ -614,7 +613,7 @@ impl Parts {
     ) {
         let (origin, partition) = (command.origin, command.key.partition);
         let Some(deadline_us) = self.deadline_us(turn, (origin, partition), deadline_ms) else { return };
-        command.deadline_us = deadline_us;
+        (command.deadline_us, command.quorum) = (deadline_us, turn.current_quorum(command.quorum));
         if claims {
             return self.requests.on_prepare(turn, &command, is_last_resort);
         }

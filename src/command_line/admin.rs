@@ -126,10 +126,10 @@ fn ask(question: &Question, timeout: Duration) -> Result<Value, AdminError> {
     let begins_with = |names: &[&str]| {
         question.words.first().is_some_and(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name)))
     };
-    if begins_with(&["snapshot", "leave", "remove", "apply"]) {
+    if begins_with(&["snapshot", "leave", "remove", "apply", "copies"]) {
         client.be_patient()?;
     }
-    if begins_with(&["leave", "remove", "apply"]) {
+    if begins_with(&["leave", "remove", "apply", "copies"]) {
         // Show progress: print the first line of STATUS whenever it changes.
         let mut said = String::new();
         client.ask_and_watch(&command, &mut || {

@@ -98,6 +98,9 @@ fn questions_to_a_node() {
     assert_eq!(words_of("annulus admin leave --node 10.0.0.7:7379"), words("leave 10.0.0.7:7379 WAIT"));
     assert_eq!(words_of("annulus admin leave --no-wait"), words("leave"));
     assert_eq!(words_of("annulus admin leave --force"), words("leave WAIT FORCE"));
+    assert_eq!(words_of("annulus admin copies 5"), words("copies 5 WAIT"));
+    assert_eq!(words_of("annulus admin copies 5 --no-wait"), words("copies 5"));
+    assert_eq!(words_of("annulus admin copies"), words("copies"));
     assert!(refused("annulus admin join --no-wait").contains("--no-wait is for leave alone"));
     for line in ["status --node 1", "leave 1 --node 2", "restore s --data d --node 1"] {
         let text = refused(&format!("annulus admin {line}"));

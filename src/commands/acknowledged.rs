@@ -24,7 +24,7 @@ pub fn consistency(context: &mut SessionCommand<'_>, args: Args<'_>) {
         let order = client.order.unwrap_or(context.runtime.command_order);
         return write_consistency(context.out, client.protocol, &before, client.consistency.attributes, order);
     }
-    let bounds = Bounds::of(&context.node.config);
+    let bounds = Bounds::at(&context.node.config, &context.node.view.get());
     match parse_consistency(&args[1..], client.consistency, (bounds, client.protocol)) {
         Err(text) => writer::error(context.out, &text),
         Ok((consistency, order)) => {
@@ -39,8 +39,8 @@ pub fn consistency(context: &mut SessionCommand<'_>, args: Args<'_>) {
 }
 
 fn in_force(context: &SessionCommand<'_>) -> Quorum {
-    let copies = context.node.view.get().copies;
-    context.client.consistency.quorum(&context.node.config.quorums, copies)
+    let view = context.node.view.get();
+    context.client.consistency.quorum(&context.node.config.quorums_at(view.wanted), view.copies)
 }
 
 /// Parses the connection's new consistency settings, and the command order if given. The error is the reply.

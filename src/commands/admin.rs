@@ -16,11 +16,13 @@
 
 mod changes;
 mod cluster;
+mod copies;
 pub(crate) mod keyspaces;
 mod safety;
 
 use std::ops::{Range, RangeInclusive};
 
+use annulus_cluster::control_plane::membership::SettingChange;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{DamagedPlace, Disk, DiskLevel, PartitionStatus, ScrubStatus, SnapshotReport};
 use annulus_net::resp::{Protocol, writer};
@@ -31,7 +33,9 @@ use super::fields::Fields;
 use super::session::{Answer, CorePart, SessionCommand};
 use super::table::{self, Command, Gather};
 use crate::config::Durability;
+use crate::node::Node;
 use crate::node::files::snapshot::parse_directory;
+use crate::node::shared::admin_request::Configured;
 
 pub use changes::write_plan;
 
@@ -58,6 +62,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             Answer::Done
         }
         Command::DynAdminHints => Answer::EveryCore(Gather::Concat),
+        Command::DynAdminCopies => copies::run(context, args),
         Command::DynAdminKeyspace => keyspaces::change(context, args),
         Command::DynAdminKeyspaces => {
             keyspaces::write_list(context);
@@ -99,6 +104,14 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             Err(text) => context.refuse(text),
         },
         other => unreachable!("{other:?} is no subcommand of DYN.ADMIN"),
+    }
+}
+
+/// The reply to a change of a setting.
+pub(crate) fn write_configured(node: &Node, protocol: Protocol, configured: &Configured, out: &mut Vec<u8>) {
+    match configured.change {
+        SettingChange::Keyspace(name, _) => keyspaces::write_changed(node, protocol, name, configured, out),
+        _ => copies::write_changed(node, protocol, configured, out),
     }
 }
 
@@ -200,7 +213,7 @@ fn node_status(context: &SessionCommand<'_>) -> Fields {
     let node = context.node;
     let cluster_id: String = node.cluster_id.iter().map(|byte| format!("{byte:02x}")).collect();
     let view = node.view.get();
-    let in_force = node.wanted.in_force(&view);
+    let in_force = node.quorums(&view).in_force(&view);
     Fields::new(context.client.protocol)
         .text("node_id", format_args!("{:012x}", node.node_id))
         .optional("cluster_name", node.config.cluster.as_ref().map(|cluster| &cluster.name))

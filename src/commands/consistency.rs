@@ -8,6 +8,7 @@ use annulus_object::keyspace::{Policy, Replicas};
 
 use crate::commands::data::parse_integer;
 use crate::config::{Config, Durability, QuorumConfig};
+use crate::node::view::cluster_view::ClusterView;
 
 /// Marks a count as unset. Real counts are at most [`annulus_cluster::base::limits::COPIES_MAX`].
 const UNSAID: u8 = u8::MAX;
@@ -59,7 +60,7 @@ impl Count {
 /// Limits on the quorums that a client may request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// The configured replication factor.
+    /// The replication factor.
     pub copies: u8,
     /// Nothing is ever on stable storage.
     pub is_memory: bool,
@@ -69,6 +70,11 @@ impl Bounds {
     /// The bounds from a node's configuration.
     pub fn of(config: &Config) -> Self {
         Self { copies: config.quorums.copies, is_memory: config.durability == Durability::Memory }
+    }
+
+    /// The bounds at a view's replication factor.
+    pub(crate) fn at(config: &Config, view: &ClusterView) -> Self {
+        Self { copies: u8::try_from(view.wanted).expect("few copies"), ..Self::of(config) }
     }
 
     /// Parses and validates a count. The error is the reply.

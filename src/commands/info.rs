@@ -286,7 +286,7 @@ fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("cores", context.node.map.cores());
     lines.add("partitions", context.node.map.partitions());
     let view = context.node.view.get();
-    let in_force = context.node.wanted.in_force(&view);
+    let in_force = context.node.quorums(&view).in_force(&view);
     lines.add("members", view.active().count());
     lines.add("in_force_n", in_force.copies);
     lines.add("in_force_r", in_force.read);

@@ -149,6 +149,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminHotKeys
         | Command::DynAdminKeyspace
         | Command::DynAdminKeyspaces
+        | Command::DynAdminCopies
         | Command::DynAdminApply
         | Command::DynAdminForget
         | Command::DynAdminJoin

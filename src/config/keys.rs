@@ -114,7 +114,11 @@ pub(super) const KEYS: &[Key] = &[
         "HOST:PORT under which other nodes reach `peer-listen`, where something stands between",
     )
     .by_default("`announce-host`, or `peer-listen`"),
-    key("cluster", "copies", "the replication factor (N), at most 16; the same on every node"),
+    key(
+        "cluster",
+        "copies",
+        "the replication factor (N) with which the cluster is founded, at most 16; the same on every node, also after `annulus admin copies`",
+    ),
     key("cluster", "read-quorum", "nodes that answer a read (R)").by_default("a majority of N"),
     key("cluster", "write-quorum", "nodes that have a write before it is acknowledged (W)")
         .by_default("a majority of N"),

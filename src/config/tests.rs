@@ -311,6 +311,22 @@ fn quorums_follow_the_copies() {
 }
 
 #[test]
+fn default_quorums_follow_a_changed_factor_and_explicit_ones_are_capped() {
+    for (text, copies, expected) in [
+        ("", 5, (3, 3, 3)),
+        ("", 1, (1, 1, 1)),
+        ("durability = \"interval\"", 4, (3, 3, 0)),
+        ("read-quorum = 2", 5, (2, 3, 3)),
+        ("write-quorum = 3", 2, (2, 2, 2)),
+        ("write-quorum = 1", 5, (3, 1, 1)),
+        ("durable-quorum = 2", 5, (3, 3, 2)),
+    ] {
+        let quorums = from_file(text).unwrap().quorums_at(copies);
+        assert_eq!((quorums.read, quorums.write, quorums.durable), expected, "{text} at {copies}");
+    }
+}
+
+#[test]
 fn flags_override_the_file_and_are_named() {
     let mut sources = Sources::parse("a.toml", "cores = 3\ninterval = \"20ms\"").unwrap();
     sources.flag("cores", Raw::Text("1".to_owned()));

@@ -6,7 +6,7 @@
 //!
 //! Invariant: no request goes to a member until both nodes have checked each other's watermarks, and this node knows of
 //! every FLUSHALL that the member has reported. A restored node would otherwise serve flushed keys until gossip reaches
-//! it.
+//! it. Nor does a request go to a member whose replication factor differs by more than one (rule N4).
 
 mod report;
 
@@ -28,6 +28,7 @@ use super::rollback::{Watermark, Watermarks};
 use super::{Control, Host};
 use crate::config::WhenCutOff;
 use crate::node::view::health::{CoreCondition, Fault, Health};
+pub(super) use report::CopiesReport;
 use report::{Condition, Report};
 
 /// The report interval in a small cluster, and its share per member in a large one: a node sends at most 100 a second.
@@ -98,6 +99,11 @@ impl Reports {
 
     pub(super) fn next_due_us(&self) -> Option<u64> {
         (!self.peers.is_empty()).then_some(self.next_us)
+    }
+
+    /// A member's last report on the replication factor, if that is from its current process and requests reach it.
+    pub(super) fn copies_of(&self, node: NodeId) -> Option<CopiesReport> {
+        self.peers.get(&node).filter(|peer| peer.is_routed && peer.has_reported)?.condition.as_ref()?.copies
     }
 
     fn period_us(&self) -> u64 {
@@ -187,6 +193,10 @@ impl<H: Host> Control<H> {
         for (&node, peer) in &mut peers {
             // A FLUSHALL in progress interrupts no route: it is answered only when every member knows of it.
             let is_ready = peer.is_checked && (peer.is_routed || dead_to(self.control.map().flushes()) >= peer.flushed);
+            // A step of the replication factor interrupts no route either, but a node that returns has to catch up first.
+            let reported = peer.condition.as_ref().and_then(|condition| condition.copies);
+            let copies = reported.map_or(self.node.config.quorums.copies, |report| report.copies);
+            let is_ready = is_ready && copies.abs_diff(self.replication_factor()) <= u8::from(peer.is_routed);
             let up = self.control.is_up(node) && (is_ready || !peer.has_reported && !self.sends_reports(node));
             if std::mem::replace(&mut peer.is_routed, up) != up {
                 self.routing.on_effect(&NodeEffect::Liveness { node, up }, self.control.map());
@@ -271,7 +281,7 @@ impl<H: Host> Control<H> {
             true => members.map(|(node, _)| node).filter(|node| !is_reached(*node)).collect(),
             false => reports.own.unreached.iter().copied().filter(|node| !is_reached(*node)).collect(),
         };
-        Condition { fault, hints_for, unreached, is_demoted }
+        Condition { fault, hints_for, unreached, is_demoted, copies: self.copies.report }
     }
 
     fn send_reports(&mut self, to_all: bool) {
@@ -347,7 +357,7 @@ impl<H: Host> Control<H> {
     /// Whether enough members are reachable for the default quorums.
     fn can_serve(&self, reached: &BTreeSet<NodeId>) -> bool {
         let config = &self.node.config;
-        let quorums = config.quorums.capped(self.routing.ring().copies());
+        let quorums = config.quorums_at(self.routing.ring().wanted()).capped(self.routing.ring().copies());
         let holds = |node: &&NodeId| {
             self.control.map().get(**node).is_some_and(|entry| matches!(entry.role(), Role::Active | Role::Leaving))
         };

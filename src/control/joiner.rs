@@ -204,7 +204,7 @@ impl<H: Host> Control<H> {
     fn enter_zone(&mut self) {
         let Some(zone) = self.joiner.zone else { return };
         let change = MapChange::Zone(zone);
-        match self.control.may_change(self.own, change, usize::from(self.node.config.quorums.copies)) {
+        match self.control.may_change(self.own, change, self.routing.ring().wanted()) {
             Ok(()) => self.event(NodeEvent::Operate { node: self.own, change }),
             Err(refusal) if !std::mem::replace(&mut self.joiner.has_logged_zone, true) => {
                 tracing::warn!(zone = zone.name(), %refusal, "the configured zone is not in force yet");

@@ -40,6 +40,8 @@ enum Until {
     Left(NodeId),
     /// The node is removed.
     Removed(NodeId),
+    /// The replication factor is this one on all members, and its rebalance has ended.
+    Copies(u8),
 }
 
 /// Pending admin requests, waiting for the initial synchronization or for their changes to take effect.
@@ -83,7 +85,9 @@ impl<H: Host> Control<H> {
         }
         let done = self.may_operate(request).and_then(|()| match request.manner {
             AdminMode::Plan => Ok(Some(Fulfilled::Planned(Box::new(self.plan(&request.changes)?)))),
-            AdminMode::Configure(change) => self.configure(asker, change).map(|()| None),
+            AdminMode::Configure(change) | AdminMode::ConfigureAndWait(change) => {
+                self.configure(asker, change, request.manner).map(|()| None)
+            }
             _ => self.make(asker, request).map(|()| None),
         });
         if let Some(answer) = done.transpose() {
@@ -93,7 +97,7 @@ impl<H: Host> Control<H> {
 
     /// Runs the safety checks on the whole request.
     fn may_operate(&self, request: &AdminRequest) -> Result<(), Refusal> {
-        let copies = usize::from(self.node.config.quorums.copies);
+        let copies = self.routing.ring().wanted();
         if let AdminMode::AsPlanned(planned) = request.manner
             && planned != plan::mark(self.control.map())
         {
@@ -131,15 +135,22 @@ impl<H: Host> Control<H> {
     }
 
     /// Changes a setting. The reply waits until the other members know.
-    fn configure(&mut self, asker: Asker, change: SettingChange) -> Result<(), Refusal> {
+    fn configure(&mut self, asker: Asker, change: SettingChange, mode: AdminMode) -> Result<(), Refusal> {
         let before = self.control.map().settings().clone();
-        self.operations.last = None;
-        self.event(NodeEvent::Configure(change));
-        self.operations.last.take().unwrap_or(Err(Refusal::Unheard))?;
+        // A repeated request only waits. Without a setting in the map, older versions may still join.
+        let is_repeated = change == SettingChange::Copies(self.target_copies());
+        if !is_repeated {
+            self.operations.last = None;
+            self.event(NodeEvent::Configure(change));
+            self.operations.last.take().unwrap_or(Err(Refusal::Unheard))?;
+        }
         let configured =
             Configured { change, before, after: self.control.map().settings().clone(), unaware: Vec::new() };
-        let until = VecDeque::from([Until::Heard { until_us: self.now().steady_us + TIMEOUT_US }]);
-        self.operations.made.push((asker, until, Fulfilled::Configured(Box::new(configured))));
+        let until = match mode {
+            AdminMode::ConfigureAndWait(SettingChange::Copies(copies)) => Some(Until::Copies(copies)),
+            _ => (!is_repeated).then(|| Until::Heard { until_us: self.now().steady_us + TIMEOUT_US }),
+        };
+        self.operations.made.push((asker, until.into_iter().collect(), Fulfilled::Configured(Box::new(configured))));
         Ok(())
     }
 
@@ -172,7 +183,7 @@ impl<H: Host> Control<H> {
                 self.operations.made.push((asker, until, done));
                 continue;
             }
-            if let Fulfilled::Configured(configured) = &mut done {
+            if let (Fulfilled::Configured(configured), Ok(()) | Err(Refusal::Unheard)) = (&mut done, result) {
                 // The setting is in force here in any case, so the reply names the members that lack it.
                 (configured.unaware, result) = (self.control.unaware_members().collect(), Ok(()));
             }
@@ -191,6 +202,11 @@ impl<H: Host> Control<H> {
             Until::Left(node) => match self.control.has_left(self.now().steady_us, node) {
                 None => Some(Err(Refusal::OwnsAgain(node))),
                 Some(has_left) => has_left.then_some(Ok(())),
+            },
+            Until::Copies(copies) => match self.target_copies() {
+                other if other != copies => Some(Err(Refusal::CopiesSuperseded(other))),
+                _ if self.pending_copies().is_none() => Some(Ok(())),
+                _ => self.is_leaving.then_some(Err(Refusal::CopiesInterrupted)),
             },
             Until::Removed(node) => match self.control.removal_of(node) {
                 Removal::UnderWay => None,

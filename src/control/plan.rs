@@ -22,13 +22,12 @@ impl<H: Host> Control<H> {
     /// [`annulus_cluster::control_plane::node::ControlNode::may_change`].
     pub(super) fn plan(&self, changes: &[(NodeId, MapChange)]) -> Result<Plan, TooManyMembers> {
         let (map, ring) = (self.control.map(), self.routing.ring());
-        let wanted = u8::try_from(ring.wanted()).expect("it was a byte");
         let mut planned = map.clone();
         let mut clock = HybridClock::new(map.epoch());
         for (node, change) in changes {
             write(&mut planned, (*node, *change), clock.stamp(0, Clock::ZERO))?;
         }
-        let (now, then) = (ring, Ring::of(&planned, ring.partitions(), wanted));
+        let (now, then) = (ring, Ring::of(&planned, ring.partitions(), self.replication_factor()));
         let mut nodes: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
         for partition in 0..ring.partitions() {
             now.owners(partition).for_each(|owner| nodes.entry(owner).or_default().0 += 1);
@@ -48,7 +47,7 @@ impl<H: Host> Control<H> {
     }
 }
 
-/// A fingerprint of the members and their roles, weights and zones.
+/// A fingerprint of the members and their roles, weights and zones, and of a changed replication factor.
 pub(super) fn mark(map: &Membership) -> u64 {
     let mut hasher = SipHasher13::new();
     for (node, entry) in map.iter() {
@@ -57,6 +56,7 @@ pub(super) fn mark(map: &Membership) -> u64 {
         hasher.write(entry.zone().name().as_bytes());
         hasher.write_u8(0xff);
     }
+    map.settings().copies().into_iter().for_each(|copies| hasher.write_u8(copies));
     hasher.finish()
 }
 

@@ -8,16 +8,18 @@ mod world;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
-use annulus_cluster::control_plane::membership::{Membership, Role, Weight, Zone};
+use annulus_cluster::control_plane::membership::{Membership, Role, SettingChange, Weight, Zone};
 use annulus_cluster::control_plane::node::{MapChange, Refusal};
 use annulus_cluster::placement::route::Routes;
-use annulus_object::{Actor, Clock};
+use annulus_object::keyspace::{KeyspaceName, Policy, Replicas};
+use annulus_object::{Actor, Clock, Database};
 
 use super::{Fatal, ToControl};
 use crate::env::driver;
 use crate::node::files::members_file;
 use crate::node::files::replica_states_file;
 use crate::node::shared::admin_request::Fulfilled;
+use crate::node::view::cluster_view::{CopiesChange, CopiesWait};
 use crate::node_meta;
 use crate::peers::core_inbox::CoreEvent;
 use world::{Options, World};
@@ -388,4 +390,34 @@ fn a_full_inbox_loses_no_answer() {
     std::thread::sleep(Duration::from_millis(50));
     world.resume_cores();
     world.until("the answer has come", |world| world.answer(0) == Some(Ok(())));
+}
+
+#[test]
+fn the_replication_factor_takes_one_step_and_waits_for_its_rebalance() {
+    let mut world = founded();
+    let name = KeyspaceName::new(Database::ZERO, b"a:").unwrap();
+    let policy = Policy { pw: Some(Replicas::Count(2)), ..Policy::DEFAULT };
+    assert_eq!(world.configure(0, SettingChange::Copies(3)), Ok(()));
+    assert_eq!(world.node(0).view.get().oldest_version, 0, "the current factor is no setting");
+    assert_eq!(world.configure(0, SettingChange::Copies(4)), Err(Refusal::TooFewForCopies { copies: 4, members: 3 }));
+    assert_eq!(world.configure(0, SettingChange::Keyspace(name, Some(policy))), Ok(()));
+    let above = Refusal::QuorumAboveCopies { keyspace: name, quorum: "PW", count: 2 };
+    assert_eq!(world.configure(0, SettingChange::Copies(1)), Err(above));
+    assert_eq!(world.configure(0, SettingChange::Keyspace(name, None)), Ok(()));
+    world.configure_and_wait(0, SettingChange::Copies(1));
+    // These cores hand nothing off.
+    let is_held_at_two = |world: &World, at: usize| {
+        let view = world.node(at).view.get();
+        view.wanted == 2 && view.copies_change == Some(CopiesChange { target: 1, waits_for: CopiesWait::Rebalance })
+    };
+    world.until("the first step", |world| (0..3).all(|at| is_held_at_two(world, at)));
+    let stopped = world.id(2);
+    world.stop(2);
+    world.until("it is missed", |world| world.node(1).view.get().members_down() == 1);
+    assert_eq!(world.configure(1, SettingChange::Copies(3)), Err(Refusal::Silent(stopped)));
+    assert_eq!(world.configure(1, SettingChange::Copies(2)), Ok(()), "a change can be called off");
+    world.until("the first operator is answered", |world| world.answer(0).is_some());
+    assert_eq!(world.answer(0), Some(Err(Refusal::CopiesSuperseded(2))));
+    world.start(2, &Options::NONE);
+    assert_eq!(world.node(2).view.get().wanted, 2, "the factor is stored");
 }

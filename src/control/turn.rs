@@ -56,6 +56,7 @@ impl<H: Host> Control<H> {
             self.outgoing.view_is_old();
         }
         self.go_on_operating();
+        self.go_on_changing_copies();
         self.go_on_flushing();
         self.look_for_twin();
         let identity = self.control.detector().identity();

@@ -104,17 +104,20 @@ pub struct Surroundings {
     pub(crate) has_weaker_keyspace: bool,
     /// The active members that are reachable.
     pub(crate) reachable: usize,
+    /// The default quorums at the view's replication factor, while all members are reachable.
+    pub(crate) configured: QuorumConfig,
 }
 
 impl Surroundings {
     fn new(view: Arc<ClusterView>, config: &Config, (map, core): (&CoreMap, u16)) -> Self {
         let is_alone = view.is_alone();
         let coverage = (!is_alone).then(|| OwnCoverage::of(&view, map, core));
-        let in_force = config.quorums.capped(view.copies);
+        let configured = config.quorums_at(view.wanted);
+        let in_force = configured.capped(view.copies);
         let reachable = view.active().filter(|member| member.is_up).count();
         let among = in_force.among(reachable);
         let is_cut_off = config.when_cut_off == WhenCutOff::Serve && among != in_force && !is_alone;
-        let quorums = if is_cut_off { among } else { config.quorums };
+        let quorums = if is_cut_off { among } else { configured };
         let keyspaces = Arc::clone(view.routes.shared_keyspaces());
         let has_weaker_keyspace = keyspaces.list().iter().any(|Keyspace { policy, .. }| {
             let sets_writes = policy.w.is_some() || policy.dw.is_some() || policy.serves_cut_off.is_some();
@@ -129,6 +132,7 @@ impl Surroundings {
             keyspaces,
             has_weaker_keyspace,
             reachable,
+            configured,
             view,
         }
     }
@@ -240,7 +244,7 @@ impl Core {
         let serves_cut_off = policy.serves_cut_off.unwrap_or(config.when_cut_off == WhenCutOff::Serve);
         consistency.quorum_under(
             policy,
-            &config.quorums,
+            &cluster.configured,
             cluster.view.copies,
             serves_cut_off.then_some(cluster.reachable),
         )

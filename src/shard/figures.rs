@@ -69,6 +69,8 @@ pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links
         (Metric::PartitionsDraining, draining as u64),
         (Metric::PartitionsEndangered, view.safety.thin as u64),
         (Metric::MembersDown, view.members_down() as u64),
+        (Metric::ReplicationFactor, view.wanted as u64),
+        (Metric::ReplicationFactorTarget, view.target_copies() as u64),
         (Metric::MembersFaulty, view.health.faults.len() as u64),
         (Metric::PeersOnProbation, on_probation.len() as u64),
         (Metric::MembersDemoted, view.health.demoted.len() as u64),

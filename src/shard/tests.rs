@@ -8,6 +8,7 @@ mod admin;
 mod cache;
 mod clients;
 mod cluster;
+mod copies;
 mod databases;
 mod disk_reads;
 mod endings;

@@ -145,6 +145,12 @@ impl Membership {
         &self.settings
     }
 
+    /// The digest of the settings; 0 if there are none.
+    #[must_use]
+    pub fn settings_digest(&self) -> u64 {
+        self.settings_stamp.map_or(0, |stamp| stamp.digest)
+    }
+
     /// Changes a setting, like [`Membership::set_role`].
     pub fn configure(&mut self, clock: Clock, author: NodeId, change: SettingChange) -> bool {
         self.merge_settings(&Settings::of(change, Stamp { clock, author }))
@@ -276,7 +282,7 @@ impl Membership {
     /// The map's digest, equal only for equal maps, barring hash collisions.
     #[must_use]
     pub fn digest(&self) -> MapDigest {
-        MapDigest(self.digest.wrapping_add(self.settings_stamp.map_or(0, |stamp| stamp.digest)))
+        MapDigest(self.digest.wrapping_add(self.settings_digest()))
     }
 
     fn insert(&mut self, node: NodeId, entry: Entry) {

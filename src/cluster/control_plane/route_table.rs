@@ -41,6 +41,7 @@ pub struct RouteTable {
     /// The ring's target replicas, `copies` for each partition.
     targets: Vec<NodeId>,
     copies: usize,
+    changed_copies: Option<u8>,
     is_mixed: bool,
     knows_ends: bool,
     knows_claims: bool,
@@ -115,6 +116,7 @@ impl RouteTable {
             fingerprint: ring.fingerprint(),
             targets: Vec::with_capacity(partitions * ring.copies()),
             copies: ring.copies(),
+            changed_copies: ring.changed_copies(),
             is_mixed: holdings.is_mixed(),
             knows_ends: holdings.knows_ends(),
             knows_claims: holdings.knows_claims(),
@@ -264,6 +266,10 @@ fn number_zones(map: &Membership) -> Vec<(NodeId, u16)> {
 }
 
 impl Routes for RouteTable {
+    fn changed_copies(&self) -> Option<u8> {
+        self.changed_copies
+    }
+
     fn keyspaces(&self) -> &Keyspaces {
         &self.keyspaces
     }
@@ -392,8 +398,8 @@ pub struct Routing {
 }
 
 impl Routing {
-    /// Starts with an empty ring. `partitions` is a power of two; `copies` is the largest replication factor of any
-    /// class.
+    /// Starts with an empty ring. `partitions` is a power of two; `copies` is the replication factor until the map
+    /// has one.
     #[must_use]
     pub fn new(own: NodeId, partitions: u16, copies: u8) -> Self {
         let ring = Ring::of(&Membership::default(), partitions, copies);
@@ -441,7 +447,9 @@ impl Routing {
     /// Like `on_effect`, for a ring computed elsewhere. With a thousand nodes that takes too long for a core's event
     /// loop.
     pub fn on_ring(&mut self, ring: Ring) -> Option<RingNews> {
-        let is_same = ring.fingerprint() == self.ring.fingerprint();
+        // With fewer members than the replication factor, another factor names the same replicas.
+        let identity = |ring: &Ring| (ring.fingerprint(), ring.wanted(), ring.changed_copies());
+        let is_same = identity(&ring) == identity(&self.ring);
         // Renamed zones, or weights that move no replica, can still change the fallback nodes.
         if !is_same || ring.loads().map(|load| load.0).ne(self.ring.loads().map(|load| load.0)) {
             self.forget_rows();

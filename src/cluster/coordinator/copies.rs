@@ -68,7 +68,7 @@ pub(crate) struct Copies {
     hash: u128,
     pub(crate) key: Vec<u8>,
     pub(crate) object: Vec<u8>,
-    n: u8,
+    quorum: Quorum,
     deadline_us: u64,
     /// Halfway to the deadline: the latest end of the wait for a second zone.
     zones_until_us: u64,
@@ -125,7 +125,7 @@ impl Copies {
         is_claimed: bool,
     ) {
         let list = turn.preference_list(key.partition, quorum.n);
-        (self.partition, self.hash, self.n, self.deadline_us) = (key.partition, key.hash, quorum.n, deadline_us);
+        (self.partition, self.hash, self.quorum, self.deadline_us) = (key.partition, key.hash, quorum, deadline_us);
         self.zones_until_us = turn.now.steady_us.midpoint(deadline_us);
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
@@ -252,7 +252,7 @@ impl Copies {
 
     /// The next responsive fallback, if possible in a second zone. If none is left and no reply is pending, one that timed out recently.
     fn next_fallback(&self, turn: &EventContext<'_>, slot: usize) -> Option<NodeId> {
-        let list = turn.preference_list(self.partition, self.n);
+        let list = turn.preference_list(self.partition, self.quorum.n);
         // The ring may have changed: one of this write's replicas may be listed as a fallback now.
         let is_new = |node: &NodeId| !self.tally.was_asked(*node) && !self.owners.contains(node);
         let usable = || list.fallbacks().filter(|node| is_new(node) && turn.is_usable(*node));
@@ -482,7 +482,14 @@ impl Copies {
     }
 
     /// Whether the write quorum is met, pending or impossible.
-    pub(crate) fn verdict(&self) -> Verdict {
+    ///
+    /// If the replication factor has risen since the write was sent, new replicas may have bootstrapped without it, so
+    /// it needs a majority of the new number (rule N3). Paxos acceptors refuse such a write instead.
+    pub(crate) fn verdict(&mut self, turn: &EventContext<'_>) -> Verdict {
+        if let Some(copies) = turn.routes.changed_copies().filter(|copies| *copies > self.quorum.n && !self.is_claimed)
+        {
+            self.tally.require(self.quorum.resized(copies));
+        }
         self.tally.verdict()
     }
 

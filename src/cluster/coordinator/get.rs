@@ -182,7 +182,7 @@ impl Get {
     pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         assert!(self.phase != Phase::Reading, "a read starts when it waits");
         assert!(self.loads == 0 && !self.is_answered, "none of it is in flight");
-        self.phase = Phase::Reading;
+        (self.phase, self.quorum) = (Phase::Reading, turn.current_quorum(self.quorum));
         (self.has_object, self.asked, self.is_late) = (false, Asked::Nobody, false);
         // No replica is asked for a write that was replaced, deleted or evicted for good.
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.settled_to(self.partition));

@@ -176,7 +176,7 @@ impl Put {
 
     /// Reads the other replicas' versions, so that the delete replaces them (rule S7).
     fn gather(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        self.phase = Phase::Gathering;
+        (self.phase, self.quorum) = (Phase::Gathering, turn.current_quorum(self.quorum));
         let pr = if mutated(Mutation::DeleteReadsAnybody) { 0 } else { self.quorum.pr };
         let list = turn.preference_list(self.partition, self.quorum.n);
         let state = turn.routes.standing(self.partition);
@@ -248,6 +248,7 @@ impl Put {
             self.refuse(turn, Failure::Busy);
             return;
         }
+        self.quorum = turn.current_quorum(self.quorum);
         if !Copies::is_possible(turn, self.partition, self.quorum) {
             self.await_nodes(turn, fresh);
             return;
@@ -446,7 +447,7 @@ impl Put {
         let asker = (self.origin, self.partition);
         let mut until_us = self.deadline_us;
         if !self.is_answered {
-            match self.copies.verdict() {
+            match self.copies.verdict(turn) {
                 Verdict::Met => match self.copies.awaits_second_zone_us(turn).filter(|_| !is_over) {
                     Some(due_us) => until_us = until_us.min(due_us),
                     None => self.answer_written(turn),

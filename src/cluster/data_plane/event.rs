@@ -35,6 +35,15 @@ pub struct Quorum {
     pub dw: u8,
 }
 
+impl Quorum {
+    /// The quorum for another number of replicas, of which a majority is still a majority (rule N3).
+    pub(crate) fn resized(self, copies: u8) -> Self {
+        let resize = |count: u8| if count > self.n / 2 { count.max(copies / 2 + 1) } else { count }.min(copies);
+        let [r, w, pr, pw, dw] = [self.r, self.w, self.pr, self.pw, self.dw].map(resize);
+        Self { n: copies, r, w, pr, pw, dw }
+    }
+}
+
 /// A client's write.
 #[derive(Debug, Clone, Copy)]
 pub struct Put<'a> {

@@ -17,7 +17,7 @@ use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::avoided_nodes::AvoidedNodes;
 use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Answer, Effect, Effects, Failure, Reach, Span};
-use crate::data_plane::event::{Key, Now};
+use crate::data_plane::event::{Key, Now, Quorum};
 use crate::data_plane::latency::{Latencies, Rank, Timing};
 use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{ForwardOutcome, Header, Message, NotCarriedOut, Unverified, write_horizon};
@@ -104,6 +104,13 @@ impl<'a> EventContext<'a> {
     /// The nodes that are asked for a key of this partition, in order.
     pub(crate) fn preference_list(&self, partition: PartitionId, n: u8) -> PreferenceList<'a> {
         PreferenceList::new(self.routes, partition, n)
+    }
+
+    /// A request's quorum under these routes. It was chosen earlier or at another node, and the replication factor may
+    /// have changed since.
+    #[inline]
+    pub(crate) fn current_quorum(&self, quorum: Quorum) -> Quorum {
+        self.routes.changed_copies().map_or(quorum, |copies| quorum.resized(copies))
     }
 
     /// The policy of a key, as far as this node knows it.

@@ -11,7 +11,7 @@
 //! replica counts only once all replicas have replied: it may have copied an old value, and lost the write that
 //! replaced it. Its "absent" also requires that only the replicas have data of the partition.
 //!
-//! Invariant: a write's `Met` verdict is final; `Impossible` means that no outstanding reply can change the verdict.
+//! Invariant: a write's `Met` verdict is final for its quorum; `Impossible` means that no outstanding reply can change the verdict.
 
 use smallvec::SmallVec;
 
@@ -95,9 +95,14 @@ impl WriteTally {
     pub fn start(&mut self, slots: usize, quorum: Quorum) {
         assert!(slots > 0 && slots <= crate::base::limits::COPIES_MAX, "a write has a bounded number of copies");
         self.slots = slots as u8;
-        self.need = (quorum.w.max(1), quorum.pw, quorum.dw);
+        self.require(quorum);
         self.keepers.clear();
         (self.closed, self.counted, self.unconfirmed) = (0, self.all(), 0);
+    }
+
+    /// Sets the acknowledgements that the write needs.
+    pub(crate) fn require(&mut self, quorum: Quorum) {
+        self.need = (quorum.w.max(1), quorum.pw, quorum.dw);
     }
 
     /// Only the replicas of these slots count for PW, one bit each.

@@ -147,6 +147,7 @@ impl Proposer {
     pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let is_new = matches!(self.phase, Phase::Done | Phase::Queued | Phase::Again);
         assert!(is_new, "a round starts when it waits");
+        self.quorum = turn.current_quorum(self.quorum);
         let node = turn.common.node;
         if turn.common.awaits_clocks && !self.origin.is_forward() {
             // With a wrong clock, the command could take a lock that has not expired.

@@ -1,8 +1,7 @@
 //! The consistent hashing ring at one epoch of the membership map: the replica table, its fingerprint, and diffs
 //! between tables.
 //!
-//! A ring is immutable; each new map yields a new ring. There is one for each replication factor that keyspaces ask
-//! for.
+//! A ring is immutable; each new map yields a new ring.
 //!
 //! It names the target replicas, not the nodes that have the data: a new replica starts empty, and an old one keeps its
 //! data until the handoff.
@@ -30,6 +29,8 @@ const KEY: (u64, u64) = (0x616e_6e75_6c75_733a, 0x7269_6e67_206f_776e);
 pub struct Ring {
     epoch: Clock,
     wanted: u8,
+    /// The replication factor comes from the map: an operator has changed it.
+    is_resized: bool,
     placement: Placement,
     fingerprint: Fingerprint,
 }
@@ -51,13 +52,15 @@ impl Ring {
     pub fn new(epoch: Clock, members: &[Member], partitions: u16, copies: u8) -> Self {
         let placement = placement::place(members, partitions, copies);
         let fingerprint = fingerprint(&placement);
-        Self { epoch, wanted: copies, placement, fingerprint }
+        Self { epoch, wanted: copies, is_resized: false, placement, fingerprint }
     }
 
-    /// The ring of a map.
+    /// The ring of a map. `copies` is the replication factor, unless the map has one.
     #[must_use]
     pub fn of(map: &Membership, partitions: u16, copies: u8) -> Self {
-        let mut ring = Self::new(map.epoch(), &map.placed(), partitions, copies);
+        let changed = map.settings().copies();
+        let mut ring = Self::new(map.epoch(), &map.placed(), partitions, changed.unwrap_or(copies));
+        ring.is_resized = changed.is_some();
         if mutated(Mutation::FingerprintOfMap) {
             ring.fingerprint = Fingerprint(map.digest().0);
         }
@@ -92,6 +95,11 @@ impl Ring {
     #[must_use]
     pub fn wanted(&self) -> usize {
         usize::from(self.wanted)
+    }
+
+    /// See [`crate::placement::route::Routes::changed_copies`].
+    pub(crate) fn changed_copies(&self) -> Option<u8> {
+        u8::try_from(self.copies()).ok().filter(|copies| self.is_resized && *copies > 0)
     }
 
     /// Whether there are fewer members than the replication factor.

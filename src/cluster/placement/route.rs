@@ -127,6 +127,12 @@ pub trait Routes {
         false
     }
 
+    /// The number of replicas per partition, if the replication factor has ever changed. A request's quorum may then be
+    /// meant for another number.
+    fn changed_copies(&self) -> Option<u8> {
+        None
+    }
+
     /// The keyspaces.
     fn keyspaces(&self) -> &Keyspaces {
         &NO_KEYSPACES

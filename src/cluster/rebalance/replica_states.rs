@@ -235,7 +235,7 @@ impl ReplicaStates {
         if self.ring != ring.fingerprint() {
             self.partitions.iter_mut().for_each(|known| known.is_copied = false);
         }
-        (self.copies, self.ring) = (ring.copies(), ring.fingerprint());
+        (self.wanted, self.copies, self.ring) = (ring.wanted(), ring.copies(), ring.fingerprint());
     }
 
     /// Adopts a map and a ring without declaring any state: [`ReplicaStates::begin`] follows.

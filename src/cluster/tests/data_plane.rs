@@ -7,6 +7,7 @@ mod basics;
 mod batches;
 mod bootstrap;
 mod conflicts;
+mod copies;
 mod damage;
 mod digest_reads;
 mod exchanges;

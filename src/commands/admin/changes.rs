@@ -84,7 +84,7 @@ fn parse_request(view: &ClusterView, command: Command, words: &[&[u8]]) -> Resul
         Some(remain) if request.manner != AdminMode::Plan && !has("force") => Err(format!(
             "ERR fewer members would remain ({remain}) than the replication factor ({}): let another node join first, or accept \
              fewer replicas with --force (FORCE at the end of the command)",
-            view.wanted
+            view.wanted.max(view.target_copies())
         )),
         _ => Ok(request),
     }
@@ -112,7 +112,8 @@ fn too_few_remain(view: &ClusterView, changes: &[(NodeId, MapChange)]) -> Option
     };
     let remain = view.members.iter().filter(is_active_then).count();
     let is_any_leaving = view.active().any(|member| change_of(member) == Some(MapChange::Leave));
-    (is_any_leaving && remain > 0 && remain < view.wanted.min(view.active().count())).then_some(remain)
+    let needed = view.wanted.max(view.target_copies());
+    (is_any_leaving && remain > 0 && remain < needed.min(view.active().count())).then_some(remain)
 }
 
 /// Parses `JOIN a b LEAVE c WEIGHT d 200`. A verb applies to all nodes up to the next verb.

@@ -7,7 +7,7 @@ mod parse;
 
 use std::time::Duration;
 
-use annulus_cluster::control_plane::membership::{SettingChange, Settings};
+use annulus_cluster::control_plane::membership::Settings;
 use annulus_cluster::data_plane::event::Quorum;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::OrderedState;
@@ -41,7 +41,7 @@ impl EffectivePolicy {
         let is_early = policy.acks_early && config.durability == Durability::Sync;
         Self {
             policy: *policy,
-            quorum: Consistency::default().quorum_under(policy, &config.quorums, view.copies, None),
+            quorum: Consistency::default().quorum_under(policy, &config.quorums_at(view.wanted), view.copies, None),
             serves_cut_off: policy.serves_cut_off.unwrap_or(config.when_cut_off == WhenCutOff::Serve),
             durability: if is_early { Durability::Interval } else { config.durability },
         }
@@ -81,7 +81,8 @@ fn name_fields(protocol: Protocol, name: &KeyspaceName) -> Fields {
 
 /// KEYSPACE SET and KEYSPACE DROP. [`write_changed`] writes the reply.
 pub(super) fn change(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
-    let (config, copies) = (&context.node.config, context.node.view.get().wanted);
+    let (config, view) = (&context.node.config, context.node.view.get());
+    let copies = view.wanted.min(view.target_copies());
     let limits = PolicyLimits { copies, durability: config.durability, is_cache: config.is_cache() };
     match parse::change(&args[2..], limits) {
         Ok(change) => Answer::Operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Configure(change) }),
@@ -90,8 +91,14 @@ pub(super) fn change(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer
 }
 
 /// The reply to a change: the policy that the prefix has now, and warnings.
-pub(crate) fn write_changed(node: &Node, protocol: Protocol, configured: &Configured, out: &mut Vec<u8>) {
-    let (SettingChange::Keyspace(name, _), view) = (configured.change, node.view.get());
+pub(super) fn write_changed(
+    node: &Node,
+    protocol: Protocol,
+    name: KeyspaceName,
+    configured: &Configured,
+    out: &mut Vec<u8>,
+) {
+    let view = node.view.get();
     let effective = |settings: &Settings| {
         let table = settings.keyspaces_in_force(node.config.is_cache());
         EffectivePolicy::new(table.policy_at(table.find_in(name.database(), name.prefix())), &node.config, &view)

@@ -94,7 +94,7 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
     let state = match thin {
         1.. => "NOT SAFE",
         _ if stuck.is_some() => "WAITING",
-        _ if moving > 0 || view.is_settling || !keepers.is_empty() => "SAFE, MOVING",
+        _ if moving > 0 || view.is_settling || !keepers.is_empty() || view.is_changing_copies() => "SAFE, MOVING",
         _ => "SAFE",
     };
     let faults = view.health.faults.iter().take(NAMES_MAX);
@@ -126,6 +126,7 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
     } else if view.is_settling {
         lines.push("Membership or liveness has just changed: any rebalance shows in a few seconds.".to_owned());
     }
+    lines.extend(super::copies::progress(view));
     if !keepers.is_empty() {
         lines.push(format!(
             "Do not erase the disk of {}: other nodes still copy data from it.",
@@ -278,7 +279,7 @@ mod tests {
     use annulus_cluster::control_plane::node::Brake;
 
     use super::*;
-    use crate::node::view::cluster_view::{Progress, example};
+    use crate::node::view::cluster_view::{CopiesChange, CopiesWait, Progress, example};
     use crate::node::view::health::Fault;
 
     fn view(nodes: u8, down: &[u8]) -> ClusterView {
@@ -310,6 +311,16 @@ mod tests {
                 "{line}"
             );
         }
+    }
+
+    #[test]
+    fn a_change_of_the_replication_factor_is_a_rebalance() {
+        let copies_change = Some(CopiesChange { target: 5, waits_for: CopiesWait::Join });
+        assert_eq!(
+            line(&ClusterView { copies_change, ..view(3, &[]) }),
+            "SAFE, MOVING. Every key has 3 complete replicas. The replication factor is 3, on its way to 5: the next step \
+             waits for the join of another node. You may take down any one node."
+        );
     }
 
     #[test]

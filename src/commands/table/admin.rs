@@ -22,6 +22,9 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdminCompaction, Session, "<PAUSE | RESUME>", "O(N) for N cores",
             "Pauses or resumes log flushes and compactions. The write-ahead log grows while they are paused.")
         .tips(FIGURES);
+    "dyn.admin|copies" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminCopies, Session, "[number [WAIT]]", "O(N) for N partitions",
+            "Returns the replication factor, or changes it step by step. With WAIT it answers when the last rebalance has ended.");
     "dyn.admin|forget" -3 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminForget, Session, "node [GIVE-UP-DATA]", "O(N) for N partitions",
             "Forgets a removed node for good. GIVE-UP-DATA abandons data that only this node has.");

@@ -44,7 +44,7 @@ commands! {
     DynGet DynPut DynDel DynConsistency Wait WaitAof
     DynAdmin DynAdminApply DynAdminCompaction DynAdminForget DynAdminHints DynAdminJoin DynAdminLeave DynAdminMembers
     DynAdminMerkle DynAdminPartitions DynAdminPlan DynAdminRemove DynAdminRing DynAdminScrub DynAdminSnapshot DynAdminStatus
-    DynAdminSync DynAdminWeight DynAdminHotKeys DynAdminKeyspace DynAdminKeyspaces DynKeyspace
+    DynAdminSync DynAdminWeight DynAdminHotKeys DynAdminCopies DynAdminKeyspace DynAdminKeyspaces DynKeyspace
     Publish SPublish Subscribe Unsubscribe PSubscribe PUnsubscribe SSubscribe SUnsubscribe
     PubSub PubSubChannels PubSubNumPat PubSubNumSub PubSubShardChannels PubSubShardNumSub
     Multi Exec Discard Watch Unwatch MSetNx

@@ -2,12 +2,13 @@
 //!
 //! ```text
 //!  1  flags: 1 wants a reply, 2 a core hangs, 4 refuses writes, 8 has damaged data, 16 is demoted,
-//!     32 has the receiver on probation
+//!     32 has the receiver on probation, 64 knows a target of the replication factor
 //! 48  three watermarks: the sender's, the receiver's as the sender knows it, the last one that the receiver has told
 //!  2  the greatest incarnation of the receiver that the sender knows
 //!  8  the clock of the last FLUSHALL that the sender knows
 //!  2  count, then the members for which the sender keeps hints (6 each)
 //!  2  count, then the members that the sender does not reach (6 each)
+//!  9  with flag 64: the sender's replication factor (1), and the fingerprint under which it sees no rebalance (8)
 //! ```
 //!
 //! A reader ignores unknown flags and further bytes, so that later versions can add to a report.
@@ -22,7 +23,17 @@ use crate::node::view::health::Fault;
 const WANTS_REPLY: u8 = 1;
 const IS_DEMOTED: u8 = 16;
 const FINDS_SLOW: u8 = 32;
+const HAS_COPIES: u8 = 64;
 const FAULTS: [(u8, Fault); 3] = [(2, Fault::CoreHangs), (4, Fault::RefusesWrites), (8, Fault::Damaged)];
+
+/// How far a member has followed a change of the replication factor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::control) struct CopiesReport {
+    /// The factor of its ring.
+    pub(in crate::control) copies: u8,
+    /// The fingerprint of its settings and its ring, or 0 if it sees a rebalance or no change.
+    pub(in crate::control) settled: u64,
+}
 
 /// The part of a report that is the same for all receivers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,6 +42,7 @@ pub(super) struct Condition {
     pub(super) hints_for: Vec<NodeId>,
     pub(super) unreached: Vec<NodeId>,
     pub(super) is_demoted: bool,
+    pub(super) copies: Option<CopiesReport>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -55,6 +67,7 @@ impl Report {
         let fault = FAULTS.iter().find(|(_, fault)| Some(*fault) == self.condition.fault);
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         let flags = flag(self.wants_reply, WANTS_REPLY) | flag(self.condition.is_demoted, IS_DEMOTED);
+        let flags = flags | flag(self.condition.copies.is_some(), HAS_COPIES);
         out.push(flags | flag(self.finds_slow, FINDS_SLOW) | fault.map_or(0, |(flag, _)| *flag));
         [self.own, self.seen, self.checked].into_iter().for_each(|mark| mark.write(out));
         out.extend(self.incarnation.to_le_bytes());
@@ -62,6 +75,10 @@ impl Report {
         for nodes in [&self.condition.hints_for, &self.condition.unreached] {
             out.extend(u16::try_from(nodes.len()).expect("members are bounded").to_le_bytes());
             nodes.iter().for_each(|node| write_node(*node, out));
+        }
+        if let Some(CopiesReport { copies, settled }) = self.condition.copies {
+            out.push(copies);
+            out.extend(settled.to_le_bytes());
         }
     }
 
@@ -72,8 +89,12 @@ impl Report {
         let (incarnation, flushed) = (bytes.u16()?, Clock::from_raw(bytes.u64()?)?);
         let mut nodes = || (0..bytes.u16()?).map(|_| bytes.node()).collect::<Option<Vec<NodeId>>>();
         let fault = FAULTS.iter().find(|(flag, _)| flags & flag != 0).map(|(_, fault)| *fault);
-        let condition =
-            Condition { fault, hints_for: nodes()?, unreached: nodes()?, is_demoted: flags & IS_DEMOTED != 0 };
+        let (hints_for, unreached) = (nodes()?, nodes()?);
+        let copies = match flags & HAS_COPIES {
+            0 => None,
+            _ => Some(CopiesReport { copies: bytes.u8()?, settled: bytes.u64()? }),
+        };
+        let condition = Condition { fault, hints_for, unreached, is_demoted: flags & IS_DEMOTED != 0, copies };
         let (wants_reply, finds_slow) = (flags & WANTS_REPLY != 0, flags & FINDS_SLOW != 0);
         Some(Self { wants_reply, finds_slow, own, seen, checked, incarnation, flushed, condition })
     }
@@ -91,6 +112,7 @@ mod tests {
             hints_for: nodes(&[3]),
             unreached: nodes(&[4, 9]),
             is_demoted: true,
+            copies: Some(CopiesReport { copies: 4, settled: 77 }),
         };
         let flushed = Clock::from_unix_ms(7, 0);
         let (report, mut bytes) = (

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use annulus_cluster::base::ids::{Fingerprint, NodeId};
 use annulus_cluster::base::limits::ControlLimits;
 use annulus_cluster::control_plane::membership::Role;
+use annulus_cluster::control_plane::membership::SettingChange;
 use annulus_cluster::control_plane::node::{MapChange, Refusal};
 use annulus_cluster::placement::route::Routes;
 use annulus_net::ring::{Ring, RingLimits};
@@ -317,6 +318,17 @@ impl World {
         self.next_token += 1;
         self.tokens.insert(at, self.next_token);
         self.tell(at, ToControl::Operate { core: 0, operation: Operation { token: self.next_token, wish: request } });
+    }
+
+    pub fn configure(&mut self, at: usize, change: SettingChange) -> Result<(), Refusal> {
+        self.send_admin_request(at, AdminRequest { changes: Vec::new(), manner: AdminMode::Configure(change) });
+        self.until("an operator is answered", |world| world.answer(at).is_some());
+        self.answer(at).unwrap()
+    }
+
+    /// Requests a change whose reply comes when it has ended.
+    pub fn configure_and_wait(&mut self, at: usize, change: SettingChange) {
+        self.send_admin_request(at, AdminRequest { changes: Vec::new(), manner: AdminMode::ConfigureAndWait(change) });
     }
 
     /// Requests a FLUSHALL at a node.

@@ -41,6 +41,8 @@ pub enum AdminMode {
     FlushAlone,
     /// No member is changed, but a setting.
     Configure(SettingChange),
+    /// Like `Configure`, but reply once the replication factor has reached its target.
+    ConfigureAndWait(SettingChange),
 }
 
 /// An admin request in flight.

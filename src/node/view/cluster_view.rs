@@ -78,6 +78,30 @@ impl Progress {
     }
 }
 
+/// A change of the replication factor that has not ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct CopiesChange {
+    pub(crate) target: u8,
+    pub(crate) waits_for: CopiesWait,
+}
+
+/// The event that a change of the replication factor waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CopiesWait {
+    /// This member answers again.
+    Answer(NodeId),
+    /// The rebalance ends.
+    Rebalance,
+    /// This leaving member holds no replica any more.
+    Leave(NodeId),
+    /// This member sees the end of the rebalance too, under the same settings.
+    Confirmation(NodeId),
+    /// There are enough Active members for the next step.
+    Join,
+    /// This member takes writes again.
+    Space(NodeId),
+}
+
 /// An immutable snapshot of membership, placement and liveness.
 #[derive(Debug, Clone)]
 pub struct ClusterView {
@@ -93,7 +117,7 @@ pub struct ClusterView {
     pub epoch: u64,
     /// The effective replication factor, limited by the number of members in the ring.
     pub copies: usize,
-    /// The configured replication factor (N).
+    /// The replication factor (N): the configured one, until an operator changes it.
     pub wanted: usize,
     /// Whether the data is safe, by the members that are heard and have no fault.
     pub safety: Safety,
@@ -113,6 +137,8 @@ pub struct ClusterView {
     pub(crate) health: Health,
     /// The oldest protocol version whose nodes understand the map.
     pub(crate) oldest_version: u16,
+    /// The change of the replication factor that is in progress.
+    pub(crate) copies_change: Option<CopiesChange>,
 }
 
 impl ClusterView {
@@ -133,6 +159,16 @@ impl ClusterView {
     /// Whether this node is standalone: the view has no other members, except removed ones.
     pub fn is_alone(&self) -> bool {
         self.members.iter().all(|member| member.node == self.own || member.role == Role::Removed)
+    }
+
+    /// Whether a change of the replication factor is in progress.
+    pub fn is_changing_copies(&self) -> bool {
+        self.copies_change.is_some()
+    }
+
+    /// The replication factor that the cluster has or is changing to.
+    pub(crate) fn target_copies(&self) -> usize {
+        self.copies_change.map_or(self.wanted, |change| change.target.into())
     }
 
     /// Whether partitions are assigned to replicas.
@@ -240,6 +276,7 @@ impl ClusterView {
             dead: dead_to(map.flushes()),
             health: Health::default(),
             oldest_version: if map.settings().is_empty() { 0 } else { SETTINGS_SINCE_VERSION },
+            copies_change: None,
         }
     }
 }

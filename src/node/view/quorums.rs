@@ -3,6 +3,7 @@
 //! Invariant: the effective R and W are between 1 and the number of replicas, and do not depend on which are reachable.
 
 use crate::config::QuorumConfig;
+use crate::node::Node;
 use crate::node::view::cluster_view::ClusterView;
 
 /// The replication factor and quorum sizes.
@@ -37,6 +38,13 @@ impl Quorums {
         let copies = u8::try_from(view.copies).unwrap_or(u8::MAX).max(1);
         let cap = |wanted: u8| wanted.clamp(1, copies);
         Self { copies, read: cap(self.read), write: cap(self.write), durable: self.durable.min(copies) }
+    }
+}
+
+impl Node {
+    /// The default quorums at a view's replication factor.
+    pub(crate) fn quorums(&self, view: &ClusterView) -> Quorums {
+        Quorums::of(&self.config.quorums_at(view.wanted))
     }
 }
 

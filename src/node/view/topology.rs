@@ -287,7 +287,7 @@ impl<'a> Style<'a> {
             own_port: node.config.announced_port(),
             announce: node.config.announce,
             own_host: node.config.announce_host.as_deref(),
-            wanted: node.wanted,
+            wanted: node.quorums(&node.view.get()),
         }
     }
 }

@@ -264,7 +264,7 @@ impl<D: Disk> Execution<D> {
             hash: request.the_key().hash,
             now_ms: core.now.unix_ms,
             consistency: request.asker.consistency,
-            bounds: Bounds::of(&core.node.config),
+            bounds: Bounds::at(&core.node.config, &core.cluster.view),
         };
         let reply_start = out.len();
         let reply = match dynamo::parse(request.command(), request.args, circumstances) {

@@ -4,12 +4,15 @@
 //! Each keyspace is one last-writer-wins register, which is replaced whole: otherwise two operators' R and W could mix.
 //! A drop leaves a tombstone. Beyond [`REGISTERS_MAX`] registers the oldest tombstone is purged.
 //!
+//! The replication factor has two registers: operators write its target, and the cluster writes each step towards it.
+//!
 //! ```text
 //! bytes  little endian
 //!     2  registers
-//!        of each, keyspaces ascending by database and prefix:
-//!     1    kind: 1 a keyspace, 2 a dropped keyspace
+//!        of each, the target and the step first, then the keyspaces ascending by database and prefix:
+//!     1    kind: 1 a keyspace, 2 a dropped keyspace, 3 the target of the replication factor, 4 its last step
 //!    16    clock, author
+//!     1    of a target or a step: the factor, plus 128 if the step has ended on all members; nothing follows
 //!    2+    database (1), length of the prefix (1), prefix
 //!    18    of a keyspace: R, W, PR, PW, DW (1 each: a count, 253 majority, 254 all, 255 unset);
 //!          when-cut-off (1: 0 unset, 1 refuse, 2 serve), early acknowledgement (1), conflicts (1: 0 siblings, 1 lww),
@@ -42,6 +45,9 @@ pub(crate) const SETTINGS_BYTES_MAX: usize = 256 + REGISTERS_MAX * (19 + PREFIX_
 
 const KEYSPACE: u8 = 1;
 const DROPPED_KEYSPACE: u8 = 2;
+const COPIES_TARGET: u8 = 3;
+const COPIES_STEP: u8 = 4;
+const STEP_ENDED: u8 = 128;
 const MAJORITY: u8 = 253;
 const ALL: u8 = 254;
 const UNSET: u8 = 255;
@@ -55,6 +61,12 @@ const INDEXES: [Index; 3] = [Index::Auto, Index::Hash, Index::Ordered];
 pub enum SettingChange {
     /// Gives a keyspace a policy, or drops the keyspace.
     Keyspace(KeyspaceName, Option<Policy>),
+    /// Sets the replication factor that the cluster is to reach.
+    Copies(u8),
+    /// Sets the replication factor of the ring. Only a control plane does that, once the previous step has ended.
+    CopiesStep(u8),
+    /// Records that the step to this factor has ended on all members, and that no other is needed.
+    CopiesReached(u8),
 }
 
 /// The settings. The default has none.
@@ -62,13 +74,39 @@ pub enum SettingChange {
 pub struct Settings {
     /// A tombstone has no policy.
     keyspaces: BTreeMap<KeyspaceName, Register<Option<Policy>>>,
+    copies_target: Option<Register<u8>>,
+    copies_step: Option<Register<u8>>,
 }
 
 impl Settings {
     /// Whether no setting was ever made.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.keyspaces.is_empty()
+        self.keyspaces.is_empty() && self.copies_registers().next().is_none()
+    }
+
+    /// The replication factor, unless it is still the one with which the cluster was founded.
+    #[must_use]
+    pub fn copies(&self) -> Option<u8> {
+        self.copies_step.as_ref().map(|register| register.value & !STEP_ENDED)
+    }
+
+    /// The replication factor that an operator has last asked for.
+    #[must_use]
+    pub fn target_copies(&self) -> Option<u8> {
+        self.copies_target.as_ref().map(|register| register.value)
+    }
+
+    /// The target of the replication factor, until it is reached. The cluster was founded with the factor `founding`.
+    #[must_use]
+    pub fn pending_copies(&self, founding: u8) -> Option<u8> {
+        let step = self.copies_step.as_ref().map_or(founding | STEP_ENDED, |register| register.value);
+        self.target_copies().filter(|target| step != target | STEP_ENDED)
+    }
+
+    fn copies_registers(&self) -> impl Iterator<Item = (u8, &Register<u8>)> {
+        let registers = [(COPIES_TARGET, &self.copies_target), (COPIES_STEP, &self.copies_step)];
+        registers.into_iter().filter_map(|(kind, register)| Some((kind, register.as_ref()?)))
     }
 
     /// Builds the lookup table of the keyspaces.
@@ -90,7 +128,11 @@ impl Settings {
 
     /// Whether these settings allow a change.
     pub fn allow(&self, change: SettingChange) -> Result<(), Refusal> {
-        let SettingChange::Keyspace(name, policy) = change;
+        let (name, policy) = match change {
+            SettingChange::Keyspace(name, policy) => (name, policy),
+            SettingChange::Copies(copies) => return self.allow_copies(copies),
+            SettingChange::CopiesStep(_) | SettingChange::CopiesReached(_) => return Ok(()),
+        };
         match (self.live().any(|keyspace| keyspace.name == name), policy) {
             (false, None) => Err(Refusal::NoKeyspace),
             (false, Some(_)) if self.live().count() >= KEYSPACES_MAX => Err(Refusal::TooManyKeyspaces),
@@ -98,19 +140,43 @@ impl Settings {
         }
     }
 
+    fn allow_copies(&self, copies: u8) -> Result<(), Refusal> {
+        for Keyspace { name, policy: Policy { r, w, pr, pw, dw, .. } } in self.live() {
+            for (quorum, replicas) in [("R", r), ("W", w), ("PR", pr), ("PW", pw), ("DW", dw)] {
+                if let Some(Replicas::Count(count)) = replicas
+                    && count > copies
+                {
+                    return Err(Refusal::QuorumAboveCopies { keyspace: name, quorum, count });
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The settings that hold one change.
     pub(super) fn of(change: SettingChange, stamp: Stamp) -> Self {
-        let SettingChange::Keyspace(name, value) = change;
-        Self { keyspaces: BTreeMap::from([(name, Register { stamp, value })]) }
+        let mut settings = Self::default();
+        match change {
+            SettingChange::Keyspace(name, value) => settings.keyspaces.extend([(name, Register { stamp, value })]),
+            SettingChange::Copies(value) => settings.copies_target = Some(Register { stamp, value }),
+            SettingChange::CopiesStep(value) => settings.copies_step = Some(Register { stamp, value }),
+            SettingChange::CopiesReached(copies) => {
+                settings.copies_step = Some(Register { stamp, value: copies | STEP_ENDED });
+            }
+        }
+        settings
     }
 
     /// The largest clock of the registers.
     pub(super) fn clock(&self) -> Clock {
-        self.keyspaces.values().map(|register| register.stamp.clock).fold(Clock::ZERO, Clock::max)
+        let copies = self.copies_registers().map(|(_, register)| register.stamp.clock);
+        self.keyspaces.values().map(|register| register.stamp.clock).chain(copies).fold(Clock::ZERO, Clock::max)
     }
 
     /// Merges every register that is newer in `other`.
     pub(super) fn merge(&mut self, other: &Self) {
+        self.copies_target = self.copies_target.take().max(other.copies_target.clone());
+        self.copies_step = self.copies_step.take().max(other.copies_step.clone());
         for (name, theirs) in &other.keyspaces {
             let ours = self.keyspaces.entry(*name).or_insert_with(|| theirs.clone());
             let older = theirs.min(ours).value;
@@ -127,7 +193,13 @@ impl Settings {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&u16::try_from(self.keyspaces.len()).expect("registers are bounded").to_le_bytes());
+        let registers = self.copies_registers().count() + self.keyspaces.len();
+        out.extend_from_slice(&u16::try_from(registers).expect("registers are bounded").to_le_bytes());
+        for (kind, Register { stamp, value }) in self.copies_registers() {
+            out.push(kind);
+            stamp.encode(out);
+            out.push(*value);
+        }
         for (name, Register { stamp, value }) in &self.keyspaces {
             out.push(if value.is_some() { KEYSPACE } else { DROPPED_KEYSPACE });
             stamp.encode(out);
@@ -146,10 +218,22 @@ impl Settings {
 
     fn read(bytes: &mut CheckedBytes<'_>) -> Option<Self> {
         let mut settings = Self::default();
-        for _ in 0..bytes.u16().filter(|count| (1..=REGISTERS_MAX).contains(&usize::from(*count)))? {
+        for _ in 0..bytes.u16().filter(|count| *count > 0)? {
             let kind = bytes.u8()?;
             let clock = Clock::from_raw(bytes.u64()?).filter(|clock| *clock <= CLOCK_LAST)?;
             let stamp = Stamp { clock, author: NodeId::checked(bytes.u64()?)? };
+            if let COPIES_TARGET | COPIES_STEP = kind {
+                let is_in_order =
+                    settings.keyspaces.is_empty() && settings.copies_registers().all(|(read, _)| read < kind);
+                let flags = if kind == COPIES_STEP { STEP_ENDED } else { 0 };
+                let value = bytes
+                    .u8()
+                    .filter(|value| is_in_order && (1..=COPIES_MAX).contains(&usize::from(value & !flags)))?;
+                let register =
+                    if kind == COPIES_TARGET { &mut settings.copies_target } else { &mut settings.copies_step };
+                *register = Some(Register { stamp, value });
+                continue;
+            }
             let (database, length) = (Database::new(bytes.u8()?)?, bytes.u8()?);
             let name = KeyspaceName::new(database, bytes.take(length.into())?)?;
             let value = match kind {
@@ -162,7 +246,7 @@ impl Settings {
             }
             settings.keyspaces.insert(name, Register { stamp, value });
         }
-        Some(settings)
+        (settings.keyspaces.len() <= REGISTERS_MAX).then_some(settings)
     }
 }
 
@@ -236,6 +320,9 @@ mod tests {
         write(&mut map, change("b:", Some(policy)));
         write(&mut map, change("", Some(Policy::DEFAULT)));
         write(&mut map, change("a:", None));
+        write(&mut map, SettingChange::Copies(5));
+        write(&mut map, SettingChange::CopiesReached(4));
+        assert_eq!((map.settings().copies(), map.settings().pending_copies(3)), (Some(4), Some(5)));
         map.encode(&mut bytes);
         assert_eq!(UnverifiedMembership::new(&bytes).check(), Ok(map.clone()));
         assert_eq!((map.len(), map.stamps().count()), (0, 0), "the settings are no member");

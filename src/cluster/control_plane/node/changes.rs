@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 
 use annulus_object::Clock;
-use annulus_object::keyspace::KEYSPACES_MAX;
+use annulus_object::keyspace::{KEYSPACES_MAX, KeyspaceName};
 
 use super::{ControlNode, NodeEffect, NodeEffects};
 use crate::base::ids::NodeId;
@@ -143,6 +143,36 @@ pub enum Refusal {
     /// The limit of keyspaces is reached.
     #[error("there are too many keyspaces, at most {KEYSPACES_MAX}: drop one, or give several uses a common prefix")]
     TooManyKeyspaces,
+    /// The replication factor would exceed the number of Active members.
+    #[error(
+        "a replication factor of {copies} needs as many active members, and there are {members}: let nodes join first"
+    )]
+    TooFewForCopies {
+        /// The requested factor.
+        copies: u8,
+        /// The Active members.
+        members: usize,
+    },
+    /// A keyspace needs more replicas than the requested replication factor.
+    #[error(
+        "keyspace {keyspace} has {quorum} = {count}, which is above that replication factor: change the keyspace first"
+    )]
+    QuorumAboveCopies {
+        /// The keyspace.
+        keyspace: KeyspaceName,
+        /// The name of its quorum.
+        quorum: &'static str,
+        /// The size of that quorum.
+        count: u8,
+    },
+    /// A later request has replaced the target of the replication factor.
+    #[error(
+        "another command has set the replication factor to {0} meanwhile: `annulus admin copies` shows the progress"
+    )]
+    CopiesSuperseded(u8),
+    /// This node stops before the replication factor has reached its target.
+    #[error("this node is stopping: the replication factor goes on changing when it is back")]
+    CopiesInterrupted,
     /// The map is full.
     #[error("{0}")]
     Full(#[from] TooManyMembers),
@@ -352,6 +382,12 @@ impl ControlNode {
             if is_settled {
                 self.owners_changed_us = Some(now_us);
             }
+        }
+        // The steps of the replication factor come one at a time, so there is nothing to wait for.
+        if node == NodeId::SETTINGS
+            && self.map.settings().copies().is_some_and(|copies| usize::from(copies) != self.holdings.wanted())
+        {
+            self.ring_us = Some(now_us);
         }
         if node == self.own {
             self.look_at_own(now_us, effects);

@@ -72,6 +72,19 @@ impl ControlNode {
         if let Some(old) = self.member_older_than(SETTINGS_SINCE_VERSION.into()) {
             return Err(Refusal::Upgrading(old));
         }
+        // A request for the current factor calls off a change, which needs nobody.
+        if let SettingChange::Copies(copies) = change
+            && usize::from(copies) != self.holdings.wanted()
+        {
+            let members = self.map.placed().len();
+            if usize::from(copies) > members {
+                return Err(Refusal::TooFewForCopies { copies, members });
+            }
+            let mut others = self.map.iter().filter(|(_, entry)| entry.role() != Role::Removed);
+            if let Some((silent, _)) = others.find(|(node, _)| !self.is_heard(*node)) {
+                return Err(Refusal::Silent(silent));
+            }
+        }
         self.map.settings().allow(change)
     }
 

@@ -154,6 +154,7 @@ impl World {
             members: Vec::new(),
             zones: Vec::new(),
             demoted: None,
+            is_resized: false,
         };
         let mut world = World {
             nodes: Vec::new(),

@@ -204,6 +204,8 @@ metrics! {
     Gauge HotKeys "hot_keys" "Keys that each get at least 5 % of the commands on the core's keys";
     Counter Turns "turns" "Turns of the core's loop";
     Counter Stalls "stalls" "Turns that took more than 100 ms";
+    Gauge ReplicationFactor "replication_factor" "The replication factor (N); the same for every core";
+    Gauge ReplicationFactorTarget "replication_factor_target" "The replication factor that `annulus admin copies` is changing to, else the current one; the same for every core";
     Gauge MembersDown "members_down" "Members that own partitions and that gossip does not hear; the same for every core";
     Gauge MembersFaulty "members_faulty" "Members that gossip hears and whose replicas do not count: unresponsive, refusing writes, damaged or behind; the same for every core";
 }

@@ -63,5 +63,6 @@ pub(crate) fn view(own: u8, number: u64, partitions: u16, copies: u8, members: &
         dead: Clock::ZERO,
         health: crate::node::view::health::Health::default(),
         oldest_version: 0,
+        copies_change: None,
     }
 }

@@ -32,6 +32,8 @@ pub struct Ring {
     /// The zone of each node; empty for one zone.
     pub zones: Vec<u16>,
     pub demoted: Option<NodeId>,
+    /// The replication factor has changed.
+    pub is_resized: bool,
 }
 
 impl Routes for Ring {
@@ -78,6 +80,10 @@ impl Routes for Ring {
 
     fn knows_conflicts(&self) -> bool {
         self.knows_conflicts
+    }
+
+    fn changed_copies(&self) -> Option<u8> {
+        self.is_resized.then_some(self.owners.len() as u8)
     }
 
     fn members(&self) -> &[NodeId] {
