@@ -85,6 +85,8 @@ pub enum Promise {
     Eviction,
     /// An ordered index lists exactly the keys that exist.
     Ranges,
+    /// The members' replication factors differ by at most one.
+    Steps,
 }
 
 impl Promise {
@@ -136,6 +138,7 @@ impl Promise {
             Promise::Keyspaces => "the members agree on the keyspaces",
             Promise::LastWriter => "the last writer wins on every replica",
             Promise::Ranges => "a range has exactly the keys that exist",
+            Promise::Steps => "N1: the replication factor changes by one at a time",
             Promise::Ends => "what has ended leaves by itself",
             Promise::Claims => "of any two Paxos writes one has seen the other",
             Promise::Rot => "I8: damaged bytes are neither returned nor replicated",

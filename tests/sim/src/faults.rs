@@ -122,6 +122,8 @@ kinds! {
     Stutter = "nodes that stutter",
     /// A node's disk is slow, for seconds.
     LastingSlowDisk = "nodes with a slow disk",
+    /// An operator sets another replication factor.
+    Copies = "replication factors set",
 }
 
 /// A set of fault kinds, one bit each.

@@ -14,6 +14,7 @@
 
 mod cache;
 mod clients;
+mod copies;
 mod cores;
 mod faults;
 mod host;
@@ -148,7 +149,8 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
 
 impl World {
     fn new(seed: u64, options: &Options) -> Self {
-        let shape = Shape::draw(seed, options.kinds).maybe_cache(seed, options.kinds);
+        let shape =
+            Shape::draw(seed, options.kinds).maybe_cache(seed, options.kinds).or_changing_copies(seed, options.kinds);
         Self {
             seed,
             cluster_name: "simulated",

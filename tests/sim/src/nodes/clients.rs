@@ -17,7 +17,7 @@ use crate::model::KeyIndex;
 use crate::seeds::{Consumer, Random};
 
 /// Every key and channel begins with this, which lets the story find the keys among a command's arguments.
-const KEY_PREFIX: &str = "~";
+pub(super) const KEY_PREFIX: &str = "~";
 /// The mean time between two bursts.
 const BURST_GAP: Instant = 250 * MILLISECOND;
 /// A worker with this many unanswered requests sends no more. The checker's cost grows steeply with the writes in doubt.
@@ -145,7 +145,7 @@ impl World {
         let (pending, unsent, unparsed) = Default::default();
         let connection = Connection { socket, recorded, pending, unsent, unparsed, label };
         self.clients.all[client].connection = Some(connection);
-        if self.shape.uses_primary_quorums {
+        if self.shape.uses_primary_quorums && !self.shape.changes_copies {
             self.send_requests(client, vec![Request::parse("DYN.CONSISTENCY PR 2 PW 2")], Purpose::Setup);
         }
         recorded

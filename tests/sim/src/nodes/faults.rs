@@ -45,6 +45,7 @@ pub const KINDS: Kinds = Kinds::of(&[
     Kind::LastingDelay,
     Kind::Stutter,
     Kind::LastingSlowDisk,
+    Kind::Copies,
 ]);
 
 pub(super) struct Faults {
@@ -133,6 +134,7 @@ impl World {
             Kind::ZoneCut => Some(self.cut_zone(zone_of(node), length)),
             Kind::ZoneLoss => self.may_lose_disk().then(|| self.destroy_zone(zone_of(node), length)),
             Kind::Jump => Some(self.set_clock(node)),
+            Kind::Copies => self.change_copies(node),
             Kind::Join | Kind::Leave | Kind::Weigh => self.change_members(kind, node),
             _ => self.disturb_machine(kind, node, length),
         };

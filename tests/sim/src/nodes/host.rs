@@ -206,6 +206,7 @@ impl World {
     }
 
     fn on_new_view(&mut self, node: usize) {
+        self.check_copies(node);
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return };
         let cores = process.node.map.cores();

@@ -31,6 +31,9 @@ impl World {
         if shape.is_cache {
             return self.run_cache();
         }
+        if shape.changes_copies && shape.uses_primary_quorums {
+            self.require_primary_majorities()?;
+        }
         if shape.kinds.contains(&Kind::Rollback) {
             self.machines.iter_mut().for_each(super::Machine::take_image);
             self.run_until(self.now + WITNESSED + shape.round_trip())?;
@@ -39,6 +42,9 @@ impl World {
         self.start_clients(shape.duration);
         self.schedule_faults();
         self.maybe_start_ranges();
+        if shape.changes_copies {
+            self.schedule_copies();
+        }
         self.injected.add(Kind::Stretch, u64::from(shape.scenario.is_stretched()));
         match shape.scenario {
             Scenario::Local | Scenario::Stretched => {}
@@ -146,6 +152,7 @@ impl World {
                 (node.metrics.sum(Metric::ReadOnly) > 0, "takes no writes"),
                 (node.metrics.sum(Metric::HintsKept) > 0, "keeps hints"),
                 (view.is_settling, "waits for the ring to settle"),
+                (view.is_changing_copies(), "changes the replication factor"),
             ];
             if let Some((_, text)) = obstacles.iter().find(|(applies, _)| *applies) {
                 return Some(format!("n{index} {text}"));

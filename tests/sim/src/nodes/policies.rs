@@ -86,6 +86,7 @@ impl Policies {
         let is_possible = matches!(shape.scenario, Scenario::Local | Scenario::Stretched)
             && !shape.is_standalone()
             && !shape.is_cache
+            && !shape.changes_copies
             && !shape.checks_status;
         let families = [Family::Majorities, Family::WriteAll, Family::Lww, Family::Interval, Family::Any];
         let family = families.get(random.weighted(&[6, 2, 6, 3, 2, 17])).copied().filter(|_| is_possible);

@@ -81,7 +81,7 @@ impl Scenario {
         let lasting: Vec<Kind> = LASTING.into_iter().filter(|kind| allowed.has(*kind)).collect();
         let has_others = allowed.iter().any(|kind| !Self::brings(kind));
         let weights = [
-            78 * u32::from(has_others || allowed == Kinds(0)),
+            78 * u32::from(has_others || allowed.without(Kind::Copies) == Kinds(0)),
             9 * u32::from(!lasting.is_empty()),
             5 * u32::from(has_others && allowed.has(Kind::Stretch)),
             3 * u32::from(allowed.has(Kind::Stretch)),
@@ -98,7 +98,7 @@ impl Scenario {
 
     /// Whether only a scenario brings this kind of fault.
     fn brings(kind: Kind) -> bool {
-        kind == Kind::Stretch || ZONAL.contains(&kind) || LASTING.contains(&kind)
+        kind == Kind::Stretch || kind == Kind::Copies || ZONAL.contains(&kind) || LASTING.contains(&kind)
     }
 
     pub fn is_stretched(self) -> bool {
@@ -117,6 +117,8 @@ pub(super) struct Shape {
     pub partitions: u32,
     /// N: [`COPIES`], or 1 in some runs whose only fault is a slow node.
     pub copies: usize,
+    /// Operators change N. A keyspace then gives the clients their primary quorums.
+    pub changes_copies: bool,
     /// Clients send `DYN.CONSISTENCY PR 2 PW 2`, so no fallback counts towards their quorums.
     pub uses_primary_quorums: bool,
     pub kinds: Vec<Kind>,
@@ -191,6 +193,7 @@ impl Shape {
         Self {
             scenario,
             copies,
+            changes_copies: false,
             distances: if scenario.is_stretched() { draw_distances(&mut placement) } else { [0; ZONES] },
             founders,
             machines,
