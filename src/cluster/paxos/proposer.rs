@@ -501,7 +501,8 @@ impl Proposer {
     /// The round's write replaces such a value. If that write ends in doubt, a later round may miss both and replace
     /// the write in turn. The value would then be gone, and no client would have seen it.
     fn spread_plain_values(&self, turn: &mut EventContext<'_>) -> bool {
-        let (object, floor) = (self.resolver.object(), turn.store.floor(self.partition));
+        // A hint may still have an evicted value, which no replica would store.
+        let (object, floor) = (self.resolver.object(), turn.store.settled_to(self.partition));
         let is_rare = |value: &SiblingRef<'_>| {
             let is_plain = value.dot.actor != Actor::CLAIMS && value.is_live(turn.now.unix_ms);
             is_plain && value.dot.clock > floor && !self.is_on_majority(value.dot)

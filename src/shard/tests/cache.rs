@@ -110,3 +110,16 @@ fn an_idle_replica_learns_a_horizon_and_an_evicted_lock_can_be_taken_again() {
     assert_eq!(fleet.ask(clients[0], "INCR count; SET lock two NX; SET k v"), [":1|", "+OK|", "+OK|"]);
     assert_eq!(fleet.ask(clients[2], "INCR count; SET lock three NX; GET k"), [":2|", NIL, &bulk("v")]);
 }
+
+#[test]
+fn a_hint_of_an_evicted_value_does_not_block_a_paxos_round() {
+    let (mut fleet, clients) = fleet_of_three(WhenCutOff::Refuse);
+    fleet.cut_off(2);
+    fleet.publish();
+    assert_eq!(fleet.ask(clients[0], "SET a 7; SET b 7"), ["+OK|", "+OK|"]);
+    let horizon = clock_of(&fleet, 0);
+    evict_up_to(&mut fleet, 1, horizon);
+    assert_eq!(fleet.nodes[0].cores[0].shard.execution.engine().hint_targets().count(), 1);
+    assert_eq!(fleet.ask(clients[0], "INCR a"), [":1|"]);
+    assert_eq!(fleet.ask(clients[1], "SET b 8 NX"), ["+OK|"]);
+}
