@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::databases::name;
 use crate::objects::{BASE, Mix, operate};
-use crate::support::{Node, PARTITIONS, Random, tiny};
+use crate::support::{Node, PARTITIONS, Random, partition_of, tiny};
 use crate::transfer::{move_partition, seeds, store};
 use annulus_engine::disk::memory::MemoryDisk;
 use annulus_engine::{Durability, Engine, KeyRange, NoIndex, OrderedState, RangeQuery, Refusal};
@@ -265,4 +265,29 @@ fn an_unreadable_key_refuses_ranges_until_it_is_replaced() {
     node.now_us += MINUTE_US;
     (0..20).for_each(|_| node.settle_all());
     assert_eq!(with_prefix(&mut node, "a:").unwrap().len(), 600);
+}
+
+#[test]
+fn a_full_cache_builds_an_index_and_lists_what_it_has_not_evicted() {
+    let mut node = Node::new(MemoryDisk::new(1), 1, Durability::Memory);
+    let engine = &mut node.cores[0];
+    engine.enable_eviction();
+    engine.set_outside_bytes((64 << 20) - engine.memory_bytes() - (512 << 10));
+    let names: Vec<Vec<u8>> = (0..30_000).map(|number| format!("a:{number:05}").into_bytes()).collect();
+    for (number, name) in names.iter().enumerate() {
+        let engine = &mut node.cores[0];
+        if number == 10_000 {
+            assert!(engine.evicted_keys() > 0);
+            engine.set_keyspaces(table([(keyspace("a:"), Index::Ordered)]));
+        }
+        engine.put(&engine.key(name, partition_of(name)), &[1; 100], 0, node.now_ms).unwrap();
+        if number.is_multiple_of(200) {
+            node.settle_all();
+        }
+    }
+    let listed = with_prefix(&mut node, "a:").unwrap();
+    let engine = &node.cores[0];
+    let is_cached = |name: &&Vec<u8>| engine.describe(&engine.key(name, partition_of(name)), node.now_ms).is_some();
+    assert!(listed.iter().eq(names.iter().filter(is_cached)));
+    assert!(listed.len() > 1_000, "stale names leave room for {} keys", listed.len());
 }
