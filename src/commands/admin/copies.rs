@@ -119,7 +119,7 @@ fn awaited(view: &ClusterView, wait: CopiesWait) -> String {
     match wait {
         CopiesWait::Answer(node) => format!("the return or removal of {}", name_of(view, node)),
         CopiesWait::Rebalance => "the rebalance".to_owned(),
-        CopiesWait::Leave(node) => format!("the leave of {}", name_of(view, node)),
+        CopiesWait::Leave(node) => format!("the leave and shutdown of {}", name_of(view, node)),
         CopiesWait::Confirmation(node) => format!("a confirmation by {}", name_of(view, node)),
         CopiesWait::Join => "the join of another node".to_owned(),
         CopiesWait::Space(node) => format!("free space on {}, which refuses writes", name_of(view, node)),
