@@ -151,7 +151,7 @@ fn what_no_encoder_writes_is_refused() {
     assert_eq!(check(&twice), BadMessage::Malformed);
     let falling = written(|out| write_compare(out, [news(5), news(1)].into_iter()));
     assert_eq!(check(&falling), BadMessage::Malformed);
-    let many = written(|out| write_pull(out, nodes(1..=21 + FORGOTTEN_MAX as u64).into_iter()));
+    let many = written(|out| write_pull(out, nodes(1..=22 + FORGOTTEN_MAX as u64).into_iter()));
     assert_eq!(check(&many), BadMessage::Malformed);
     assert_eq!(check(&[1, 99, 0, 0, 0, 0, 0, 0]), BadMessage::Kind(99));
     assert_eq!(check(&[2, 1, 0, 0, 0, 0, 0, 0]), BadMessage::Format(2));
