@@ -98,8 +98,9 @@ pub fn set_aside(directory: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use annulus_cluster::base::ids::NodeId;
-    use annulus_cluster::control_plane::membership::Role;
-    use annulus_object::Clock;
+    use annulus_cluster::control_plane::membership::{Role, SettingChange};
+    use annulus_object::keyspace::{Conflicts, Index, KeyspaceName, Policy, Replicas};
+    use annulus_object::{Clock, Database};
 
     use super::*;
     use crate::node::files::atomic_file::{CRC_END, Header};
@@ -126,6 +127,42 @@ mod tests {
         assert_eq!(read(directory.path()).unwrap(), Some(map(1)));
         write(directory.path(), &map(2)).unwrap();
         assert_eq!(read(directory.path()).unwrap(), Some(map(2)));
+    }
+
+    /// The fixture has three members, a keyspace, a dropped one, and a replication factor of 4 on its way to 5.
+    #[test]
+    fn format_2_is_read() {
+        let name = |database, prefix: &[u8]| KeyspaceName::new(Database::new(database).unwrap(), prefix).unwrap();
+        let policy = Policy {
+            r: Some(Replicas::Count(1)),
+            w: Some(Replicas::All),
+            pw: Some(Replicas::Majority),
+            serves_cut_off: Some(true),
+            acks_early: true,
+            conflicts: Conflicts::Lww,
+            index: Index::Ordered,
+            ttl_ms: 1_800_000,
+            ..Policy::DEFAULT
+        };
+        let mut expected = map(3);
+        for change in [
+            SettingChange::Keyspace(name(2, b"session:"), Some(policy)),
+            SettingChange::Keyspace(name(0, b"cart:"), None),
+            SettingChange::Copies(5),
+            SettingChange::CopiesStep(4),
+        ] {
+            expected.configure(expected.epoch().next(), NodeId::new(1), change);
+        }
+        let (stored, directory) = (include_bytes!("../../../tests/fixtures/members-2"), tempfile::tempdir().unwrap());
+        fs::write(directory.path().join(FILE_NAME), stored).unwrap();
+        assert_eq!(read(directory.path()).unwrap(), Some(expected));
+    }
+
+    #[test]
+    fn a_map_without_settings_keeps_format_1() {
+        let directory = tempfile::tempdir().unwrap();
+        write(directory.path(), &map(3)).unwrap();
+        assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap()[CRC_END..][..4], 1_u32.to_le_bytes());
     }
 
     #[test]
