@@ -70,6 +70,22 @@ fn is_clean(seed: u64, options: &Options) -> bool {
     run(seed, &Options { mutation: None, store, ..options.clone() }).violation.is_none()
 }
 
+/// The bugs that need a keyspace, a cache or another replication factor. These settings would often hide the others.
+const OF_SETTINGS: [Mutation; 12] = [
+    Mutation::EarlyAckIsDurable,
+    Mutation::AcceptAckedEarly,
+    Mutation::LoserOnlyHidden,
+    Mutation::LowerDotWins,
+    Mutation::WinnerEndsEarlier,
+    Mutation::DiscardNotWritten,
+    Mutation::AbsentDeleteSkipped,
+    Mutation::LwwTombstoneEnds,
+    Mutation::HorizonNotShared,
+    Mutation::CopiesJump,
+    Mutation::BuildMissesWrite,
+    Mutation::BatchNotIndexed,
+];
+
 /// The options under which a bug can do harm: some need whole nodes, membership changes, or expiring values.
 fn options_for(mutation: Mutation, options: &Options) -> Options {
     if options.whole_nodes {
@@ -91,7 +107,7 @@ fn options_for(mutation: Mutation, options: &Options) -> Options {
             Mutation::DemotedAlwaysYields => Kinds::of(&[Kind::LastingDelay]),
             _ => whole.kinds,
         };
-        return Options { kinds, ..whole };
+        return Options { kinds, keeps_defaults: !OF_SETTINGS.contains(&mutation), ..whole };
     }
     let moves = Mutation::OF_MOVES.contains(&mutation);
     let kinds = if moves { options.kinds.with_moves() } else { options.kinds };

@@ -128,6 +128,7 @@ impl Arguments {
         Options {
             kinds: if self.moving { kinds.with_moves() } else { kinds },
             whole_nodes: self.nodes,
+            keeps_defaults: false,
             work: Work::Mixed,
             expires: self.expiring,
             claims: self.claiming,

@@ -149,8 +149,10 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
 
 impl World {
     fn new(seed: u64, options: &Options) -> Self {
-        let shape =
-            Shape::draw(seed, options.kinds).maybe_cache(seed, options.kinds).or_changing_copies(seed, options.kinds);
+        let mut shape = Shape { keeps_defaults: options.keeps_defaults, ..Shape::draw(seed, options.kinds) };
+        if !shape.keeps_defaults {
+            shape = shape.maybe_cache(seed, options.kinds).or_changing_copies(seed, options.kinds);
+        }
         Self {
             seed,
             cluster_name: "simulated",

@@ -35,6 +35,8 @@ pub struct Options {
     pub kinds: Kinds,
     /// Whole nodes run, and not the protocol alone. Their seed chooses the workload, and the store is the engine.
     pub whole_nodes: bool,
+    /// Whole nodes keep the default settings: no keyspaces, no eviction, and one replication factor.
+    pub keeps_defaults: bool,
     /// The clients' workload.
     pub work: Work,
     /// Values expire, and every node supports purge times.
@@ -88,6 +90,7 @@ impl Default for Options {
         Self {
             kinds: Kinds::STILL,
             whole_nodes: false,
+            keeps_defaults: false,
             work: Work::Mixed,
             expires: false,
             claims: false,

@@ -85,6 +85,7 @@ impl Policies {
         // The other runs expect service without one node, which a quorum of N does not give.
         let is_possible = matches!(shape.scenario, Scenario::Local | Scenario::Stretched)
             && !shape.is_standalone()
+            && !shape.keeps_defaults
             && !shape.is_cache
             && !shape.changes_copies
             && !shape.checks_status;

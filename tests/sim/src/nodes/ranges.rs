@@ -66,7 +66,8 @@ impl World {
     /// Begins the scenario in some runs.
     pub(super) fn maybe_start_ranges(&mut self) {
         let mut random = Random::new(self.seed, Consumer::Ranges, 0);
-        if self.shape.scenario == Scenario::Local && !self.shape.is_standalone() && random.one_in(ONE_RUN_IN) {
+        let is_possible = self.shape.scenario == Scenario::Local && !self.shape.is_standalone();
+        if is_possible && !self.shape.keeps_defaults && random.one_in(ONE_RUN_IN) {
             self.ranges = Some(Ranges { random, keys: 0, client: None, replies: Vec::new() });
             self.send_for_ranges(&format!("DYN.ADMIN KEYSPACE SET {PREFIX} index ordered"), Purpose::Probe);
             self.after(0, Event::RangeStep);

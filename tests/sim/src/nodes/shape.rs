@@ -139,6 +139,8 @@ pub(super) struct Shape {
     pub awaits_replies: bool,
     /// After healing, the status line is held against a lasting fault. That takes three times as long as the rest of a run.
     pub checks_status: bool,
+    /// See [`crate::Options::keeps_defaults`].
+    pub keeps_defaults: bool,
     /// The nodes are a cache: see `cache`.
     pub is_cache: bool,
     /// One of [`LAST`].
@@ -208,6 +210,7 @@ impl Shape {
             awaits_replies: random.one_in(4),
             client_nodes: *random.pick(&[2, machines]),
             checks_status: founders > 1 && random.one_in(10) && may_go_on,
+            keeps_defaults: false,
             is_cache: false,
             last_fault: LAST
                 .into_iter()
