@@ -257,7 +257,7 @@ fn what_no_encoder_writes_is_refused() {
         check(&bytes)
     };
     // Format, count, id, flags, clock and author of the first register.
-    assert_eq!(with(0, &[2]), Err(MapError::Format(2)));
+    assert_eq!(with(0, &[3]), Err(MapError::Format(3)));
     assert_eq!(with(3, &0u64.to_le_bytes()), Err(MapError::Node(0)));
     assert_eq!(with(3, &9u64.to_le_bytes()), Err(MapError::Author(node(9))));
     assert_eq!(with(11, &[0]), Err(MapError::Value(node(1))));
