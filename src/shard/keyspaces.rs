@@ -16,6 +16,9 @@ impl<D: Disk> Shard<D> {
         if !Arc::ptr_eq(&before.keyspaces, &self.core.cluster.keyspaces) {
             self.publish_keyspace_usage(&before.keyspaces);
             self.adopt_keyspaces();
+            if self.core.number == 0 {
+                log_changes(&before.keyspaces, &self.core.cluster.keyspaces);
+            }
         }
         let cluster = &self.core.cluster;
         let any_serves =
@@ -56,5 +59,14 @@ impl<D: Disk> Shard<D> {
             (usage.siblings, usage.discarded) = (conflicts.siblings, conflicts.discarded);
         }
         self.core.node.metrics.keyspaces.take_from(table, &mut self.core.keyspace_usage);
+    }
+}
+
+fn log_changes(before: &Keyspaces, after: &Keyspaces) {
+    for changed in after.list().iter().filter(|keyspace| !before.list().contains(keyspace)) {
+        tracing::info!(keyspace = %changed.name, policy = ?changed.policy, "a keyspace has a new policy");
+    }
+    for dropped in before.list().iter().filter(|old| after.list().iter().all(|new| new.name != old.name)) {
+        tracing::info!(keyspace = %dropped.name, "a keyspace is dropped");
     }
 }

@@ -25,6 +25,7 @@ fn a_standalone_node_keeps_its_keyspaces() {
     assert!((3500..=3600).contains(&client.words("TTL s:1").integer()));
     assert_eq!(client.words("DYN.ADMIN KEYSPACE DROP s:").error(), None);
     assert!(ttl(&mut client).is_null());
+    wait_until("the log line", || node.said().contains("a keyspace is dropped"));
     node.stop();
 }
 
