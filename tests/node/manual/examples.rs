@@ -198,10 +198,10 @@ impl Reader {
         let filled = request.iter().map(|word| if *word == "<context>" { self.context.as_str() } else { word });
         let arguments: Vec<&[u8]> = filled.map(str::as_bytes).collect();
         let mut reply = Reply::Null;
-        // The test types faster than a person: nodes may not have found each other again yet.
+        // The test types faster than a person: nodes may not have found each other again, or built an index, yet.
         wait_until("a quorum", || {
             reply = client.command(&arguments);
-            written(&reply) != "NOQUORUM …" || expected == Some("NOQUORUM …")
+            !["NOQUORUM …", "NOINDEX …"].contains(&&*written(&reply)) || expected == Some(&*written(&reply))
         });
         if request[0].eq_ignore_ascii_case("dyn.get") {
             self.context = String::from_utf8_lossy(reply.items()[0].bytes()).into_owned();
