@@ -166,6 +166,11 @@ impl ClusterView {
         self.copies_change.is_some()
     }
 
+    /// Whether that change cannot go on until a node joins, or an operator asks for a lower factor.
+    pub fn has_too_few_for_copies(&self) -> bool {
+        self.copies_change.is_some_and(|change| change.waits_for == CopiesWait::Join)
+    }
+
     /// The replication factor that the cluster has or is changing to.
     pub(crate) fn target_copies(&self) -> usize {
         self.copies_change.map_or(self.wanted, |change| change.target.into())

@@ -71,6 +71,24 @@ impl World {
         None
     }
 
+    /// A member may leave through a node that has not heard of a higher factor yet. The status line then asks for another
+    /// node, and an operator settles for the current factor.
+    pub(super) fn call_off_unreachable_copies(&mut self) -> Result<(), Violation> {
+        let stuck = |world: &Self| {
+            let views = world
+                .serving_nodes()
+                .into_iter()
+                .filter_map(|node| Some((node, world.machines[node].serving()?.view.get())));
+            views.filter(|(_, view)| view.has_too_few_for_copies()).map(|(node, view)| (node, view.wanted)).next()
+        };
+        self.wait(Promise::Convergence, |world| {
+            world.unsettled(world.shape.machines).filter(|_| stuck(world).is_none())
+        })?;
+        let Some((node, copies)) = stuck(self) else { return Ok(()) };
+        self.send_admin(node, &format!("DYN.ADMIN COPIES {copies}"), Kind::Copies);
+        self.wait_for_replies()
+    }
+
     /// Holds the new view of a member against those of the others. A node that has lost its map starts further behind.
     pub(super) fn check_copies(&mut self, node: usize) {
         let losses = [Kind::Wipe, Kind::Rollback, Kind::Restore, Kind::Clone, Kind::ClusterRestore];

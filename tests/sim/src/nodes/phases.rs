@@ -134,7 +134,7 @@ impl World {
     }
 
     /// The reason why the first `nodes` nodes are not a healthy cluster.
-    fn unsettled(&self, nodes: usize) -> Option<String> {
+    pub(super) fn unsettled(&self, nodes: usize) -> Option<String> {
         let mut machines = self.machines[..nodes].iter().enumerate();
         if let Some((index, text)) = machines.find_map(|(index, machine)| Some((index, machine.outage()?))) {
             return Some(format!("n{index} {text}"));
@@ -166,6 +166,7 @@ impl World {
         self.machines.iter_mut().for_each(|machine| machine.fails_next_write = false);
         self.wait_for_replies()?;
         self.restart_read_only_nodes()?;
+        self.call_off_unreachable_copies()?;
         self.wait(Promise::Convergence, |world| world.unsettled(world.shape.machines))
     }
 
