@@ -450,7 +450,7 @@ impl Driver {
 
     fn operate(&mut self, operation: Operation) {
         let token = operation.token;
-        if let (None, AdminMode::Configure(change)) = (&self.node.control, operation.wish.manner) {
+        if let (None, AdminMode::Configure(change)) = (&self.node.control, operation.mode()) {
             self.background.configure(Arc::clone(&self.node), token, change);
         } else if let Err(why) = self.node.operate(self.core, operation) {
             self.shard.on_operated(token, Err(why));

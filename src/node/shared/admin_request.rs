@@ -54,6 +54,13 @@ pub struct Operation {
     pub wish: AdminRequest,
 }
 
+impl Operation {
+    /// The admin request's mode. The fields keep their names for programs that use release 0.1.0.
+    pub(crate) fn mode(&self) -> AdminMode {
+        self.wish.manner
+    }
+}
+
 /// Why a change was not made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotDone {

@@ -502,7 +502,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let (to, protocol) = (self.requester.reserve(), self.requester.client.protocol);
         let token = self.routing.begin_operation(to, protocol);
         let operation = Operation { token, wish: request };
-        if operation.wish.manner != AdminMode::Flush {
+        if operation.mode() != AdminMode::Flush {
             return self.core.outbox.operations.push(operation);
         }
         self.requester.run_alone(Lone::Operation(operation));

@@ -21,7 +21,7 @@ fn configure(node: &mut Cluster, map: &mut Membership, words: &str) -> String {
     node.say(client, &format!("DYN.ADMIN KEYSPACE {words}"));
     node.turns(0, 3);
     if let Some((core, operation)) = node.operations.pop() {
-        let AdminMode::Configure(change) = operation.wish.manner else { panic!("{operation:?}") };
+        let AdminMode::Configure(change) = operation.mode() else { panic!("{operation:?}") };
         let before = map.settings().clone();
         let result = before.allow(change).map(|()| {
             map.configure(map.epoch().next(), NodeId::new(1), change);
