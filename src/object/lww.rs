@@ -3,9 +3,10 @@
 //! its policy, the winner has simply replaced them, and clocks decide only between concurrent writes.
 //!
 //! A rewrite is as old as its value, by its value dot. A tombstone has no value dot: an expired value loses its own, and
-//! a Paxos round that changes nothing writes a tombstone again under a new dot. Such a version would count as a new
-//! delete, and discard a concurrent SET. So it records its birth in its purge time, [`LIFETIME_MS`] later. Tombstone GC
-//! removes it long before.
+//! a Paxos round that changes nothing writes a tombstone again under a new dot. Such a version must not count as a new
+//! delete. So every version that is or becomes a tombstone records its birth in its purge time, [`LIFETIME_MS`] later.
+//! Tombstone GC removes it long before. A tombstone without that record was written under another conflict rule. Its
+//! age is unknown, and it discards nothing.
 //!
 //! Invariant: only a higher dot discards a sibling, so the highest dot of a key always stays.
 
@@ -17,17 +18,22 @@ use crate::{Clock, Dot, ObjectView, SiblingRef, Write, encode_object};
 /// The time from the birth of a rewrite to its purge time: 50 years.
 pub const LIFETIME_MS: u64 = 50 * 365 * 86_400_000;
 
-/// The purge time of a write under last-writer-wins: none, unless it is a rewrite that is or becomes a tombstone.
+/// The purge time of a write with this dot under last-writer-wins: none, unless it is or becomes a tombstone. The
+/// millisecond after the dot stands for a write that is no rewrite.
 #[must_use]
-pub fn purge_time_of(write: &Write<'_>) -> u64 {
-    let ends_at_ms = write.value_dot.map_or(0, |birth| birth.clock.unix_ms() + LIFETIME_MS);
+pub fn purge_time_of(write: &Write<'_>, dot: Dot) -> u64 {
+    let birth = write.value_dot.filter(|birth| *birth != dot);
+    let ends_at_ms = birth.map_or(dot.clock.unix_ms() + 1, |birth| birth.clock.unix_ms()) + LIFETIME_MS;
     if write.value.is_none() || (1..=ends_at_ms).contains(&write.expires_at_ms) { ends_at_ms } else { 0 }
 }
 
-/// The birth that a version's purge time records, to the millisecond.
+/// The birth that a version's purge time records. That of a rewrite is rounded down to the millisecond.
 #[must_use]
 pub fn recorded_birth(dot: Dot, ends_at_ms: u64) -> Option<Dot> {
     let birth_ms = ends_at_ms.checked_sub(LIFETIME_MS)?;
+    if birth_ms == dot.clock.unix_ms() + 1 {
+        return Some(dot);
+    }
     let is_possible = (Clock::ZERO.unix_ms()..=dot.clock.unix_ms()).contains(&birth_ms);
     is_possible.then(|| Dot::new(Clock::from_unix_ms(birth_ms, 0), dot.actor))
 }
@@ -45,9 +51,10 @@ pub fn birth(sibling: &SiblingRef<'_>) -> Dot {
 #[must_use]
 pub fn wins_over(winner: &SiblingRef<'_>, loser: &SiblingRef<'_>) -> bool {
     let recorded = recorded_birth(winner.dot, winner.ends_at_ms);
-    let is_newer = match recorded.filter(|_| winner.value.is_none()) {
-        Some(born) => born.clock > birth(loser).clock,
-        None => winner.newness() > loser.newness(),
+    let is_newer = match (winner.value, recorded) {
+        (None, None) => false,
+        (None, Some(born)) if born != winner.dot => born.clock > birth(loser).clock,
+        _ => winner.newness() > loser.newness(),
     };
     let outlasts = winner.ends_at_ms == 0 || recorded.is_some() || (1..=winner.ends_at_ms).contains(&loser.ends_at_ms);
     is_newer
@@ -93,6 +100,10 @@ mod tests {
         SiblingRef { value: Some(b"v"), ..SiblingRef::tombstone(dot(clock)) }
     }
 
+    fn delete(clock: u64) -> SiblingRef<'static> {
+        SiblingRef { ends_at_ms: purge_time_of(&Write::DELETE, dot(clock)), ..SiblingRef::tombstone(dot(clock)) }
+    }
+
     fn left(siblings: &[SiblingRef<'_>]) -> Vec<u64> {
         winners(siblings).map(|sibling| sibling.dot.clock.raw()).collect()
     }
@@ -100,7 +111,16 @@ mod tests {
     #[test]
     fn the_latest_set_or_delete_wins() {
         assert_eq!(left(&[set(1), set(2), set(3)]), [3]);
-        assert_eq!(left(&[set(1), SiblingRef::tombstone(dot(2))]), [2]);
+        assert_eq!(left(&[set(1), delete(2)]), [2]);
+        assert_eq!(left(&[delete(1), set(2)]), [2]);
+    }
+
+    #[test]
+    fn a_tombstone_from_another_conflict_rule_discards_nothing() {
+        for ends_at_ms in [0, 100] {
+            let expiring = SiblingRef { expires_at_ms: 50, ends_at_ms: 50, ..set(1) };
+            assert_eq!(left(&[expiring, SiblingRef { ends_at_ms, ..SiblingRef::tombstone(dot(2)) }]), [1, 2]);
+        }
         assert_eq!(left(&[SiblingRef::tombstone(dot(1)), set(2)]), [2]);
     }
 
@@ -108,7 +128,7 @@ mod tests {
     fn a_late_change_of_an_old_value_neither_wins_nor_is_discarded() {
         let expire = SiblingRef { value_dot: Some(dot(1)), ..set(10) };
         assert_eq!(left(&[set(5), expire]), [5, 10]);
-        assert_eq!(left(&[SiblingRef::tombstone(dot(5)), expire]), [5, 10]);
+        assert_eq!(left(&[delete(5), expire]), [5, 10]);
         assert_eq!(left(&[set(5), expire, set(11)]), [11]);
     }
 
@@ -118,16 +138,15 @@ mod tests {
         let set_at = |ms| SiblingRef { dot: at(ms), ..set(1) };
         let expiring = Write { value_dot: Some(at(5)), ..Write::value(b"v", at(20).clock.unix_ms()) };
         for write in [expiring, Write { value_dot: Some(at(5)), ..Write::DELETE }] {
-            let tombstone = SiblingRef { ends_at_ms: purge_time_of(&write), ..SiblingRef::tombstone(at(10)) };
+            let tombstone = SiblingRef { ends_at_ms: purge_time_of(&write, at(10)), ..SiblingRef::tombstone(at(10)) };
             assert!(wins_over(&tombstone, &set_at(4)) && !wins_over(&tombstone, &set_at(6)));
             assert!(wins_over(&set_at(11), &tombstone));
             let again = Write { value_dot: Some(birth(&tombstone)), ..Write::DELETE };
-            assert_eq!(purge_time_of(&again), tombstone.ends_at_ms, "a further rewrite keeps the birth");
+            assert_eq!(purge_time_of(&again, at(12)), tombstone.ends_at_ms, "a further rewrite keeps the birth");
         }
         for expires_at_ms in [0, at(6).clock.unix_ms() + LIFETIME_MS] {
-            assert_eq!(purge_time_of(&Write { expires_at_ms, ..expiring }), 0, "a live value is never purged");
+            assert_eq!(purge_time_of(&Write { expires_at_ms, ..expiring }, at(10)), 0, "a live value is never purged");
         }
-        assert_eq!(purge_time_of(&Write::DELETE), 0);
     }
 
     #[test]

@@ -222,7 +222,7 @@ pub(crate) fn compose(
     // The new dot is above everything seen, and so above `value_dot`, the write that created a rewritten value.
     let Write { value, expires_at_ms, value_dot } = write.wanted;
     let value_dot = value_dot.filter(|made| value.is_some() && dot.may_touch(*made));
-    let ends_at_ms = if is_lww { lww::purge_time_of(&write.wanted) } else { replaced.end_with(write, dot) };
+    let ends_at_ms = if is_lww { lww::purge_time_of(&write.wanted, dot) } else { replaced.end_with(write, dot) };
     let new = SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms };
     let kept = loaded
         .into_iter()
