@@ -21,11 +21,11 @@ use annulus_object::{Clock, ObjectView, SiblingRef, Write, encode_object, lww};
 use crate::Refusal;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
-use crate::format::record::{self, Kind, RecordFields, RecordRef};
-use crate::gc::purge::tombstone_fields;
+use crate::format::record::{self, RecordRef};
 use crate::hints::home_of;
 use crate::index::{Entry, Flags};
 use crate::partitions::Partitions;
+use crate::write::merge::fields_of;
 
 /// The entries whose clocks choose the target of a pass.
 const SAMPLES: usize = 1024;
@@ -193,10 +193,13 @@ impl<D: Disk> Engine<D> {
         for entry in affected {
             if entry.clock <= horizon {
                 self.remove_entry(partition, entry.hash);
-            } else if entry.has_siblings() {
+                continue;
+            }
+            if entry.flags.contains(Flags::REWRITE) {
+                self.rewrite_now(partition, &entry, |record| without_dead_values(record, horizon));
+            }
+            if let Some(entry) = self.keydir.index.get(partition, entry.hash).filter(Entry::has_siblings) {
                 self.purge_siblings(partition, &entry, |version| version.dot.clock <= horizon);
-            } else {
-                self.rewrite_now(partition, &entry, |record| without_dead_value(record, horizon));
             }
         }
         self.eviction.evicted_keys += keys_before.saturating_sub(self.keydir.index.live_in(partition)) as u64;
@@ -244,23 +247,24 @@ impl<D: Disk> Engine<D> {
     /// Stores a rewrite in a cache: flagged, so that a pass looks at its birth, or as a tombstone if that is dead.
     pub(crate) fn enter_rewrite(&mut self, partition: u16, encoded: Vec<u8>) {
         let horizon = self.eviction_horizon(partition);
-        if let Some(tombstone) = without_dead_value(&RecordRef::checked_before(&encoded), horizon) {
-            self.enter_record(partition, tombstone);
-            return;
+        if let Some(rest) = without_dead_values(&RecordRef::checked_before(&encoded), horizon) {
+            return self.enter_in_memory(partition, rest);
         }
         let hash = self.enter_record(partition, encoded).hash;
         self.keydir.index.update(partition, hash, |entry| entry.flags = entry.flags.with(Flags::REWRITE));
     }
 }
 
-/// The tombstone for a record of one value that was born at or below the horizon. It records that birth, so that it
-/// discards no concurrent SET.
-fn without_dead_value(record: &RecordRef<'_>, horizon: Clock) -> Option<Vec<u8>> {
-    let birth = record.siblings().next()?.made_by();
-    if record.kind() != Kind::Value || birth.clock > horizon {
-        return None;
-    }
-    let context: Vec<_> = record.context_entries().collect();
-    let ends_at_ms = lww::purge_time_of(&Write { value_dot: Some(birth), ..Write::DELETE });
-    Some(record::in_memory(&RecordFields { ends_at_ms, ..tombstone_fields(record, &context) }))
+/// The record with a tombstone in place of each value that was born at or below the horizon; `None` if it has no such
+/// value. A tombstone records that birth, so that it discards no concurrent SET.
+fn without_dead_values(record: &RecordRef<'_>, horizon: Clock) -> Option<Vec<u8>> {
+    let is_dead = |sibling: &SiblingRef<'_>| sibling.value.is_some() && sibling.made_by().clock <= horizon;
+    record.siblings().find(is_dead)?;
+    let tombstone = |sibling: SiblingRef<'_>| {
+        let delete = Write { value_dot: sibling.value_dot, ..Write::DELETE };
+        SiblingRef { ends_at_ms: lww::purge_time_of(&delete, sibling.dot), ..SiblingRef::tombstone(sibling.dot) }
+    };
+    let siblings: Vec<_> = record.siblings().map(|old| if is_dead(&old) { tombstone(old) } else { old }).collect();
+    let key = Key { bytes: record.key(), partition: record.partition(), hash: record.hash() };
+    Some(record::in_memory(&fields_of(&key, &siblings, &record.context(), &mut Vec::new())))
 }

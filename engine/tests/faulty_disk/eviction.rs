@@ -105,12 +105,14 @@ fn a_horizon_removes_versions_by_their_dots_and_rewrites_by_their_births() {
     merge(&mut store, "siblings", None, &[value(5), value(10)]);
     merge(&mut store, "rewritten", None, &[rewrite]);
     merge(&mut store, "young", None, &[SiblingRef { value_dot: Some(value(6).dot), ..rewrite }]);
+    merge(&mut store, "beside", None, &[SiblingRef::tombstone(value(8).dot), rewrite]);
     raise_all(&mut store, 5);
+    assert_eq!(stored(&store, "beside"), [(8, false), (10, false)]);
     merge(&mut store, "late", None, &[rewrite]);
     assert_eq!([stored(&store, "old"), stored(&store, "deleted")], [[], []]);
     assert_eq!([stored(&store, "siblings"), stored(&store, "young")], [[(10, true)]; 2]);
     assert_eq!([stored(&store, "rewritten"), stored(&store, "late")], [[(10, false)]; 2]);
-    assert_eq!((store.keys(), store.evicted_keys()), (2, 2));
+    assert_eq!((store.keys(), store.evicted_keys()), (2, 3));
     store.set_keyspaces(Keyspaces::default().with_lww_everywhere().into());
     merge(&mut store, "rewritten", None, &[value(7)]);
     assert_eq!(stored(&store, "rewritten"), [(7, true), (10, false)], "the tombstone is no delete");
