@@ -8,6 +8,7 @@ use annulus_object::Database;
 use super::Args;
 use super::data::parse_integer;
 use crate::limits;
+use crate::node::view::coverage::PartitionSet;
 
 const SYNTAX: &str = "ERR syntax error";
 
@@ -60,14 +61,9 @@ pub(crate) const TOO_LONG: &str =
     "ERR the range has more than 10000 keys or 8 MiB of them: read it in pages, with a smaller COUNT";
 
 /// Parses a core's part: the client's arguments, and its partitions.
-pub(crate) fn parse_part(database: Database, args: Args<'_>) -> Result<(RangeOptions, Vec<u16>), &'static str> {
+pub(crate) fn parse_part(database: Database, args: Args<'_>) -> Result<(RangeOptions, PartitionSet), &'static str> {
     let (list, args) = args.split_last().ok_or(SYNTAX)?;
-    let (partitions, rest) = list.as_chunks();
-    let partitions: Vec<u16> = partitions.iter().copied().map(u16::from_le_bytes).collect();
-    if !rest.is_empty() {
-        return Err(SYNTAX);
-    }
-    Ok((parse(database, args)?, partitions))
+    Ok((parse(database, args)?, PartitionSet::decode(list).ok_or(SYNTAX)?))
 }
 
 /// The reply of a core that has no index for a range. `place` names the core.

@@ -10,6 +10,7 @@ use super::session::{Answer, CorePart, SessionCommand, ok, syntax_error};
 use super::table::{self, Gather};
 use crate::commands::glob;
 use crate::config::runtime::parameters;
+use crate::node::view::coverage::PartitionSet;
 
 /// CONFIG GET.
 pub fn config_get(context: &mut SessionCommand<'_>, args: Args<'_>) {
@@ -84,15 +85,20 @@ pub fn write_time(out: &mut Vec<u8>, now_ms: u64) {
     }
 }
 
-/// DBSIZE on one core: counts the keys of the partitions that it covers.
-pub fn count_keys_part<D: Disk>(part: &mut CorePart<'_, D>) {
+/// DBSIZE on one core: counts the keys of the partitions that it lists.
+pub(crate) fn count_listed_keys<D: Disk>(part: &mut CorePart<'_, D>, named: Option<&[u8]>) {
     let (engine, is_only) = (&part.engine, part.database == Database::ZERO && !part.engine.has_databases());
-    let keys = match part.coverage {
+    let keys = match PartitionSet::of_part(named, part.coverage) {
         None if is_only => engine.keys(),
         None => engine.keys_of(part.database, |_| true),
-        Some(coverage) => engine.keys_of(part.database, |partition| coverage.covers(partition)),
+        Some(listed) => engine.keys_of(part.database, |partition| listed.contains(partition)),
     };
     writer::integer(part.out, i64::try_from(keys).unwrap_or(i64::MAX));
+}
+
+/// DBSIZE on one core: counts the keys of the partitions that it covers.
+pub fn count_keys_part<D: Disk>(part: &mut CorePart<'_, D>) {
+    count_listed_keys(part, None);
 }
 
 /// Whether the options of FLUSHALL or FLUSHDB are valid. A flush takes no longer than a write, so ASYNC and SYNC are

@@ -234,7 +234,7 @@ pub fn core_part<D: Disk>(command: Command, part: &mut CorePart<'_, D>, args: Ar
         Command::ClientKill => client::kill_part(part, args),
         Command::ConfigSet => server::config_set_part(part, args),
         Command::ConfigResetStat => server::reset_statistics_part(part),
-        Command::DbSize => server::count_keys_part(part),
+        Command::DbSize => server::count_listed_keys(part, args.get(1).copied()),
         Command::FlushAll => return server::flush_part(part, args),
         Command::FlushDb => return server::flush_alone_part(part),
         Command::SlowLogGet => slowlog::get_part(part, args),

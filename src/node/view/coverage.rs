@@ -129,6 +129,20 @@ impl Coverage {
         numbers(map).map(of_partition).collect::<Option<_>>().map(Self::new)
     }
 
+    /// Picks the replica that lists each partition for the whole cluster: a complete one if possible. The error is a
+    /// partition without a reachable replica.
+    fn for_listing(view: &ClusterView, map: &CoreMap, covering: &Self) -> Result<Self, PartitionId> {
+        let of_partition = |partition| {
+            let core = covering.core_of(partition);
+            if view.routes.is_complete_replica(partition, core.node) {
+                return Ok(core);
+            }
+            let partial = view.routes.owners(partition).contains(&core.node).then_some(core);
+            first_complete_core(view, map, partition).or(partial).ok_or(partition)
+        };
+        numbers(map).map(of_partition).collect::<Result<_, _>>().map(Self::new)
+    }
+
     fn new(of_partition: Box<[PeerCore]>) -> Self {
         let mut cores = of_partition.to_vec();
         cores.sort_unstable();
@@ -187,12 +201,20 @@ impl Coverage {
 pub struct OwnCoverage {
     own: PeerCore,
     all: Arc<Coverage>,
+    listing: Result<Arc<Coverage>, PartitionId>,
 }
 
 impl OwnCoverage {
     /// The coverage of a view, for a core of the view's own node.
     pub fn of(view: &ClusterView, map: &CoreMap, core: u16) -> Self {
-        Self { own: PeerCore { node: view.own, core }, all: Arc::new(Coverage::of(view, map)) }
+        let all = Arc::new(Coverage::of(view, map));
+        let listing = Coverage::for_listing(view, map, &all).map(Arc::new);
+        Self { own: PeerCore { node: view.own, core }, all, listing }
+    }
+
+    /// The cores that list the keys of the whole cluster, or a partition that has no reachable replica.
+    pub(crate) fn listing(&self) -> Result<&Arc<Coverage>, PartitionId> {
+        self.listing.as_ref().map_err(|partition| *partition)
     }
 
     /// This core.
@@ -213,6 +235,43 @@ impl OwnCoverage {
     /// As [`Coverage::next_of`], of this core.
     pub fn next(&self, from: u32) -> Option<PartitionId> {
         self.all.next_of(self.own, from)
+    }
+}
+
+/// The partitions that one core lists for a command. A part of a cluster-wide command names them in an extra last
+/// argument, so that nodes with different views cannot both leave one out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PartitionSet(Vec<PartitionId>);
+
+impl PartitionSet {
+    /// The argument for ascending partitions.
+    pub(crate) fn encode(partitions: impl Iterator<Item = PartitionId>) -> Vec<u8> {
+        partitions.flat_map(u16::to_le_bytes).collect()
+    }
+
+    pub(crate) fn decode(argument: &[u8]) -> Option<Self> {
+        let (pairs, rest) = argument.as_chunks();
+        let partitions: Vec<_> = pairs.iter().copied().map(u16::from_le_bytes).collect();
+        (rest.is_empty() && partitions.is_sorted()).then_some(Self(partitions))
+    }
+
+    /// The partitions that a part names, or else those that its core covers. `None` stands for all.
+    pub(crate) fn of_part(argument: Option<&[u8]>, coverage: Option<&OwnCoverage>) -> Option<Self> {
+        let named = argument.map(|argument| Self::decode(argument).expect("it was checked on arrival"));
+        named.or_else(|| coverage.map(|coverage| Self(coverage.all.partitions_of(coverage.own).collect())))
+    }
+
+    pub(crate) fn contains(&self, partition: PartitionId) -> bool {
+        self.0.binary_search(&partition).is_ok()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = PartitionId> {
+        self.0.iter().copied()
+    }
+
+    /// The first partition at or after `from`.
+    pub(crate) fn next(&self, from: u32) -> Option<PartitionId> {
+        self.0.get(self.0.partition_point(|partition| u32::from(*partition) < from)).copied()
     }
 }
 

@@ -26,21 +26,19 @@ impl<D: Disk> Execution<D> {
         let (options, partitions) = range::parse_part(request.database, request.args)?;
         let (view, owned) = (&core.cluster.view, core.map.owned(core.number));
         let place = || format!("node {} core {}", view.own, core.number);
-        let mut wanted = vec![false; core.map.partitions() as usize];
-        for partition in partitions {
+        for partition in partitions.iter() {
             let is_complete = || core.cluster.is_alone || view.routes.is_complete_replica(partition, view.own);
             if !owned.contains(&partition.into()) || !is_complete() {
                 let place = place();
                 return Err(format!("NOQUORUM {place} is no complete replica of partition {partition}: send it again"));
             }
-            wanted[usize::from(partition)] = true;
         }
         if options.range.is_empty() {
             return Ok(Vec::new());
         }
         let query = RangeQuery {
             range: &options.range,
-            is_wanted: &|partition| wanted[usize::from(partition)],
+            is_wanted: &|partition| partitions.contains(partition),
             is_reverse: options.is_reverse,
             count: options.count as usize,
             bytes_max: limits::RANGE_BYTES_MAX,

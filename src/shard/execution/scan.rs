@@ -4,8 +4,8 @@
 //! A cursor is a partition and the upper bits of a key's hash, so it stays valid across writes and restarts. A key that
 //! shares those bits with the last key may be returned twice, but is never left out.
 //!
-//! In a cluster a walk skips the partitions that this core does not cover, except for the steps of a SCAN on the base
-//! port, which are given an explicit end. A key is then returned if one of its siblings has a value.
+//! In a cluster a walk visits the partitions that its request names, or else those that this core covers. A key is
+//! returned if one of its siblings has a value.
 //!
 //! Invariant: every cursor is greater than the one before, so every iteration ends.
 
@@ -23,7 +23,7 @@ use crate::commands::table::{Command, Row};
 use crate::commands::{glob, scan_options};
 use crate::limits;
 use crate::node::slot;
-use crate::node::view::coverage::{CursorForm, Position};
+use crate::node::view::coverage::{CursorForm, PartitionSet, Position};
 use crate::shard::core::Core;
 use crate::shard::slab::Slab;
 
@@ -73,6 +73,17 @@ pub fn is_scan(row: &Row) -> bool {
     )
 }
 
+/// The partitions that a walk is limited to. A step of a SCAN has an explicit end instead.
+fn listed_by(core: &Core, request: &Request<'_>) -> Option<PartitionSet> {
+    let named = match request.command() {
+        Command::Keys => request.args.get(2),
+        Command::RandomKey => request.args.get(1),
+        _ if step_end(request.partition).is_some() => return None,
+        _ => None,
+    };
+    PartitionSet::of_part(named.copied(), core.cluster.coverage.as_ref())
+}
+
 /// One walk.
 pub(in crate::shard) struct Scan {
     kind: Kind,
@@ -92,8 +103,8 @@ pub(in crate::shard) struct Scan {
     began: Position,
     /// The end of this core's partition range, exclusive.
     end: u32,
-    /// Only partitions that this core covers.
-    covered_only: bool,
+    /// Only these partitions.
+    listed: Option<PartitionSet>,
     /// The SCAN returns cursor 0 on reaching `end`, even if further partitions exist.
     ends_walk: bool,
     /// Keys still to look at before the walk pauses.
@@ -144,7 +155,7 @@ impl Scan {
     /// Walks over the one partition of a slot.
     fn walk_slot(&mut self, kind: Kind, request: &Request<'_>) {
         self.kind = kind;
-        self.covered_only = false;
+        self.listed = None;
         self.slot = Some(slot::parse(request.args[2]).expect("checked by the core that sent it"));
         self.position = Position { partition: u32::from(request.partition), hash: 0 };
         self.end = self.position.partition + 1;
@@ -191,7 +202,7 @@ impl<D: Disk> Execution<D> {
             position: start,
             began: start,
             end: owned.end,
-            covered_only: !core.cluster.is_alone,
+            listed: listed_by(core, request),
             ends_walk: !core.cluster.is_alone,
             budget: usize::MAX,
             looks_left: usize::MAX,
@@ -220,7 +231,7 @@ impl<D: Disk> Execution<D> {
                         owned.contains(&scan.position.partition),
                         "a step of a walk is sent to the core that has it"
                     );
-                    (scan.end, scan.covered_only, scan.ends_walk) = (end, false, true);
+                    (scan.end, scan.ends_walk) = (end, true);
                 }
             }
             Some(Command::Keys) => {
@@ -263,7 +274,7 @@ impl<D: Disk> Execution<D> {
         let range = scan.range.take_if(|_| scan.position.hash == 0)?;
         let sizes = engine.range_sizes(&range)?;
         let range = scan.range.insert(range);
-        let is_covered = |partition| !scan.covered_only || core.cluster.coverage().covers(partition);
+        let is_covered = |partition| scan.listed.as_ref().is_none_or(|listed| listed.contains(partition));
         let from = u16::try_from(scan.position.partition).expect("partitions are at most 16384");
         let sizes = &sizes[(scan.position.partition - core.map.owned(core.number).start) as usize..];
         let (mut end, mut names) = (from, 0);
@@ -326,8 +337,10 @@ impl<D: Disk> Execution<D> {
             if scan.found_count > 0 || scan.attempts > 64 {
                 return (None, None);
             }
-            let database = scan.database;
-            return (self.random_entry(core, database).map(|entry| vec![entry]), None);
+            let is_listed = |partition| scan.listed.as_ref().is_none_or(|listed| listed.contains(partition));
+            let (random, now_ms) = (core.next_random(), core.now.unix_ms);
+            let entry = self.store.engine_mut().random_entry(scan.database, random, now_ms, is_listed);
+            return (entry.map(|entry| vec![entry]), None);
         }
         if matches!(scan.kind, Kind::SlotKeys(most) if scan.found_count >= most) {
             return (None, None);
@@ -338,8 +351,8 @@ impl<D: Disk> Execution<D> {
             let position = scan.position;
             return (None, (position.partition < scan.end).then_some(position));
         }
-        if scan.covered_only {
-            let next = core.cluster.coverage().next(scan.position.partition).map_or(scan.end, u32::from);
+        if let Some(listed) = &scan.listed {
+            let next = listed.next(scan.position.partition).map_or(scan.end, u32::from);
             if next != scan.position.partition {
                 scan.position = Position::at(next);
             }
@@ -373,13 +386,6 @@ impl<D: Disk> Execution<D> {
         };
         assert!(next > scan.position, "a walk moves on with every step, so every chain of cursors ends");
         (Some(batch.entries), Some(next))
-    }
-
-    /// A random key of a database, among the partitions that this core owns (in a cluster: covers).
-    fn random_entry(&mut self, core: &mut Core, database: Database) -> Option<ScanEntry> {
-        let (random, now_ms) = (core.next_random(), core.now.unix_ms);
-        let covers = |partition| core.cluster.coverage.as_ref().is_none_or(|coverage| coverage.covers(partition));
-        self.store.engine_mut().random_entry(database, random, now_ms, covers)
     }
 
     fn read_for_scan(&mut self, scan: u32, place: usize, plan: &ReadPlan) {

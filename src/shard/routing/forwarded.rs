@@ -33,7 +33,8 @@ impl<'a> Forwarded<'a> {
             assert_eq!(args[0], table::unit().name.as_bytes(), "another core sends known commands");
             table::unit()
         });
-        assert!(row.check_arity(args.len()), "another core has counted the arguments");
+        // A part of a command on all keys may name its partitions in one more argument.
+        assert!(row.check_arity(args.len()) || row.check_arity(args.len() - 1), "another core has counted the arguments");
         let to = match ReplyTo::from_token(head.token) {
             ReplyTo::Nobody => ReplyTo::Nobody,
             _ => ReplyTo::Core { core, token: head.token },

@@ -16,7 +16,7 @@ use super::gather::Gather;
 use crate::commands::table::{Command, Gather as GatherKind, Row};
 use crate::commands::{Args, glob, range};
 use crate::node::slot;
-use crate::node::view::coverage;
+use crate::node::view::coverage::{self, PartitionSet};
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
 use crate::shard::execution::request::ReplyTo;
@@ -55,12 +55,12 @@ impl<D: Disk> Dispatch<'_, D> {
         if let Some(old) = self.core.cluster.view.older_than(SETTINGS_SINCE_VERSION.into()) {
             return self.refuse(&format!("ERR DYN.RANGE needs a newer version on node {old}: upgrade it"));
         }
-        let mut lists: BTreeMap<PeerCore, Vec<u8>> = BTreeMap::new();
+        let mut lists: BTreeMap<PeerCore, Vec<u16>> = BTreeMap::new();
         for partition in partitions_of(&options.range, self.core.map.partitions()) {
             let Some(peer) = core_for(self.core, partition) else {
                 return self.refuse(&format!("NOQUORUM no complete replica of partition {partition} is reachable"));
             };
-            lists.entry(peer).or_default().extend(partition.to_le_bytes());
+            lists.entry(peer).or_default().push(partition);
         }
         let Some(command) = self.may_ask(row, lists.len(), args) else { return };
         self.count_scan(options.range.common_prefix());
@@ -69,6 +69,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let gather = self.routing.gathers.insert(Gather::new(kind, to, (lists.len(), false), 0));
         let (flags, _) = request_head(&self.requester.client, 0);
         for (part, (peer, list)) in (0..).zip(&lists) {
+            let list = PartitionSet::encode(list.iter().copied());
             let (to, args) = (ReplyTo::Gather { gather, part }, [args, &[list.as_slice()]].concat());
             if peer.node == self.core.cluster.view.own {
                 self.give(peer.core, row, 0, &args, to);

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::SETTINGS_SINCE_VERSION;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
@@ -26,7 +27,7 @@ use crate::commands::table::{Command, Gather as GatherKind, Row};
 use crate::commands::{Args, scan_options};
 use crate::limits;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest};
-use crate::node::view::coverage::{BaseScan, Coverage, CursorForm, Extent, Position, ScanStep};
+use crate::node::view::coverage::{BaseScan, Coverage, CursorForm, Extent, PartitionSet, Position, ScanStep};
 use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyTo, Request};
 use crate::shard::links::Links;
@@ -108,7 +109,10 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Like `route_wide`, when the extent is the whole cluster.
     fn route_to_all(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) {
-        let coverage = Arc::clone(self.core.cluster.coverage().all());
+        let Some(listing) = self.listing() else { return };
+        // An older version lists the partitions that it covers in its own view.
+        let names_partitions = self.core.cluster.view.older_than(SETTINGS_SINCE_VERSION.into()).is_none();
+        let coverage = if names_partitions { listing } else { Arc::clone(self.core.cluster.coverage().all()) };
         let cores = coverage.cores();
         assert!(!cores.is_empty(), "if there are replicas, all partitions are covered");
         let Some(command) = self.may_ask(row, cores.len(), args) else { return };
@@ -120,12 +124,20 @@ impl<D: Disk> Dispatch<'_, D> {
         let (flags, _) = request_head(&self.requester.client, 0);
         for (part, peer) in cores.iter().enumerate() {
             let to = ReplyTo::Gather { gather, part: u32::try_from(part).expect("cores are few") };
+            let named = names_partitions.then(|| PartitionSet::encode(coverage.partitions_of(*peer)));
+            let args = &[args, named.as_deref().as_slice()].concat();
             if peer.node == self.core.cluster.view.own {
                 self.give(peer.core, row, 0, args, to);
             } else {
                 self.routing.parts.ask(self.core, self.links, *peer, (command, flags), args, to);
             }
         }
+    }
+
+    /// The cores that list the whole cluster. Replies with an error if a partition has no reachable replica.
+    fn listing(&mut self) -> Option<Arc<Coverage>> {
+        let listing = self.core.cluster.coverage().listing().cloned();
+        listing.map_err(|missing| self.refuse(&format!("NOQUORUM no replica of partition {missing} is reachable"))).ok()
     }
 
     /// A command on a slot: to the core that covers it.
@@ -171,8 +183,9 @@ impl<D: Disk> Dispatch<'_, D> {
         if self.may_ask(row, 1, args).is_none() {
             return;
         }
-        let coverage = Arc::clone(self.core.cluster.coverage().all());
         let extent = self.extent();
+        let own = || Some(Arc::clone(self.core.cluster.coverage().all()));
+        let Some(coverage) = (if extent == Extent::Cluster { self.listing() } else { own() }) else { return };
         let only = (extent == Extent::Node).then_some(self.core.cluster.view.own);
         let scan = BaseScan::new(position, only, options.count);
         if scan.next(&coverage) == (ScanStep::Done { cursor: 0 }) {

@@ -9,6 +9,7 @@ use super::nodes::{Fleet, context_in, node_id};
 use super::{Random, bulk, encode};
 use crate::config::Announce;
 use crate::node::slot;
+use crate::node::view::cluster_view::ClusterView;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::routing::mesh::RequestFlags;
@@ -238,6 +239,29 @@ fn a_node_that_is_missed_is_named_until_others_cover_what_it_did() {
     for (node, client) in clients.into_iter().enumerate().take(2) {
         assert_eq!(sorted(fleet.scan((node, client), "COUNT 10").0.unwrap()), all);
         assert_eq!(sorted(texts(&fleet.ask((node, client), "KEYS *")[0])), all);
+    }
+}
+
+#[test]
+fn nodes_with_different_views_leave_no_partition_out() {
+    let (mut fleet, clients, keys) = filled(3, 1);
+    let before = fleet.ask((0, clients[0]), "DBSIZE");
+    let unaware = fleet.nodes[1].node.view.get();
+    fleet.cut_off(2);
+    fleet.publish();
+    let number = fleet.nodes[1].node.view.get().number + 1;
+    fleet.nodes[1].node.view.publish(ClusterView { number, ..ClusterView::clone(&unaware) });
+    assert_eq!(sorted(texts(&fleet.ask((0, clients[0]), "KEYS *")[0])), keys);
+    assert_eq!(fleet.ask((0, clients[0]), "DBSIZE"), before);
+}
+
+#[test]
+fn a_partition_without_a_reachable_replica_is_not_listed_as_empty() {
+    let (mut fleet, clients, _) = filled(5, 1);
+    fleet.cut_off(0);
+    fleet.publish();
+    for said in fleet.ask((0, clients[0]), "KEYS *; DBSIZE; SCAN 0; RANDOMKEY") {
+        assert!(said.starts_with("-NOQUORUM no replica of partition "), "{said}");
     }
 }
 

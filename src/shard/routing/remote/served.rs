@@ -13,7 +13,7 @@ use crate::commands::table::{self, Command, Route, Row};
 use crate::commands::{Args, scan_options};
 use crate::limits;
 use crate::node::slot;
-use crate::node::view::coverage::{CursorForm, Position};
+use crate::node::view::coverage::{CursorForm, PartitionSet, Position};
 use crate::shard::routing::mesh::RequestFlags;
 
 /// A parser for commands from other nodes. Only published messages may use its full size limit.
@@ -24,6 +24,8 @@ pub fn parser() -> Parser {
         ..PEER
     })
 }
+
+const NOT_HERE: &str = "NOQUORUM another node asked for partitions that this core does not have: send it again";
 
 const PEER: Limits = Limits {
     unauthenticated_arguments_max: 1,
@@ -59,7 +61,13 @@ pub fn check<'a>(
     };
     let name = *args.first().ok_or("ERR another node sent an empty command")?;
     let row = table::resolve(name, args.get(1).copied()).map_err(|_| "ERR another node sent an unknown command")?;
-    if !row.check_arity(args.len()) {
+    let is_listing = matches!(row.command(), Some(Command::DbSize | Command::RandomKey | Command::Keys));
+    if is_listing && row.check_arity(args.len() - 1) {
+        let named = PartitionSet::decode(args[args.len() - 1]).ok_or("ERR another node sent malformed partitions")?;
+        if !named.iter().all(|partition| owned.contains(&partition.into())) {
+            return Err(NOT_HERE);
+        }
+    } else if !row.check_arity(args.len()) {
         return Err("ERR another node sent a command with a wrong number of arguments");
     }
     if row.route != Route::Messages && command.len() > 2 * limits::REMOTE_COMMAND_BYTES_MAX {
@@ -87,11 +95,7 @@ fn check_arguments(
                 Position::from_cursor(options.cursor, partitions, CursorForm::Peer).ok_or("ERR invalid cursor")?;
             let end = step_end(partition).ok_or("ERR another node sent a SCAN without an end")?;
             let is_here = owned.contains(&from.partition) && from.partition < end && end <= owned.end;
-            if is_here {
-                Ok(())
-            } else {
-                Err("NOQUORUM another node asked for partitions that this core does not have: send it again")
-            }
+            if is_here { Ok(()) } else { Err(NOT_HERE) }
         }
         Some(Command::ClusterCountKeysInSlot | Command::ClusterGetKeysInSlot) => {
             let of_slot = slot::partition(slot::parse(args[2])?, partitions);
