@@ -189,7 +189,13 @@ impl<D: Disk> ReplicaStore<D> {
         self.take_events(now);
     }
 
-    /// Whether objects await a log flush but no request waits for them: they are repairs, or writes to a new replica.
+    /// Notes a commit for which no reply waits, so that it may be deferred like a repair's.
+    pub fn note_unawaited(&mut self, commit: engine::Commit) {
+        self.commits.wait(commit, StoreToken::NOBODY);
+    }
+
+    /// Whether objects await a log flush but no request waits for them: they are repairs, writes to a new replica, or
+    /// writes that were acknowledged early.
     pub fn has_only_repairs(&self) -> bool {
         !self.commits.is_empty() && !self.commits.is_awaited() && !self.awaits_clock && self.waiting.is_empty()
     }

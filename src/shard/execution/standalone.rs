@@ -205,8 +205,11 @@ impl<D: Disk> Execution<D> {
             }
         }
         core.count_call(request.row, request.args, &out[reply_start..]);
-        let awaited = key.after.filter(|_| !is_acknowledged_early(request));
-        let Some(commit) = awaited else { return Ok(Reply::Ready) };
+        let Some(commit) = key.after else { return Ok(Reply::Ready) };
+        if is_acknowledged_early(request) {
+            self.store.note_unawaited(commit);
+            return Ok(Reply::Ready);
+        }
         self.commits.push(commit, to, &out[reply_start..]);
         Ok(Reply::Later)
     }
