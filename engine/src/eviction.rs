@@ -16,7 +16,7 @@
 //! horizon. A store that does not evict has no horizon.
 
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::{Clock, ObjectView, SiblingRef, Write, encode_object, lww};
+use annulus_object::{Clock, Dot, ObjectView, SiblingRef, Write, encode_object, lww};
 
 use crate::Refusal;
 use crate::disk::Disk;
@@ -196,7 +196,11 @@ impl<D: Disk> Engine<D> {
                 continue;
             }
             if entry.flags.contains(Flags::REWRITE) {
-                self.rewrite_now(partition, &entry, |record| without_dead_values(record, horizon));
+                // The record may still have siblings that were purged or flushed.
+                let versions = self.keydir.versions_of_entry(partition, &entry);
+                self.rewrite_now(partition, &entry, |record| {
+                    without_dead_values(record, horizon, |dot| versions.has(dot))
+                });
             }
             if let Some(entry) = self.keydir.index.get(partition, entry.hash).filter(Entry::has_siblings) {
                 self.purge_siblings(partition, &entry, |version| version.dot.clock <= horizon);
@@ -247,7 +251,7 @@ impl<D: Disk> Engine<D> {
     /// Stores a rewrite in a cache: flagged, so that a pass looks at its birth, or as a tombstone if that is dead.
     pub(crate) fn enter_rewrite(&mut self, partition: u16, encoded: Vec<u8>) {
         let horizon = self.eviction_horizon(partition);
-        if let Some(rest) = without_dead_values(&RecordRef::checked_before(&encoded), horizon) {
+        if let Some(rest) = without_dead_values(&RecordRef::checked_before(&encoded), horizon, |_| true) {
             return self.enter_in_memory(partition, rest);
         }
         let hash = self.enter_record(partition, encoded).hash;
@@ -257,14 +261,15 @@ impl<D: Disk> Engine<D> {
 
 /// The record with a tombstone in place of each value that was born at or below the horizon; `None` if it has no such
 /// value. A tombstone records that birth, so that it discards no concurrent SET.
-fn without_dead_values(record: &RecordRef<'_>, horizon: Clock) -> Option<Vec<u8>> {
+fn without_dead_values(record: &RecordRef<'_>, horizon: Clock, is_indexed: impl Fn(Dot) -> bool) -> Option<Vec<u8>> {
+    let indexed = || record.siblings().filter(|sibling| is_indexed(sibling.dot));
     let is_dead = |sibling: &SiblingRef<'_>| sibling.value.is_some() && sibling.made_by().clock <= horizon;
-    record.siblings().find(is_dead)?;
+    indexed().find(is_dead)?;
     let tombstone = |sibling: SiblingRef<'_>| {
         let delete = Write { value_dot: sibling.value_dot, ..Write::DELETE };
         SiblingRef { ends_at_ms: lww::purge_time_of(&delete, sibling.dot), ..SiblingRef::tombstone(sibling.dot) }
     };
-    let siblings: Vec<_> = record.siblings().map(|old| if is_dead(&old) { tombstone(old) } else { old }).collect();
+    let siblings: Vec<_> = indexed().map(|old| if is_dead(&old) { tombstone(old) } else { old }).collect();
     let key = Key { bytes: record.key(), partition: record.partition(), hash: record.hash() };
     Some(record::in_memory(&fields_of(&key, &siblings, &record.context(), &mut Vec::new())))
 }

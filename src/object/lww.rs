@@ -4,25 +4,28 @@
 //!
 //! A rewrite is as old as its value, by its value dot. A tombstone has no value dot: an expired value loses its own, and
 //! a Paxos round that changes nothing writes a tombstone again under a new dot. Such a version must not count as a new
-//! delete. So every version that is or becomes a tombstone records its birth in its purge time, [`LIFETIME_MS`] later.
-//! Tombstone GC removes it long before. A tombstone without that record was written under another conflict rule. Its
-//! age is unknown, and it discards nothing.
+//! delete. So it records its birth in its purge time, [`LIFETIME_MS`] later. Tombstone GC
+//! removes it long before. Paxos rounds under another conflict rule record nothing, so the age of their tombstones is
+//! unknown, and these discard nothing.
 //!
 //! Invariant: only a higher dot discards a sibling, so the highest dot of a key always stays.
 
 use std::borrow::Cow;
 
 use crate::mutation::{Mutation, mutated};
-use crate::{Clock, Dot, ObjectView, SiblingRef, Write, encode_object};
+use crate::{Actor, Clock, Dot, ObjectView, SiblingRef, Write, encode_object};
 
 /// The time from the birth of a rewrite to its purge time: 50 years.
 pub const LIFETIME_MS: u64 = 50 * 365 * 86_400_000;
 
-/// The purge time of a write with this dot under last-writer-wins: none, unless it is or becomes a tombstone. The
-/// millisecond after the dot stands for a write that is no rewrite.
+/// The purge time of a write with this dot under last-writer-wins: none, unless it is a rewrite or a Paxos write that
+/// is or becomes a tombstone. The millisecond after the dot stands for a write that is no rewrite.
 #[must_use]
 pub fn purge_time_of(write: &Write<'_>, dot: Dot) -> u64 {
     let birth = write.value_dot.filter(|birth| *birth != dot);
+    if birth.is_none() && dot.actor != Actor::CLAIMS {
+        return 0;
+    }
     let ends_at_ms = birth.map_or(dot.clock.unix_ms() + 1, |birth| birth.clock.unix_ms()) + LIFETIME_MS;
     if write.value.is_none() || (1..=ends_at_ms).contains(&write.expires_at_ms) { ends_at_ms } else { 0 }
 }
@@ -38,10 +41,12 @@ pub fn recorded_birth(dot: Dot, ends_at_ms: u64) -> Option<Dot> {
     is_possible.then(|| Dot::new(Clock::from_unix_ms(birth_ms, 0), dot.actor))
 }
 
-/// The write that created a sibling's value, or that first deleted it.
+/// The write that created a sibling's value, or that first deleted it. A tombstone of unknown age is the oldest.
 #[must_use]
 pub fn birth(sibling: &SiblingRef<'_>) -> Dot {
-    sibling.value_dot.or_else(|| recorded_birth(sibling.dot, sibling.ends_at_ms)).unwrap_or(sibling.dot)
+    let is_own = sibling.value.is_some() || sibling.ends_at_ms == 0 && sibling.dot.actor != Actor::CLAIMS;
+    let otherwise = if is_own { sibling.dot } else { Dot::new(Clock::ZERO.next(), sibling.dot.actor) };
+    sibling.value_dot.or_else(|| recorded_birth(sibling.dot, sibling.ends_at_ms)).unwrap_or(otherwise)
 }
 
 /// Whether one sibling discards another.
@@ -51,9 +56,8 @@ pub fn birth(sibling: &SiblingRef<'_>) -> Dot {
 #[must_use]
 pub fn wins_over(winner: &SiblingRef<'_>, loser: &SiblingRef<'_>) -> bool {
     let recorded = recorded_birth(winner.dot, winner.ends_at_ms);
-    let is_newer = match (winner.value, recorded) {
-        (None, None) => false,
-        (None, Some(born)) if born != winner.dot => born.clock > birth(loser).clock,
+    let is_newer = match birth(winner) {
+        born if winner.value.is_none() && born != winner.dot => born.clock > birth(loser).clock,
         _ => winner.newness() > loser.newness(),
     };
     let outlasts = winner.ends_at_ms == 0 || recorded.is_some() || (1..=winner.ends_at_ms).contains(&loser.ends_at_ms);
@@ -116,12 +120,16 @@ mod tests {
     }
 
     #[test]
-    fn a_tombstone_from_another_conflict_rule_discards_nothing() {
-        for ends_at_ms in [0, 100] {
-            let expiring = SiblingRef { expires_at_ms: 50, ends_at_ms: 50, ..set(1) };
-            assert_eq!(left(&[expiring, SiblingRef { ends_at_ms, ..SiblingRef::tombstone(dot(2)) }]), [1, 2]);
-        }
-        assert_eq!(left(&[SiblingRef::tombstone(dot(1)), set(2)]), [2]);
+    fn a_paxos_tombstone_from_another_conflict_rule_discards_nothing() {
+        let unknown = SiblingRef::tombstone(Dot::new(dot(2).clock, Actor::CLAIMS));
+        let rewritten = |value_dot| {
+            let ends_at_ms = purge_time_of(&Write { value_dot, ..Write::DELETE }, unknown.dot);
+            SiblingRef { ends_at_ms, ..unknown }
+        };
+        assert_eq!(left(&[set(1), unknown]), [1, 2]);
+        assert_eq!(left(&[set(1), rewritten(Some(birth(&unknown)))]), [1, 2]);
+        assert_eq!(left(&[set(1), rewritten(None)]), [2]);
+        assert_eq!(left(&[unknown, set(3)]), [3]);
     }
 
     #[test]

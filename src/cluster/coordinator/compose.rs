@@ -222,7 +222,12 @@ pub(crate) fn compose(
     // The new dot is above everything seen, and so above `value_dot`, the write that created a rewritten value.
     let Write { value, expires_at_ms, value_dot } = write.wanted;
     let value_dot = value_dot.filter(|made| value.is_some() && dot.may_touch(*made));
-    let ends_at_ms = if is_lww { lww::purge_time_of(&write.wanted, dot) } else { replaced.end_with(write, dot) };
+    // The policy may become last-writer-wins later, where a rewrite outside Paxos looks like a new write (rule L4).
+    let records_birth = is_lww || ballot.is_none() && write.wanted.value_dot.is_some() && turn.routes.knows_conflicts();
+    let ends_at_ms = match replaced.end_with(write, dot) {
+        0 if records_birth => lww::purge_time_of(&write.wanted, dot),
+        ends_at_ms => ends_at_ms,
+    };
     let new = SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms };
     let kept = loaded
         .into_iter()
@@ -297,7 +302,7 @@ fn end_of_replaced(versions: &Versions, write: &WriteRef<'_>, seen: &Context, st
         if mutated(Mutation::EndsIsOwnExpiry) {
             continue;
         }
-        if version.ends_at_ms == 0 {
+        if version.ends_at_ms == 0 || lww::recorded_birth(version.dot, version.ends_at_ms).is_some() {
             return Replaced::Stays;
         }
         latest_ms = latest_ms.max(version.ends_at_ms);

@@ -80,7 +80,7 @@ impl<'a> ReadObject<'a> {
         })
     }
 
-    /// The same under last-writer-wins, where a rewritten tombstone must not count as a new delete.
+    /// The same with the birth of a tombstone, which must not count as a new delete under last-writer-wins.
     pub(super) fn rewrite_with_birth(&self) -> Write<'a> {
         let write = self.rewrite();
         let newest = || self.siblings().map(|sibling| lww::birth(&sibling)).max();

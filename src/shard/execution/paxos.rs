@@ -229,7 +229,8 @@ impl<D: Disk> Execution<D> {
         let is_lww = round.tasks[0].command.policy.is_lww();
         let always_deletes = is_lww && change == Change::Delete && !mutated(Mutation::AbsentDeleteSkipped);
         let changed = object.write_of(&change, value_dot).or(always_deletes.then_some(Write::DELETE));
-        let rewrite = || if is_lww { object.rewrite_with_birth() } else { object.rewrite() };
+        let knows_births = core.cluster.view.routes.knows_conflicts();
+        let rewrite = || if knows_births { object.rewrite_with_birth() } else { object.rewrite() };
         let Some(write) = changed.or_else(|| (must_clean || must_commit).then(rewrite)) else {
             self.release(core, proposer, &round);
             return self.end_round(core, answers, round, None);

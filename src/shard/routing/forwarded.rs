@@ -34,7 +34,10 @@ impl<'a> Forwarded<'a> {
             table::unit()
         });
         // A part of a command on all keys may name its partitions in one more argument.
-        assert!(row.check_arity(args.len()) || row.check_arity(args.len() - 1), "another core has counted the arguments");
+        assert!(
+            row.check_arity(args.len()) || row.check_arity(args.len() - 1),
+            "another core has counted the arguments"
+        );
         let to = match ReplyTo::from_token(head.token) {
             ReplyTo::Nobody => ReplyTo::Nobody,
             _ => ReplyTo::Core { core, token: head.token },

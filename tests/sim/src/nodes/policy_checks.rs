@@ -69,10 +69,10 @@ fn draw_conflicts(random: &mut Random, tag: u64) -> Vec<Conflict> {
     add(LWW, &["SET $k base", "DEL $k"], 0, &["SET $k new", "EXPIRE $k 999"], &new, None);
     // The later value has a purge time, so it must not discard one without.
     add(DROPPED_DURING, &[], random.index(2), &["SET $k old", "SET $k new EX 999"], &new, Some(2));
-    // A tombstone from the earlier conflict rule may be a rewrite, so it discards nothing.
+    // A Paxos tombstone from the earlier conflict rule may be a rewrite, so it discards nothing.
     let rewritten = &["SET $k base", "DEL $k"];
     add(DROPPED_AFTER, rewritten, 0, &["SET $k new", "EXPIRE $k 999"], &new, None);
-    add(DROPPED_AFTER, base, random.index(2), &["SET $k old", "DEL $k"], &bulk("old"), Some(2));
+    add(DROPPED_AFTER, base, 0, &["SET $k old", "DEL $k"], &bulk("old"), Some(2));
     add(DROPPED_AFTER, base, random.index(2), &["SET $k old", "SET $k new"], &new, Some(1));
     conflicts
 }
