@@ -15,6 +15,9 @@
 use std::borrow::Cow;
 
 use annulus_net::resp::{Protocol, writer};
+use annulus_object::Database;
+use annulus_object::value::or_map::Addition;
+use annulus_object::value::{CollectionMut, CollectionType, Element};
 
 use super::Args;
 use super::data::parse_integer;
@@ -29,6 +32,9 @@ pub(crate) type Handler = fn(&mut Call<'_>) -> Result<(), Stop>;
 pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 /// Redis' error for options that are unknown or contradict each other.
 pub(crate) const SYNTAX_ERROR: &str = "ERR syntax error";
+
+/// Redis' error for a command on a key of another type.
+pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 /// Why a handler ends early. The part of the reply that it has written is dropped.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,6 +67,15 @@ impl From<NotLoaded> for Stop {
     }
 }
 
+/// A core's state for commands on collections.
+#[derive(Debug, Default)]
+pub(crate) struct CollectionState {
+    /// The state of the generator for random elements.
+    random: u64,
+    /// While a round runs on a key whose writes are merged: the labels that its commands have added.
+    pub(crate) additions: Option<Vec<Addition>>,
+}
+
 /// The parts of a core that a command may use.
 pub(crate) struct Scope<'a> {
     /// The stored name of the key. A script may have none.
@@ -77,14 +92,40 @@ pub(crate) struct Scope<'a> {
     pub(crate) misses: &'a mut u64,
     /// `None` inside a script.
     pub(crate) scripts: Option<&'a mut Scripts>,
+    pub(crate) collections: &'a mut CollectionState,
+    /// The values of a command on several keys, in the order of its keys: see [`super::several_keys`].
+    pub(crate) attached: Args<'a>,
 }
 
 impl Scope<'_> {
     fn reborrow(&mut self) -> Scope<'_> {
-        let Self { key_name, now_ms, default_expiry_ms, value_bytes_max, .. } = *self;
+        let Self { key_name, now_ms, default_expiry_ms, value_bytes_max, attached, .. } = *self;
+        let (hits, misses, collections) = (&mut *self.hits, &mut *self.misses, &mut *self.collections);
         let scripts = self.scripts.as_deref_mut();
-        Scope { key_name, now_ms, default_expiry_ms, value_bytes_max, hits: self.hits, misses: self.misses, scripts }
+        Scope { key_name, now_ms, default_expiry_ms, value_bytes_max, hits, misses, scripts, collections, attached }
     }
+
+    /// A pseudo-random number below a positive bound (SplitMix64).
+    pub(crate) fn random_below(&mut self, bound: usize) -> usize {
+        let state = &mut self.collections.random;
+        *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        (split_mix(*state ^ self.now_ms) % bound as u64) as usize
+    }
+
+    /// Notes that a command adds or sets these labels. A concurrent removal must not undo that, even if nothing changes.
+    #[inline]
+    pub(crate) fn note_added<'l>(&mut self, labels: impl IntoIterator<Item = &'l [u8]>, is_increment: bool) {
+        if let Some(additions) = &mut self.collections.additions {
+            additions.extend(labels.into_iter().map(|label| Addition { label: label.to_vec(), is_increment }));
+        }
+    }
+}
+
+/// The output function of SplitMix64 (Steele et al. 2014).
+pub(crate) fn split_mix(state: u64) -> u64 {
+    let mixed = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    mixed ^ (mixed >> 31)
 }
 
 /// Writes a reply in the client's protocol. The methods never fail: their result lets a handler end with them.
@@ -124,6 +165,25 @@ impl ReplyWriter<'_> {
         Ok(())
     }
 
+    pub(crate) fn null_array(&mut self) -> Result<(), Stop> {
+        writer::null_array(self.out, self.protocol);
+        Ok(())
+    }
+
+    /// The header of an array. Its elements follow.
+    #[inline]
+    pub(crate) fn array(&mut self, length: usize) -> Result<(), Stop> {
+        writer::array_header(self.out, length);
+        Ok(())
+    }
+
+    /// An array of the elements' labels.
+    #[inline]
+    pub(crate) fn labels<'e>(&mut self, mut elements: impl ExactSizeIterator<Item = Element<'e>>) -> Result<(), Stop> {
+        self.array(elements.len())?;
+        elements.try_for_each(|element| self.bulk(element.label))
+    }
+
     #[inline]
     pub(crate) fn bulk_or_null(&mut self, bytes: Option<&[u8]>) -> Result<(), Stop> {
         match bytes {
@@ -143,7 +203,25 @@ pub(crate) struct Call<'a> {
     pub(crate) scope: Scope<'a>,
 }
 
-impl Call<'_> {
+impl<'a> Call<'a> {
+    /// The key as the client named it. The arguments may have its stored name.
+    pub(crate) fn key_name(&self) -> &'a [u8] {
+        Database::split(self.scope.key_name.expect("the command has a key")).1
+    }
+
+    /// The key's collection, to be changed and written. `added` are the arguments that may become part of it. The edit
+    /// may be in place, so the handler must not fail afterwards.
+    #[inline]
+    pub(crate) fn edit(&mut self, of_type: CollectionType, added: Args<'_>) -> Result<CollectionMut<'_>, Stop> {
+        let growth = added.iter().map(|argument| argument.len() + Element::OVERHEAD_BYTES).sum();
+        self.key.edit(of_type, growth, self.scope.value_bytes_max)
+    }
+
+    /// Replaces the key, whatever it holds, by a packed collection. An empty one deletes the key.
+    pub(crate) fn store(&mut self, packed: Vec<u8>) -> Result<(), Stop> {
+        self.key.set_to_collection(packed, self.scope.value_bytes_max)
+    }
+
     /// The argument at an index, as an integer.
     pub(crate) fn integer(&self, index: usize) -> Result<i64, Stop> {
         Ok(parse_integer(self.args[index]).ok_or(NOT_AN_INTEGER)?)

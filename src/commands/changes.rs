@@ -1,6 +1,6 @@
 //! Commands that compute a string from the one before: counters, and writes to a part of a value. The expiry stays.
 
-mod decimal;
+pub(super) mod decimal;
 
 use super::call::{Call, NOT_AN_INTEGER, Stop};
 use super::data::parse_integer;
@@ -10,7 +10,7 @@ use super::table::access::{ACCESS, INSERT, RW, UPDATE};
 use super::table::{Row, rows};
 use decimal::Decimal;
 
-const NOT_A_FLOAT: &str = "ERR value is not a valid float";
+pub(super) const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
 pub(super) static ROWS: &[Row] = rows! { String:

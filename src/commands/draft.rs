@@ -5,16 +5,17 @@
 //!
 //! Invariant: no other client sees a change before the executor writes it.
 
+use annulus_object::value::{self, Collection, CollectionMut, CollectionType, TypedValue};
 use smallvec::SmallVec;
 
 use super::Args;
-use super::call::Stop;
+use super::call::{Stop, WRONG_TYPE};
 use super::data::{Version, has_expired};
 
 /// A value that a command has computed. Numbers need no allocation.
 pub(crate) type Computed = SmallVec<[u8; 24]>;
 
-/// A value that has not expired.
+/// A value in its stored form. It has not expired, and is no empty collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Value<'a> {
     pub(crate) bytes: &'a [u8],
@@ -44,6 +45,11 @@ pub(crate) trait Source {
 
     /// The version that WATCH compares; empty if the key does not exist.
     fn version(&mut self) -> Result<Version, Stop>;
+
+    /// A collection that an earlier command has copied and that is not written yet. It is edited in place.
+    fn pending_collection(&mut self) -> Option<&mut Vec<u8>> {
+        None
+    }
 }
 
 /// A key that was not loaded. Only a blind write runs to its end on it.
@@ -72,6 +78,8 @@ pub(crate) enum NewValue {
     Copied(Computed),
     /// Bytes that the command computed from the stored value.
     Derived(Computed),
+    /// A collection without sections. If it is empty, the key counts as deleted.
+    Collection(Vec<u8>),
 }
 
 impl NewValue {
@@ -81,6 +89,7 @@ impl NewValue {
         match self {
             Self::Argument(index) => args[*index],
             Self::Copied(bytes) | Self::Derived(bytes) => bytes,
+            Self::Collection(packed) => packed,
         }
     }
 }
@@ -97,6 +106,44 @@ pub(crate) enum Change {
         expires_at_ms: u64,
     },
     Delete,
+}
+
+impl Change {
+    /// The collection that it writes.
+    #[inline]
+    pub(crate) fn collection(&self) -> Option<Collection<'_>> {
+        match self {
+            Self::Set { value: NewValue::Collection(packed), .. } => value::collection_of(packed),
+            _ => None,
+        }
+    }
+}
+
+/// The string in a stored value.
+#[inline]
+pub(crate) fn string_of(stored: &[u8]) -> Result<&[u8], Stop> {
+    match TypedValue::of(stored) {
+        TypedValue::String(string) => Ok(string),
+        other => Err(wrong_type(other)),
+    }
+}
+
+/// The collection in a stored value, which must have this type. A missing key stands for an empty one.
+#[inline]
+pub(crate) fn collection_of(stored: Option<&[u8]>, of_type: CollectionType) -> Result<Collection<'_>, Stop> {
+    match stored.map(TypedValue::of) {
+        None => Ok(Collection::empty(of_type)),
+        Some(TypedValue::Collection(collection)) if collection.of_type() == of_type => Ok(collection),
+        Some(other) => Err(wrong_type(other)),
+    }
+}
+
+#[cold]
+fn wrong_type(found: TypedValue<'_>) -> Stop {
+    match found {
+        TypedValue::Unknown => "ERR the value was written by a newer version: upgrade this node".into(),
+        _ => WRONG_TYPE.into(),
+    }
 }
 
 /// A key and its pending change.
@@ -121,16 +168,82 @@ impl<'a> Draft<'a> {
         Self { default_expiry_ms, ..self }
     }
 
-    /// The key's string.
+    /// This draft with the change that earlier commands have made.
+    pub(crate) fn resume(self, change: Change) -> Self {
+        Self { change, ..self }
+    }
+
+    /// The key's value in its stored form.
     #[inline]
-    pub(crate) fn string(&mut self) -> Result<Option<&[u8]>, Stop> {
+    pub(crate) fn stored(&mut self) -> Result<Option<&[u8]>, Stop> {
         let bytes = match &self.change {
             Change::None | Change::Expiry(_) => self.source.bytes()?,
-            Change::Set { value, .. } => Some(value.bytes(self.args)),
+            Change::Set { value, .. } => Some(value.bytes(self.args)).filter(|bytes| !value::is_hidden(bytes)),
             Change::Delete => None,
         };
         self.was_found = Some(bytes.is_some());
         Ok(bytes)
+    }
+
+    /// The key's string.
+    #[inline]
+    pub(crate) fn string(&mut self) -> Result<Option<&[u8]>, Stop> {
+        self.stored()?.map(string_of).transpose()
+    }
+
+    /// The key's collection; an empty one if the key does not exist.
+    #[inline]
+    pub(crate) fn collection(&mut self, of_type: CollectionType) -> Result<Collection<'_>, Stop> {
+        collection_of(self.stored()?, of_type)
+    }
+
+    /// The key's collection, to be changed and written. `growth` bounds the bytes that the command adds, and the result
+    /// must stay within `bytes_max`. The edit may be in place, so the command must not fail afterwards.
+    #[inline]
+    pub(super) fn edit(
+        &mut self,
+        of_type: CollectionType,
+        growth: usize,
+        bytes_max: usize,
+    ) -> Result<CollectionMut<'_>, Stop> {
+        let is_own = self.pending_collection().is_some();
+        let is_shared = !is_own && self.change == Change::None && self.source.pending_collection().is_some();
+        let default_expiry_ms = self.default_expiry_ms;
+        let old = self.value()?;
+        let packed = collection_of(old.map(|old| old.bytes), of_type)?.packed();
+        if growth > 0 && packed.len() + growth > bytes_max {
+            return Err(too_large(of_type, bytes_max));
+        }
+        if !is_own && !is_shared {
+            let mut copy = Vec::with_capacity(packed.len() + growth);
+            copy.extend_from_slice(packed);
+            value::set_only_removes(&mut copy, true);
+            let expires_at_ms = old.map_or(default_expiry_ms, |old| old.expires_at_ms);
+            self.change = Change::Set { value: NewValue::Collection(copy), expires_at_ms };
+        }
+        let packed = if is_shared { self.source.pending_collection() } else { self.pending_collection() };
+        let packed = packed.expect("the collection was copied");
+        if growth > 0 {
+            value::set_only_removes(packed, false);
+        }
+        Ok(CollectionMut::new(packed))
+    }
+
+    /// Replaces the key, whatever it holds, by a collection. An empty one deletes the key.
+    pub(super) fn set_to_collection(&mut self, packed: Vec<u8>, bytes_max: usize) -> Result<(), Stop> {
+        let collection = value::collection_of(&packed).expect("the command has packed it");
+        self.change = match collection.is_empty() {
+            true => Change::Delete,
+            false if packed.len() > bytes_max => return Err(too_large(collection.of_type(), bytes_max)),
+            false => Change::Set { value: NewValue::Collection(packed), expires_at_ms: self.default_expiry_ms },
+        };
+        Ok(())
+    }
+
+    /// Replaces the key, whatever it holds, by a string.
+    pub(super) fn set_to_string(&mut self, string: Computed) {
+        let stored = value::escaped(&string).map_or(string, Computed::from_vec);
+        self.change = Change::Set { value: NewValue::Copied(stored), expires_at_ms: self.default_expiry_ms };
     }
 
     /// The key's metadata. Unlike [`Draft::string`] it seldom needs the disk.
@@ -148,7 +261,10 @@ impl<'a> Draft<'a> {
         let expires_at_ms = expires_at_ms.unwrap_or(self.default_expiry_ms);
         self.change = match has_expired(expires_at_ms, self.now_ms) {
             true => Change::Delete,
-            false => Change::Set { value: NewValue::Argument(index), expires_at_ms },
+            false => {
+                let escaped = value::escaped(self.args[index]).map(|stored| NewValue::Copied(stored.into()));
+                Change::Set { value: escaped.unwrap_or(NewValue::Argument(index)), expires_at_ms }
+            }
         };
     }
 
@@ -158,7 +274,8 @@ impl<'a> Draft<'a> {
         let default_expiry_ms = self.default_expiry_ms;
         let old = self.value()?;
         let expires_at_ms = old.map_or(default_expiry_ms, |old| old.expires_at_ms);
-        let bytes = compute(old.map(|old| old.bytes))?;
+        let bytes = compute(old.map(|old| string_of(old.bytes)).transpose()?)?;
+        let bytes = value::escaped(&bytes).map_or(bytes, Computed::from_vec);
         self.apply(Change::Set { value: NewValue::Derived(bytes), expires_at_ms }, &[]);
         Ok(())
     }
@@ -220,7 +337,9 @@ impl Source for Draft<'_> {
         Ok(match self.change {
             Change::None => self.source.value()?,
             Change::Expiry(expires_at_ms) => self.source.bytes()?.map(|bytes| Value { bytes, expires_at_ms }),
-            Change::Set { ref value, expires_at_ms } => Some(Value { bytes: value.bytes(self.args), expires_at_ms }),
+            Change::Set { ref value, expires_at_ms } => {
+                Some(Value { bytes: value.bytes(self.args), expires_at_ms }).filter(|new| !value::is_hidden(new.bytes))
+            }
             Change::Delete => None,
         })
     }
@@ -230,8 +349,8 @@ impl Source for Draft<'_> {
         Ok(match self.change {
             Change::None => self.source.metadata()?,
             Change::Expiry(expires_at_ms) => self.source.metadata()?.map(|old| Metadata { expires_at_ms, ..old }),
-            Change::Set { ref value, expires_at_ms } => {
-                Some(Metadata { expires_at_ms, record_bytes: value.bytes(self.args).len() })
+            Change::Set { expires_at_ms, .. } => {
+                self.bytes()?.map(|new| Metadata { expires_at_ms, record_bytes: new.len() })
             }
             Change::Delete => None,
         })
@@ -241,4 +360,18 @@ impl Source for Draft<'_> {
         assert!(self.change == Change::None, "a pending change has no version");
         self.source.version()
     }
+
+    #[inline]
+    fn pending_collection(&mut self) -> Option<&mut Vec<u8>> {
+        match &mut self.change {
+            Change::Set { value: NewValue::Collection(packed), .. } if !value::is_hidden(packed) => Some(packed),
+            _ => None,
+        }
+    }
+}
+
+#[cold]
+fn too_large(of_type: CollectionType, bytes_max: usize) -> Stop {
+    let name = of_type.name();
+    format!("ERR the {name} would exceed {bytes_max} bytes (proto-max-bulk-len); nothing was changed: spread it over several keys").into()
 }

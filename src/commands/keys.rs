@@ -1,10 +1,15 @@
 //! Commands on a key of any type. A command on several keys runs here one key at a time.
 
+use annulus_object::value::TypedValue;
+
 use super::call::{Call, SYNTAX_ERROR, Stop};
-use super::table::Access::{Delete, Read};
+use super::data::parse_integer;
+use super::several_keys::KeyLayout::Fixed;
+use super::several_keys::KeyUsage::SameOnly;
+use super::table::Access::{Delete, Exact, Read};
 use super::table::Gather::Sum;
 use super::table::Route::Gather;
-use super::table::access::{DELETE, RM, RO};
+use super::table::access::{ACCESS, DELETE, RM, RO, RW};
 use super::table::{Row, rows};
 
 /// Bytes of a key's slot in the index, free slots included, rounded up: at most 33 per key.
@@ -12,6 +17,7 @@ const INDEX_BYTES_PER_KEY: usize = 33;
 /// Bytes in memory for an expiry.
 const EXPIRY_BYTES: usize = 48;
 
+pub(super) const NO_SUCH_KEY: &str = "ERR no such key";
 const MULTI_SHARD_SUM: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
 
 pub(super) static ROWS: &[Row] = rows! { Generic:
@@ -29,8 +35,17 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
         => data(exists, Read, "key [key ...]", "O(N) for N keys", "Counts those of the keys that exist.")
         .access(RO).tips(MULTI_SHARD_SUM).route(Gather(Sum));
     "type" 2 (1 1 1) [READONLY FAST] "1.0.0"
-        => data(kind, Read, "key", "O(1)", "Returns the type of a value: string, or none.")
+        => data(kind, Read, "key", "O(1)", "Returns the type of a value: string, list, set, hash, zset, or none.")
         .access(RO);
+};
+
+pub(super) static SAME_KEY_ROWS: &[Row] = rows! { Generic:
+    "rename" 3 (1 2 1) [WRITE] "1.0.0"
+        => data(rename, Exact, "key newkey", "O(1)", "Checks that a key exists; refused unless both keys are the same.")
+        .access(RW | ACCESS | DELETE).several(SameOnly, Fixed);
+    "renamenx" 3 (1 2 1) [WRITE FAST] "1.0.0"
+        => data(renamenx, Exact, "key newkey", "O(1)", "Returns 0 for a key that exists; refused unless both keys are the same.")
+        .access(RW | ACCESS | DELETE).several(SameOnly, Fixed);
 };
 
 pub(super) fn del(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -44,7 +59,28 @@ fn exists(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn kind(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.simple(if call.key.describe()?.is_some() { "string" } else { "none" })
+    call.reply.simple(call.key.stored()?.map_or("none", |stored| TypedValue::of(stored).type_name()))
+}
+
+fn rename(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.key.describe()?.ok_or(NO_SUCH_KEY)?;
+    call.reply.ok()
+}
+
+fn renamenx(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.key.describe()?.ok_or(NO_SUCH_KEY)?;
+    call.reply.integer(0)
+}
+
+/// OBJECT ENCODING. A string gets the name that Redis gives it after a SET.
+pub(super) fn object_encoding(call: &mut Call<'_>) -> Result<(), Stop> {
+    let encoding = call.key.stored()?.map(|stored| match TypedValue::of(stored) {
+        TypedValue::String(string) if parse_integer(string).is_some() => "int",
+        TypedValue::String(string) if string.len() <= 44 => "embstr",
+        TypedValue::String(_) | TypedValue::Unknown => "raw",
+        TypedValue::Collection(_) => "listpack",
+    });
+    call.reply.bulk_or_null(encoding.map(str::as_bytes))
 }
 
 /// MEMORY USAGE: the key's share of the index, and its record in the log or in memory.

@@ -190,7 +190,14 @@ impl Caller<'_, '_> {
         if row.writes() && !self.may_write {
             return Err("ERR Write commands are not allowed from read-only scripts.");
         }
-        let named = || row.key_positions(args.len()).map(|at| args[at]);
+        let positions = match row.keys_in(args) {
+            Ok(positions) => positions,
+            Err(text) => {
+                writer::error(self.call.reply.out, &text);
+                return Ok(());
+            }
+        };
+        let named = || positions.iter().map(|at| args[*at]);
         let times = named().count();
         if times == 0 || named().any(|name| Some(name) != self.key) {
             return Err("ERR Script attempted to access a non local key: a script has one key in Annulus, KEYS[1]");
@@ -200,7 +207,7 @@ impl Caller<'_, '_> {
         }
         // A command of several keys may name the one key several times.
         match row.command() {
-            Some(Command::MGet) => self.get_repeatedly(row, &args[..2], times)?,
+            Some(Command::MGet) => self.get_repeatedly(times)?,
             Some(Command::MSet | Command::MSetNx) => match args {
                 [name, .., key, value] if args.len() % 2 == 1 => self.run_once(row, &[name, key, value]),
                 _ => return Err("ERR Wrong number of args calling Redis command from script"),
@@ -219,7 +226,7 @@ impl Caller<'_, '_> {
         Ok(())
     }
 
-    fn get_repeatedly(&mut self, row: &'static Row, args: Args<'_>, times: usize) -> Result<(), &'static str> {
+    fn get_repeatedly(&mut self, times: usize) -> Result<(), &'static str> {
         let start = self.call.reply.out.len();
         writer::array_header(self.call.reply.out, times);
         for _ in 0..times {
@@ -227,7 +234,10 @@ impl Caller<'_, '_> {
                 self.call.reply.out.truncate(start);
                 return Err("ERR the reply of MGET in a script exceeds proto-max-bulk-len");
             }
-            self.run_once(row, args);
+            match self.call.key.string() {
+                Ok(Some(string)) => writer::bulk(self.call.reply.out, string),
+                _ => writer::null(self.call.reply.out, self.call.reply.protocol),
+            }
         }
         Ok(())
     }

@@ -26,6 +26,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 
+use super::several_keys::{KeyPositions, SeveralKeys};
 pub(super) use build::rows;
 pub use command::Command;
 pub(crate) use data::Access;
@@ -36,7 +37,7 @@ pub use readme::{check_readme, manual_tables, markdown};
 pub use refusals::Refusal;
 
 /// The rows by file, in the order in which COMMAND lists them.
-static ROWS: [&[Row]; 22] = [
+static ROWS: [&[Row]; 24] = [
     super::strings::ROWS,
     super::changes::ROWS,
     super::keys::ROWS,
@@ -48,13 +49,15 @@ static ROWS: [&[Row]; 22] = [
     admin::ROWS,
     dynamo::KEYS,
     dynamo::CONNECTION,
-    collections::LIST,
-    collections::HASH,
-    collections::SET,
-    collections::SORTED_SET,
+    super::list::ROWS,
+    super::hash::ROWS,
+    super::set::ROWS,
+    super::sorted_set::ROWS,
+    super::sort::ROWS,
+    super::keys::SAME_KEY_ROWS,
     collections::STREAM,
     super::bitmap::ROWS,
-    collections::HYPERLOGLOG,
+    super::hyperloglog::ROWS,
     collections::GEO,
     messaging::MESSAGING,
     messaging::TRANSACTION,
@@ -151,6 +154,8 @@ pub enum Route {
     Script,
     /// With the interpreter of the connection's own core.
     Scripts,
+    /// As `OneKey` if all its keys are the same and it does not block; else in rounds.
+    SeveralKeys,
 }
 
 impl Route {
@@ -391,7 +396,27 @@ impl Row {
         if self.route == Route::Script {
             return Some(super::scripts::KEY_ARGUMENT);
         }
+        if let Some(several) = self.several_keys() {
+            return Some(several.first_key(self));
+        }
         self.route.is_on_keys().then(|| usize::from(self.keys.expect("a data command has a key").first))
+    }
+
+    /// How a command on the route [`Route::SeveralKeys`] names and uses its keys.
+    #[inline]
+    pub(crate) fn several_keys(&self) -> Option<&SeveralKeys> {
+        self.data.as_ref()?.several.as_ref()
+    }
+
+    /// The positions of its keys, including those that depend on the arguments; a script has none. The error is the reply.
+    pub(crate) fn keys_in(&self, args: super::Args<'_>) -> Result<KeyPositions, String> {
+        self.several_keys()
+            .map_or_else(|| Ok(self.key_positions(args.len()).collect()), |keys| keys.positions(self, args))
+    }
+
+    /// Whether it works on the elements of a collection.
+    pub(crate) fn is_on_collection(&self) -> bool {
+        matches!(self.group, Group::List | Group::Set | Group::Hash | Group::SortedSet)
     }
 
     /// The command that runs one key's part of a command on several keys.

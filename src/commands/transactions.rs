@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use annulus_net::resp::writer;
 
-use super::Args;
 use super::client_state::ClientState;
 use super::data::Version;
 use super::packed::Packed;
 use super::session::{SessionCommand, ok};
 use super::table::{Command, Group, Route, Row, flag};
+use super::{Args, several_keys};
 use crate::limits;
 
 /// Bytes charged per argument or watched key, in addition to its length.
@@ -129,6 +129,10 @@ pub fn may_queue(row: &Row, command: Command, args: Args<'_>) -> bool {
     match command {
         Command::FlushAll | Command::FlushDb | Command::Hello | Command::Auth | Command::ClientReply => false,
         Command::MSetNx => args.len() == 3,
+        // A wrong number of keys is reported by EXEC.
+        _ if row.route == Route::SeveralKeys => {
+            row.keys_in(args).ok().is_none_or(|keys| several_keys::are_same(args, &keys))
+        }
         _ if row.group == Group::Pubsub && row.route == Route::Messages => !row.has(flag::NOSCRIPT),
         _ => !row.has(flag::NO_MULTI) && !row.name.starts_with("dyn."),
     }

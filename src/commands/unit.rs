@@ -22,7 +22,14 @@ use crate::limits;
 
 pub(super) static ROWS: &[Row] = rows! { Transactions:
     "exec-on-key" -3 (1 1 1) [WRITE] "1.2.0" => data(run, Access::Exact, "", "", "").nests(Command::Exec, access);
+    "read-stored" 1 () [READONLY] "1.2.0" => data(read_stored, Access::Read, "", "", "");
+    "attach" -1 () [READONLY] "1.2.0" => data(attach, Access::Read, "", "", "");
 };
+
+/// A command of units only: replies with the key's stored value.
+pub(crate) const READ_STORED: &[u8] = b"read-stored";
+/// A command of units only: its arguments are the attached values of the next command.
+pub(crate) const ATTACH: &[u8] = b"attach";
 
 /// The argument `watch` is empty, or `TELL` to return the key's version, or `EXPECT` followed by the required version.
 const TELL: u8 = b'?';
@@ -88,6 +95,15 @@ pub enum Ran<'a> {
 }
 
 impl<'a> Ran<'a> {
+    /// The reply of the unit's last command, or the error for all; empty if the key had changed.
+    pub(crate) fn last_reply(self) -> &'a [u8] {
+        match self {
+            Self::Done { replies, .. } => replies[replies.len() - 1],
+            Self::Failed(error) => error,
+            Self::Changed => b"",
+        }
+    }
+
     /// Parses a unit's reply.
     pub fn of(reply: &'a [u8]) -> Self {
         match reply.first() {
@@ -104,7 +120,22 @@ impl<'a> Ran<'a> {
 }
 
 fn row_of(args: Args<'_>) -> &'static Row {
-    table::resolve(args[0], args.get(1).copied()).expect("a unit has checked commands")
+    let internal = || ROWS.iter().find(|row| row.name.as_bytes() == args[0]);
+    table::resolve(args[0], args.get(1).copied()).ok().or_else(internal).expect("a unit has checked commands")
+}
+
+fn read_stored(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.reply.bulk_or_null(call.key.stored()?)
+}
+
+fn attach(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.reply.ok()
+}
+
+/// Whether a command, or one in a unit, works on the elements of a collection.
+pub(crate) fn is_on_collection(row: &Row, args: Args<'_>) -> bool {
+    row.is_on_collection()
+        || row.command() == Some(Command::Exec) && commands(args).any(|(row, _)| row.is_on_collection())
 }
 
 /// The commands of a unit, each with its arguments.
@@ -132,11 +163,13 @@ pub fn tells_version(args: Args<'_>) -> bool {
 /// The access class of a unit. One that only reads, or begins by replacing the value, is as available as GET, SET and
 /// DEL are.
 fn access(args: Args<'_>) -> Access {
-    let mut classes = commands(args).map(|(row, args)| row.access_class(args).expect("a unit has data commands"));
-    match classes.next() {
+    let classes = || commands(args).map(|(row, args)| row.access_class(args).expect("a unit has data commands"));
+    match classes().next() {
         _ if watches(args) => Access::Exact,
         Some(first @ (Access::Overwrite | Access::Delete)) => first,
-        None | Some(Access::Read) if classes.all(|class| class == Access::Read) => Access::Read,
+        _ if classes().all(|class| class == Access::Read) => Access::Read,
+        _ if classes().any(|class| matches!(class, Access::Exact | Access::Overwrite)) => Access::Exact,
+        _ if classes().any(|class| class == Access::Merge) => Access::Merge,
         _ => Access::Exact,
     }
 }
@@ -152,6 +185,7 @@ fn run(call: &mut Call<'_>) -> Result<(), Stop> {
     for (row, args) in commands(args) {
         let start = call.reply.out.len();
         call.run_nested(row, args)?;
+        call.scope.attached = if args[0] == ATTACH { &args[1..] } else { &[] };
         // As a string, so that routing need not parse a reply to find its end.
         let reply = call.reply.out.split_off(start);
         call.reply.bulk(&reply)?;

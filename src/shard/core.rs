@@ -10,7 +10,7 @@ use annulus_net::ring::ConnectionId;
 use annulus_object::keyspace::{Keyspace, Keyspaces, Policy};
 
 use crate::commands::Args;
-use crate::commands::call::Scope;
+use crate::commands::call::{CollectionState, Scope, split_mix};
 use crate::commands::consistency::Consistency;
 use crate::commands::scripts::Scripts;
 use crate::commands::slowlog::SlowLog;
@@ -197,6 +197,7 @@ pub struct Core {
     pub(crate) keyspace_usage: Vec<KeyspaceUsage>,
     /// The requests whose replies became ready in this iteration.
     pub(crate) completed: Completed,
+    pub(crate) collections: CollectionState,
     stopwatch: SteadyClock,
     /// When the current command began.
     command_started_ns: u64,
@@ -223,7 +224,8 @@ fn family_of(row: &Row, command: Command) -> Family {
         (Group::Pubsub, _) => Family::Message,
         (_, Command::Exec) => Family::Write,
         _ if row.writes() => Family::Write,
-        (Group::String | Group::Bitmap, _) => Family::Read,
+        (Group::String | Group::Bitmap | Group::Hyperloglog, _) => Family::Read,
+        (Group::List | Group::Set | Group::Hash | Group::SortedSet, _) => Family::Read,
         _ => Family::Key,
     }
 }
@@ -254,8 +256,9 @@ impl Core {
     #[inline]
     pub(crate) fn scope<'a>(&'a mut self, key_name: Option<&'a [u8]>) -> Scope<'a> {
         let (now_ms, value_bytes_max) = (self.now.unix_ms, self.value_bytes_max());
-        let Self { hits, misses, scripts, .. } = self;
-        Scope { key_name, now_ms, default_expiry_ms: 0, value_bytes_max, hits, misses, scripts: Some(scripts) }
+        let Self { hits, misses, scripts, collections, .. } = self;
+        let (scripts, attached) = (Some(scripts), &[][..]);
+        Scope { key_name, now_ms, default_expiry_ms: 0, value_bytes_max, hits, misses, scripts, collections, attached }
     }
 
     /// Creates the state of one of a node's cores.
@@ -289,6 +292,7 @@ impl Core {
             hot_keys: HotKeys::default(),
             keyspace_usage: Vec::new(),
             completed: Completed::default(),
+            collections: CollectionState::default(),
             stopwatch,
             command_started_ns: stopwatch(),
             random: u64::from(number) + 1,
@@ -387,10 +391,7 @@ impl Core {
     pub fn next_random(&mut self) -> u64 {
         // SplitMix64: RANDOMKEY needs spread, not secrecy.
         self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.random ^ self.now.steady_ns;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
+        split_mix(self.random ^ self.now.steady_ns)
     }
 
     /// Restarts the stopwatch, so that earlier time is not charged to the next command.

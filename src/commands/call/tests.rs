@@ -72,6 +72,8 @@ impl Client {
         let Self { engine, now_ms, protocol, hits, misses } = self;
         let (now_ms, mut stored) = (*now_ms, EngineKey::new(engine, &key, *now_ms));
         let scope = Scope {
+            collections: &mut Default::default(),
+            attached: &[],
             key_name: Some(key.bytes),
             now_ms,
             default_expiry_ms: 0,

@@ -11,7 +11,7 @@ const UNIT: i128 = 10_i128.pow(PLACES);
 
 /// A fixed-point number, with a floating-point fallback.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Decimal {
+pub(crate) enum Decimal {
     /// In units of the last place.
     Exact(i128),
     /// Too large, or with more places.
@@ -19,10 +19,10 @@ pub(super) enum Decimal {
 }
 
 impl Decimal {
-    pub(super) const ZERO: Self = Self::Exact(0);
+    pub(crate) const ZERO: Self = Self::Exact(0);
 
     /// Parses forms such as `3`, `-0.5`, `.5` and `5.0e3`.
-    pub(super) fn parse(text: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(text).ok()?;
         // Rust also parses names such as `inf` and `NaN`, which cannot be added.
         let is_number = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E'));
@@ -31,7 +31,7 @@ impl Decimal {
     }
 
     /// The sum; `None` where it is no finite number.
-    pub(super) fn plus(self, other: Self) -> Option<Self> {
+    pub(crate) fn plus(self, other: Self) -> Option<Self> {
         if let (Self::Exact(one), Self::Exact(other)) = (self, other)
             && let Some(sum) = one.checked_add(other)
         {

@@ -7,6 +7,7 @@ use super::refusals::Refusal;
 use super::{Command, Group, Keys, Promise, Route, Row, Service, category};
 use crate::commands::Args;
 use crate::commands::call::Handler;
+use crate::commands::several_keys::{KeyLayout, KeyUsage, SeveralKeys};
 
 /// An array of rows of one group. An empty `()` means no keys at fixed positions.
 macro_rules! rows {
@@ -115,7 +116,7 @@ impl Row {
         summary: &'static str,
     ) -> Self {
         let command = Command::of_data_row(self.name);
-        self.data = Some(DataCommand { handler, access, options: &[], classify: None });
+        self.data = Some(DataCommand { handler, access, options: &[], classify: None, several: None });
         self.served(command, Route::OneKey, syntax, complexity, summary).promise(access.promise())
     }
 
@@ -136,6 +137,12 @@ impl Row {
     pub(in crate::commands) const fn route(mut self, route: Route) -> Self {
         self.route = route;
         self
+    }
+
+    /// A data command that may name several keys.
+    pub(in crate::commands) const fn several(mut self, usage: KeyUsage, layout: KeyLayout) -> Self {
+        self.data.as_mut().expect("a data command").several = Some(SeveralKeys { usage, layout });
+        self.route(Route::SeveralKeys)
     }
 
     /// The HELP of a container.

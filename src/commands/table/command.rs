@@ -49,6 +49,7 @@ commands! {
     PubSub PubSubChannels PubSubNumPat PubSubNumSub PubSubShardChannels PubSubShardNumSub
     Multi Exec Discard Watch Unwatch MSetNx
     Eval EvalRo EvalSha EvalShaRo Script ScriptExists ScriptFlush ScriptKill ScriptLoad
+    Object ObjectEncoding
     Help Data
 }
 

@@ -5,6 +5,7 @@
 use super::{Promise, Row};
 use crate::commands::Args;
 use crate::commands::call::Handler;
+use crate::commands::several_keys::SeveralKeys;
 
 /// How a data command uses its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub(crate) enum Access {
     Delete,
     /// Sets or keeps an expiry. It runs as `Delete` does, because session stores need it while nodes are down.
     Expiry,
+    /// Adds or removes elements of a hash or a set. It runs as `Exact` does, unless its keyspace has `conflicts merge`.
+    Merge,
     /// Writes depending on what it reads: a CASPaxos round, refused without a majority.
     Exact,
 }
@@ -28,6 +31,7 @@ impl Access {
             Self::Overwrite => Promise::Overwrite,
             Self::Delete => Promise::Delete,
             Self::Expiry => Promise::Expiry,
+            Self::Merge => Promise::Merge,
             Self::Exact => Promise::Exact,
         }
     }
@@ -46,6 +50,8 @@ pub(crate) struct DataCommand {
     pub(super) options: &'static [OptionAccess],
     /// Computes the access class instead, for a command that contains other commands.
     pub(super) classify: Option<fn(Args<'_>) -> Access>,
+    /// For the route [`super::Route::SeveralKeys`].
+    pub(crate) several: Option<SeveralKeys>,
 }
 
 impl Row {

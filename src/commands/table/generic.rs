@@ -1,9 +1,11 @@
 //! Redis' generic commands, apart from the data commands in `keys` and `expiry`.
 
+use super::access::RO;
 use super::build::rows;
-use super::category::{CONNECTION, DANGEROUS, KEYSPACE, LIST, SET, SORTEDSET};
-use super::refusals::{MOVES, OWN_FORMAT, SORTING, STATISTICS_OF_KEYS, TWO_KEYS};
-use super::{Command::*, Gather::*, Promise, Route::*, Row};
+use super::category::{CONNECTION, DANGEROUS, KEYSPACE};
+use super::refusals::{MOVES, OWN_FORMAT, STATISTICS_OF_KEYS, TWO_KEYS};
+use super::{Access, Command::*, Gather::*, Promise, Route::*, Row};
+use crate::commands::keys::object_encoding;
 
 pub(super) static ROWS: &[Row] = rows! { Generic:
     "keys" 2 () [READONLY] "1.0.0"
@@ -31,10 +33,9 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
         => served(WaitAof, Session, "numlocal numreplicas timeout", "O(1)",
             "Returns whether one replica has that on stable storage, and how many others have. It never waits.")
         .categories_instead(CONNECTION).tips(&["request_policy:all_shards", "response_policy:agg_min"]);
-    "object" -2 () [] "2.2.3" => refused(STATISTICS_OF_KEYS).container(OBJECT);
+    "object" -2 () [] "2.2.3"
+        => served(Object, Session, "", "Depends on the subcommand.", "Describes a value.").container(OBJECT);
 
-    "rename" 3 (1 2 1) [WRITE] "1.0.0" => refused(TWO_KEYS);
-    "renamenx" 3 (1 2 1) [WRITE FAST] "1.0.0" => refused(TWO_KEYS);
     "copy" -3 (1 2 1) [WRITE DENYOOM] "6.2.0" => refused(TWO_KEYS);
     "move" 3 (1 1 1) [WRITE FAST] "1.0.0" => refused(MOVES);
     "dump" 2 (1 1 1) [READONLY] "2.6.0" => refused(OWN_FORMAT);
@@ -42,16 +43,14 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
         => refused(OWN_FORMAT).categories_instead(KEYSPACE | DANGEROUS);
     "migrate" -6 (3 3 1) [WRITE MOVABLEKEYS] "2.6.0"
         => refused(OWN_FORMAT).categories_instead(KEYSPACE | DANGEROUS);
-    "sort" -2 (1 1 1) [WRITE DENYOOM MOVABLEKEYS] "1.0.0"
-        => refused(SORTING).categories_instead(SET | SORTEDSET | LIST | DANGEROUS);
-    "sort_ro" -2 (1 1 1) [READONLY MOVABLEKEYS] "7.0.0"
-        => refused(SORTING).categories_instead(SET | SORTEDSET | LIST | DANGEROUS);
 };
 
 static OBJECT: &[Row] = rows! { Generic:
-    "object|encoding" 3 (2 2 1) [READONLY] "2.2.3" => refused(STATISTICS_OF_KEYS);
+    "object|encoding" 3 (2 2 1) [READONLY] "2.2.3"
+        => data(object_encoding, Access::Read, "key", "O(1)", "Returns the encoding of a value: listpack for every collection.")
+        .access(RO);
     "object|freq" 3 (2 2 1) [READONLY] "4.0.0" => refused(STATISTICS_OF_KEYS);
-    "object|help" 2 () [LOADING STALE] "6.2.0" => refused(STATISTICS_OF_KEYS);
+    "object|help" 2 () [LOADING STALE] "6.2.0" => help();
     "object|idletime" 3 (2 2 1) [READONLY] "2.2.3" => refused(STATISTICS_OF_KEYS);
     "object|refcount" 3 (2 2 1) [READONLY] "2.2.3" => refused(STATISTICS_OF_KEYS);
 };

@@ -25,6 +25,8 @@ pub enum Promise {
     Flush,
     /// Publishes.
     Message,
+    /// Runs in a CASPaxos round, or is deferred and merged later.
+    Merge,
 }
 
 /// A guarantee as the manual words it.
@@ -70,6 +72,12 @@ impl Promise {
                     SET does not wait for them",
                 split: "Served only where a majority of the key's replicas answers, else NOQUORUM",
                 retry: "Not safe: INCR can count twice, SET NX can find its own lock. Read first",
+            },
+            Self::Merge => Terms {
+                name: "merge",
+                concurrent: "As exact while a majority of replicas answers",
+                split: "NOQUORUM without a majority, but served in a keyspace with `conflicts merge`: both sides' changes stay",
+                retry: "HINCRBY can count twice; the others can undo what another client wrote in between",
             },
             Self::Expiry => Terms {
                 name: "expiry",

@@ -26,7 +26,7 @@ refusals! {
     COMPARISON: "values are not compared in the store"; "GET both values and compare them in the client";
     /// Commands that change two keys as one.
     TWO_KEYS: "two keys live on different cores and replicas and do not change together";
-        "GET the old key, SET the new one, then DEL the old";
+        "read the old key, write the new one, then remove the old";
     /// MOVE.
     MOVES: "a key of another database is another key, and two keys do not change together";
         "GET the key, SET it in the other database, then DEL it here";
@@ -34,15 +34,15 @@ refusals! {
     SWAPPED_DATABASES: "the database is a part of each key's name"; "let the clients SELECT the other one";
     /// Redis' serialised values.
     OWN_FORMAT: "Redis' serialised values are neither written nor read"; "copy keys with SCAN, GET, PTTL and SET";
-    /// SORT.
+    #[doc(hidden)]
     SORTING: "only strings are stored, and there is no list or set to sort"; "sort in the client";
     /// OBJECT.
-    STATISTICS_OF_KEYS: "values have one encoding and no record of their use"; "use TYPE, STRLEN or MEMORY USAGE";
+    STATISTICS_OF_KEYS: "values have no record of their use"; "use OBJECT ENCODING, MEMORY USAGE or DYN.ADMIN HOTKEYS";
     /// Tracking for caches in clients.
     CLIENT_CACHES: "the keys that clients cache are not tracked"; "let cached values expire in the client";
     /// CLIENT PAUSE.
     NO_FAILOVER: "no failover has to wait for clients to pause"; "stop the traffic at the clients";
-    /// CLIENT UNBLOCK.
+    #[doc(hidden)]
     NOTHING_BLOCKS: "no command blocks"; "close a connection with CLIENT KILL";
     /// Users and their rights.
     ACCOUNTS: "every client has the same rights"; "set requirepass and use AUTH";
@@ -70,22 +70,26 @@ refusals! {
     NODE_FIGURES: "Redis' cluster bus and replica sets do not exist here"; "use CLUSTER SHARDS or CLUSTER NODES";
     /// CLUSTER's changes of placement.
     OWN_PLACEMENT: "the nodes place slots themselves"; "see CLUSTER SHARDS for where they are";
-    /// Lists.
+    #[doc(hidden)]
     LISTS: "only strings are stored"; "keep the list in one encoded value, or one key per element";
-    /// Hashes.
+    #[doc(hidden)]
     HASHES: "only strings are stored"; "keep one key per field, or all fields in one encoded value";
-    /// Sets.
+    #[doc(hidden)]
     SETS: "only strings are stored"; "keep one key per member, or the set in one encoded value";
-    /// Sorted sets.
+    #[doc(hidden)]
     SORTED_SETS: "only strings are stored, and keys have no order"; "keep the ranking in one encoded value";
     /// Streams.
-    STREAMS: "only strings are stored, and keys have no order"; "use a message log beside the store";
-    /// Bitmaps and bit fields.
+    STREAMS: "streams are not stored"; "use a list or a sorted set, or a message log beside the store";
+    #[doc(hidden)]
     BITMAPS: "values are read and written as a whole"; "GET the value, use its bits in the client and SET it";
-    /// HyperLogLog.
+    #[doc(hidden)]
     SKETCHES: "only plain strings are stored"; "keep the sketch of a library in the client as a value";
     /// Geographic indexes.
-    PLACES: "only strings are stored, and keys have no order"; "put a geohash prefix into the key";
+    PLACES: "distances are not computed in the store"; "keep geohashes as the scores of a sorted set";
+    /// SORT with a pattern after BY or GET.
+    SORT_PATTERNS: "a pattern names keys on other cores and nodes"; "read those keys with MGET, and sort in the client";
+    /// PFDEBUG and PFSELFTEST.
+    HYPERLOGLOG_TESTS: "clients cannot reach into the server"; "GET the value, which has Redis' encoding";
     /// FUNCTION and FCALL.
     FUNCTIONS: "no code is stored in the cluster"; "send the code as a script, with EVAL or SCRIPT LOAD";
     /// SCRIPT DEBUG.

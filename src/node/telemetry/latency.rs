@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Commands that can be counted.
-pub const COMMANDS_MAX: usize = 256;
+pub const COMMANDS_MAX: usize = 320;
 /// The first bucket ends at 256 ns.
 const FIRST_OCTAVE: u32 = 8;
 /// The last bucket also holds everything from 64 s on.

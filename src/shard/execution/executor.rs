@@ -143,7 +143,7 @@ impl<D: Disk> Execution<D> {
         let access = request.row.access_class(request.args);
         let wanted = match access {
             Some(Access::Read) if !request.carries_context() => Mode::Read,
-            Some(Access::Delete | Access::Expiry | Access::Exact) => Mode::Round,
+            Some(Access::Delete | Access::Expiry | Access::Merge | Access::Exact) => Mode::Round,
             // A reply with a context needs a request of its own.
             Some(Access::Read | Access::Overwrite) | None => Mode::Write,
         };
@@ -172,7 +172,11 @@ impl<D: Disk> Execution<D> {
         out: &mut Vec<u8>,
     ) -> Reply {
         let reply_start = out.len();
-        let Ok(change) = run_handler(core, request, &mut Unloaded, out) else {
+        // Only a Paxos round writes a collection (rule G1).
+        let is_blind =
+            |change: &Change| *change == Change::None || access == Access::Overwrite && change.collection().is_none();
+        let Some(change) = run_handler(core, request, &mut Unloaded, out).ok().filter(is_blind) else {
+            out.truncate(reply_start);
             core.start_timing();
             return match access {
                 Access::Read if mode != Mode::Round => self.read(core, request, to),
@@ -185,7 +189,6 @@ impl<D: Disk> Execution<D> {
         if change == Change::None {
             return Reply::Ready;
         }
-        assert_eq!(access, Access::Overwrite, "{} reads its key before it writes", request.row.name);
         self.write_blind(core, request, &change, &out[reply_start..], to);
         Reply::Later
     }

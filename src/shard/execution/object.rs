@@ -93,6 +93,7 @@ impl<'a> ReadObject<'a> {
         match change {
             Change::None => None,
             Change::Expiry(expires_at_ms) => Some(Write { expires_at_ms: *expires_at_ms, ..self.rewrite() }),
+            Change::Set { .. } if change.collection().is_some_and(|it| it.is_empty()) => Some(Write::DELETE),
             Change::Set { .. } => Some(Write { value_dot, ..blind_write(change, &[]) }),
             // A value that has expired by this node's clock may be alive by another's.
             Change::Delete => self.siblings().any(|sibling| sibling.value.is_some()).then_some(Write::DELETE),

@@ -100,7 +100,7 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Reply {
-        let needs_majority = access == Access::Exact && !may_relax(core, request);
+        let needs_majority = matches!(access, Access::Exact | Access::Merge) && !may_relax(core, request);
         if needs_majority && !core.cluster.view.routes.knows_claims() {
             let reply_start = out.len();
             refuse_beside_old_member(request, out);

@@ -9,6 +9,8 @@
 use annulus_engine::record::{Kind, RecordRef};
 use annulus_engine::{Commit, Disk, Durability, Engine, Found, Key, ReadPlan, Refusal};
 
+use annulus_object::value;
+
 use super::executor::{Blocked, run_handler};
 use super::key_queue::{Mode, Position, Waiting};
 use super::request::{Parked, Reply, ReplyTo, Request};
@@ -83,6 +85,10 @@ impl<'a, D: Disk> EngineKey<'a, D> {
     pub(crate) fn write(&mut self, change: &Change, args: Args<'_>) -> Result<(), Unwritten> {
         match change {
             Change::None => Ok(()),
+            Change::Set { value: NewValue::Collection(packed), .. } if value::is_hidden(packed) => {
+                self.write(&Change::Delete, args)
+            }
+            Change::Set { value: NewValue::Collection(packed), expires_at_ms } => self.put(packed, *expires_at_ms),
             Change::Set { value, expires_at_ms } => {
                 if let NewValue::Copied(bytes) | NewValue::Derived(bytes) = value
                     && bytes.spilled()

@@ -173,6 +173,7 @@ impl<D: Disk> Dispatch<'_, D> {
             Route::Cursor => self.route_cursor(row, args),
             Route::Messages => self.route_message(row, args),
             Route::Rounds => self.route_rounds(row, args),
+            Route::SeveralKeys => self.route_several_keys(row, args, known.raw),
             Route::Script | Route::Scripts => self.route_script(row, args, known.raw),
         }
     }
@@ -210,7 +211,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// One key: run here, or where the key's partition is.
-    fn route_key(&mut self, row: &'static Row, args: Args<'_>, raw: Option<&[u8]>) {
+    pub(super) fn route_key(&mut self, row: &'static Row, args: Args<'_>, raw: Option<&[u8]>) {
         let at = row.key_argument().expect("a row on one key says where the key is");
         let (key, database) = (args[at], self.requester.client.database);
         let is_plain = database.stores_plainly(key);
@@ -533,7 +534,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// Like `refuse`, with a closure that writes the error.
-    fn refuse_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(super) fn refuse_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.core.counts.add(Metric::CommandErrors, 1);
         transactions::on_refused(&mut self.requester.client);
         let mut error = Vec::new();
@@ -564,7 +565,7 @@ pub(super) fn check_keys(database: Database, row: &Row, args: Args<'_>) -> Resul
     if row.keys.is_some_and(|keys| !(args.len() - usize::from(keys.first)).is_multiple_of(keys.step.into())) {
         return Err(format!("ERR wrong number of arguments for '{}' command", row.name));
     }
-    let positions = row.key_positions(args.len());
+    let positions = row.keys_in(args)?;
     if positions.len() > limits::GATHER_PARTS_MAX {
         return Err(format!(
             "ERR {} keys in one command; at most {} are taken",
@@ -574,7 +575,7 @@ pub(super) fn check_keys(database: Database, row: &Row, args: Args<'_>) -> Resul
     }
     let most = |key: &[u8]| key_bytes_max(database.stores_plainly(key));
     let is_long = |key: &&[u8]| key.len() > key_bytes_max(false) && key.len() > most(key);
-    match positions.chain(row.key_argument()).map(|at| args[at]).find(is_long) {
+    match positions.into_iter().chain(row.key_argument()).map(|at| args[at]).find(is_long) {
         Some(key) => Err(format!("ERR a key has {} bytes; a key has at most {}", key.len(), most(key))),
         None => Ok(()),
     }

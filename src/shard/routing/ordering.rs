@@ -126,7 +126,8 @@ impl<D: Disk> Dispatch<'_, D> {
         };
         self.run(args, known);
         if self.requester.replies.outstanding() > before.outstanding && !self.has_run_at_once(row, before) {
-            let is_exact = is_writing_exec || matches!(row.access_class(args), Some(Access::Exact | Access::Delete));
+            let is_exact = is_writing_exec
+                || matches!(row.access_class(args), Some(Access::Exact | Access::Merge | Access::Delete));
             self.raise_barriers(row, before);
             if is_exact {
                 self.raise_exact_barrier(only_key(row, args));

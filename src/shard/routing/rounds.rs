@@ -7,10 +7,13 @@
 //!
 //! * `transaction`: the rounds of EXEC and WATCH.
 //! * `new_keys`: the rounds of MSETNX.
+//! * `combine`: commands that read several keys, such as SINTER.
+//! * `pop`: pops from the first of several keys, and blocking pops.
 //!
 //! Invariant: a command that has begun completes all its rounds, even if its client disconnects. The client's next
 //! command waits for that, unless the command has only one round.
 
+mod combine;
 mod new_keys;
 mod transaction;
 
@@ -20,18 +23,21 @@ use annulus_object::Database;
 use annulus_object::keyspace::Policy;
 
 use super::Routing;
-use super::dispatch::{Dispatch, Known};
+use super::dispatch::{Dispatch, Known, check_keys};
 use super::gather::Gather;
 use crate::commands::Args;
 use crate::commands::client_state::ReplyMode;
 use crate::commands::consistency::Asker;
 use crate::commands::packed::Packed;
+use crate::commands::several_keys::{self, KeyUsage};
+use crate::commands::table::refusals::TWO_KEYS;
 use crate::commands::table::{self, Command, Gather as GatherKind, Row};
 use crate::commands::unit::Unit;
 use crate::node::slot;
 use crate::shard::clients::replies::Says;
 use crate::shard::clients::session::Alone;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
+use combine::Combine;
 use new_keys::NewKeys;
 use transaction::Plan;
 
@@ -48,6 +54,7 @@ pub struct Rounds {
 enum Job {
     Transaction(Plan),
     NewKeys(NewKeys),
+    Combine(Combine),
 }
 
 /// The step after a round.
@@ -102,6 +109,20 @@ impl<D: Disk> Dispatch<'_, D> {
         }
     }
 
+    /// A data command that may name several keys.
+    pub(super) fn route_several_keys(&mut self, row: &'static Row, args: Args<'_>, raw: Option<&[u8]>) {
+        let positions = match check_keys(self.requester.client.database, row, args).and_then(|()| row.keys_in(args)) {
+            Ok(positions) => positions,
+            Err(text) => return self.refuse(&text),
+        };
+        let are_same = several_keys::are_same(args, &positions);
+        match row.several_keys().expect("its route says so").usage {
+            KeyUsage::SameOnly if !are_same => self.refuse_with(|out| table::refuse(out, &row.title(), &TWO_KEYS)),
+            _ if are_same => self.route_key(row, args, raw),
+            _ => self.begin_combine(row, args, positions),
+        }
+    }
+
     /// Begins a command. With `holds_client` the client's next command waits for its end.
     fn begin_rounds(&mut self, job: Job, first: &[Unit], holds_client: bool) {
         let requester = &mut *self.requester;
@@ -146,6 +167,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let next = match &mut self.routing.rounds.get_mut(number).job {
             Job::Transaction(plan) => plan.next(replies, &mut self.requester.client),
             Job::NewKeys(keys) => keys.next(&replies),
+            Job::Combine(combine) => combine.next(self.core, &replies),
         };
         let ending = match next {
             Next::End(ending) => ending,

@@ -53,15 +53,6 @@ fn unit(command: &[u8], name: &[u8], rest: Args<'_>) -> Unit {
     unit
 }
 
-/// The reply to the only command of a unit; none if the key had changed.
-fn only(reply: &[u8]) -> &[u8] {
-    match Ran::of(reply) {
-        Ran::Done { replies, .. } => replies[0],
-        Ran::Failed(error) => error,
-        Ran::Changed => b"",
-    }
-}
-
 impl<D: Disk> Dispatch<'_, D> {
     /// MSETNX.
     pub(super) fn set_new_keys(&mut self, row: &'static Row, args: Args<'_>) {
@@ -88,7 +79,7 @@ impl<D: Disk> Dispatch<'_, D> {
 impl NewKeys {
     /// Decides the next step from the replies of the current round.
     pub(super) fn next(&mut self, replies: &[ReplyBytes]) -> Next {
-        let mut said = replies.iter().map(|reply| only(reply));
+        let mut said = replies.iter().map(|reply| Ran::of(reply).last_reply());
         match &self.step {
             NewKeysStep::Looks => match said.find(|reply| *reply != NO) {
                 None => self.set(0),

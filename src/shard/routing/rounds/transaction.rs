@@ -235,7 +235,8 @@ impl<D: Disk> Dispatch<'_, D> {
         let (command, args) = (row.command().expect("refused rows are not queued"), &packed.arguments()[..]);
         let mut reply = Vec::new();
         match row.route {
-            Route::OneKey | Route::Gather(_) | Route::Rounds => {
+            Route::SeveralKeys if let Err(text) = row.keys_in(args) => writer::error(&mut reply, &text),
+            Route::OneKey | Route::Gather(_) | Route::Rounds | Route::SeveralKeys => {
                 check_keys(*database, row, args)?;
                 return Ok(units.add(*database, row, args));
             }

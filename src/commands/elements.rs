@@ -1,0 +1,238 @@
+//! Arguments and replies that the commands of several collection types share.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use annulus_net::resp::Protocol;
+use annulus_object::value::{Collection, CollectionType, Element};
+use siphasher::sip::SipHasher13;
+
+use super::call::{Call, ReplyWriter, SYNTAX_ERROR, Scope, Stop};
+use super::data::parse_integer;
+use super::{Args, blocking, glob};
+use crate::limits;
+
+/// Redis' error for a number whose negation would overflow.
+const NOT_NEGATABLE: &str =
+    "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
+/// A scan returns a collection of this many elements in one reply, as Redis does.
+const SCANNED_AT_ONCE: usize = 512;
+/// A scan of a larger one takes at most this many steps, because each visits every element.
+const SCAN_STEPS_MAX: usize = 16;
+
+/// Writes the value of a hash's field, or the score of a sorted set's member.
+pub(super) type WriteValue = fn(&mut ReplyWriter<'_>, Element<'_>) -> Result<(), Stop>;
+
+/// Whether an argument is this option.
+pub(super) fn is(argument: &[u8], option: &str) -> bool {
+    argument.eq_ignore_ascii_case(option.as_bytes())
+}
+
+/// Parses a number that is at least `least`.
+pub(super) fn at_least(least: usize, text: &[u8], error: &'static str) -> Result<usize, Stop> {
+    let number = parse_integer(text).and_then(|number| usize::try_from(number).ok());
+    Ok(number.filter(|number| *number >= least).ok_or(error)?)
+}
+
+/// The optional count of a pop.
+pub(super) fn pop_count(call: &Call<'_>) -> Result<Option<usize>, Stop> {
+    call.args.get(2).map(|count| at_least(0, count, "ERR value is out of range, must be positive")).transpose()
+}
+
+/// The argument at an index, as an integer whose negation is one too.
+pub(super) fn negatable(call: &Call<'_>, index: usize) -> Result<i64, Stop> {
+    Ok(Some(call.integer(index)?).filter(|number| *number != i64::MIN).ok_or(NOT_NEGATABLE)?)
+}
+
+/// Parses a floating-point number, which may be infinite by name but not by overflow.
+pub(super) fn parse_float(text: &[u8]) -> Option<f64> {
+    let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+    (number.is_finite() || number.is_infinite() && !text.iter().any(u8::is_ascii_digit)).then_some(number)
+}
+
+/// The positions from `start` to `stop`, both included. Negative ones count from the end.
+pub(super) fn positions(start: i64, stop: i64, length: usize) -> Range<usize> {
+    let length = length as i64;
+    let from_front = |index: i64| if index < 0 { index + length } else { index };
+    let (start, stop) = (from_front(start).max(0), from_front(stop).min(length - 1));
+    if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
+}
+
+/// The end of a list or a sorted set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    Front,
+    Back,
+}
+
+impl End {
+    /// Parses an argument, given the names of the front and the back.
+    pub(super) fn parse(argument: &[u8], [front, back]: [&str; 2]) -> Result<Self, Stop> {
+        let ends = [(front, Self::Front), (back, Self::Back)];
+        Ok(ends.into_iter().find(|(name, _)| is(argument, name)).ok_or(SYNTAX_ERROR)?.1)
+    }
+
+    /// The positions of up to `count` elements at this end.
+    pub(super) fn positions(self, count: usize, length: usize) -> Range<usize> {
+        if self == Self::Front { 0..count.min(length) } else { length.saturating_sub(count)..length }
+    }
+}
+
+/// The end and the count of LMPOP, ZMPOP and their blocking forms.
+pub(super) fn multi_pop_options(call: &Call<'_>, ends: [&str; 2]) -> Result<(End, usize), Stop> {
+    let last_key = *call.key_positions()?.last().expect("there is a key");
+    let [end, options @ ..] = &call.args[last_key + 1..] else { return Err(SYNTAX_ERROR.into()) };
+    let end = End::parse(end, ends)?;
+    let count = match options {
+        [] => 1,
+        [option, count, rest @ ..] if is(option, "COUNT") => {
+            let count = at_least(1, count, "ERR count should be greater than 0")?;
+            rest.is_empty().then_some(count).ok_or(SYNTAX_ERROR)?
+        }
+        _ => return Err(SYNTAX_ERROR.into()),
+    };
+    blocking::timeout_ms(call.row, call.args)?;
+    Ok((end, count))
+}
+
+/// The options of SINTERCARD and ZINTERCARD: the count at which to stop.
+pub(super) fn cardinality_limit(options: Args<'_>) -> Result<usize, Stop> {
+    let limit = options.chunks(2).try_fold(0, |_, option| match option {
+        [name, limit] if is(name, "LIMIT") => at_least(0, limit, "ERR LIMIT can't be negative"),
+        _ => Err(SYNTAX_ERROR.into()),
+    })?;
+    Ok(if limit == 0 { usize::MAX } else { limit })
+}
+
+/// Removes the labels that follow the key, and replies with their number: HDEL, SREM and ZREM.
+pub(super) fn remove(call: &mut Call<'_>, of_type: CollectionType) -> Result<(), Stop> {
+    let (labels, mut removed) = (&call.args[2..], 0);
+    let lookup = call.key.collection(of_type)?.lookup(labels.len());
+    if labels.iter().any(|label| lookup.get(label).is_some()) {
+        let mut map = call.edit(of_type, &[])?.by_label(labels.len());
+        removed = labels.iter().filter(|label| map.remove(label)).count();
+    }
+    call.reply.integer(removed)
+}
+
+/// Up to `count` distinct random positions, ascending (Floyd's algorithm).
+pub(super) fn sample(scope: &mut Scope<'_>, count: usize, length: usize) -> Vec<usize> {
+    let mut chosen = BTreeSet::new();
+    for bound in length.saturating_sub(count)..length {
+        if !chosen.insert(scope.random_below(bound + 1)) {
+            chosen.insert(bound);
+        }
+    }
+    chosen.into_iter().collect()
+}
+
+/// HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. `values` names the option that adds a value to each label.
+pub(super) fn random(
+    call: &mut Call<'_>,
+    of_type: CollectionType,
+    values: Option<(&str, WriteValue)>,
+) -> Result<(), Stop> {
+    if call.args.len() == 2 {
+        let collection = call.key.collection(of_type)?;
+        let position = (!collection.is_empty()).then(|| call.scope.random_below(collection.len()));
+        return call.reply.bulk_or_null(position.map(|position| collection.at(position).label));
+    }
+    if values.is_none() && call.args.len() > 3 {
+        return Err(SYNTAX_ERROR.into());
+    }
+    let count = negatable(call, 2)?;
+    let write_value = match (&call.args[3..], values) {
+        ([], _) => None,
+        ([option], Some((name, write))) if is(option, name) => Some(write),
+        _ => return Err(SYNTAX_ERROR.into()),
+    };
+    if write_value.is_some() && count.abs() > i64::MAX / 2 {
+        return Err("ERR value is out of range".into());
+    }
+    let collection = call.key.collection(of_type)?;
+    let chosen = match usize::try_from(count) {
+        Ok(count) => sample(&mut call.scope, count, collection.len()),
+        Err(_) if collection.is_empty() => Vec::new(),
+        Err(_) => repeated_sample(&mut call.scope, count.unsigned_abs() as usize, collection)?,
+    };
+    let elements = chosen.iter().map(|position| collection.at(*position));
+    match write_value {
+        Some(write_value) => write_pairs(&mut call.reply, elements, write_value),
+        None => call.reply.labels(elements),
+    }
+}
+
+/// Random positions that may repeat.
+fn repeated_sample(scope: &mut Scope<'_>, count: usize, collection: Collection<'_>) -> Result<Vec<usize>, Stop> {
+    let too_long =
+        || format!("ERR the reply would exceed {} MiB: ask for fewer elements", limits::SAMPLE_BYTES_MAX >> 20);
+    let mut left = limits::SAMPLE_BYTES_MAX.checked_sub(count.saturating_mul(16)).ok_or_else(too_long)?;
+    let draw = |_| {
+        let position = scope.random_below(collection.len());
+        let Element { label, value } = collection.at(position);
+        left = left.checked_sub(label.len() + value.len()).ok_or_else(too_long)?;
+        Ok(position)
+    };
+    (0..count).map(draw).collect()
+}
+
+/// An array of labels with their values: flat in RESP2, and of pairs in RESP3.
+pub(super) fn write_pairs<'e>(
+    reply: &mut ReplyWriter<'_>,
+    mut elements: impl ExactSizeIterator<Item = Element<'e>>,
+    write_value: WriteValue,
+) -> Result<(), Stop> {
+    let is_nested = reply.protocol == Protocol::Resp3;
+    reply.array(elements.len() * if is_nested { 1 } else { 2 })?;
+    elements.try_for_each(|element| {
+        if is_nested {
+            reply.array(2)?;
+        }
+        reply.bulk(element.label)?;
+        write_value(reply, element)
+    })
+}
+
+/// HSCAN, SSCAN and ZSCAN. A cursor is a 52-bit hash of a label, so it stays valid across writes and on every node.
+pub(super) fn scan(call: &mut Call<'_>, of_type: CollectionType, write_value: Option<WriteValue>) -> Result<(), Stop> {
+    let cursor: u64 =
+        std::str::from_utf8(call.args[2]).ok().and_then(|text| text.parse().ok()).ok_or("ERR invalid cursor")?;
+    let collection = call.key.collection(of_type)?;
+    let (mut pattern, mut count) = (None, 10);
+    // As in Redis, the options of a missing key are not checked.
+    for option in call.args[3..].chunks(2).filter(|_| !collection.is_empty()) {
+        match option {
+            [name, text] if is(name, "MATCH") => pattern = Some(*text),
+            [name, text] if is(name, "COUNT") => {
+                parse_integer(text).ok_or(super::call::NOT_AN_INTEGER)?;
+                count = at_least(1, text, SYNTAX_ERROR)?;
+            }
+            _ => return Err(SYNTAX_ERROR.into()),
+        }
+    }
+    let (mut found, next) = scan_step(collection, cursor, count);
+    found.retain(|element| pattern.is_none_or(|pattern| glob::matches(pattern, element.label)));
+    call.reply.array(2)?;
+    call.reply.bulk(next.to_string().as_bytes())?;
+    // These replies have flat strings in RESP3 too.
+    let reply = &mut ReplyWriter { out: call.reply.out, protocol: Protocol::Resp2 };
+    match write_value {
+        Some(write_value) => write_pairs(reply, found.into_iter(), write_value),
+        None => reply.labels(found.into_iter()),
+    }
+}
+
+/// At least `count` elements from a cursor on, and the next cursor.
+fn scan_step(collection: Collection<'_>, cursor: u64, count: usize) -> (Vec<Element<'_>>, u64) {
+    if collection.len() <= SCANNED_AT_ONCE {
+        return (collection.iter().collect(), 0);
+    }
+    let hashed = collection.iter().map(|element| (SipHasher13::new().hash(element.label) >> 12, element));
+    let mut left: Vec<_> = hashed.filter(|(hash, _)| *hash >= cursor).collect();
+    let (count, mut next) = (count.max(collection.len().div_ceil(SCAN_STEPS_MAX)), 0);
+    if count < left.len() {
+        next = left.select_nth_unstable_by_key(count - 1, |(hash, _)| *hash).1.0 + 1;
+        left.retain(|(hash, _)| *hash < next);
+    }
+    (left.into_iter().map(|(_, element)| element).collect(), next)
+}

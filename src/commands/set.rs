@@ -1,0 +1,3 @@
+//! To come.
+use super::table::Row;
+pub(super) static ROWS: &[Row] = &[];

@@ -1,0 +1,187 @@
+//! Typed values. A string is stored as it is, and any other value begins with a marker. So replication, hints and
+//! snapshots carry collections like strings.
+//!
+//! ```text
+//! typed value   marker 8 │ type u8 │ flags u8 │ body
+//! type 0        the bytes of a string that begins with the marker itself
+//! types 1 to 4  a list, set, hash or sorted set: see `collection`; then sections
+//! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes
+//! flags         1 the write only removed elements; 2 a deferred write; others are reserved for paged collections
+//! ```
+//!
+//! Numbers are little endian. A store that predates collections could hold a string with the marker. That case is
+//! ignored, as in [`crate::Database`]: the marker has 63 random bits, and begins with a byte that is invalid in UTF-8.
+//!
+//! Invariant: no client's string is ever read as a collection.
+
+mod collection;
+mod edit;
+pub mod or_map;
+mod receipts;
+#[cfg(test)]
+mod tests;
+
+pub use collection::{Collection, Element, Lookup};
+pub use edit::{CollectionMut, MapEditor, pack};
+pub use receipts::{Outcome, Receipt, Receipts};
+
+/// It must never change: data is stored under it.
+const MARKER: [u8; 8] = [0xFE, 0x61, 0xD3, 0x9A, 0x07, 0xC4, 0x5E, 0xB2];
+const TYPE_AT: usize = MARKER.len();
+const FLAGS_AT: usize = TYPE_AT + 1;
+const BODY_AT: usize = FLAGS_AT + 1;
+const ONLY_REMOVED: u8 = 1;
+const DEFERRED: u8 = 2;
+
+/// The type of a collection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CollectionType {
+    /// Elements by position.
+    List = 1,
+    /// Distinct labels.
+    Set = 2,
+    /// Distinct labels, each with a value.
+    Hash = 3,
+    /// Distinct labels in the order of their scores.
+    SortedSet = 4,
+}
+
+impl CollectionType {
+    /// All types.
+    pub const ALL: [Self; 4] = [Self::List, Self::Set, Self::Hash, Self::SortedSet];
+
+    /// The name that TYPE replies with.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::List => "list",
+            Self::Set => "set",
+            Self::Hash => "hash",
+            Self::SortedSet => "zset",
+        }
+    }
+
+    /// Whether concurrent writes can be merged: see [`or_map`].
+    #[must_use]
+    pub fn is_mergeable(self) -> bool {
+        matches!(self, Self::Set | Self::Hash)
+    }
+}
+
+/// A parsed value.
+#[derive(Debug, Clone, Copy)]
+pub enum TypedValue<'a> {
+    /// A string.
+    String(&'a [u8]),
+    /// A collection. In a cluster it may be empty, and its key then counts as absent.
+    Collection(Collection<'a>),
+    /// A newer version has written it.
+    Unknown,
+}
+
+impl<'a> TypedValue<'a> {
+    /// Parses a stored value.
+    #[inline]
+    #[must_use]
+    pub fn of(stored: &'a [u8]) -> Self {
+        if is_typed(stored) { Self::of_typed(stored) } else { Self::String(stored) }
+    }
+
+    fn of_typed(stored: &'a [u8]) -> Self {
+        match stored[TYPE_AT..] {
+            [0, 0, ..] => Self::String(&stored[BODY_AT..]),
+            _ => Collection::parse(stored).map_or(Self::Unknown, Self::Collection),
+        }
+    }
+
+    /// The name that TYPE replies with.
+    #[must_use]
+    pub fn type_name(self) -> &'static str {
+        match self {
+            Self::String(_) => "string",
+            Self::Collection(collection) => collection.of_type().name(),
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// Whether a stored value begins with the marker. A release without collections must refuse it.
+#[inline]
+#[must_use]
+pub fn is_typed(stored: &[u8]) -> bool {
+    stored.starts_with(&MARKER)
+}
+
+/// The stored form of a string, if that is not the string itself.
+#[inline]
+#[must_use]
+pub fn escaped(string: &[u8]) -> Option<Vec<u8>> {
+    is_typed(string).then(|| [&MARKER[..], &[0, 0], string].concat())
+}
+
+/// The collection in a stored value, if it is one.
+#[inline]
+#[must_use]
+pub fn collection_of(stored: &[u8]) -> Option<Collection<'_>> {
+    is_typed(stored).then(|| Collection::parse(stored)).flatten()
+}
+
+/// Whether a stored value is a collection without elements, whose key counts as absent.
+#[inline]
+#[must_use]
+pub fn is_hidden(stored: &[u8]) -> bool {
+    collection_of(stored).is_some_and(|collection| collection.is_empty() && !is_deferred(stored))
+}
+
+/// Whether a stored value holds changes that are yet to be folded into its key's collection: see [`or_map`].
+#[inline]
+#[must_use]
+pub fn is_deferred(stored: &[u8]) -> bool {
+    has_flag(stored, DEFERRED)
+}
+
+/// Whether the write of a stored value has only removed elements, so that a full node takes it like a delete.
+#[inline]
+#[must_use]
+pub fn only_removes(stored: &[u8]) -> bool {
+    has_flag(stored, ONLY_REMOVED)
+}
+
+/// Records whether the write of a collection only removes elements.
+pub fn set_only_removes(collection: &mut [u8], only_removes: bool) {
+    collection[FLAGS_AT] = collection[FLAGS_AT] & !ONLY_REMOVED | if only_removes { ONLY_REMOVED } else { 0 };
+}
+
+#[inline]
+fn has_flag(stored: &[u8], flag: u8) -> bool {
+    is_typed(stored) && stored.get(FLAGS_AT).is_some_and(|flags| flags & flag != 0)
+}
+
+/// The tag of a section.
+#[derive(Debug, Clone, Copy)]
+enum Section {
+    Receipts = 1,
+    Versions = 2,
+    Changes = 3,
+}
+
+impl Section {
+    fn append(self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+        out.extend_from_slice(&[self as u8, 0, 0, 0, 0]);
+        let start = out.len();
+        write(out);
+        let bytes = u32::try_from(out.len() - start).expect("a value is below 4 GiB");
+        out[start - 4..start].copy_from_slice(&bytes.to_le_bytes());
+    }
+
+    fn find<'a>(self, collection: &Collection<'a>) -> Option<crate::Reader<'a>> {
+        let mut sections = crate::Reader { rest: collection.sections };
+        loop {
+            let (tag, bytes) = (sections.u8().ok()?, sections.u32().ok()?);
+            let rest = sections.take(bytes as usize).ok()?;
+            if tag == self as u8 {
+                return Some(crate::Reader { rest });
+            }
+        }
+    }
+}
