@@ -16,6 +16,7 @@
 //! key, commands run in the order in which they reached the key's core.
 
 mod answers;
+mod blocking;
 mod client_input;
 pub mod clients;
 pub mod core;
@@ -28,6 +29,7 @@ mod keyspaces;
 pub mod links;
 pub mod listeners;
 mod overload;
+mod peer_input;
 mod prefetch;
 pub mod routing;
 pub mod slab;
@@ -40,18 +42,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::control_message::referral;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::data_plane::event::Event;
 use annulus_engine::{Completion, Disk, Engine, Work, WorkDone};
 use annulus_net::resp::{Parser, writer};
 use annulus_net::ring::ConnectionId;
 use annulus_object::Actor;
-use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
 use crate::commands::admin::{write_configured, write_plan};
-use crate::commands::consistency::{Asker, Consistency};
 use crate::commands::table::Route;
 use crate::config::QuorumConfig;
 use crate::limits;
@@ -416,6 +415,7 @@ impl<D: Disk> Shard<D> {
         if self.links.peers.owns(connection) {
             return self.links.peers.on_ended(connection);
         }
+        self.unblock_session(self.clients.of(connection));
         self.clients.end_input(&mut self.core, self.clients.of(connection), orderly);
     }
 
@@ -424,6 +424,7 @@ impl<D: Disk> Shard<D> {
         if self.links.peers.owns(connection) {
             return self.links.peers.on_closed(connection);
         }
+        self.unblock_session(self.clients.of(connection));
         self.clients.on_closed(&mut self.core, connection);
     }
 
@@ -505,70 +506,6 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    fn on_peer_bytes(&mut self, connection: ConnectionId, bytes: &[u8]) {
-        // Commands and replies send frames themselves, so they are deferred until all frames in `bytes` are parsed.
-        let mut later: Vec<(PeerCore, Channel, Vec<u8>)> = Vec::new();
-        let Self { core, execution, links, gathered, .. } = self;
-        links.peers.on_received(connection, bytes, core.now_us(), &mut |peer, channel, bytes| match channel {
-            Channel::Data => gathered.push(core, execution, peer.node, bytes),
-            Channel::Control => match referral(bytes) {
-                Some(host) => core.node.health.note_sentinel_client(host),
-                None => core.tell_control(ToControl::Message { from: peer.node, bytes: bytes.to_vec() }),
-            },
-            Channel::Command | Channel::Reply => later.push((peer, channel, bytes.to_vec())),
-        });
-        gathered.tell(core, execution);
-        for (peer, channel, bytes) in later {
-            match channel {
-                Channel::Command => self.on_peer_command(peer, &bytes),
-                _ => self.on_peer_reply(peer, &bytes),
-            }
-        }
-    }
-
-    /// Runs a part of a command for a core of another node.
-    fn on_peer_command(&mut self, peer: PeerCore, message: &[u8]) {
-        let Self { core, routing, links, .. } = self;
-        let Some((flags, part, to)) = routing.parts.begin(core, links, (peer, message)) else { return };
-        core.start_timing();
-        let asker = Asker { client: 0, consistency: Consistency::default() };
-        let (protocol, partition) = (flags.protocol(), flags.partition());
-        let (row, args, database) = (part.row, &part.args, flags.database());
-        let request = Request { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args };
-        match part.row.route {
-            Route::Messages => self.deliver_from_peer(&request),
-            _ if flow_control::is_probe(row) => self.routing.probe_subscribers(&mut self.core, to),
-            _ => self.run_request(&request, to),
-        }
-    }
-
-    /// Handles another node's reply to a part of a command.
-    fn on_peer_reply(&mut self, peer: PeerCore, message: &[u8]) {
-        let Some((to, reply)) = self.routing.parts.end(peer, message) else { return };
-        let (core, _, mut way) = self.layers();
-        match reply {
-            Ok(reply) => way.reply(core, to, reply),
-            Err(text) => way.fail(core, to, &text),
-        }
-    }
-
-    /// Fails the command parts in flight to a node, because messages to it may have been lost.
-    fn lose_asked(&mut self, node: NodeId) {
-        self.routing.parts.windows.on_lost(node);
-        while let Some((to, text)) = self.routing.parts.next_lost(node) {
-            let (core, _, mut way) = self.layers();
-            way.fail(core, to, &text);
-        }
-    }
-
-    /// Fails the command parts that have timed out on other nodes.
-    fn expire_asked(&mut self) {
-        while let Some((to, text)) = self.routing.parts.next_late(self.core.now_us()) {
-            let (core, _, mut way) = self.layers();
-            way.fail(core, to, &text);
-        }
-    }
-
     /// Sends the protocol's pending messages and replies, and reports unreachable nodes to it.
     fn settle_protocol(&mut self) {
         for _ in 0..LOST_ROUNDS_MAX {
@@ -581,6 +518,11 @@ impl<D: Disk> Shard<D> {
         }
         let (core, execution, mut way) = self.layers();
         execution.carry_out(core, &mut way);
+    }
+
+    fn write_open_keys(&mut self) {
+        let (core, execution, mut way) = self.layers();
+        execution.write_open_keys(core, &mut way);
     }
 
     /// Handles the store's completed operations.
@@ -600,6 +542,9 @@ impl<D: Disk> Shard<D> {
             self.expire_asked();
         }
         self.begin_flushdbs();
+        self.routing.expire_pops(self.core.now_us());
+        self.write_open_keys();
+        self.wake_waiters();
         self.run_due();
         self.execution.adjust_window(&self.core);
         self.retry_stalled();
@@ -609,6 +554,7 @@ impl<D: Disk> Shard<D> {
         self.pace_publishers();
         self.resume_sessions();
         self.settle_protocol();
+        self.write_open_keys();
         match more_comes || self.execution.gathers_repairs(&self.core) {
             true => self.execution.engine_mut().go_on_expiring(),
             false => self.execution.write_log(&self.core),
@@ -628,9 +574,15 @@ impl<D: Disk> Shard<D> {
 
     /// How long the core may sleep when nothing happens: until its next housekeeping.
     pub fn sleep_at_most(&self) -> Duration {
+        let until = |deadline_us: u64| Duration::from_micros(deadline_us.saturating_sub(self.core.now_us()));
+        self.sleep_until_housekeeping().min(self.routing.blocked.next_deadline_us().map_or(Duration::MAX, until))
+    }
+
+    fn sleep_until_housekeeping(&self) -> Duration {
         let is_flushed = !self.awaits_more && self.routing.mesh.is_flushed() && !self.links.has_more();
         let is_flushed = is_flushed && !self.clients.awaits_sends() && !self.routing.parts.windows.needs_work();
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
+        let is_due = is_due || self.execution.waiters.has_due();
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;
         }

@@ -221,7 +221,11 @@ impl<D: Disk> Engine<D> {
 
     /// Number of keys, including writes that are not yet durable.
     pub fn keys(&self) -> u64 {
-        let visible = if self.flush_all.pending.is_some() { 0 } else { self.keydir.index.live() };
+        let visible = if self.flush_all.pending.is_some() {
+            0
+        } else {
+            self.keydir.index.live() - self.hidden_keys().keys as usize
+        };
         let keys = i64::try_from(visible).expect("keys are counted in i64") + self.pending.added_keys;
         u64::try_from(keys).unwrap_or(0)
     }
@@ -238,7 +242,12 @@ impl<D: Disk> Engine<D> {
 
     /// Number of keys of a partition, including writes that are not yet durable.
     pub fn keys_in(&self, partition: u16) -> u64 {
-        let durable = if self.flush_all.pending.is_some() { 0 } else { self.keydir.index.live_in(partition) };
+        let durable = if self.flush_all.pending.is_some() {
+            0
+        } else {
+            self.keydir.index.live_in(partition)
+                - self.keydir.durable_keys_of(partition, annulus_object::Database::HIDDEN)
+        };
         self.with_pending(durable, |write| write.partition == partition)
     }
 

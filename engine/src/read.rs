@@ -257,12 +257,12 @@ impl<D: Disk> Engine<D> {
                 clock: record.dot().clock,
                 expires_at_ms: shown.expires_at_ms,
                 record_bytes: record.total_bytes(),
-                needs_record: false,
+                needs_record: record.is_hidden(),
                 after: self.wait_for(pending.commit),
             });
         }
         let entry = self.visible(key.partition, IndexHash::of(key.hash), now_ms)?;
-        let needs_record = entry.has_siblings();
+        let needs_record = entry.has_siblings() || self.keydir.is_hidden(key.partition, entry.hash);
         let expires_at_ms = self.keydir.expires_at(key.partition, &entry).filter(|_| !needs_record).unwrap_or(0);
         let record_bytes = class_bytes(entry.size_class);
         Some(Description { clock: entry.clock, expires_at_ms, record_bytes, needs_record, after: None })

@@ -62,6 +62,10 @@ impl<D: Disk> Engine<D> {
             Destination::Memory => {
                 // The entry of a rewrite in a cache needs a flag.
                 let old = presence.entry.filter(|_| fields.value_dot.is_none() || !self.evicts());
+                // So does an empty collection, before and after.
+                let old = old.filter(|old| {
+                    !annulus_object::value::is_hidden(fields.value) && !self.keydir.is_hidden(key.partition, old.hash)
+                });
                 if !old.is_some_and(|old| self.memory_store.write_in_place(&mut self.keydir, key, fields, bytes, &old))
                 {
                     self.enter_in_memory(key.partition, record::in_memory(fields));

@@ -146,7 +146,8 @@ impl<D: Disk> Engine<D> {
         self.make_room_for_value(key, value)?;
         let before = self.before(key, now_ms);
         self.check_may_assign_dot()?;
-        self.check_may_write(!before.counted.known, false)?;
+        let frees = annulus_object::value::only_removes(value);
+        self.check_may_write(!before.counted.known || self.grows_collection(value), frees)?;
         self.write(key, Kind::Value, value, expires_at_ms, &before, now_ms)
     }
 
@@ -236,6 +237,12 @@ impl<D: Disk> Engine<D> {
             return Err(Refusal::OutOfMemory);
         }
         Ok(())
+    }
+
+    /// Whether a value may add elements to a collection in memory. The memory limit applies to it as to a new key.
+    #[inline]
+    pub(crate) fn grows_collection(&self, value: &[u8]) -> bool {
+        annulus_object::value::is_typed(value) && self.is_memory() && !annulus_object::value::only_removes(value)
     }
 
     /// Admission control for a record. `is_new`: the store does not have the key. `frees`: the record may free space.
@@ -342,7 +349,8 @@ impl<D: Disk> Engine<D> {
         }
         self.pending.writes_databases |= Database::split(key.bytes).0 != Database::ZERO;
         let record: Rc<[u8]> = Rc::from(&*place);
-        let deletes = RecordRef::checked_before(&record).deletes();
+        let view = RecordRef::checked_before(&record);
+        let counts = !view.deletes() && !view.is_hidden();
         let write = PendingWrite { commit, partition: key.partition, record, earlier: None };
         if let Some(old) = self.pending.table.insert(key.hash, write, bytes) {
             assert!(old.commit.instance != commit.instance || old.commit <= commit, "a later write has a later commit");
@@ -355,7 +363,7 @@ impl<D: Disk> Engine<D> {
                 self.hints.note_added(key.partition, true);
             }
         } else {
-            self.pending.added_keys += i64::from(!deletes) - i64::from(counted.counts);
+            self.pending.added_keys += i64::from(counts) - i64::from(counted.counts);
         }
         commit
     }
@@ -522,7 +530,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn counted(&mut self, key: &Key<'_>, now_ms: u64) -> KeyPresence {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
-            let counts = !record.deletes() && !self.flush_all.hides(record.dot().clock);
+            let counts = !record.deletes() && !record.is_hidden() && !self.flush_all.hides(record.dot().clock);
             let existed = record.is_shown(now_ms) && !self.flush_all.hides(record.dot().clock);
             return KeyPresence { existed, known: true, counts, entry: None };
         }
@@ -542,6 +550,7 @@ impl<D: Disk> Engine<D> {
         }
         // With several siblings, the index cannot show that all of their values have expired.
         let existed = counts || entry.is_some_and(|entry| self.keydir.has_sibling_with_value(key.partition, &entry));
+        let counts = counts && !self.keydir.is_hidden(key.partition, hash);
         KeyPresence { existed, known: entry.is_some(), counts, entry }
     }
 }

@@ -267,6 +267,7 @@ fn describe(client: &ClientState, buffers: &Buffers, now_ms: u64, text: &mut Str
     let multi_bytes = client.transaction.as_ref().map_or(0, |transaction| transaction.share.bytes());
     let marks = [
         (queued.is_some(), 'x'),
+        (client.is_blocked, 'b'),
         (is_subscriber, 'P'),
         (client.no_evict, 'e'),
         (client.no_touch, 'T'),

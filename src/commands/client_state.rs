@@ -59,6 +59,8 @@ pub struct ClientState {
     pub(crate) order: Option<CommandOrder>,
     /// Whether it has sent a command that may write.
     pub has_written: bool,
+    /// It waits in a blocking pop.
+    pub(crate) is_blocked: bool,
     /// The weakest guarantee of its earlier writes, if below the current quorums.
     pub promised: Promised,
     /// `AUTH` was given or is not needed.
@@ -115,6 +117,7 @@ impl ClientState {
             consistency: Consistency::default(),
             order: None,
             has_written: false,
+            is_blocked: false,
             promised: Promised::default(),
             authenticated,
             astray: Astray::default(),

@@ -13,6 +13,7 @@ use annulus_net::resp::Protocol;
 use annulus_net::resp::writer as write;
 
 use super::Args;
+use super::several_keys::KeyLayout;
 use super::table::{self, Command, Row, access, category, flag};
 use crate::commands::glob;
 
@@ -84,28 +85,31 @@ fn entry(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
 }
 
 fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
-    if row.keys.is_none() && row.route != table::Route::Script {
-        return write::set_header(out, protocol, 0);
-    }
-    write::set_header(out, protocol, 1);
-    write::map_header(out, protocol, 3);
-    bulk(out, "flags");
-    statuses(out, protocol, table::names(row.access, access::NAMES));
-    bulk(out, "begin_search");
-    let Some(keys) = row.keys else {
-        // A script's second argument counts the keys behind it.
-        specification(out, protocol, "index", &[("index", 2)]);
-        bulk(out, "find_keys");
-        return specification(out, protocol, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+    // The argument that counts the keys behind it.
+    let counted = match row.several_keys().map(|several| several.layout) {
+        Some(KeyLayout::Counted(at)) => Some(i64::from(at)),
+        _ => (row.route == table::Route::Script).then_some(2),
     };
-    let first = i64::from(keys.first);
-    specification(out, protocol, "index", &[("index", first)]);
-    bulk(out, "find_keys");
-    // Redis counts the last key from the first, but from the end when negative.
-    let last = i64::from(keys.last);
-    let last = if last < 0 { last } else { last - first };
-    let range = [("lastkey", last), ("keystep", i64::from(keys.step)), ("limit", 0)];
-    specification(out, protocol, "range", &range);
+    write::set_header(out, protocol, usize::from(row.keys.is_some()) + usize::from(counted.is_some()));
+    let mut write_one = |access: u32, index: i64, kind: &str, fields: &[(&str, i64)]| {
+        write::map_header(out, protocol, 3);
+        bulk(out, "flags");
+        statuses(out, protocol, table::names(access, access::NAMES));
+        bulk(out, "begin_search");
+        specification(out, protocol, "index", &[("index", index)]);
+        bulk(out, "find_keys");
+        specification(out, protocol, kind, fields);
+    };
+    if let Some(keys) = row.keys {
+        // Redis counts the last key from the first, but from the end when negative.
+        let (first, last) = (i64::from(keys.first), i64::from(keys.last));
+        let last = if last < 0 { last } else { last - first };
+        write_one(row.access, first, "range", &[("lastkey", last), ("keystep", i64::from(keys.step)), ("limit", 0)]);
+    }
+    if let Some(index) = counted {
+        let access = if row.keys.is_some() { access::RO | access::ACCESS } else { row.access };
+        write_one(access, index, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+    }
 }
 
 fn specification(out: &mut Vec<u8>, protocol: Protocol, kind: &str, fields: &[(&str, i64)]) {

@@ -101,7 +101,8 @@ pub fn parse<'v>(command: Command, args: Args<'v>, circumstances: Circumstances)
 /// Writes DYN.GET's reply: the context, and the values of all live siblings, newest first. `object` is already
 /// validated, and is empty if no replica has the key.
 pub fn write_found(out: &mut Vec<u8>, object: &[u8], hash: u128, now_ms: u64) {
-    let values: SmallVec<[&[u8]; 4]> = live_siblings(object, now_ms).filter_map(|sibling| sibling.value).collect();
+    let strings = live_siblings(object, now_ms).filter_map(|sibling| super::draft::string_of(sibling.value?).ok());
+    let values: SmallVec<[&[u8]; 4]> = strings.collect();
     writer::array_header(out, 1 + values.len());
     write_token(out, &seen_with(object), hash);
     values.iter().for_each(|value| writer::bulk(out, value));

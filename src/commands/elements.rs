@@ -162,16 +162,25 @@ pub(super) fn random(
     }
 }
 
+/// Limits a reply that repeats elements.
+pub(super) fn check_reply_bytes(bytes: usize) -> Result<(), Stop> {
+    let most = limits::REPEATING_REPLY_BYTES_MAX;
+    if bytes <= most {
+        Ok(())
+    } else {
+        Err(format!("ERR the reply would exceed {} MiB: ask for fewer elements", most >> 20).into())
+    }
+}
+
 /// Random positions that may repeat.
 fn repeated_sample(scope: &mut Scope<'_>, count: usize, collection: Collection<'_>) -> Result<Vec<usize>, Stop> {
-    let too_long =
-        || format!("ERR the reply would exceed {} MiB: ask for fewer elements", limits::SAMPLE_BYTES_MAX >> 20);
-    let mut left = limits::SAMPLE_BYTES_MAX.checked_sub(count.saturating_mul(16)).ok_or_else(too_long)?;
+    let mut bytes = count.saturating_mul(16);
+    check_reply_bytes(bytes)?;
     let draw = |_| {
         let position = scope.random_below(collection.len());
         let Element { label, value } = collection.at(position);
-        left = left.checked_sub(label.len() + value.len()).ok_or_else(too_long)?;
-        Ok(position)
+        bytes += label.len() + value.len();
+        check_reply_bytes(bytes).map(|()| position)
     };
     (0..count).map(draw).collect()
 }

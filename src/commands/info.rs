@@ -125,7 +125,7 @@ fn clients(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("connected_clients", context.node.clients());
     lines.add("cluster_connections", 0);
     lines.add("maxclients", context.runtime.maxclients);
-    lines.add("blocked_clients", 0);
+    lines.add("blocked_clients", context.node.metrics.sum(Metric::ClientsBlocked));
     lines.add("tracking_clients", 0);
     lines.add("pubsub_clients", context.node.audience.clients());
 }

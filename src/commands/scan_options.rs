@@ -1,5 +1,7 @@
 //! Parsing of SCAN's arguments.
 
+use annulus_object::value::CollectionType;
+
 use super::Args;
 
 /// SCAN's cursor and options.
@@ -29,12 +31,23 @@ pub fn parse<'a>(args: Args<'a>) -> Result<ScanOptions<'a>, &'static str> {
             let count = number(value).ok_or("ERR value is not an integer or out of range")?;
             options.count = usize::try_from(count).ok().filter(|count| *count > 0).ok_or("ERR syntax error")?;
         } else if name.eq_ignore_ascii_case(b"type") {
-            options.any_type = value.eq_ignore_ascii_case(b"string");
+            options.any_type = type_name(value).is_some();
         } else {
             return Err("ERR syntax error");
         }
     }
     if rest.is_empty() { Ok(options) } else { Err("ERR syntax error") }
+}
+
+fn type_name(argument: &[u8]) -> Option<&'static str> {
+    let mut names = CollectionType::ALL.map(CollectionType::name).into_iter().chain(["string"]);
+    names.find(|name| argument.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+/// The type that valid arguments ask for: the name of a stored one, or `none`.
+pub(crate) fn wanted_type(args: Args<'_>) -> Option<&'static str> {
+    let option = args[2..].chunks(2).rfind(|option| option[0].eq_ignore_ascii_case(b"type"))?;
+    Some(type_name(option[1]).unwrap_or("none"))
 }
 
 #[cfg(test)]
@@ -49,7 +62,7 @@ mod tests {
     #[test]
     fn options_in_any_order_and_what_is_none() {
         let all = ScanOptions { cursor: 7, pattern: Some(b"a*"), count: 3, any_type: false };
-        assert_eq!(parsed("SCAN 7 count 3 MATCH a* type list"), Ok(all));
+        assert_eq!(parsed("SCAN 7 count 3 MATCH a* type stream"), Ok(all));
         let none = ScanOptions { cursor: 0, pattern: None, count: 10, any_type: true };
         assert_eq!(parsed("SCAN 0 MATCH * TYPE STRING"), Ok(none));
         for (text, error) in [

@@ -132,6 +132,12 @@ fn attach(call: &mut Call<'_>) -> Result<(), Stop> {
     call.reply.ok()
 }
 
+/// Whether a command on a collection, or each one in a unit, adds nothing.
+pub(crate) fn only_removes_elements(row: &Row, args: Args<'_>) -> bool {
+    let adds_nothing = |row: &Row| row.is_on_collection() && !row.has(table::flag::DENYOOM);
+    adds_nothing(row) || row.command() == Some(Command::Exec) && commands(args).all(|(row, _)| adds_nothing(row))
+}
+
 /// Whether a command, or one in a unit, works on the elements of a collection.
 pub(crate) fn is_on_collection(row: &Row, args: Args<'_>) -> bool {
     row.is_on_collection()

@@ -26,6 +26,8 @@ impl Database {
     pub const COUNT: usize = 16;
     /// The database of a new connection.
     pub const ZERO: Self = Self(0);
+    /// No database of clients. A store counts a key here while its collection is empty.
+    pub const HIDDEN: Self = Self(Self::COUNT as u8);
     /// The bytes that the prefix adds to a key.
     pub const NAME_BYTES: usize = MARK.len() + 1;
 
@@ -35,7 +37,7 @@ impl Database {
         if (number as usize) < Self::COUNT { Some(Self(number)) } else { None }
     }
 
-    /// Its number, below [`Database::COUNT`].
+    /// Its number, below [`Database::COUNT`] unless it is [`Database::HIDDEN`].
     #[must_use]
     pub const fn number(self) -> u8 {
         self.0

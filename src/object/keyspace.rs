@@ -91,6 +91,8 @@ pub enum Conflicts {
     Siblings,
     /// The last writer wins: see [`crate::lww`].
     Lww,
+    /// As `Siblings`, but hashes and sets are written without a majority too, and merge: see [`crate::value::or_map`].
+    Merge,
 }
 
 /// Whether a keyspace has an ordered index beside the hash index.

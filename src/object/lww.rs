@@ -61,7 +61,11 @@ pub fn wins_over(winner: &SiblingRef<'_>, loser: &SiblingRef<'_>) -> bool {
         _ => winner.newness() > loser.newness(),
     };
     let outlasts = winner.ends_at_ms == 0 || recorded.is_some() || (1..=winner.ends_at_ms).contains(&loser.ends_at_ms);
+    // A deferred write is a change of its siblings, not their rival.
+    let is_deferred = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(crate::value::is_deferred);
     is_newer
+        && !is_deferred(winner)
+        && !is_deferred(loser)
         && (winner.dot > loser.dot || mutated(Mutation::LowerDotWins))
         && (outlasts || mutated(Mutation::WinnerEndsEarlier))
 }

@@ -361,6 +361,24 @@ mutations! {
     BuildMissesWrite = "build-misses-write",
     /// Keys that arrive in a partition transfer do not enter the ordered index.
     BatchNotIndexed = "batch-not-indexed",
+    /// A write of a collection that ended in doubt is run again without a look at its receipt (G3).
+    RetryIgnoresReceipt = "retry-ignores-receipt",
+    /// A write of a collection that ended in doubt counts as applied (G3).
+    DoubtCountsAsApplied = "doubt-counts-as-applied",
+    /// A list is written without a majority (G1).
+    CollectionWithoutPaxos = "collection-without-paxos",
+    /// A deferred write replaces the versions that it has read (D1).
+    DeferredWriteReplaces = "deferred-write-replaces",
+    /// A removal drops versions of an element that its writer has not seen (D3).
+    RemovalDropsUnseen = "removal-drops-unseen",
+    /// An addition drops the concurrent versions of its element (D4).
+    NewestVersionOnly = "newest-version-only",
+    /// Without a majority, DEL of a mergeable collection writes a tombstone (D5).
+    DeferredDeleteIsTombstone = "deferred-delete-is-tombstone",
+    /// A replica's write wakes no blocked client, and nothing retries (B1).
+    WakeIsLost = "wake-is-lost",
+    /// A blocking pop times out while its attempt is in flight (B2).
+    TimeoutDuringPop = "timeout-during-pop",
 
     narrow:
     /// A node with a new disk learns its own role before any other member, and takes its empty replicas for complete.

@@ -42,6 +42,11 @@ impl<'a> Write<'a> {
         Self { value: Some(value), expires_at_ms, value_dot: None }
     }
 
+    /// Whether a full node takes it: it deletes the key, or only removes elements.
+    pub fn only_removes(&self) -> bool {
+        self.value.is_none_or(crate::value::only_removes)
+    }
+
     /// Bytes of the value.
     pub fn value_bytes(&self) -> usize {
         self.value.map_or(0, <[u8]>::len)

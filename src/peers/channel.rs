@@ -14,6 +14,8 @@ pub enum Channel {
     Command,
     /// The reply to a forwarded command.
     Reply,
+    /// A message about a key that blocked clients wait for.
+    Signal,
 }
 
 impl Channel {
@@ -24,6 +26,7 @@ impl Channel {
             Self::Control => 2,
             Self::Command => 3,
             Self::Reply => 4,
+            Self::Signal => 5,
         }
     }
 
@@ -34,6 +37,7 @@ impl Channel {
             2 => Some(Self::Control),
             3 => Some(Self::Command),
             4 => Some(Self::Reply),
+            5 => Some(Self::Signal),
             _ => None,
         }
     }

@@ -27,6 +27,9 @@ impl<D: Disk> Shard<D> {
     pub(super) fn run_core_part(&mut self, request: &Request<'_>, to: ReplyTo) {
         let command = request.command();
         panics::enter_command(request.row.name);
+        if command == Command::ClientUnblock {
+            return self.run_unblock(request, to);
+        }
         let Self { core, clients, execution, links, .. } = self;
         if command == Command::ConfigResetStat {
             figures::publish(core, execution, links);
@@ -71,6 +74,9 @@ impl<D: Disk> Shard<D> {
                 execution.begin_snapshot(core, directory, request.protocol, to);
             }
         }
-        kill.into_iter().for_each(|index| self.clients.close_after_replies(index));
+        for index in kill {
+            self.clients.close_after_replies(index);
+            self.unblock_session(index);
+        }
     }
 }

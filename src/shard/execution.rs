@@ -12,20 +12,24 @@
 
 mod admission;
 mod conflict;
+mod deferred;
 mod executor;
 mod key_queue;
 mod object;
+mod open_keys;
 pub mod own_writes;
 mod paxos;
 mod proposers;
 mod purge;
 mod quorum;
 mod range;
+mod receipts;
 pub mod replication;
 pub mod request;
 pub mod scan;
 mod snapshot;
 pub(crate) mod standalone;
+pub(in crate::shard) mod waiters;
 pub mod waiting;
 mod window;
 
@@ -47,7 +51,9 @@ use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use admission::Iterations;
+use deferred::Unfolded;
 use key_queue::KeyQueues;
+use open_keys::OpenKeys;
 use own_writes::OwnWrites;
 use proposers::Proposers;
 use purge::Purge;
@@ -55,6 +61,7 @@ use quorum::Operations;
 use replication::{Life, Replication};
 use request::{Parked, Reply, ReplyTo, Request};
 use scan::Scans;
+use waiters::Waiters;
 use waiting::CommitWaiters;
 
 /// The result of reading a command's record from disk.
@@ -114,6 +121,9 @@ pub struct Execution<D: Disk> {
     proposers: Proposers,
     own_writes: OwnWrites,
     purge: Purge,
+    unfolded: Unfolded,
+    pub(super) open: OpenKeys,
+    pub(super) waiters: Waiters,
     pub(super) commits: CommitWaiters,
     pub(super) readings: Slab<Reading>,
     pub(super) scans: Scans,
@@ -139,6 +149,9 @@ impl<D: Disk> Execution<D> {
             proposers: Proposers::default(),
             own_writes: OwnWrites::default(),
             purge: Purge::default(),
+            unfolded: Unfolded::default(),
+            open: OpenKeys::default(),
+            waiters: Waiters::default(),
             commits: CommitWaiters::default(),
             readings: Slab::default(),
             scans: Scans::default(),
@@ -161,7 +174,7 @@ impl<D: Disk> Execution<D> {
 
     /// Whether the protocol has nothing in flight, for clients or for other nodes.
     pub fn is_idle(&self) -> bool {
-        self.replication.is_idle() && self.queues.is_empty() && self.proposers.is_empty()
+        self.replication.is_idle() && self.queues.is_empty() && self.proposers.is_empty() && self.open.is_empty()
     }
 
     /// The current time: the wall clock, unless that is far from the time on which a majority of members agrees.
@@ -298,7 +311,7 @@ impl<D: Disk> Execution<D> {
     /// including those that wait for a record. In a cluster, where they may wait for another node, it sees the current
     /// state.
     pub fn must_wait_for_keys(&self, core: &Core) -> bool {
-        core.cluster.is_alone && !self.queues.is_empty()
+        core.cluster.is_alone && !(self.queues.is_empty() && self.open.is_empty())
     }
 
     /// Holds back a reply until the commit that it depends on is durable.
@@ -330,6 +343,7 @@ impl<D: Disk> Execution<D> {
         self.store.engine_mut().set_time(core.now_us());
         self.store.tick(core.store_now());
         self.follow_admission();
+        self.fold_deferred(core);
         self.take_ended(core, answers);
     }
 

@@ -73,6 +73,7 @@ impl<D: Disk> Shard<D> {
             if self.core.number == 0 {
                 self.core.node.metrics.look();
             }
+            self.tick_waiters();
             self.look_at_skews();
             self.publish_hot_keys();
         }
@@ -125,6 +126,7 @@ impl<D: Disk> Shard<D> {
         // The snapshot's client waits for it, and would delay the shutdown.
         self.execution.engine_mut().abandon_snapshot();
         self.clients.close_all_after_replies();
+        self.unblock_closed();
     }
 
     fn continue_drain(&mut self) {

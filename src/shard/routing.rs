@@ -29,6 +29,7 @@ mod referral;
 pub mod remote;
 pub mod rounds;
 mod shedding;
+pub(in crate::shard) mod signal;
 pub mod wide;
 
 #[doc(hidden)]
@@ -50,6 +51,7 @@ use gather::Gather;
 use mesh::{Mesh, RequestFlags};
 use peer_parts::PeerParts;
 use rounds::Rounds;
+use rounds::pop::BlockedClients;
 use wide::Walk;
 
 /// One core's routing state: its queues to other cores, and its multi-part commands in flight.
@@ -64,6 +66,7 @@ pub struct Routing {
     /// Multi-round commands, such as transactions. `ended_rounds` has their completed rounds, with the replies.
     rounds: Slab<Rounds>,
     ended_rounds: VecDeque<(u32, Vec<ReplyBytes>)>,
+    pub(super) blocked: BlockedClients,
     /// Command parts that other nodes run for this core, and that this core runs for them.
     pub parts: PeerParts,
     /// Admin requests that wait for the control plane.
@@ -86,6 +89,7 @@ impl Routing {
             flushdbs: Slab::default(),
             rounds: Slab::default(),
             ended_rounds: VecDeque::new(),
+            blocked: BlockedClients::default(),
             parts: PeerParts::default(),
             operations: Slab::default(),
             due: VecDeque::new(),

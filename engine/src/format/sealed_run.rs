@@ -11,7 +11,7 @@
 //!                  │ of siblings: count u32 │ zeros 4 │ (actor u64 │ clock 56, zeros 7, deletes 1) × count
 //!                  │ where has_actor has its second bit set: when the version ends u64, or each of the siblings; of a sibling
 //!                  that never ends its top bit is set, and the rest is when the value expires
-//!                  │ the second byte of has_actor is the key's database
+//!                  │ the second byte of has_actor is the key's database, or 16 for an empty collection
 //! ```
 //!
 //! An entry's place is an offset in the file (its file number is zero). Its actor slot indexes the footer's actors, or
@@ -19,8 +19,8 @@
 //! trailer ends the last block, so a reader finds the last run from the end of the file, and each run starts where the
 //! previous one ends.
 //!
-//! A run has format 2 if it has siblings, 3 with a value dot, 4 with a purge time, 5 with a key outside database 0, and
-//! otherwise 1. The footer does not show value dots: format 3 makes releases that cannot read such records reject the
+//! A run has format 2 if it has siblings, 3 with a value dot, 4 with a purge time, 5 with a key outside database 0, 6
+//! with a typed value, and otherwise 1. The footer does not show value dots: format 3 makes releases that cannot read such records reject the
 //! run explicitly. In a run of format 1, entries with siblings do not list them, so its records must be read.
 //!
 //! This module does no I/O, and does not know which runs are superseded.
@@ -48,8 +48,10 @@ pub const FORMAT_VALUE_DOTS: u32 = 3;
 pub const FORMAT_ENDS: u32 = 4;
 /// The format of a run with a key outside database 0.
 pub const FORMAT_DATABASES: u32 = 5;
+/// The format of a run with a typed value.
+pub const FORMAT_TYPED: u32 = 6;
 /// The newest format that is read.
-pub const FORMAT_NEWEST: u32 = FORMAT_DATABASES;
+pub const FORMAT_NEWEST: u32 = FORMAT_TYPED;
 /// Bytes of a partition file's header; runs begin and end at multiples of it.
 pub const RUN_BLOCK_BYTES: usize = crate::format::frame::BLOCK_BYTES;
 /// Bytes of an entry of the footer.

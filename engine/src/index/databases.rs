@@ -6,7 +6,8 @@
 use annulus_object::Database;
 
 use crate::disk::Disk;
-use crate::engine::Engine;
+use crate::engine::{Engine, Key};
+use crate::index::IndexHash;
 use crate::index::side_table::DatabaseKeys;
 use crate::{ReadPlan, ScanEntry};
 
@@ -27,10 +28,34 @@ impl<D: Disk> Engine<D> {
         self.with_pending(durable, |write| is_own(write.partition) && write.is_of(database))
     }
 
+    /// The durable keys whose collection is empty.
+    pub(crate) fn hidden_keys(&self) -> DatabaseKeys {
+        let mut sum = DatabaseKeys::default();
+        if self.keydir.side.has_hidden() {
+            let counts = self.partitions.owned().filter_map(|partition| self.keydir.side.databases_in(partition));
+            counts.for_each(|counts| sum += counts[usize::from(Database::HIDDEN.number())]);
+        }
+        sum
+    }
+
+    /// Whether a key may have a value other than an empty collection, judged without a disk read.
+    pub fn may_exist(&self, key: &Key<'_>, now_ms: u64) -> bool {
+        self.describe(key, now_ms).is_some() && !self.is_hidden(key)
+    }
+
+    /// Whether a key's only values are empty collections.
+    #[inline]
+    pub(crate) fn is_hidden(&self, key: &Key<'_>) -> bool {
+        match self.pending.get(key.hash) {
+            Some(pending) => pending.view().is_hidden(),
+            None => self.keydir.is_hidden(key.partition, IndexHash::of(key.hash)),
+        }
+    }
+
     /// Key counts by database number. For databases other than 0, only durable keys are counted.
     pub fn databases(&self) -> [DatabaseKeys; Database::COUNT] {
         let mut databases = [DatabaseKeys::default(); Database::COUNT];
-        let (mut keys, mut expiring) = (self.keys(), self.expiring_keys());
+        let (mut keys, mut expiring) = (self.keys(), self.expiring_keys().saturating_sub(self.hidden_keys().expiring));
         if self.keydir.side.has_databases() {
             for counts in self.partitions.owned().filter_map(|partition| self.keydir.side.databases_in(partition)) {
                 for (sum, count) in databases.iter_mut().zip(counts) {
@@ -50,7 +75,7 @@ impl<D: Disk> Engine<D> {
         match entry {
             ScanEntry::InMemory(record) => Database::split(record.key()).0 == database,
             ScanEntry::OnDisk(ReadPlan { partition, hash, .. }) => {
-                !self.keydir.side.has_databases()
+                !self.keydir.side.has_databases() && !self.keydir.side.has_hidden()
                     || self.keydir.side.get(*partition, *hash).unwrap_or_default().database == database
             }
         }

@@ -155,6 +155,12 @@ impl KeyDirectory {
         }
     }
 
+    /// Whether a key's only values are empty collections.
+    #[inline]
+    pub(crate) fn is_hidden(&self, partition: u16, hash: IndexHash) -> bool {
+        self.side.has_hidden() && self.side.get(partition, hash).is_some_and(|extra| extra.database == Database::HIDDEN)
+    }
+
     /// The database that an entry's key counts for.
     pub(crate) fn database_of(&self, partition: u16, entry: &Entry) -> Database {
         self.extra_of(partition, entry).unwrap_or_default().database

@@ -7,7 +7,7 @@
 //! ```text
 //! w0  hash high 64
 //! w1  instant in Unix ms 48 (0 = never) │ database 4 │ bare 1 │ ends 1 │ expired 1 │ filled 1 │ hash low 8
-//! w2  number of the details in the slab, plus one (0 = none)
+//! w2  hidden 1 │ number of the details in the slab, plus one (0 = none)
 //! ```
 //!
 //! `instant` is the expiry time. With `ends` it is also the purge time; with `bare` it is only the purge time, and
@@ -45,6 +45,8 @@ const EXPIRED: u64 = 1 << 9;
 const HAS_PURGE_TIME: u64 = 1 << 10;
 const BARE: u64 = 1 << 11;
 const DATABASE_SHIFT: u32 = 12;
+/// In the third word: the key counts for [`Database::HIDDEN`].
+const HIDDEN: u64 = 1 << 63;
 
 const _: () = assert!(Database::COUNT <= 1 << (16 - DATABASE_SHIFT), "a row has four bits for the database");
 
@@ -144,7 +146,10 @@ impl Packed {
             (expires, _) => (expires, expired),
         };
         let instant = instant.min(EXPIRY_MS_MAX);
-        let database = u64::from(extra.database.number()) << DATABASE_SHIFT;
+        let (database, number) = match extra.database {
+            Database::HIDDEN => (0, number | HIDDEN),
+            database => (u64::from(database.number()) << DATABASE_SHIFT, number),
+        };
         Packed([hash.high, instant << 16 | database | flags | FILLED | u64::from(hash.low), number])
     }
 
@@ -166,10 +171,13 @@ impl Packed {
     }
 
     fn details(self) -> Option<u64> {
-        self.0[2].checked_sub(1)
+        (self.0[2] & !HIDDEN).checked_sub(1)
     }
 
     fn database(self) -> Database {
+        if self.0[2] & HIDDEN != 0 {
+            return Database::HIDDEN;
+        }
         let number = self.0[1] >> DATABASE_SHIFT & 0xF;
         Database::new(number as u8).expect("four bits number a database")
     }
@@ -212,6 +220,8 @@ pub struct SideTable {
     databases: Databases,
     /// Rows with a database other than 0, including hints and expired values.
     in_databases: usize,
+    /// Those of them with [`Database::HIDDEN`].
+    hidden: usize,
     slot_bytes: usize,
     heap_bytes: usize,
 }
@@ -232,6 +242,7 @@ impl SideTable {
             expiring: 0,
             databases: Databases::new(partitions.all().count()),
             in_databases: 0,
+            hidden: 0,
             slot_bytes: 0,
             heap_bytes: 0,
         }
@@ -400,6 +411,8 @@ impl SideTable {
             return;
         }
         self.in_databases = self.in_databases + usize::from(names_any(now)) - usize::from(names_any(before));
+        let hides = |row: Option<Packed>| usize::from(row.is_some_and(|row| row.database() == Database::HIDDEN));
+        self.hidden = self.hidden + hides(now) - hides(before);
         let partition = self.partitions.slot(partition);
         if let Some(row) = before.filter(|row| self.is_counted(*row)) {
             self.databases.lost(partition, row.database(), row.is_expiring());
@@ -409,7 +422,7 @@ impl SideTable {
         }
     }
 
-    /// Whether a row's key counts for its database. Like the index, this is_assessing by the latest sibling.
+    /// Whether a row's key counts for its database. Like the index, this goes by the latest sibling.
     fn is_counted(&self, row: Packed) -> bool {
         let latest = self.details_of(row).and_then(|details| details.siblings.last());
         row.database() != Database::ZERO && !row.has(EXPIRED) && !latest.is_some_and(|latest| latest.deletes)
@@ -418,12 +431,18 @@ impl SideTable {
     /// Whether any key, even an expired one or a hint, is in a database other than 0.
     #[inline]
     pub(crate) fn has_databases(&self) -> bool {
-        self.in_databases > 0
+        self.in_databases > self.hidden
+    }
+
+    /// Whether any key has an empty collection.
+    #[inline]
+    pub(crate) fn has_hidden(&self) -> bool {
+        self.hidden > 0
     }
 
     /// A partition's key counts for databases other than 0, by number; `None` if it never had such keys.
     #[inline]
-    pub(crate) fn databases_in(&self, partition: u16) -> Option<&[DatabaseKeys; Database::COUNT]> {
+    pub(crate) fn databases_in(&self, partition: u16) -> Option<&[DatabaseKeys; Database::COUNT + 1]> {
         self.databases.of(self.partitions.slot(partition))
     }
 
@@ -493,6 +512,7 @@ impl SideTable {
         self.earliest_bytes = 0;
         self.with_context.fill(0);
         self.databases.clear();
+        self.hidden = 0;
         (self.len, self.expiring, self.in_databases, self.slot_bytes, self.heap_bytes) = (0, 0, 0, 0, 0);
     }
 

@@ -86,6 +86,9 @@ impl<'a> Resolver<'a> {
 
 /// Whether an entry has a value that has not expired.
 fn has_value(keydir: &KeyDirectory, partition: u16, entry: &Entry, now_ms: u64) -> bool {
+    if keydir.is_hidden(partition, entry.hash) {
+        return false;
+    }
     if !entry.has_siblings() {
         return !entry.is_tombstone() && !keydir.has_expired(partition, entry, now_ms);
     }
@@ -141,7 +144,8 @@ impl<D: Disk> Engine<D> {
         let is_wanted = |partition| !self.partitions.is_hints(partition) && (query.is_wanted)(partition);
         for (_, write) in self.pending.iter().filter(|(_, write)| is_wanted(write.partition)) {
             let record = write.view();
-            let is_shown = || record.is_shown(now_ms) && !self.flush_all.hides(record.dot().clock);
+            let is_shown =
+                || record.is_shown(now_ms) && !record.is_hidden() && !self.flush_all.hides(record.dot().clock);
             let is_inside =
                 |(database, key): &(Database, &[u8])| *database == query.range.database && query.range.contains(key);
             let key = Database::split_user_key(record.key()).filter(|key| is_inside(key) && is_shown());

@@ -268,8 +268,11 @@ impl<D: Disk> Engine<D> {
         let change = |(hash, write): (u128, &PendingWrite)| {
             let entry = self.keydir.index.get(write.partition, IndexHash::of(hash));
             let record = write.view();
-            let is_value = !record.deletes() && !self.flush_all.hides(record.dot().clock);
-            i64::from(is_value) - i64::from(entry.is_some_and(is_live))
+            let is_value = !record.deletes() && !record.is_hidden() && !self.flush_all.hides(record.dot().clock);
+            i64::from(is_value)
+                - i64::from(
+                    entry.is_some_and(|entry| is_live(entry) && !self.keydir.is_hidden(write.partition, entry.hash)),
+                )
         };
         self.pending.iter().filter(|(_, write)| is_wanted(write)).map(change).sum()
     }

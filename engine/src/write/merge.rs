@@ -211,8 +211,13 @@ impl<D: Disk> Engine<D> {
             self.counts.stalls += 1;
             return Err(Refusal::Stall);
         }
-        let frees = merged.siblings.iter().all(|version| version.deletes);
-        self.check_may_write(!counted.known, frees)?;
+        let newest = object.latest().and_then(|latest| latest.value).unwrap_or_default();
+        let frees =
+            merged.siblings.iter().all(|version| version.deletes) || annulus_object::value::only_removes(newest);
+        self.check_may_write(
+            !counted.known && !annulus_object::value::is_hidden(newest) || self.grows_collection(newest),
+            frees,
+        )?;
         if !merged.context.fits() {
             let max = self.config.limits.record_bytes_max();
             return Err(Refusal::TooLarge { bytes: merged.context.encoded_bytes(), max });

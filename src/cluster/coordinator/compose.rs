@@ -15,6 +15,7 @@
 //!
 //! Invariant: the object includes everything that this node had of the key when the dot was assigned.
 
+use annulus_object::value::or_map::Changes;
 use annulus_object::{
     Actor, CONTEXT_ENTRIES_MAX, Clock, Context, Dot, ObjectView, SiblingRef, Version, Write, encode_object, lww,
 };
@@ -154,6 +155,11 @@ pub(crate) fn compose(
             Clock::ZERO,
             versions.siblings.iter().map(|version| (version.dot.actor, version.dot.clock)),
         );
+    }
+    // A deferred removal must not reach a replica before the addition that it removes (rule D7).
+    let is_missing = |dot: &Dot| !versions.context.covers(*dot) && dot.clock > turn.store.floor(write.key.partition);
+    if write.wanted.value.and_then(Changes::of).is_some_and(|changes| changes.required.iter().any(is_missing)) {
+        return Err(Obstacle::NotNow);
     }
     let mut stays = staying(&versions.siblings, write);
     let beside = ballot.and(stays.last().copied());

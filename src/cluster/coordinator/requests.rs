@@ -83,7 +83,7 @@ impl Requests {
     pub(crate) fn is_put_coordinator(turn: &mut EventContext<'_>, command: &PutCommand<'_>) -> bool {
         let partition = command.write.key.partition;
         let is_owner = turn.preference_list(partition, command.quorum.n).owners.contains(&turn.common.node);
-        let takes = command.write.wanted.value.is_none() || turn.store.takes_writes();
+        let takes = command.write.wanted.only_removes() || turn.store.takes_writes();
         let takes = takes && !turn.common.rebalancer.is_closed(partition);
         let unix_ms = turn.now.unix_ms;
         let common = &mut *turn.common;

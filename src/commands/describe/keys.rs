@@ -5,6 +5,7 @@ use annulus_net::resp::Protocol;
 use annulus_net::resp::writer as write;
 
 use super::statuses;
+use crate::commands::several_keys::KeyPositions;
 use crate::commands::table::{self, Command, Route, Row, access};
 use crate::commands::{Args, scripts};
 
@@ -29,12 +30,14 @@ pub(super) fn keys_and_flags(out: &mut Vec<u8>, protocol: Protocol, args: Args<'
     }
 }
 
-fn positions(row: &Row, args: Args<'_>) -> std::iter::StepBy<std::ops::Range<usize>> {
+fn positions(row: &Row, args: Args<'_>) -> impl ExactSizeIterator<Item = usize> {
     if row.route != Route::Script {
-        return row.key_positions(args.len());
+        let mut positions = row.keys_in(args).unwrap_or_default();
+        positions.sort_unstable();
+        return positions.into_iter();
     }
     let declared = scripts::declared_keys(args).map_or(0, <[_]>::len);
-    (scripts::KEY_ARGUMENT..scripts::KEY_ARGUMENT + declared).step_by(1)
+    (scripts::KEY_ARGUMENT..scripts::KEY_ARGUMENT + declared).collect::<KeyPositions>().into_iter()
 }
 
 /// The row of a command that has keys. Otherwise writes the error reply.
@@ -42,7 +45,7 @@ fn row_with_keys(out: &mut Vec<u8>, args: Args<'_>) -> Option<&'static Row> {
     match args.first().and_then(|name| table::resolve(name, args.get(1).copied()).ok()) {
         None => write::error(out, "ERR Invalid command specified"),
         Some(row) if row.keys.is_none() && row.command().is_none() => table::refused(out, row),
-        Some(row) if row.keys.is_none() && row.route != Route::Script || row.access == access::NOT_KEY => {
+        Some(row) if row.key_argument().is_none() && row.keys.is_none() || row.access == access::NOT_KEY => {
             write::error(out, "ERR The command has no key arguments")
         }
         Some(row) if !row.check_arity(args.len()) => {

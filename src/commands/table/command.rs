@@ -28,7 +28,7 @@ commands! {
     Keys Scan RandomKey DynRange
     Ping Echo Quit Reset Hello Auth Select
     Client ClientId ClientGetName ClientSetName ClientSetInfo ClientInfo ClientList ClientKill ClientReply
-    ClientNoEvict ClientNoTouch
+    ClientNoEvict ClientNoTouch ClientUnblock
     Command CommandCount CommandDocs CommandGetKeys CommandGetKeysAndFlags CommandInfo CommandList
     Config ConfigGet ConfigSet ConfigResetStat
     DbSize FlushAll FlushDb Info Time Role Shutdown

@@ -1,7 +1,7 @@
 //! Commands on the connection, CLIENT's subcommands among them.
 
 use super::build::rows;
-use super::refusals::{CLIENT_CACHES, NO_FAILOVER, NOTHING_BLOCKS};
+use super::refusals::{CLIENT_CACHES, NO_FAILOVER};
 use super::{Command::*, Route::*, Row};
 
 const CHANGES_BY_ITSELF: &[&str] = &["nondeterministic_output"];
@@ -66,5 +66,7 @@ static CLIENT: &[Row] = rows! { Connection:
     "client|trackinginfo" 2 () [NOSCRIPT LOADING STALE] "6.2.0" => refused(CLIENT_CACHES);
     "client|pause" -3 () [ADMIN NOSCRIPT LOADING STALE] "2.9.50" => refused(NO_FAILOVER);
     "client|unpause" 2 () [ADMIN NOSCRIPT LOADING STALE] "6.2.0" => refused(NO_FAILOVER);
-    "client|unblock" -3 () [ADMIN NOSCRIPT LOADING STALE] "5.0.0" => refused(NOTHING_BLOCKS);
+    "client|unblock" -3 () [ADMIN NOSCRIPT LOADING STALE] "5.0.0"
+        => served(ClientUnblock, Session, "client-id [TIMEOUT | ERROR]", "O(log N) for N blocked clients",
+            "Ends the wait of a client of this node in a blocking pop.");
 };

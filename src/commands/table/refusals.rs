@@ -22,6 +22,8 @@ refusals! {
     /// The same, for commands that `relaxed-commands` would allow anyway.
     OLD_MEMBER_OR_RELAXED: "a member of the cluster runs an older version, and could change the key in between";
         "upgrade all members, or let it be done in two steps with relaxed-commands = yes";
+    /// Collections, while a member is too old to store them.
+    OLD_FORMAT: "a member of the cluster runs an older version, which stores only strings"; "upgrade all members, then send it again";
     /// LCS.
     COMPARISON: "values are not compared in the store"; "GET both values and compare them in the client";
     /// Commands that change two keys as one.

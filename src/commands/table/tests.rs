@@ -80,7 +80,7 @@ fn served_is_sane(row: &Row) {
     let name = row.name;
     assert!(row.summary.ends_with('.'), "{name}");
     assert!(!row.complexity.is_empty(), "{name}");
-    assert_eq!(row.keys.is_some() || row.route == Route::Script, row.access != 0, "{name}");
+    assert_eq!(row.keys.is_some() || row.key_argument().is_some(), row.access != 0, "{name}");
     assert!(!row.syntax.contains("  "), "{name}");
     if let Some(keys) = row.keys {
         // SUNSUBSCRIBE alone means all channels.
@@ -96,7 +96,7 @@ fn served_is_sane(row: &Row) {
             Route::Session | Route::EveryCore(_) | Route::Cursor | Route::Range | Route::Script | Route::Scripts,
             None,
         )
-        | (Route::Messages | Route::Rounds, _) => {}
+        | (Route::Messages | Route::Rounds | Route::SeveralKeys, _) => {}
         (route, keys) => panic!("{name}: {route:?} and {keys:?}"),
     }
 }

@@ -79,6 +79,15 @@ pub struct Replies {
 }
 
 impl Replies {
+    /// Counts the duration of the outstanding requests from now on.
+    pub(crate) fn restart_timing(&mut self, now_ns: u64) {
+        for slot in &mut self.slots {
+            if let Slot::Missing { arrived_ns, .. } = slot {
+                *arrived_ns = now_ns;
+            }
+        }
+    }
+
     /// Starts a burst of commands that arrived together. Their replies may share one send.
     pub fn begin_burst(&mut self) {
         self.burst_slot = self.first_slot.wrapping_add(u32::try_from(self.slots.len()).expect("slots are bounded"));

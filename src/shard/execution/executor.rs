@@ -110,6 +110,10 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Result<Reply, Blocked> {
+        if self.open.has(request.the_key().hash) {
+            let is_free = self.queues.is_free(request.queue(), position);
+            return if is_free { self.run_on_open(core, request, to, out) } else { Err(Blocked::Behind) };
+        }
         if !self.is_standalone(core, request) {
             return self.start_replicated(core, request, position, to, out);
         }

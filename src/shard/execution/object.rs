@@ -8,8 +8,10 @@ use std::borrow::Cow;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::flushall::is_by_birth;
+use annulus_object::value::{self, Collection};
 use annulus_object::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, lww, shown};
 
+use super::deferred::Folded;
 use crate::commands::Args;
 use crate::commands::call::Stop;
 use crate::commands::data::{Version, version_of};
@@ -21,13 +23,48 @@ pub(super) struct ReadObject<'a> {
     view: Option<ObjectView<'a>>,
     shown: Option<SiblingRef<'a>>,
     now_ms: u64,
+    /// `shown` includes deferred writes that are not stored in it yet.
+    is_folded: bool,
 }
 
 impl<'a> ReadObject<'a> {
     #[inline]
     pub(super) fn new(bytes: &'a [u8], now_ms: u64) -> Self {
         let view = (!bytes.is_empty()).then(|| ObjectView::checked_before(bytes));
-        Self { view, shown: view.and_then(|view| shown_of(view, now_ms)), now_ms }
+        Self { view, shown: view.and_then(|view| shown_of(view, now_ms)), now_ms, is_folded: false }
+    }
+
+    /// The deferred writes that have not expired, in the order of their dots.
+    #[inline]
+    pub(super) fn deferred(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
+        let now_ms = self.now_ms;
+        self.siblings().filter(move |sibling| is_deferred(sibling) && sibling.is_live(now_ms))
+    }
+
+    /// This object with its deferred writes applied.
+    #[inline]
+    pub(super) fn with(self, folded: Option<&'a Folded>) -> Self {
+        folded.map_or(self, |folded| Self { shown: folded.sibling(), is_folded: true, ..self })
+    }
+
+    pub(super) fn is_folded(&self) -> bool {
+        self.is_folded
+    }
+
+    /// The key's collection, which may be empty.
+    pub(super) fn collection(&self) -> Option<Collection<'a>> {
+        value::collection_of(self.shown?.value?)
+    }
+
+    /// The sibling that holds the key's value, unless that is an empty collection.
+    #[inline]
+    pub(super) fn visible(&self) -> Option<SiblingRef<'a>> {
+        self.shown.filter(|shown| !shown.value.is_some_and(value::is_hidden))
+    }
+
+    /// The highest clock that the object has seen.
+    pub(super) fn highest(&self) -> Clock {
+        self.view.map_or(Clock::ZERO, |view| view.context().highest())
     }
 
     fn siblings(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
@@ -93,7 +130,6 @@ impl<'a> ReadObject<'a> {
         match change {
             Change::None => None,
             Change::Expiry(expires_at_ms) => Some(Write { expires_at_ms: *expires_at_ms, ..self.rewrite() }),
-            Change::Set { .. } if change.collection().is_some_and(|it| it.is_empty()) => Some(Write::DELETE),
             Change::Set { .. } => Some(Write { value_dot, ..blind_write(change, &[]) }),
             // A value that has expired by this node's clock may be alive by another's.
             Change::Delete => self.siblings().any(|sibling| sibling.value.is_some()).then_some(Write::DELETE),
@@ -101,16 +137,21 @@ impl<'a> ReadObject<'a> {
     }
 }
 
+#[inline]
+fn is_deferred(sibling: &SiblingRef<'_>) -> bool {
+    sibling.value.is_some_and(value::is_deferred)
+}
+
 /// The sibling that holds a key's value. A rewrite of an older value does not take the place of a SET that has expired.
 #[inline]
 fn shown_of(view: ObjectView<'_>, now_ms: u64) -> Option<SiblingRef<'_>> {
-    let is_replaced =
-        |birth: Dot| view.siblings().any(|other| other.value.is_some() && other.made_by().clock > birth.clock);
+    let values = || view.siblings().filter(|sibling| !is_deferred(sibling));
+    let is_replaced = |birth: Dot| values().any(|other| other.value.is_some() && other.made_by().clock > birth.clock);
     // The birth of a changed value has no actor to break a tie. A SET beside it is another write, and wins.
     let is_set_at =
-        |clock| view.siblings().any(|set| set.value.is_some() && set.value_dot.is_none() && set.dot.clock == clock);
+        |clock| values().any(|set| set.value.is_some() && set.value_dot.is_none() && set.dot.clock == clock);
     let loses_tie = |sibling: &SiblingRef<'_>| sibling.last_change().is_some() && is_set_at(sibling.made_by().clock);
-    shown(view.siblings().filter(|sibling| !loses_tie(sibling)), now_ms)
+    shown(values().filter(|sibling| !loses_tie(sibling)), now_ms)
         .filter(|shown| !shown.value_dot.is_some_and(is_replaced))
 }
 
@@ -151,12 +192,14 @@ pub(super) fn without_values_born_by(bytes: &[u8], clock: Clock) -> Cow<'_, [u8]
 
 impl Source for ReadObject<'_> {
     fn value(&mut self) -> Result<Option<Value<'_>>, Stop> {
-        Ok(self.shown.map(|shown| Value { bytes: shown.value.unwrap_or_default(), expires_at_ms: shown.expires_at_ms }))
+        Ok(self
+            .visible()
+            .map(|shown| Value { bytes: shown.value.unwrap_or_default(), expires_at_ms: shown.expires_at_ms }))
     }
 
     fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
         let record_bytes = self.view.map_or(0, |view| view.bytes().len());
-        Ok(self.shown.map(|shown| Metadata { expires_at_ms: shown.expires_at_ms, record_bytes }))
+        Ok(self.visible().map(|shown| Metadata { expires_at_ms: shown.expires_at_ms, record_bytes }))
     }
 
     fn version(&mut self) -> Result<Version, Stop> {

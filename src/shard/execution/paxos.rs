@@ -24,21 +24,26 @@ use annulus_cluster::data_plane::event::{Event, Get, Put};
 use annulus_cluster::paxos::acceptor::{can_prepare, read_reaches_acceptors};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
-use annulus_object::{Dot, Write};
+use annulus_object::keyspace::Conflicts;
+use annulus_object::value::{Outcome, Receipt, or_map};
+use annulus_object::{Context, Dot, Write};
 
 use super::conflict::Conflict;
+use super::deferred::{defer, new_tag};
 use super::executor::run_handler;
 use super::object::ReadObject;
 use super::own_writes::OwnWrite;
 use super::proposers::{Job, Task, take_batch};
 use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, quorum};
+use super::receipts::Doubt;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
 use super::{Answers, Execution};
 use crate::commands::draft::{Change, Draft, NewValue, Source};
-use crate::commands::table::refusals::{OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
+use crate::commands::table::refusals::{OLD_FORMAT, OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
 use crate::commands::table::{self, Access, Command};
-use crate::commands::unit;
+use crate::commands::{failures, unit};
 use crate::limits;
+use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
 /// Maximum number of rounds that the first command of a key attempts.
@@ -47,6 +52,8 @@ const TRIES_MAX: u8 = 64;
 const PREFETCHED_MAX: usize = 256;
 /// The timeout of one attempt while no majority is reachable. Commands that need no majority run between attempts.
 const TRY_WITHOUT_MAJORITY_US: u64 = 20_000;
+
+const TOO_MANY_DEFERRED: &[u8] = b"-NOQUORUM the key has taken as many writes as it may without a majority of its replicas; nothing was changed: check which nodes are down\r\n";
 
 /// A read and a write for some tasks of one key.
 #[derive(Debug)]
@@ -58,6 +65,61 @@ pub(super) struct Round {
     own: Option<OwnWrite>,
     /// Its only task has reported the key's version, which the round's own write replaces.
     tells_old_version: bool,
+    /// Earlier writes of its tasks that ended in doubt.
+    doubt: Option<Doubt>,
+    sent: Sent,
+    /// The tag of the elements that it adds to a hash or a set with versions.
+    tag: u128,
+}
+
+/// The write of a round, as far as it matters after a doubt.
+#[derive(Debug, Clone, Copy)]
+enum Sent {
+    /// No write, or one of the unchanged value.
+    NoChange,
+    /// A collection with this receipt, at this time.
+    Collection(Receipt, u64),
+    Deferred,
+    Other,
+}
+
+impl Round {
+    fn new(hash: u128, tasks: VecDeque<Task>, is_paxos: bool) -> Self {
+        Self { hash, tasks, is_paxos, own: None, tells_old_version: false, doubt: None, sent: Sent::NoChange, tag: 0 }
+    }
+
+    /// Whether the key's hashes and sets are written without a majority too.
+    fn merges(&self) -> bool {
+        self.tasks[0].command.policy.conflicts == Conflicts::Merge
+    }
+
+    /// The reason why this round may not make a command's change, as an error reply.
+    fn refusal(&self, core: &Core, request: &Request<'_>, object: &ReadObject<'_>, change: &Change) -> Option<Vec<u8>> {
+        let stored = object.visible().map(|_| object.collection().map(|old| old.of_type()));
+        let of_type = match change {
+            Change::Expiry(_) => stored.flatten(),
+            _ => change.collection().map(|new| new.of_type()),
+        }?;
+        if !core.cluster.view.routes.knows_conflicts() {
+            let (title, mut error) = (request.row.title(), Vec::new());
+            table::refuse(
+                &mut error,
+                if request.command() == Command::Exec { "A collection" } else { &title },
+                &OLD_FORMAT,
+            );
+            return Some(error);
+        }
+        let may_defer = self.merges() && of_type.is_mergeable() && stored.is_none_or(|stored| stored == Some(of_type));
+        (!self.is_paxos && !may_defer && !mutated(Mutation::CollectionWithoutPaxos))
+            .then(|| failures::reply(Failure::NoReplicas))
+    }
+}
+
+/// Whether a task only removes, so that a full disk takes its write.
+fn only_removes(task: &Task) -> bool {
+    let is_on_collection = || task.command.with(|request| unit::only_removes_elements(request.row, request.args));
+    matches!(task.job, Job::Run(Access::Delete))
+        || matches!(task.job, Job::Run(_)) && task.is_on_collection && is_on_collection()
 }
 
 /// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
@@ -100,7 +162,15 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Reply {
-        let needs_majority = matches!(access, Access::Exact | Access::Merge) && !may_relax(core, request);
+        let is_on_collection = unit::is_on_collection(request.row, request.args);
+        let needs_majority = match access {
+            Access::Merge => request.policy.conflicts != Conflicts::Merge,
+            Access::Exact => {
+                is_on_collection && !mutated(Mutation::CollectionWithoutPaxos)
+                    || !is_on_collection && !may_relax(core, request)
+            }
+            _ => false,
+        };
         if needs_majority && !core.cluster.view.routes.knows_claims() {
             let reply_start = out.len();
             refuse_beside_old_member(request, out);
@@ -109,20 +179,34 @@ impl<D: Disk> Execution<D> {
         }
         let is_solo = request.carries_context() || request.command() == Command::Exec && unit::watches(request.args);
         let (command, reply) = (request.park(to), ReplyBytes::new());
-        self.proposers.push(Task { command, job: Job::Run(access), is_solo, needs_majority, reply });
+        self.proposers.push(Task { command, job: Job::Run(access), is_solo, needs_majority, is_on_collection, reply });
         Reply::Later
     }
 
     /// Holds back the reply of a blind write until a round has made it replace the versions that were there before it.
     pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, conflict: Conflict) {
         let job = Job::Resolve(conflict);
-        self.proposers.push(Task { command, job, is_solo: false, needs_majority: false, reply });
+        self.proposers.push(Task {
+            command,
+            job,
+            is_solo: false,
+            needs_majority: false,
+            is_on_collection: false,
+            reply,
+        });
     }
 
     /// Queues a round that deletes the hidden values of a request's key.
     pub(super) fn purge(&mut self, request: &Request<'_>) {
         let (command, reply) = (request.park(ReplyTo::Nobody), ReplyBytes::new());
-        self.proposers.push(Task { command, job: Job::Purge, is_solo: false, needs_majority: false, reply });
+        self.proposers.push(Task {
+            command,
+            job: Job::Purge,
+            is_solo: false,
+            needs_majority: false,
+            is_on_collection: false,
+            reply,
+        });
     }
 
     /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
@@ -145,6 +229,11 @@ impl<D: Disk> Execution<D> {
 
     fn begin_round(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128) {
         let proposer = self.proposers.of(hash);
+        if let Some((tasks, doubt)) = proposer.in_doubt.take().map(|boxed| *boxed) {
+            proposer.tries += 1;
+            let deadline_us = proposer.deadline_us;
+            return self.read_round(core, Round { doubt: Some(doubt), ..Round::new(hash, tasks, true) }, deadline_us);
+        }
         let first = proposer.waiting.front().expect("a key is due while a task waits");
         let has_majority = proposer.has_heard_majority || has_majority(core, &first.command);
         let in_the_way = || {
@@ -172,8 +261,12 @@ impl<D: Disk> Execution<D> {
             (false, _) => core.now_us() + core.timeout_us(),
         };
         let tasks = take_batch(&mut proposer.waiting, is_paxos);
-        let own = self.own_write(core, tasks[0].command.asker.client, hash);
-        let round = Round { hash, tasks, is_paxos, own, tells_old_version: false };
+        self.read_round(core, Round::new(hash, tasks, is_paxos), deadline_us);
+    }
+
+    fn read_round(&mut self, core: &Core, mut round: Round, deadline_us: u64) {
+        round.own = self.own_write(core, round.tasks[0].command.asker.client, round.hash);
+        let (own, is_paxos, deletes) = (round.own, round.is_paxos, only_removes(&round.tasks[0]));
         let token = round.tasks[0].command.with(|request| {
             let token = self.operations.begin_round(core, request, WriteFacts::default());
             let get = Get { deadline_us, ..get_request(core, token, request, own) };
@@ -209,6 +302,9 @@ impl<D: Disk> Execution<D> {
             round.own.filter(|own| own.dot.clock > core.cluster.view.dead && !self.is_evicted(first.partition, *own));
         if own.is_some_and(|own| misses_own_write(core, &object, reach, own)) {
             self.release(core, proposer, &round);
+            if round.doubt.is_some() {
+                return self.give_up_in_doubt(core, answers, &round);
+            }
             self.proposers.put_back(hash, round.tasks.split_off(1));
             self.fail_task(core, answers, &round.tasks[0], Failure::ReadTimeout);
             return self.proposers.go_on(hash);
@@ -217,11 +313,63 @@ impl<D: Disk> Execution<D> {
             let waiting = &mut self.proposers.of(hash).waiting;
             round.tasks.extend(std::iter::from_fn(|| waiting.pop_front_if(|task| !task.is_solo)));
         }
-        let (change, value_dot) = self.run_tasks(core, &mut round, object);
+        let partition = round.tasks[0].command.partition;
+        let settle =
+            |doubt: &Doubt| doubt.settle(&self.receipts_of(core, partition, &object), &mut round.tasks, core.now_us());
+        let (change, value_dot) = match round.doubt.as_ref().map(settle) {
+            None | Some(Outcome::NotApplied) => self.change_of(core, &mut round, object),
+            Some(Outcome::Applied) => (Change::None, None),
+            Some(Outcome::Unknown) => {
+                self.release(core, proposer, &round);
+                return self.give_up_in_doubt(core, answers, &round);
+            }
+        };
+        self.write_change(core, answers, (proposer, round), (&object, reach), (change, value_dot));
+    }
+
+    /// Runs a round's commands. Returns the change to write, and the value dot of a value that it sets.
+    fn change_of(&mut self, core: &mut Core, round: &mut Round, object: ReadObject<'_>) -> (Change, Option<Dot>) {
+        let has_versions = round.merges() || object.collection().is_some_and(|old| or_map::has_versions(&old));
+        core.collections.additions = has_versions.then(Vec::new);
+        let (mut change, value_dot) = self.run_tasks(core, round, object);
+        let additions = core.collections.additions.take();
+        round.sent = if change == Change::None { Sent::NoChange } else { Sent::Other };
+        if round.is_paxos {
+            round.tag = round.doubt.as_ref().map_or(0, |doubt| doubt.tag);
+            if additions.is_some() && round.tag == 0 {
+                round.tag = new_tag(core);
+            }
+            let additions = additions.map(|additions| (additions, round.tag));
+            let receipt = self.seal(core, round.tasks[0].command.partition, &object, &mut change, additions);
+            round.sent = receipt.map_or(round.sent, |receipt| Sent::Collection(receipt, core.now_us()));
+        } else if round.merges()
+            && let Some(deferred) = defer(core, &object, &change, &additions.unwrap_or_default())
+        {
+            round.sent = Sent::Deferred;
+            core.counts.add(Metric::WritesDeferred, 1);
+            return (deferred, None);
+        }
+        (change, value_dot)
+    }
+
+    /// Sends a round's write, or ends the round if it needs none.
+    fn write_change(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        (proposer, mut round): (ClientToken, Round),
+        (object, reach): (&ReadObject<'_>, Reach),
+        (change, value_dot): (Change, Option<Dot>),
+    ) {
         let has = |is_job: fn(Job) -> bool| round.tasks.iter().any(|task| is_job(task.job));
         let is_cleanup = has(|job| matches!(job, Job::Resolve(_)))
             || has(|job| matches!(job, Job::Purge)) && !object.is_persistent();
         let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
+        // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
+        let must_clean = match round.is_paxos {
+            true => must_clean || round.doubt.is_some() || object.is_folded(),
+            false => must_clean && object.collection().is_none() && !object.is_folded(),
+        };
         // Only a write of this round proves that the state which its commands saw is committed.
         let is_observed = has(|job| matches!(job, Job::Run(_)));
         let must_commit = round.is_paxos && is_observed && reach != Reach::Owners && object.latest().is_some();
@@ -238,7 +386,9 @@ impl<D: Disk> Execution<D> {
         let token = round.tasks[0].command.with(|request| {
             let is_unit = request.command() == Command::Exec;
             round.tells_old_version = changed.is_none() && is_unit && unit::tells_version(request.args);
-            self.write_round(core, request, (write, &object), round.is_paxos.then_some(proposer))
+            let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
+            let context = if replaces { object.context() } else { Context::default() };
+            self.write_round(core, request, (write, &context), round.is_paxos.then_some(proposer))
         });
         self.operations.keep_round(token, round);
     }
@@ -249,9 +399,10 @@ impl<D: Disk> Execution<D> {
         let began_ns = (round.tasks.len() > 1).then(|| core.stopwatch_ns());
         let (mut source, mut out, mut count) = (object, Vec::new(), 0);
         let mut draft = Draft::new(&mut source, &[], core.now.unix_ms);
-        let mut birth = object.shown().map(|shown| shown.made_by());
-        for task in &mut round.tasks {
-            if count > 0 {
+        let mut birth = object.visible().map(|shown| shown.made_by());
+        for at in 0..round.tasks.len() {
+            let task = &round.tasks[at];
+            if count > 0 && round.doubt.is_none() {
                 // The read has looked for the last write of the first task's connection only.
                 let own = self.own_write(core, task.command.asker.client, round.hash);
                 let spent_ns = began_ns.map_or(0, |began_ns| core.stopwatch_ns().saturating_sub(began_ns));
@@ -274,15 +425,18 @@ impl<D: Disk> Execution<D> {
             out.clear();
             task.command.with(|request| {
                 let change = run_handler(core, request, &mut draft, &mut out).expect("the object is here");
-                draft.apply(change, request.args);
-                if let Job::Run(_) = task.job {
-                    // A command whose round is repeated has a reply already, and was counted.
-                    if task.reply.is_empty() {
-                        core.count_call(request.row, request.args, &out);
-                    }
-                    task.reply = ReplyBytes::from_slice(&out);
+                match round.refusal(core, request, &object, &change) {
+                    Some(error) => out = error,
+                    None => draft.apply(change, request.args),
+                }
+                // A command whose round is repeated has a reply already, and was counted.
+                if matches!(task.job, Job::Run(_)) && task.reply.is_empty() {
+                    core.count_call(request.row, request.args, &out);
                 }
             });
+            if let Job::Run(_) = task.job {
+                round.tasks[at].reply = ReplyBytes::from_slice(&out);
+            }
         }
         if count < round.tasks.len() {
             self.proposers.put_back(round.hash, round.tasks.split_off(count));
@@ -300,11 +454,11 @@ impl<D: Disk> Execution<D> {
         &mut self,
         core: &Core,
         first: &Request<'_>,
-        (write, object): (Write<'_>, &ReadObject<'_>),
+        (write, context): (Write<'_>, &Context),
         proposer: Option<ClientToken>,
     ) -> ClientToken {
-        let (token, context) = (self.operations.begin_round(core, first, WriteFacts::of(&write)), object.context());
-        let put = Put { context: Some(&context), ..put_request(core, token, first, write) };
+        let token = self.operations.begin_round(core, first, WriteFacts::of(&write));
+        let put = Put { context: Some(context), ..put_request(core, token, first, write) };
         self.tell(core, proposer.map_or(Event::Put(put), |proposer| Event::ClaimedPut { claim: proposer, put }));
         token
     }
@@ -354,13 +508,27 @@ impl<D: Disk> Execution<D> {
         mut round: Round,
         failure: Failure,
     ) {
+        let is_on_collection = round.is_paxos && round.tasks.iter().any(|task| task.is_on_collection);
+        let can_settle =
+            matches!(round.sent, Sent::Collection(..)) || is_on_collection && matches!(round.sent, Sent::NoChange);
+        if round.doubt.is_some() || failure == Failure::InDoubt && can_settle {
+            return self.settle_later(core, answers, round, failure);
+        }
+        if matches!((round.sent, failure), (Sent::Deferred, Failure::TooManySiblings)) {
+            for task in &round.tasks {
+                if self.proposers.end_task(task) {
+                    self.finish(core, answers, task.command.queue(), task.command.to, TOO_MANY_DEFERRED);
+                }
+            }
+            return self.proposers.go_on(round.hash);
+        }
         let (hash, first) = (round.hash, &round.tasks[0]);
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy);
         let is_heard = self.proposers.of(hash).has_heard_majority;
         let is_relaxed = || !first.needs_majority && !is_heard && !has_majority(core, &first.command);
         if round.is_paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
             // A full disk accepts a delete, but not the value that the commands behind it produce.
-            let is_delete = matches!(round.tasks[0].job, Job::Run(Access::Delete));
+            let is_delete = only_removes(&round.tasks[0]);
             round.tasks[0].is_solo |= is_delete && failure == Failure::NotCoordinating;
             return self.proposers.retry(round.hash, round.tasks);
         }
@@ -384,6 +552,32 @@ impl<D: Disk> Execution<D> {
         }
         failed.iter().for_each(|task| self.fail_task(core, answers, task, failure));
         self.proposers.go_on(hash);
+    }
+
+    /// Schedules a round that settles a write in doubt, if there is time and a majority.
+    fn settle_later(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, failure: Failure) {
+        let sent_us = if let Sent::Collection(_, sent_us) = round.sent { sent_us } else { core.now_us() };
+        if round.doubt.is_none() {
+            let proposer = self.proposers.of(round.hash);
+            (proposer.tries, proposer.deadline_us) = (0, core.now_us() + core.timeout_us());
+        }
+        let is_lost = failure == Failure::TooLarge || failure == Failure::InDoubt && matches!(round.sent, Sent::Other);
+        if is_lost || !self.may_retry(core, round.hash) || !has_majority(core, &round.tasks[0].command) {
+            return self.give_up_in_doubt(core, answers, &round);
+        }
+        let mut doubt = round.doubt.take().unwrap_or(Doubt::new(sent_us));
+        doubt.tag = doubt.tag.max(round.tag);
+        if let (Sent::Collection(receipt, _), Failure::InDoubt) = (round.sent, failure) {
+            core.counts.add(Metric::WritesRechecked, 1);
+            doubt.add(receipt, &round.tasks);
+        }
+        self.proposers.of(round.hash).in_doubt = Some(Box::new((round.tasks, doubt)));
+        self.proposers.retry(round.hash, VecDeque::new());
+    }
+
+    fn give_up_in_doubt(&mut self, core: &mut Core, answers: &mut impl Answers, round: &Round) {
+        round.tasks.iter().for_each(|task| self.fail_task(core, answers, task, Failure::InDoubt));
+        self.proposers.go_on(round.hash);
     }
 
     fn fail_task(&mut self, core: &mut Core, answers: &mut impl Answers, task: &Task, failure: Failure) {

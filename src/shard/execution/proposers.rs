@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use annulus_object::KeyMap;
 
 use super::conflict::Conflict;
+use super::receipts::Doubt;
 use super::request::{Parked, ReplyBytes};
 use crate::commands::table::Access;
 use crate::limits;
@@ -31,6 +32,8 @@ pub(super) struct Task {
     pub(super) is_solo: bool,
     /// It is refused if no majority is reachable.
     pub(super) needs_majority: bool,
+    /// Its command works on the elements of a collection.
+    pub(super) is_on_collection: bool,
     pub(super) reply: ReplyBytes,
 }
 
@@ -43,6 +46,8 @@ pub(super) struct Proposer {
     pub(super) deadline_us: u64,
     /// A majority answered the first task's read through another node, although this node considers that majority down.
     pub(super) has_heard_majority: bool,
+    /// Tasks whose write ended in doubt. The next round is theirs.
+    pub(super) in_doubt: Option<Box<(VecDeque<Task>, Doubt)>>,
 }
 
 /// The keys of a core that have a round, in flight or due.

@@ -99,6 +99,13 @@ impl<D: Disk> Execution<D> {
         is_done || core.now_us() >= self.purge.since_us + WAIT_US
     }
 
+    /// Queues a round that replaces a key's hidden values and deferred writes.
+    pub(super) fn purge_key(&mut self, key: Key<'_>) {
+        let row = table::lookup(b"exists").expect("the table has EXISTS");
+        let asker = Asker { client: 0, consistency: Consistency::default() };
+        self.purge(&Request::on_key(row, (Protocol::Resp2, asker), key, &[b"exists", key.bytes]));
+    }
+
     /// Begins the next purges, and stops recording keys when the FLUSHALL is long over or has failed.
     #[inline]
     pub(super) fn continue_purge(&mut self, core: &Core) {
@@ -113,10 +120,7 @@ impl<D: Disk> Execution<D> {
             // One replica is enough. All have taken part in the FLUSHALL.
             let view = &core.cluster.view;
             if noted.birth <= self.purge.flushed_to && view.routes.owners(noted.partition).first() == Some(&view.own) {
-                let row = table::lookup(b"exists").expect("the table has EXISTS");
-                let asker = Asker { client: 0, consistency: Consistency::default() };
-                let key = Key { bytes: &noted.name, partition: noted.partition, hash };
-                self.purge(&Request::on_key(row, (Protocol::Resp2, asker), key, &[b"exists", &noted.name]));
+                self.purge_key(Key { bytes: &noted.name, partition: noted.partition, hash });
             }
         }
         if is_over && self.purge.keys.is_empty() {

@@ -15,9 +15,10 @@ use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::keyspace::Policy;
-use annulus_object::{Dot, Write, lww};
+use annulus_object::{Dot, Write, lww, value};
 
 use super::conflict::Conflict;
+use super::deferred::Folded;
 use super::executor::run_handler;
 use super::key_queue::QueueId;
 use super::object::{ReadObject, blind_write, without_flushed, without_values_born_by};
@@ -286,6 +287,8 @@ impl<D: Disk> Execution<D> {
         let has_default_expiry = write.value.is_some() && write.expires_at_ms == 0;
         let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
         let write = &if has_default_expiry { Write { expires_at_ms: default_expiry_ms, ..*write } } else { *write };
+        let escaped = write.value.and_then(value::escaped);
+        let write = &Write { value: escaped.as_deref().or(write.value), ..*write };
         let token = self.operations.insert(core, request, to, WriteFacts::of(write), Purpose::Write(None));
         let put = match seen {
             None => self.blind_put(core, token, request, *write),
@@ -359,7 +362,9 @@ impl<D: Disk> Execution<D> {
         reach: Reach,
     ) {
         let Operation { to, client, partition, hash, purpose, .. } = operation;
-        let (id, mut object) = (QueueId::new(client, hash), ReadObject::new(bytes, core.now.unix_ms));
+        let (id, object) = (QueueId::new(client, hash), ReadObject::new(bytes, core.now.unix_ms));
+        let folded = Folded::of(&object, core.now.unix_ms);
+        let mut object = object.with(folded.as_ref());
         let reader = match purpose {
             Purpose::Read(_, Some(own))
                 if !self.is_evicted(partition, own) && misses_own_write(core, &object, reach, own) =>
@@ -389,6 +394,9 @@ impl<D: Disk> Execution<D> {
                     assert_eq!(change, Change::None, "{} only reads", request.row.name);
                     core.count_call(request.row, request.args, &out[reply_start..]);
                 }),
+                Reader::DynGet if object.visible().and(object.collection()).is_some() => {
+                    writer::error(out, call::WRONG_TYPE)
+                }
                 Reader::DynGet => dynamo::write_found(out, bytes, hash, core.now.unix_ms),
             }
             Reply::Ready

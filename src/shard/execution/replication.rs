@@ -148,6 +148,8 @@ impl<D: Disk> Execution<D> {
                     let key = Key { bytes: effects.bytes(key), partition: home.partition(), hash: *hash };
                     if let Home::Owned(_) = home {
                         self.purge.on_store(&key, effects.bytes(object));
+                        self.unfolded.on_store(&key, effects.bytes(object));
+                        self.waiters.on_write(*hash);
                     }
                     store.store(*token, *home, &key, effects.bytes(object), now);
                 }

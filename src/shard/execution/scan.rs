@@ -12,10 +12,14 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use annulus_engine::record::RecordRef;
 use annulus_engine::{Disk, KeyRange, RangeQuery, ReadPlan, Record, ScanEntry};
 use annulus_net::resp::{Protocol, writer};
-use annulus_object::Database;
+use annulus_object::value::TypedValue;
+use annulus_object::{Database, encode_object};
 
+use super::deferred::Folded;
+use super::object::ReadObject;
 use super::request::{Reply, ReplyTo, Request};
 use super::{Answers, Execution, Fetched, Reading};
 use crate::commands::data::parse_integer;
@@ -84,6 +88,19 @@ fn listed_by(core: &Core, request: &Request<'_>) -> Option<PartitionSet> {
     PartitionSet::of_part(named.copied(), core.cluster.coverage.as_ref())
 }
 
+/// Whether a record's key exists, with the wanted type.
+fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64) -> bool {
+    let has_type = |stored: &[u8]| of_type.is_none_or(|name| TypedValue::of(stored).type_name() == name);
+    if !record.is_typed() {
+        return record.is_shown(now_ms) && has_type(&[]);
+    }
+    let mut bytes = Vec::new();
+    encode_object(&record.context(), record.siblings(), &mut bytes);
+    let object = ReadObject::new(&bytes, now_ms);
+    let folded = Folded::of(&object, now_ms);
+    object.with(folded.as_ref()).visible().and_then(|visible| visible.value).is_some_and(has_type)
+}
+
 /// One walk.
 pub(in crate::shard) struct Scan {
     kind: Kind,
@@ -96,8 +113,8 @@ pub(in crate::shard) struct Scan {
     range: Option<KeyRange>,
     /// Only keys of this slot.
     slot: Option<u16>,
-    /// False when a TYPE was asked for that no key has.
-    any_type: bool,
+    /// Only keys of this type.
+    of_type: Option<&'static str>,
     position: Position,
     /// The position of the cursor that the client sent.
     began: Position,
@@ -169,7 +186,7 @@ impl Scan {
             let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key));
             let in_slot = self.slot.is_none_or(|slot| slot == slot::of_key(key)) && database == self.database;
             let is_full = matches!(self.kind, Kind::SlotKeys(most) if self.found_count >= most);
-            if matches && in_slot && !is_full && self.any_type && record.is_shown(now_ms) {
+            if matches && in_slot && !is_full && is_listed(&record.view(), self.of_type, now_ms) {
                 if self.kind != Kind::CountSlot {
                     writer::bulk(&mut self.found, key);
                 }
@@ -198,7 +215,7 @@ impl<D: Disk> Execution<D> {
             pattern: None,
             range: None,
             slot: None,
-            any_type: true,
+            of_type: None,
             position: start,
             began: start,
             end: owned.end,
@@ -218,7 +235,7 @@ impl<D: Disk> Execution<D> {
                 let options = scan_options::parse(request.args).expect("checked by the core that sent it");
                 scan.kind = Kind::Scan;
                 scan.pattern = options.pattern.map(<[u8]>::to_vec);
-                scan.any_type = options.any_type;
+                scan.of_type = scan_options::wanted_type(request.args);
                 scan.budget = options.count;
                 scan.looks_left = options.count.max(limits::SCAN_LOOKS);
                 if options.cursor != 0 {
@@ -258,7 +275,7 @@ impl<D: Disk> Execution<D> {
     /// reaches this core's first partition.
     fn note_prefix(&mut self, core: &Core, scan: &mut Scan) {
         let prefix = glob::literal_prefix(scan.pattern.as_deref().unwrap_or_default());
-        if prefix.is_empty() || !scan.any_type {
+        if prefix.is_empty() || scan.of_type.is_some() {
             return;
         }
         let range = scan.range.insert(KeyRange::of_prefix(scan.database, prefix));

@@ -9,7 +9,7 @@
 use annulus_engine::record::{Kind, RecordRef};
 use annulus_engine::{Commit, Disk, Durability, Engine, Found, Key, ReadPlan, Refusal};
 
-use annulus_object::value;
+use annulus_object::value::{self, Collection};
 
 use super::executor::{Blocked, run_handler};
 use super::key_queue::{Mode, Position, Waiting};
@@ -73,6 +73,11 @@ impl<'a, D: Disk> EngineKey<'a, D> {
         Ok(record)
     }
 
+    /// The commit that a reply depends on, while that is not durable.
+    pub(super) fn awaited(&self) -> Option<Commit> {
+        self.after
+    }
+
     /// Records the commit that a "key is absent" reply depends on.
     fn note_absent(&mut self) {
         if let Found::Absent { after } = self.engine.find(self.key, self.now_ms) {
@@ -122,21 +127,23 @@ impl<'a, D: Disk> EngineKey<'a, D> {
 impl<D: Disk> Source for EngineKey<'_, D> {
     fn value(&mut self) -> Result<Option<Value<'_>>, Stop> {
         let now_ms = self.now_ms;
-        Ok(self.record()?.map(|record| {
-            if record.kind() == Kind::Value {
-                return Value { bytes: record.body(), expires_at_ms: record.expires_at_ms() };
-            }
-            let shown = record.shown(now_ms).expect("a record that is found is shown");
-            Value { bytes: shown.value.unwrap_or_default(), expires_at_ms: shown.expires_at_ms }
-        }))
+        let Some(record) = self.record()? else { return Ok(None) };
+        if record.kind() == Kind::Value {
+            let value = Value { bytes: record.body(), expires_at_ms: record.expires_at_ms() };
+            return Ok(Some(value).filter(|value| !value::is_hidden(value.bytes)));
+        }
+        let shown = record.shown(now_ms).expect("a record that is found is shown");
+        let value = Value { bytes: shown.value.unwrap_or_default(), expires_at_ms: shown.expires_at_ms };
+        Ok(Some(value).filter(|value| !value::is_hidden(value.bytes)))
     }
 
     fn bytes(&mut self) -> Result<Option<&[u8]>, Stop> {
         let now_ms = self.now_ms;
-        if self.engine.durability() == Durability::Memory {
-            return Ok(self.engine.value_in_memory(self.key, now_ms));
-        }
-        Ok(self.record()?.map(|record| record.value(now_ms)))
+        let bytes = match self.engine.durability() {
+            Durability::Memory => self.engine.value_in_memory(self.key, now_ms),
+            _ => self.record()?.map(|record| record.value(now_ms)),
+        };
+        Ok(bytes.filter(|bytes| !value::is_hidden(bytes)))
     }
 
     fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
@@ -151,7 +158,7 @@ impl<D: Disk> Source for EngineKey<'_, D> {
             }
         }
         let now_ms = self.now_ms;
-        Ok(self.record()?.map(|record| Metadata {
+        Ok(self.record()?.filter(|record| !record.is_hidden()).map(|record| Metadata {
             expires_at_ms: record.shown(now_ms).map_or(0, |shown| shown.expires_at_ms),
             record_bytes: record.total_bytes(),
         }))
@@ -189,7 +196,19 @@ impl<D: Disk> Execution<D> {
         let mut key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
         (key.fetched, key.is_pinned) = (fetched, fetched.is_some() && only_reads(request));
         let written = match run_handler(core, request, &mut key, out) {
-            Ok(change) => key.write(&change, request.args),
+            Ok(Change::None) => Ok(()),
+            Ok(change) => {
+                let (hash, durability) = (key.key.hash, key.engine.durability());
+                let is_busy = |new: Collection<'_>| self.open.is_busy(hash, new.packed().len(), durability);
+                // On a full node each command gets its own verdict: pops are taken, and pushes are not.
+                if change.collection().is_some_and(is_busy) && key.engine.takes_new_keys() {
+                    core.count_call(request.row, request.args, &out[reply_start..]);
+                    self.open.open(request.the_key(), change, to, &out[reply_start..]);
+                    return Ok(Reply::Later);
+                }
+                self.waiters.on_write(hash);
+                key.write(&change, request.args)
+            }
             Err(NotLoaded) => Err(Unwritten::Stopped(Stop::NotLoaded)),
         };
         match written {

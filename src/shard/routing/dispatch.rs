@@ -133,7 +133,8 @@ impl<D: Disk> Dispatch<'_, D> {
             let of_database = table.list().iter().filter(|keyspace| keyspace.name.database() == database);
             return of_database.for_each(|keyspace| lower(&keyspace.policy));
         }
-        let keys = row.key_positions(args.len()).chain(row.key_argument()).filter_map(|at| args.get(at));
+        let keys =
+            row.keys_in(args).unwrap_or_default().into_iter().chain(row.key_argument()).filter_map(|at| args.get(at));
         keys.for_each(|key| lower(table.policy_at(table.find_in(database, key))));
     }
 

@@ -48,6 +48,10 @@ impl Gather {
 
     /// Takes a part's reply; true when it was the last.
     pub fn fill(&mut self, part: u32, reply: &[u8]) -> bool {
+        // MGET replies null for a key that holds no string.
+        let is_no_string = self.kind == Kind::Positions && reply.starts_with(b"-WRONGTYPE ");
+        let null: &[u8] = if self.protocol == Protocol::Resp3 { b"_\r\n" } else { b"$-1\r\n" };
+        let reply = if is_no_string { null } else { reply };
         let place = &mut self.parts[part as usize];
         assert!(place.is_none(), "a part answers once");
         assert!(self.missing > 0, "a part that had not answered was missing");
@@ -95,8 +99,6 @@ impl Gather {
     pub fn finish(&self, out: &mut Vec<u8>) {
         assert_eq!(self.missing, 0, "every part has answered");
         let parts = || self.parts.iter().map(|part| part.as_deref().expect("every part has answered"));
-        // MGET too: Redis replies nil for a value that is not a string, but an unreadable value is reported as an
-        // error.
         if self.write_worst(out) {
             return;
         }

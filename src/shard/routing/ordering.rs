@@ -121,7 +121,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let before = Before {
             outstanding: self.requester.replies.outstanding(),
-            commit_waiters: self.execution.commits.len(),
+            commit_waiters: self.execution.commits.len() + self.execution.open.commands,
             mesh_sent: self.core.counts.get(Metric::MeshSent),
         };
         self.run(args, known);
@@ -162,7 +162,8 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Whether a command on one key has run on the engine, and only its reply waits.
     #[inline]
     fn has_run_at_once(&self, row: &Row, before: Before) -> bool {
-        matches!(row.route, Route::OneKey | Route::Script) && self.execution.commits.len() > before.commit_waiters
+        matches!(row.route, Route::OneKey | Route::Script)
+            && self.execution.commits.len() + self.execution.open.commands > before.commit_waiters
     }
 
     /// Whether all earlier commands of the client have run on this core's engine. This covers commands of several

@@ -15,6 +15,7 @@
 
 mod combine;
 mod new_keys;
+pub(in crate::shard) mod pop;
 mod transaction;
 
 use annulus_engine::Disk;
@@ -39,6 +40,7 @@ use crate::shard::clients::session::Alone;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
 use combine::Combine;
 use new_keys::NewKeys;
+use pop::Pop;
 use transaction::Plan;
 
 /// A multi-round command in flight.
@@ -55,11 +57,14 @@ enum Job {
     Transaction(Plan),
     NewKeys(NewKeys),
     Combine(Combine),
+    Pop(Pop),
 }
 
 /// The step after a round.
 enum Next {
     Round(Vec<Unit>),
+    /// The client is blocked.
+    Wait,
     End(Ending),
 }
 
@@ -118,8 +123,9 @@ impl<D: Disk> Dispatch<'_, D> {
         let are_same = several_keys::are_same(args, &positions);
         match row.several_keys().expect("its route says so").usage {
             KeyUsage::SameOnly if !are_same => self.refuse_with(|out| table::refuse(out, &row.title(), &TWO_KEYS)),
-            _ if are_same => self.route_key(row, args, raw),
-            _ => self.begin_combine(row, args, positions),
+            _ if are_same && !row.has(table::flag::BLOCKING) => self.route_key(row, args, raw),
+            KeyUsage::Combine => self.begin_combine(row, args, positions),
+            KeyUsage::FirstNonEmpty | KeyUsage::SameOnly => self.begin_pop(row, args, positions),
         }
     }
 
@@ -168,9 +174,11 @@ impl<D: Disk> Dispatch<'_, D> {
             Job::Transaction(plan) => plan.next(replies, &mut self.requester.client),
             Job::NewKeys(keys) => keys.next(&replies),
             Job::Combine(combine) => combine.next(self.core, &replies),
+            Job::Pop(_) => self.continue_pop(number, &replies),
         };
         let ending = match next {
             Next::End(ending) => ending,
+            Next::Wait => return None,
             Next::Round(units) => {
                 assert!(self.requester.alone.is_some(), "no later command of the client has overtaken this round");
                 self.begin_round(number, &units);

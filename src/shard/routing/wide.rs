@@ -46,7 +46,7 @@ pub struct Walk {
     asker: Asker,
     database: Database,
     pattern: Option<Vec<u8>>,
-    any_type: bool,
+    of_type: Option<&'static str>,
     /// RESP bulk strings.
     found: Vec<u8>,
     found_count: usize,
@@ -73,7 +73,7 @@ impl Walk {
             asker,
             database,
             pattern: None,
-            any_type: true,
+            of_type: None,
             found: Vec::new(),
             found_count: 0,
         }
@@ -198,7 +198,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let (looks, client) = ((position, only, options.count), &self.requester.client);
         let mut walk = Walk::new(row, looks, coverage, to, client.reply_as(), client.database);
-        (walk.pattern, walk.any_type) = (options.pattern.map(<[u8]>::to_vec), options.any_type);
+        (walk.pattern, walk.of_type) = (options.pattern.map(<[u8]>::to_vec), scan_options::wanted_type(args));
         let ended = self.routing.begin_walk(self.core, self.links, walk);
         assert!(ended.is_none(), "the first step of a walk finds a core to ask, and room for it");
     }
@@ -225,14 +225,14 @@ impl Routing {
         (walk.step, walk.form) = ((from, end, count), if is_remote { CursorForm::Peer } else { CursorForm::Client });
         let (cursor, count) = (from.cursor(walk.form).to_string(), count.to_string());
         let pattern = walk.pattern.take();
-        let (row, protocol, asker, any_type) = (walk.row, walk.protocol, walk.asker, walk.any_type);
+        let (row, protocol, asker, of_type) = (walk.row, walk.protocol, walk.asker, walk.of_type);
         let database = walk.database;
         let mut args: Vec<&[u8]> = vec![b"SCAN", cursor.as_bytes(), b"COUNT", count.as_bytes()];
         if let Some(pattern) = &pattern {
             args.extend([b"MATCH", pattern.as_slice()]);
         }
-        if !any_type {
-            args.extend([&b"TYPE"[..], b"none"]);
+        if let Some(name) = of_type {
+            args.extend([b"TYPE", name.as_bytes()]);
         }
         let (to, partition) = (ReplyTo::Walk { walk: number }, remote::step_until(end));
         let flags = RequestFlags::new(protocol, partition).of(database);

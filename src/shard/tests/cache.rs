@@ -58,7 +58,7 @@ fn a_standalone_cache_takes_every_write_and_reports_its_evictions() {
     assert!(node.ask(client, "DYN.KEYSPACE k")[0].contains(&bulk("lww")));
     for fields in ["conflicts siblings", "preset cart"] {
         let said = node.ask(client, &format!("DYN.ADMIN KEYSPACE SET k {fields}")).remove(0);
-        assert!(said.starts_with("-ERR ") && said.contains("cannot be 'siblings' in a cache"), "{said}");
+        assert!(said.starts_with("-ERR ") && said.contains("cannot be 'siblings' or 'merge' in a cache"), "{said}");
     }
 }
 

@@ -1,4 +1,5 @@
-//! The optional fields between a record's header and its key: expiry time, context entries, value dot and purge time.
+//! The optional fields between a record's header and its key: expiry time, context entries, value dot, type flag and
+//! purge time.
 //!
 //! Each is `tag u16, zero u16, length u32, bytes, zeros up to a multiple of 8`; tags ascend. The parent module checks
 //! their lengths against the header.
@@ -6,12 +7,15 @@
 //! Invariant: a field with its default value is omitted, so equal contents encode to equal bytes.
 
 use super::{Kind, OPTIONAL_BYTES_MAX, RecordError, RecordFields, TAG_SKIPPABLE, array};
-use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, Dot};
+use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, Dot, ObjectView, value};
 
 pub(super) const TAG_EXPIRY: u16 = 1;
 pub(super) const TAG_CONTEXT: u16 = 2;
 /// Clock and actor. Not skippable: a reader that ignored it would return an old value instead of a newer one.
 pub(super) const TAG_VALUE_DOT: u16 = 3;
+/// Empty; present if a version has a typed value. Not skippable: a reader that ignored it would return a collection as a
+/// string.
+const TAG_TYPED: u16 = 5;
 /// The purge time; empty if equal to the expiry time. Skippable: a reader that ignores it keeps the version forever,
 /// which only costs space.
 pub(super) const TAG_PURGE_TIME: u16 = TAG_SKIPPABLE | 4;
@@ -23,7 +27,11 @@ const PURGE_TIME_FIELD_BYTES_MAX: usize = FIELD_HEADER_BYTES + 8;
 const CONTEXT_FIELD_BYTES_MAX: usize = FIELD_HEADER_BYTES + CONTEXT_ENTRIES_MAX * CONTEXT_ENTRY_BYTES;
 
 const _: () = assert!(
-    EXPIRY_FIELD_BYTES + CONTEXT_FIELD_BYTES_MAX + VALUE_DOT_FIELD_BYTES + PURGE_TIME_FIELD_BYTES_MAX
+    EXPIRY_FIELD_BYTES
+        + CONTEXT_FIELD_BYTES_MAX
+        + VALUE_DOT_FIELD_BYTES
+        + FIELD_HEADER_BYTES
+        + PURGE_TIME_FIELD_BYTES_MAX
         <= OPTIONAL_BYTES_MAX
 );
 
@@ -32,7 +40,19 @@ pub(super) fn bytes(fields: &RecordFields<'_>) -> usize {
     let expiry = if fields.expires_at_ms == 0 { 0 } else { EXPIRY_FIELD_BYTES };
     let value_dot = if fields.value_dot.is_none() { 0 } else { VALUE_DOT_FIELD_BYTES };
     let context = if fields.context.is_empty() { 0 } else { context_bytes(fields) };
-    expiry + context + value_dot + purge_time_bytes(fields)
+    expiry + context + value_dot + typed_bytes(fields) + purge_time_bytes(fields)
+}
+
+#[inline]
+fn typed_bytes(fields: &RecordFields<'_>) -> usize {
+    let is_typed =
+        if fields.kind == Kind::Siblings { has_typed_sibling(fields.value) } else { value::is_typed(fields.value) };
+    usize::from(is_typed) * FIELD_HEADER_BYTES
+}
+
+#[cold]
+fn has_typed_sibling(object: &[u8]) -> bool {
+    ObjectView::check(object).is_ok_and(|object| object.siblings().any(|it| it.value.is_some_and(value::is_typed)))
 }
 
 #[inline]
@@ -75,6 +95,8 @@ pub(super) fn encode(fields: &RecordFields<'_>, mut out: &mut [u8]) {
         *head = field_header(TAG_PURGE_TIME, instant.len());
         instant.copy_from_slice(&fields.ends_at_ms.to_le_bytes()[..instant.len()]);
     }
+    let (rest, typed) = rest.split_at_mut(rest.len() - typed_bytes(fields));
+    typed.copy_from_slice(&field_header(TAG_TYPED, 0)[..typed.len()]);
     let (context, value_dot) = rest.split_at_mut(context_bytes(fields));
     if let Some(made) = fields.value_dot {
         value_dot[..8].copy_from_slice(&field_header(TAG_VALUE_DOT, 16));
@@ -117,7 +139,10 @@ pub(super) fn check(bytes: &[u8], kind: Kind, floor: Clock, own: (Actor, Clock))
             }
             TAG_VALUE_DOT if kind == Kind::Value => check_value_dot(bytes, own)?,
             TAG_PURGE_TIME if is_end(bytes, kind, expires_at_ms) => {}
-            TAG_EXPIRY | TAG_CONTEXT | TAG_VALUE_DOT | TAG_PURGE_TIME => return Err(RecordError::Field(tag)),
+            TAG_TYPED if matches!(kind, Kind::Value | Kind::Siblings) && bytes.is_empty() => {}
+            TAG_EXPIRY | TAG_CONTEXT | TAG_VALUE_DOT | TAG_TYPED | TAG_PURGE_TIME => {
+                return Err(RecordError::Field(tag));
+            }
             _ if tag & TAG_SKIPPABLE != 0 => {}
             _ => return Err(RecordError::UnknownField(tag)),
         }

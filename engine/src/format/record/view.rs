@@ -8,7 +8,7 @@
 use super::optional::{self, Fields, TAG_CONTEXT, TAG_EXPIRY, TAG_PURGE_TIME, TAG_VALUE_DOT, clock};
 use super::{Kind, RECORD_HEADER_BYTES, RecordError, RecordHeader, array, peek_total_bytes};
 use annulus_object::{
-    Actor, Clock, Context, Database, Dot, Object, ObjectView, Sibling, SiblingRef, encode_object, shown,
+    Actor, Clock, Context, Database, Dot, Object, ObjectView, Sibling, SiblingRef, encode_object, shown, value,
 };
 
 /// A view of one record: exactly its bytes, already checked.
@@ -166,10 +166,27 @@ impl<'a> RecordRef<'a> {
         }
     }
 
+    /// Whether any version has a typed value.
+    #[must_use]
+    pub fn is_typed(&self) -> bool {
+        !self.is_plain() && self.siblings().any(|sibling| sibling.value.is_some_and(value::is_typed))
+    }
+
+    /// Whether its only values are empty collections, so that the key counts as absent.
+    #[must_use]
+    #[inline]
+    pub fn is_hidden(&self) -> bool {
+        if !self.has_siblings() {
+            return value::is_hidden(self.body());
+        }
+        self.is_typed() && self.siblings().filter_map(|sibling| sibling.value).all(value::is_hidden)
+    }
+
     /// The database that the key counts for. A sole tombstone counts in none, and reports 0.
     #[inline]
     pub(crate) fn database(&self) -> Database {
         match self.kind() {
+            Kind::Value | Kind::Siblings if self.is_hidden() => Database::HIDDEN,
             Kind::Value | Kind::Siblings => Database::split(self.key()).0,
             Kind::Tombstone | Kind::Mark => Database::ZERO,
         }

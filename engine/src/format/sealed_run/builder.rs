@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use annulus_object::{Actor, Clock, Database, Version};
 
 use super::{
-    ENTRY_BYTES, FORMAT_DATABASES, FORMAT_ENDS, FORMAT_PLAIN, FORMAT_SIBLINGS, FORMAT_VALUE_DOTS, FooterEntry,
-    PartitionFileHeader, RUN_BLOCK_BYTES, Replayed, TRAILER_BYTES, Trailer,
+    ENTRY_BYTES, FORMAT_DATABASES, FORMAT_ENDS, FORMAT_PLAIN, FORMAT_SIBLINGS, FORMAT_TYPED, FORMAT_VALUE_DOTS,
+    FooterEntry, PartitionFileHeader, RUN_BLOCK_BYTES, Replayed, TRAILER_BYTES, Trailer,
 };
 use crate::disk::buffer::AlignedBuffer;
 use crate::format::record::{Kind, RecordRef};
@@ -69,6 +69,7 @@ pub struct FooterBuilder {
     has_value_dots: bool,
     has_ends: bool,
     has_databases: bool,
+    has_typed: bool,
     tells_expiry: bool,
     clocks: Option<(Clock, Clock)>,
 }
@@ -100,6 +101,7 @@ impl FooterBuilder {
             has_value_dots: false,
             has_ends: false,
             has_databases: false,
+            has_typed: false,
             tells_expiry: false,
             clocks: None,
         }
@@ -131,6 +133,7 @@ impl FooterBuilder {
         let database = record.database();
         let extra = OwnedExtra { expires_at_ms, ends_at_ms, actor, context, siblings, database };
         self.has_ends |= extra.has_ends();
+        self.has_typed |= record.is_typed();
         self.has_databases |= database != Database::ZERO;
         let mut flags = if record.deletes() { Flags::TOMBSTONE } else { Flags::NONE };
         if has_siblings {
@@ -207,6 +210,7 @@ impl FooterBuilder {
         }
         Encoded {
             format: match (self.has_siblings, self.has_value_dots, self.has_ends) {
+                _ if self.has_typed => FORMAT_TYPED,
                 _ if self.has_databases => FORMAT_DATABASES,
                 (.., true) => FORMAT_ENDS,
                 (_, true, false) => FORMAT_VALUE_DOTS,

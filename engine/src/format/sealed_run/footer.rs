@@ -208,7 +208,8 @@ fn split_extra(bytes: &[u8], has_siblings: bool) -> Option<Split<'_>> {
 
 /// The database in an extra; `None` if its number is invalid.
 fn database_of(extra: &[u8]) -> Option<Database> {
-    u8::try_from(u32_at(extra, 24) >> DATABASE_SHIFT).ok().and_then(Database::new)
+    let number = u8::try_from(u32_at(extra, 24) >> DATABASE_SHIFT).ok()?;
+    Database::new(number).or((number == Database::HIDDEN.number()).then_some(Database::HIDDEN))
 }
 
 /// A checked sibling.

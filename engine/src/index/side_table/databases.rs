@@ -21,8 +21,8 @@ impl std::ops::AddAssign for DatabaseKeys {
     }
 }
 
-/// One partition's counts, by database number.
-pub(super) type DatabaseCounts = [DatabaseKeys; Database::COUNT];
+/// One partition's counts, by database number. The last is that of [`Database::HIDDEN`].
+pub(super) type DatabaseCounts = [DatabaseKeys; Database::COUNT + 1];
 
 /// Counts by partition, allocated on first use: a store that uses only database 0 pays one word per partition.
 #[derive(Debug, Default)]

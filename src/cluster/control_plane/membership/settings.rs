@@ -15,7 +15,7 @@
 //!     1    of a target or a step: the factor, plus 128 if the step has ended on all members; nothing follows
 //!    2+    database (1), length of the prefix (1), prefix
 //!    18    of a keyspace: R, W, PR, PW, DW (1 each: a count, 253 majority, 254 all, 255 unset);
-//!          when-cut-off (1: 0 unset, 1 refuse, 2 serve), early acknowledgement (1), conflicts (1: 0 siblings, 1 lww),
+//!          when-cut-off (1: 0 unset, 1 refuse, 2 serve), early acknowledgement (1), conflicts (1: 0 siblings, 1 lww, 2 merge),
 //!          index (1: 0 auto, 1 hash, 2 ordered), zero (1), time to live in milliseconds (8)
 //! ```
 //!
@@ -53,7 +53,7 @@ const ALL: u8 = 254;
 const UNSET: u8 = 255;
 /// The values of a policy's fields, indexed by their encoding.
 const SERVES_CUT_OFF: [Option<bool>; 3] = [None, Some(false), Some(true)];
-const CONFLICTS: [Conflicts; 2] = [Conflicts::Siblings, Conflicts::Lww];
+const CONFLICTS: [Conflicts; 3] = [Conflicts::Siblings, Conflicts::Lww, Conflicts::Merge];
 const INDEXES: [Index; 3] = [Index::Auto, Index::Hash, Index::Ordered];
 
 /// An operator's change of a setting.

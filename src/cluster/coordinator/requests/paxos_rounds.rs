@@ -67,7 +67,7 @@ impl Requests {
             proposer.write_through(turn, id, command, self.number);
             return self.after_round(turn, id);
         };
-        if command.write.wanted.value.is_some() && !turn.store.takes_writes() {
+        if !command.write.wanted.only_removes() && !turn.store.takes_writes() {
             self.after_round(turn, round_id);
             return turn.answer_failed(asker, Failure::NotCoordinating);
         }

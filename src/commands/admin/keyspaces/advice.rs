@@ -1,7 +1,7 @@
 //! Texts for operators: the guarantees that a change of policy weakens, and the policy that a keyspace's use suggests.
 
 use annulus_cluster::data_plane::event::Quorum;
-use annulus_object::keyspace::Index;
+use annulus_object::keyspace::{Conflicts, Index};
 
 use super::{EffectivePolicy, format_ttl};
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
@@ -60,6 +60,11 @@ pub(super) fn weakened(old: &EffectivePolicy, new: &EffectivePolicy) -> Vec<Stri
     warn(
         new.policy.is_lww() && !old.policy.is_lww(),
         "of concurrent writes only the last by the nodes' clocks is kept: annulus_lww_discarded_total counts the others".to_owned(),
+    );
+    warn(
+        new.policy.conflicts == Conflicts::Merge && old.policy.conflicts != Conflicts::Merge,
+        "hashes and sets are written without a majority too: the replies of HSET, SADD and HINCRBY are then not exact"
+            .to_owned(),
     );
     let expires_sooner = new.policy.ttl_ms > 0 && !(1..=new.policy.ttl_ms).contains(&old.policy.ttl_ms);
     warn(

@@ -25,13 +25,14 @@ const READ_MOSTLY: Policy = quorums(Replicas::Count(1), Replicas::All);
 
 /// The patterns of the Dynamo paper's section 6.
 pub(super) const PRESETS: [(&str, Policy); 5] = [
-    ("cart", Policy { serves_cut_off: Some(true), ..MAJORITIES }),
+    ("cart", Policy { conflicts: Conflicts::Merge, serves_cut_off: Some(true), ..MAJORITIES }),
     ("timestamp", Policy { conflicts: Conflicts::Lww, ..MAJORITIES }),
     ("read-mostly", READ_MOSTLY),
     ("write-mostly", quorums(Replicas::All, Replicas::Count(1))),
     ("cache", Policy { conflicts: Conflicts::Lww, serves_cut_off: Some(true), ..READ_MOSTLY }),
 ];
-pub(super) const CONFLICTS: [(&str, Conflicts); 2] = [("siblings", Conflicts::Siblings), ("lww", Conflicts::Lww)];
+pub(super) const CONFLICTS: [(&str, Conflicts); 3] =
+    [("siblings", Conflicts::Siblings), ("lww", Conflicts::Lww), ("merge", Conflicts::Merge)];
 pub(super) const INDEXES: [(&str, Index); 3] =
     [("auto", Index::Auto), ("hash", Index::Hash), ("ordered", Index::Ordered)];
 pub(super) const WHEN_CUT_OFF: [(&str, bool); 2] = [("refuse", false), ("serve", true)];
@@ -83,7 +84,7 @@ pub(super) fn change(words: Args<'_>, limits: PolicyLimits) -> Result<SettingCha
     if limits.is_cache && !policy.is_lww() && (is_cart || fields.iter().any(|(name, _)| name == "conflicts")) {
         let asked = if is_cart { "preset cart keeps siblings, but conflicts" } else { "conflicts" };
         return Err(format!(
-            "ERR {asked} cannot be 'siblings' in a cache: with maxmemory-policy allkeys-lrm every key is lww"
+            "ERR {asked} cannot be 'siblings' or 'merge' in a cache: with maxmemory-policy allkeys-lrm every key is lww"
         ));
     }
     if policy.dw.is_some_and(|dw| dw != Replicas::Count(0))

@@ -208,6 +208,9 @@ metrics! {
     Gauge ReplicationFactorTarget "replication_factor_target" "The replication factor that `annulus admin copies` is changing to, else the current one; the same for every core";
     Gauge MembersDown "members_down" "Members that own partitions and that gossip does not hear; the same for every core";
     Gauge MembersFaulty "members_faulty" "Members that gossip hears and whose replicas do not count: unresponsive, refusing writes, damaged or behind; the same for every core";
+    Gauge ClientsBlocked "clients_blocked" "Clients that wait in a blocking pop";
+    Counter WritesDeferred "writes_deferred" "Writes of hashes and sets that were made without a majority, to be merged later";
+    Counter WritesRechecked "writes_rechecked" "Writes of collections that ended in doubt, and were looked up by their receipt";
 }
 
 /// Commands by what they are about.

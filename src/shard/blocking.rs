@@ -1,0 +1,119 @@
+//! Connects the two ends of blocking pops: the client's core (`routing::rounds::pop`) and the key's core
+//! (`execution::waiters`).
+//!
+//! Invariant: a signal has no reply, and a stale one has no effect beyond one more attempt.
+
+use annulus_cluster::placement::route::Routes;
+use annulus_engine::{Disk, Key};
+use annulus_net::resp::writer;
+
+use super::Shard;
+use super::core::Core;
+use super::execution::Answers;
+use super::execution::request::{ReplyTo, Request};
+use super::execution::waiters::Notice;
+use super::links::Links;
+use super::routing::rounds::pop::Unblock;
+use super::routing::signal::{Signal, SignalKind};
+use crate::commands::blocking;
+use crate::peers::Channel;
+use crate::peers::core_inbox::PeerCore;
+
+fn send(core: &Core, links: &mut Links, peer: PeerCore, kind: SignalKind, key: &Key<'_>) {
+    links.send(core, peer, core.cluster.address(peer.node), Channel::Signal, &Signal::remote(kind, key.bytes).encode());
+}
+
+/// Asks a replica to report a key's writes, unless this node stores them itself.
+fn watch_at_replica(core: &Core, links: &mut Links, key: &Key<'_>) {
+    let view = &core.cluster.view;
+    if core.cluster.is_alone || view.routes.owners(key.partition).contains(&view.own) || !view.routes.knows_conflicts()
+    {
+        return;
+    }
+    let replica = core.cluster.coverage().all().core_of(key.partition);
+    if replica.node != view.own {
+        send(core, links, replica, SignalKind::Watch, key);
+    }
+}
+
+impl<D: Disk> Shard<D> {
+    /// Runs this core's part of CLIENT UNBLOCK, or handles a signal from a core of this node.
+    pub(super) fn run_unblock(&mut self, request: &Request<'_>, to: ReplyTo) {
+        if std::ptr::eq(request.row, blocking::signal_row()) {
+            return self.on_signal(&Signal::decode(request.args[1]).expect("a core has encoded it"));
+        }
+        let mut reply = Vec::new();
+        match blocking::parse_unblock(request.args) {
+            Ok((client, is_error)) => {
+                let why = if is_error { Unblock::Error } else { Unblock::Timeout };
+                writer::integer(&mut reply, self.routing.unblock(client, why).into());
+            }
+            Err(text) => writer::error(&mut reply, text),
+        }
+        let (core, _, mut way) = self.layers();
+        way.reply(core, to, &reply);
+    }
+
+    fn on_signal(&mut self, signal: &Signal<'_>) {
+        if signal.kind == SignalKind::Wake {
+            return self.routing.wake(signal.waiter.client, signal.name);
+        }
+        let key = self.execution.key(signal.name, signal.partition(&self.core));
+        if signal.kind != SignalKind::Wait {
+            self.execution.waiters.end_attempt(key.hash, signal.waiter, signal.kind == SignalKind::Leaves);
+        } else if self.execution.waiters.add(&key, signal.waiter) {
+            watch_at_replica(&self.core, &mut self.links, &key);
+        }
+    }
+
+    /// Handles a signal from another node.
+    pub(super) fn on_peer_signal(&mut self, peer: PeerCore, bytes: &[u8]) {
+        let is_here = |signal: &Signal<'_>| self.core.map.core_of(signal.partition(&self.core)) == self.core.number;
+        let Some(signal) = Signal::decode(bytes).filter(is_here) else { return };
+        let key = self.execution.key(signal.name, signal.partition(&self.core));
+        match signal.kind {
+            SignalKind::Watch => self.execution.waiters.watch(&key, peer, self.core.now_us()),
+            SignalKind::Changed => self.execution.waiters.on_remote_write(key.hash),
+            _ => {}
+        }
+    }
+
+    /// Wakes the clients, and tells the nodes, that wait for keys which were written.
+    #[inline]
+    pub(super) fn wake_waiters(&mut self) {
+        let Self { core, routing, execution, links, .. } = self;
+        if !execution.waiters.has_due() {
+            return;
+        }
+        let (engine, now_ms) = (execution.store.engine(), core.now.unix_ms);
+        let now_us = core.now_us();
+        let notify = |key: &Key<'_>, notice| match notice {
+            Notice::Wake(waiter) => routing.signal(core, &Signal { kind: SignalKind::Wake, waiter, name: key.bytes }),
+            Notice::Changed(peer) => send(core, links, peer, SignalKind::Changed, key),
+        };
+        execution.waiters.take_due(now_us, |key| engine.may_exist(key, now_ms), notify);
+    }
+
+    /// Runs each second.
+    pub(super) fn tick_waiters(&mut self) {
+        let Self { core, execution, links, .. } = self;
+        execution.waiters.tick(!core.cluster.is_alone, |key| watch_at_replica(core, links, key));
+        self.unblock_closed();
+    }
+
+    /// Ends the wait of a client that sends no more.
+    pub(super) fn unblock_session(&mut self, index: u32) {
+        let client = self.clients.session(index).requester.client.id;
+        self.routing.unblock(client, Unblock::Timeout);
+    }
+
+    /// Ends the waits of all clients that are being closed.
+    pub(super) fn unblock_closed(&mut self) {
+        for index in self.routing.blocked_sessions() {
+            let session = self.clients.session(index);
+            if session.is_over() || session.ended {
+                self.unblock_session(index);
+            }
+        }
+    }
+}

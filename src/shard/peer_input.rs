@@ -1,0 +1,84 @@
+//! Handles the frames that arrive from other nodes, and the command parts that they never answer.
+
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::control_message::referral;
+use annulus_engine::Disk;
+use annulus_net::ring::ConnectionId;
+use annulus_object::keyspace::Policy;
+
+use super::Shard;
+use super::execution::Answers;
+use super::execution::request::Request;
+use super::routing::flow_control;
+use crate::commands::consistency::{Asker, Consistency};
+use crate::commands::table::Route;
+use crate::node::shared::control_inbox::ToControl;
+use crate::peers::Channel;
+use crate::peers::core_inbox::PeerCore;
+
+impl<D: Disk> Shard<D> {
+    pub(super) fn on_peer_bytes(&mut self, connection: ConnectionId, bytes: &[u8]) {
+        // Commands and replies send frames themselves, so they are deferred until all frames in `bytes` are parsed.
+        let mut later: Vec<(PeerCore, Channel, Vec<u8>)> = Vec::new();
+        let Self { core, execution, links, gathered, .. } = self;
+        links.peers.on_received(connection, bytes, core.now_us(), &mut |peer, channel, bytes| match channel {
+            Channel::Data => gathered.push(core, execution, peer.node, bytes),
+            Channel::Control => match referral(bytes) {
+                Some(host) => core.node.health.note_sentinel_client(host),
+                None => core.tell_control(ToControl::Message { from: peer.node, bytes: bytes.to_vec() }),
+            },
+            Channel::Command | Channel::Reply | Channel::Signal => later.push((peer, channel, bytes.to_vec())),
+        });
+        gathered.tell(core, execution);
+        for (peer, channel, bytes) in later {
+            match channel {
+                Channel::Command => self.on_peer_command(peer, &bytes),
+                Channel::Signal => self.on_peer_signal(peer, &bytes),
+                _ => self.on_peer_reply(peer, &bytes),
+            }
+        }
+    }
+
+    /// Runs a part of a command for a core of another node.
+    fn on_peer_command(&mut self, peer: PeerCore, message: &[u8]) {
+        let Self { core, routing, links, .. } = self;
+        let Some((flags, part, to)) = routing.parts.begin(core, links, (peer, message)) else { return };
+        core.start_timing();
+        let asker = Asker { client: 0, consistency: Consistency::default() };
+        let (protocol, partition) = (flags.protocol(), flags.partition());
+        let (row, args, database) = (part.row, &part.args, flags.database());
+        let request = Request { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args };
+        match part.row.route {
+            Route::Messages => self.deliver_from_peer(&request),
+            _ if flow_control::is_probe(row) => self.routing.probe_subscribers(&mut self.core, to),
+            _ => self.run_request(&request, to),
+        }
+    }
+
+    /// Handles another node's reply to a part of a command.
+    fn on_peer_reply(&mut self, peer: PeerCore, message: &[u8]) {
+        let Some((to, reply)) = self.routing.parts.end(peer, message) else { return };
+        let (core, _, mut way) = self.layers();
+        match reply {
+            Ok(reply) => way.reply(core, to, reply),
+            Err(text) => way.fail(core, to, &text),
+        }
+    }
+
+    /// Fails the command parts in flight to a node, because messages to it may have been lost.
+    pub(super) fn lose_asked(&mut self, node: NodeId) {
+        self.routing.parts.windows.on_lost(node);
+        while let Some((to, text)) = self.routing.parts.next_lost(node) {
+            let (core, _, mut way) = self.layers();
+            way.fail(core, to, &text);
+        }
+    }
+
+    /// Fails the command parts that have timed out on other nodes.
+    pub(super) fn expire_asked(&mut self) {
+        while let Some((to, text)) = self.routing.parts.next_late(self.core.now_us()) {
+            let (core, _, mut way) = self.layers();
+            way.fail(core, to, &text);
+        }
+    }
+}

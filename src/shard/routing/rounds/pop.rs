@@ -1,0 +1,235 @@
+//! Pops from the first of several keys, and blocking pops.
+//!
+//! ```text
+//! try each key in turn ─▶ wait at every key's core ─▶ woken: try that key ─▶ reply
+//!                                   ▲──────────────── nothing there ──┘
+//! ```
+//!
+//! A waiting client holds no lock and no Paxos round (rule B1).
+//!
+//! Invariant: a timeout, CLIENT UNBLOCK or a lost connection takes effect only between two attempts, and no attempt
+//! begins afterwards (rule B2). So a popped element always becomes the reply.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_engine::Disk;
+use annulus_net::resp::writer;
+use annulus_object::Database;
+
+use super::{Job, Next};
+use crate::commands::packed::Packed;
+use crate::commands::several_keys::{KeyLayout, KeyPositions, KeyUsage};
+use crate::commands::table::{Group, Row};
+use crate::commands::unit::{Ran, Unit};
+use crate::commands::{Args, blocking};
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::execution::request::ReplyBytes;
+use crate::shard::execution::waiters::Waiter;
+use crate::shard::routing::Routing;
+use crate::shard::routing::dispatch::Dispatch;
+use crate::shard::routing::signal::{Signal, SignalKind};
+
+/// Why a client waits no longer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::shard) enum Unblock {
+    /// It gets a null.
+    Timeout,
+    /// It gets an error.
+    Error,
+}
+
+/// Such a pop in flight.
+pub(super) struct Pop {
+    row: &'static Row,
+    command: Packed,
+    positions: KeyPositions,
+    /// The distinct stored names of its keys.
+    names: Vec<Vec<u8>>,
+    /// The keys to try, by their index in `names`. The attempt in flight is of `trying`.
+    untried: VecDeque<usize>,
+    trying: Option<usize>,
+    /// On the steady clock; `None` for a command that does not block.
+    deadline_us: Option<u64>,
+    is_blocked: bool,
+    /// Its next step is scheduled or in flight.
+    is_busy: bool,
+    unblock: Option<Unblock>,
+}
+
+/// The blocked clients of a core.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct BlockedClients {
+    /// The index of each client's command.
+    by_id: BTreeMap<u64, u32>,
+    deadlines: BTreeSet<(u64, u64)>,
+}
+
+impl BlockedClients {
+    /// The next timeout, on the steady clock.
+    #[inline]
+    pub(in crate::shard) fn next_deadline_us(&self) -> Option<u64> {
+        self.deadlines.first().map(|(deadline_us, _)| *deadline_us)
+    }
+}
+
+impl Pop {
+    /// The command with one of its keys.
+    fn attempt(&self, index: usize) -> Unit {
+        let (args, name) = (self.command.arguments(), &self.names[index]);
+        let several = self.row.several_keys().expect("its route says so");
+        let mut args = args.to_vec();
+        if several.usage == KeyUsage::FirstNonEmpty {
+            args.splice(self.positions[0]..=self.positions[self.positions.len() - 1], [Database::split(name).1]);
+        }
+        if let KeyLayout::Counted(at) = several.layout {
+            args[usize::from(at)] = b"1";
+        }
+        let mut unit = Unit::new(name.clone());
+        unit.push(&args);
+        unit
+    }
+}
+
+impl Routing {
+    /// Changes a blocked client's pop, and schedules its next step. Returns whether the client is blocked.
+    fn resume_pop(&mut self, client: u64, change: impl FnOnce(&mut Pop)) -> bool {
+        let Some(number) = self.blocked.by_id.get(&client).copied() else { return false };
+        let pop = self.pop(number);
+        change(pop);
+        if !std::mem::replace(&mut pop.is_busy, true) {
+            self.end_round(number, Vec::new());
+        }
+        true
+    }
+
+    fn pop(&mut self, number: u32) -> &mut Pop {
+        let Job::Pop(pop) = &mut self.rounds.get_mut(number).job else { unreachable!("the command is a pop") };
+        pop
+    }
+
+    /// Lets a blocked client try a key.
+    pub(in crate::shard) fn wake(&mut self, client: u64, name: &[u8]) {
+        self.resume_pop(client, |pop| {
+            let index = pop.names.iter().position(|other| other == name);
+            pop.untried.extend(index.filter(|index| !pop.untried.contains(index)));
+        });
+    }
+
+    /// Ends a client's wait. Returns whether it is blocked.
+    pub(in crate::shard) fn unblock(&mut self, client: u64, why: Unblock) -> bool {
+        self.resume_pop(client, |pop| pop.unblock = pop.unblock.or(Some(why)))
+    }
+
+    /// Ends the waits whose timeout has come.
+    #[inline]
+    pub(in crate::shard) fn expire_pops(&mut self, now_us: u64) {
+        while self.blocked.next_deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
+            let (_, client) = self.blocked.deadlines.pop_first().expect("it was just seen");
+            self.unblock(client, Unblock::Timeout);
+        }
+    }
+
+    /// The sessions of the blocked clients.
+    pub(in crate::shard) fn blocked_sessions(&mut self) -> Vec<u32> {
+        self.blocked.by_id.values().map(|number| self.rounds.get_mut(*number).session).collect()
+    }
+}
+
+impl<D: Disk> Dispatch<'_, D> {
+    pub(super) fn begin_pop(&mut self, row: &'static Row, args: Args<'_>, positions: KeyPositions) {
+        let (database, mut seen) = (self.requester.client.database, BTreeSet::new());
+        let keys = positions.iter().map(|at| args[*at]).filter(|key| seen.insert(*key));
+        let names: Vec<_> = keys.map(|key| database.name(key)).collect();
+        // The first attempt reports a bad timeout.
+        let deadline_us = blocking::timeout_ms(row, args).ok().flatten().map(|ms| match ms {
+            0 => u64::MAX,
+            ms => self.core.now_us().saturating_add(ms.saturating_mul(1000)),
+        });
+        let (command, untried, trying) = (Packed::of(args), (1..names.len()).collect(), Some(0));
+        let pop = Pop {
+            row,
+            command,
+            positions,
+            names,
+            untried,
+            trying,
+            deadline_us,
+            is_blocked: false,
+            is_busy: true,
+            unblock: None,
+        };
+        let first = pop.attempt(0);
+        self.begin_rounds(Job::Pop(pop), &[first], true);
+    }
+
+    /// Decides the next step of a pop, after an attempt or while it waits.
+    pub(super) fn continue_pop(&mut self, number: u32, replies: &[ReplyBytes]) -> Next {
+        let (pop, mut null) = (self.routing.pop(number), Vec::new());
+        writer::null_array(&mut null, self.requester.client.protocol);
+        if let Some(tried) = pop.trying.take() {
+            let reply = Ran::of(&replies[0]).last_reply();
+            let is_null = matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
+            // A client that waits goes on waiting if the key gets another type.
+            let is_empty = is_null || pop.is_blocked && reply.starts_with(b"-WRONGTYPE ");
+            if !is_empty && !(pop.unblock.is_some() && mutated(Mutation::TimeoutDuringPop)) {
+                return self.end_pop(number, reply);
+            }
+            if pop.is_blocked {
+                self.signal_keys(number, SignalKind::StillWaits, tried..tried + 1);
+            }
+        }
+        let pop = self.routing.pop(number);
+        // Like Redis, a pop tries all its keys once also for a client that has closed its side of the connection.
+        let is_gone = self.requester.closing && (pop.is_blocked || pop.untried.is_empty());
+        match pop.unblock.or(is_gone.then_some(Unblock::Timeout)) {
+            Some(Unblock::Timeout) => return self.end_pop(number, &null),
+            Some(Unblock::Error) => return self.end_pop(number, b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"),
+            None => pop.trying = pop.untried.pop_front(),
+        }
+        if let Some(index) = pop.trying {
+            return Next::Round(vec![pop.attempt(index)]);
+        }
+        let Some(deadline_us) = pop.deadline_us else { return self.end_pop(number, &null) };
+        pop.is_busy = false;
+        if !std::mem::replace(&mut pop.is_blocked, true) {
+            let (keys, client) = (0..pop.names.len(), &mut self.requester.client);
+            client.is_blocked = true;
+            self.routing.blocked.by_id.insert(client.id, number);
+            self.routing.blocked.deadlines.insert((deadline_us, client.id));
+            self.core.counts.set(Metric::ClientsBlocked, self.routing.blocked.by_id.len() as u64);
+            self.core.unpublished = true;
+            self.signal_keys(number, SignalKind::Wait, keys);
+        }
+        Next::Wait
+    }
+
+    fn signal_keys(&mut self, number: u32, kind: SignalKind, keys: std::ops::Range<usize>) {
+        let pop = self.routing.pop(number);
+        let waiter = Waiter {
+            core: self.core.number,
+            client: self.requester.client.id,
+            is_sorted: pop.row.group == Group::SortedSet,
+        };
+        let names = std::mem::take(&mut pop.names);
+        names[keys].iter().for_each(|name| self.routing.signal(self.core, &Signal { kind, waiter, name }));
+        self.routing.pop(number).names = names;
+    }
+
+    fn end_pop(&mut self, number: u32, reply: &[u8]) -> Next {
+        let pop = self.routing.pop(number);
+        self.core.count_call(pop.row, &pop.command.arguments(), reply);
+        if let Some(deadline_us) = pop.deadline_us.filter(|_| pop.is_blocked) {
+            let (keys, client) = (0..pop.names.len(), &mut self.requester.client);
+            client.is_blocked = false;
+            self.routing.blocked.by_id.remove(&client.id);
+            self.routing.blocked.deadlines.remove(&(deadline_us, client.id));
+            self.core.counts.set(Metric::ClientsBlocked, self.routing.blocked.by_id.len() as u64);
+            self.signal_keys(number, SignalKind::Leaves, keys);
+            // The wait is no part of the request's duration.
+            self.requester.replies.restart_timing(self.core.now.steady_ns);
+            self.core.unpublished = true;
+        }
+        Next::reply(reply)
+    }
+}

@@ -1,0 +1,88 @@
+//! The one-way messages of blocking pops, between the cores of a node and between nodes.
+//!
+//! ```text
+//! kind u8 │ is of a sorted set u8 │ core u16 │ client u64 │ the key's stored name            little-endian
+//! ```
+
+use annulus_net::resp::Protocol;
+use annulus_object::Database;
+use annulus_object::keyspace::Policy;
+
+use super::Routing;
+use crate::commands::blocking;
+use crate::commands::consistency::{Asker, Consistency};
+use crate::node::slot;
+use crate::shard::core::Core;
+use crate::shard::execution::request::{ReplyTo, Request};
+use crate::shard::execution::waiters::Waiter;
+
+/// The meaning of a signal. The numbers of the last two are on the wire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::shard) enum SignalKind {
+    /// To the key's core: the client begins to wait.
+    Wait,
+    /// To the key's core: the client's attempt has found nothing.
+    StillWaits,
+    /// To the key's core: the client waits no more.
+    Leaves,
+    /// To the client's core: try the key.
+    Wake,
+    /// To a replica: report the key's writes for a while.
+    Watch,
+    /// From that replica: the key has a value.
+    Changed,
+}
+
+/// A message about one key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::shard) struct Signal<'a> {
+    pub(in crate::shard) kind: SignalKind,
+    pub(in crate::shard) waiter: Waiter,
+    pub(in crate::shard) name: &'a [u8],
+}
+
+impl<'a> Signal<'a> {
+    /// A signal to another node.
+    pub(in crate::shard) fn remote(kind: SignalKind, name: &'a [u8]) -> Self {
+        Self { kind, waiter: Waiter { core: 0, client: 0, is_sorted: false }, name }
+    }
+
+    pub(in crate::shard) fn encode(&self) -> Vec<u8> {
+        let Waiter { core, client, is_sorted } = self.waiter;
+        [&[self.kind as u8, is_sorted.into()][..], &core.to_le_bytes(), &client.to_le_bytes(), self.name].concat()
+    }
+
+    pub(in crate::shard) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        use SignalKind::*;
+        let (&[kind, is_sorted, low, high], rest) = bytes.split_first_chunk()?;
+        let (client, name) = rest.split_first_chunk()?;
+        let waiter = Waiter {
+            core: u16::from_le_bytes([low, high]),
+            client: u64::from_le_bytes(*client),
+            is_sorted: is_sorted == 1,
+        };
+        Some(Self { kind: *[Wait, StillWaits, Leaves, Wake, Watch, Changed].get(usize::from(kind))?, waiter, name })
+    }
+
+    /// The partition of its key.
+    pub(in crate::shard) fn partition(&self, core: &Core) -> u16 {
+        slot::partition(slot::of_key(Database::split(self.name).1), core.map.partitions())
+    }
+}
+
+impl Routing {
+    /// Sends a signal within this node.
+    pub(in crate::shard) fn signal(&mut self, core: &mut Core, signal: &Signal<'_>) {
+        let to =
+            if signal.kind == SignalKind::Wake { signal.waiter.core } else { core.map.core_of(signal.partition(core)) };
+        let (row, asker) = (blocking::signal_row(), Asker { client: 0, consistency: Consistency::default() });
+        let args = &[row.name.as_bytes(), &signal.encode()];
+        let (protocol, database, policy) = (Protocol::Resp2, Database::ZERO, Policy::DEFAULT);
+        self.run_on(
+            core,
+            to,
+            &Request { row, protocol, asker, partition: 0, database, key: None, policy, args },
+            ReplyTo::Nobody,
+        );
+    }
+}
