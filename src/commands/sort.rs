@@ -1,12 +1,133 @@
-//! SORT.
+//! SORT and SORT_RO. Patterns that name other keys are refused, and ALPHA compares bytes whatever the locale.
 
+use annulus_object::value::CollectionType::{List, Set, SortedSet};
+use annulus_object::value::{Collection, Element, pack};
+
+use super::call::{Call, SYNTAX_ERROR, Stop};
+use super::draft::collection_of;
+use super::elements::is;
+use super::several_keys;
+use super::several_keys::KeyLayout::StoreOption;
+use super::several_keys::KeyUsage::Combine;
+use super::sorted_set::score;
+use super::table::Access::{Exact, Read};
+use super::table::access::{ACCESS, RO};
 use super::table::category::{DANGEROUS, LIST, SET, SORTEDSET};
-use super::table::refusals::SORTING;
-use super::table::{Row, rows};
+use super::table::{self, Row, flag, refusals, rows};
+use crate::limits;
 
 pub(super) static ROWS: &[Row] = rows! { Generic:
     "sort" -2 (1 1 1) [WRITE DENYOOM MOVABLEKEYS] "1.0.0"
-        => refused(SORTING).categories_instead(SET | SORTEDSET | LIST | DANGEROUS);
+        => data(sort, Read,
+            "key [BY pattern] [LIMIT offset count] [GET pattern] [ASC | DESC] [ALPHA] [STORE destination]",
+            "O(N log N) for N elements", "Sorts a list, a set or a sorted set, and may store the result as a list.")
+        .options(&[(&["STORE"], Exact)]).several(Combine, StoreOption)
+        .access(RO | ACCESS).categories_instead(SET | SORTEDSET | LIST | DANGEROUS);
     "sort_ro" -2 (1 1 1) [READONLY MOVABLEKEYS] "7.0.0"
-        => refused(SORTING).categories_instead(SET | SORTEDSET | LIST | DANGEROUS);
+        => data(sort, Read, "key [BY pattern] [LIMIT offset count] [GET pattern] [ASC | DESC] [ALPHA]",
+            "O(N log N) for N elements", "Returns the sorted elements of a list, a set or a sorted set.")
+        .access(RO | ACCESS).categories_instead(SET | SORTEDSET | LIST | DANGEROUS);
 };
+
+#[derive(Debug, Default)]
+struct SortOptions {
+    offset: usize,
+    count: Option<usize>,
+    is_descending: bool,
+    is_alphabetic: bool,
+    /// BY has a pattern without `*`.
+    keeps_order: bool,
+    /// The number of `GET #`.
+    gets: usize,
+    names_other_keys: bool,
+    stores: bool,
+}
+
+impl SortOptions {
+    fn parse(call: &Call<'_>) -> Result<Self, Stop> {
+        let (mut options, mut at) = (Self::default(), 2);
+        while let [option, rest @ ..] = &call.args[at..] {
+            at += 1;
+            match rest {
+                _ if is(option, "ASC") => options.is_descending = false,
+                _ if is(option, "DESC") => options.is_descending = true,
+                _ if is(option, "ALPHA") => options.is_alphabetic = true,
+                [_, _, ..] if is(option, "LIMIT") => {
+                    options.offset = usize::try_from(call.integer(at)?).unwrap_or(0);
+                    options.count = usize::try_from(call.integer(at + 1)?).ok();
+                    at += 2;
+                }
+                [_, ..] if is(option, "STORE") && call.row.has(flag::WRITE) => {
+                    options.stores = true;
+                    at += 1;
+                }
+                [pattern, ..] if is(option, "BY") => {
+                    options.keeps_order = true;
+                    options.names_other_keys |= pattern.contains(&b'*');
+                    at += 1;
+                }
+                [pattern, ..] if is(option, "GET") => {
+                    options.gets += 1;
+                    options.names_other_keys |= *pattern != b"#";
+                    at += 1;
+                }
+                _ => return Err(SYNTAX_ERROR.into()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+fn sort(call: &mut Call<'_>) -> Result<(), Stop> {
+    let mut options = SortOptions::parse(call)?;
+    if options.names_other_keys {
+        table::refuse(call.reply.out, "SORT with a pattern", &refusals::SORT_PATTERNS);
+        return Ok(());
+    }
+    let index = usize::from(options.stores);
+    let stored = several_keys::values(&mut call.key, call.scope.attached, index..index + 1)?[0];
+    let source = collection_of(stored, List)
+        .or_else(|_| collection_of(stored, Set))
+        .or_else(|_| collection_of(stored, SortedSet))?;
+    if options.keeps_order && source.of_type() == Set {
+        // A set has no order to keep or reverse. As in Redis, STORE and scripts get a deterministic one.
+        if options.stores || call.scope.scripts.is_none() {
+            (options.keeps_order, options.is_alphabetic) = (false, true);
+        } else {
+            options.is_descending = false;
+        }
+    }
+    let sorted = ordered(source, &options)?;
+    let selected = sorted.iter().skip(options.offset).take(options.count.unwrap_or(usize::MAX));
+    let copies = options.gets.max(1);
+    let bytes: usize = selected.clone().map(|(_, label)| label.len() + Element::OVERHEAD_BYTES).sum();
+    if copies > 1 && bytes.saturating_mul(copies) > limits::SAMPLE_BYTES_MAX {
+        return Err(
+            format!("ERR the result would exceed {} MiB: use GET # once", limits::SAMPLE_BYTES_MAX >> 20).into()
+        );
+    }
+    let result: Vec<_> = selected.flat_map(|(_, label)| std::iter::repeat_n(Element::bare(label), copies)).collect();
+    if !options.stores {
+        return call.reply.labels(result.into_iter());
+    }
+    call.reply.integer(result.len())?;
+    let packed = pack(List, result.iter().copied());
+    call.store(packed)
+}
+
+/// The labels in the requested order, each with its number, or 0 if the order is not numeric.
+fn ordered<'a>(source: Collection<'a>, options: &SortOptions) -> Result<Vec<(f64, &'a [u8])>, Stop> {
+    let is_numeric = !options.keeps_order && !options.is_alphabetic;
+    let mut labels = Vec::with_capacity(source.len());
+    for Element { label, .. } in source.iter() {
+        let number = if is_numeric && !label.is_empty() { score::parse(label.trim_ascii_start()) } else { Some(0.0) };
+        labels.push((number.ok_or("ERR One or more scores can't be converted into double")?, label));
+    }
+    if !options.keeps_order {
+        labels.sort_unstable_by(|one, other| one.partial_cmp(other).expect("no number is NaN"));
+    }
+    if options.is_descending {
+        labels.reverse();
+    }
+    Ok(labels)
+}

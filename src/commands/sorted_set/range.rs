@@ -1,0 +1,225 @@
+//! Ranges of a sorted set: by rank, by score, or lexicographical. As in Redis, the last assumes equal scores.
+
+use std::ops::Range;
+
+use annulus_object::value::CollectionType::SortedSet;
+use annulus_object::value::{Collection, pack};
+
+use super::score;
+use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
+use crate::commands::data::parse_integer;
+use crate::commands::draft::collection_of;
+use crate::commands::elements::{self, End, is};
+use crate::commands::several_keys;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RangeKind {
+    Rank,
+    Score,
+    Lex,
+}
+
+/// A place between two members.
+#[derive(Debug, Clone, Copy)]
+enum Cut<T> {
+    Start,
+    Before(T),
+    After(T),
+    Finish,
+}
+
+impl<T: PartialOrd> Cut<T> {
+    /// The cut for a bound at one end of a range.
+    fn at(value: T, end: End, is_included: bool) -> Self {
+        if is_included == (end == End::Front) { Self::Before(value) } else { Self::After(value) }
+    }
+
+    fn follows(&self, value: &T) -> bool {
+        match self {
+            Self::Start => false,
+            Self::Before(bound) => value < bound,
+            Self::After(bound) => value <= bound,
+            Self::Finish => true,
+        }
+    }
+}
+
+fn score_cut(text: &[u8], end: End) -> Result<Cut<f64>, Stop> {
+    let excluded = text.strip_prefix(b"(");
+    let bound = score::parse_lenient(excluded.unwrap_or(text)).ok_or("ERR min or max is not a float")?;
+    Ok(Cut::at(bound, end, excluded.is_none()))
+}
+
+fn lex_cut(text: &[u8], end: End) -> Result<Cut<&[u8]>, Stop> {
+    match text {
+        b"-" => Ok(Cut::Start),
+        b"+" => Ok(Cut::Finish),
+        [bracket @ (b'[' | b'('), label @ ..] => Ok(Cut::at(label, end, *bracket == b'[')),
+        _ => Err("ERR min or max not valid string range item".into()),
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Bounds<'a> {
+    Rank([i64; 2]),
+    Score([Cut<f64>; 2]),
+    Lex([Cut<&'a [u8]>; 2]),
+}
+
+impl<'a> Bounds<'a> {
+    fn parse(kind: RangeKind, min: &'a [u8], max: &'a [u8]) -> Result<Self, Stop> {
+        let rank = |text| parse_integer(text).ok_or(NOT_AN_INTEGER);
+        Ok(match kind {
+            RangeKind::Rank => Self::Rank([rank(min)?, rank(max)?]),
+            RangeKind::Score => Self::Score([score_cut(min, End::Front)?, score_cut(max, End::Back)?]),
+            RangeKind::Lex => Self::Lex([lex_cut(min, End::Front)?, lex_cut(max, End::Back)?]),
+        })
+    }
+
+    fn positions(self, set: Collection<'a>) -> Range<usize> {
+        let [start, end] = match self {
+            Self::Rank([start, stop]) => return elements::positions(start, stop, set.len()),
+            Self::Score(cuts) => cuts.map(|cut| set.partition_point(|member| cut.follows(&member.score()))),
+            Self::Lex(cuts) => cuts.map(|cut| set.partition_point(|member| cut.follows(&member.label))),
+        };
+        start..end.max(start)
+    }
+}
+
+/// The arguments of ZRANGE and its variants.
+#[derive(Debug)]
+struct RangeQuery<'a> {
+    bounds: Bounds<'a>,
+    from: End,
+    offset: i64,
+    count: i64,
+    with_scores: bool,
+}
+
+impl<'a> RangeQuery<'a> {
+    /// Options may choose the kind and the direction, unless the command has done so.
+    fn parse(call: &Call<'a>, mut kind: Option<RangeKind>, mut from: Option<End>) -> Result<Self, Stop> {
+        let stores = call.row.writes();
+        let first = 2 + usize::from(stores);
+        let (mut at, mut offset, mut count, mut with_scores) = (first + 2, 0, -1, false);
+        while let Some(option) = call.args.get(at) {
+            match option {
+                _ if is(option, "WITHSCORES") && !stores => with_scores = true,
+                _ if is(option, "LIMIT") && at + 2 < call.args.len() => {
+                    (offset, count) = (call.integer(at + 1)?, call.integer(at + 2)?);
+                    at += 2;
+                }
+                _ if is(option, "REV") && from.is_none() => from = Some(End::Back),
+                _ if is(option, "BYSCORE") && kind.is_none() => kind = Some(RangeKind::Score),
+                _ if is(option, "BYLEX") && kind.is_none() => kind = Some(RangeKind::Lex),
+                _ => return Err(SYNTAX_ERROR.into()),
+            }
+            at += 1;
+        }
+        let (kind, from) = (kind.unwrap_or(RangeKind::Rank), from.unwrap_or(End::Front));
+        if kind == RangeKind::Rank && count != -1 {
+            return Err("ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX".into());
+        }
+        if kind == RangeKind::Lex && with_scores {
+            return Err("ERR syntax error, WITHSCORES not supported in combination with BYLEX".into());
+        }
+        let swapped = usize::from(from == End::Back && kind != RangeKind::Rank);
+        let bounds = Bounds::parse(kind, call.args[first + swapped], call.args[first + 1 - swapped])?;
+        Ok(Self { bounds, from, offset, count, with_scores })
+    }
+
+    /// The positions of the selected members, ascending.
+    fn positions(&self, set: Collection<'a>) -> Range<usize> {
+        let all = self.bounds.positions(set);
+        if let Bounds::Rank(_) = self.bounds {
+            return if self.from == End::Front { all } else { set.len() - all.end..set.len() - all.start };
+        }
+        // A negative offset selects nothing, and a negative count everything.
+        let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(all.len());
+        let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(all.len() - skipped);
+        let start = if self.from == End::Front { all.start + skipped } else { all.end - skipped - count };
+        start..start + count
+    }
+}
+
+fn read(call: &mut Call<'_>, kind: Option<RangeKind>, from: Option<End>) -> Result<(), Stop> {
+    let query = RangeQuery::parse(call, kind, from)?;
+    let set = call.key.collection(SortedSet)?;
+    let members = set.range(query.positions(set));
+    match query.from {
+        End::Front => score::write_members(&mut call.reply, members, query.with_scores),
+        End::Back => score::write_members(&mut call.reply, members.rev(), query.with_scores),
+    }
+}
+
+/// The positions between the two bounds that follow the key.
+fn between(call: &mut Call<'_>, kind: RangeKind) -> Result<Range<usize>, Stop> {
+    let bounds = Bounds::parse(kind, call.args[2], call.args[3])?;
+    Ok(bounds.positions(call.key.collection(SortedSet)?))
+}
+
+fn count(call: &mut Call<'_>, kind: RangeKind) -> Result<(), Stop> {
+    let positions = between(call, kind)?;
+    call.reply.integer(positions.len())
+}
+
+fn remove(call: &mut Call<'_>, kind: RangeKind) -> Result<(), Stop> {
+    let positions = between(call, kind)?;
+    if !positions.is_empty() {
+        call.edit(SortedSet, &[])?.remove_range(positions.clone());
+    }
+    call.reply.integer(positions.len())
+}
+
+pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), Stop> {
+    let query = RangeQuery::parse(call, None, None)?;
+    let source = collection_of(several_keys::values(&mut call.key, call.scope.attached, 1..2)?[0], SortedSet)?;
+    let members = source.range(query.positions(source));
+    call.reply.integer(members.len())?;
+    let packed = pack(SortedSet, members);
+    call.store(packed)
+}
+
+pub(super) fn zrange(call: &mut Call<'_>) -> Result<(), Stop> {
+    read(call, None, None)
+}
+
+pub(super) fn zrevrange(call: &mut Call<'_>) -> Result<(), Stop> {
+    read(call, Some(RangeKind::Rank), Some(End::Back))
+}
+
+pub(super) fn zrangebyscore(call: &mut Call<'_>) -> Result<(), Stop> {
+    read(call, Some(RangeKind::Score), Some(End::Front))
+}
+
+pub(super) fn zrevrangebyscore(call: &mut Call<'_>) -> Result<(), Stop> {
+    read(call, Some(RangeKind::Score), Some(End::Back))
+}
+
+pub(super) fn zrangebylex(call: &mut Call<'_>) -> Result<(), Stop> {
+    read(call, Some(RangeKind::Lex), Some(End::Front))
+}
+
+pub(super) fn zrevrangebylex(call: &mut Call<'_>) -> Result<(), Stop> {
+    read(call, Some(RangeKind::Lex), Some(End::Back))
+}
+
+pub(super) fn zcount(call: &mut Call<'_>) -> Result<(), Stop> {
+    count(call, RangeKind::Score)
+}
+
+pub(super) fn zlexcount(call: &mut Call<'_>) -> Result<(), Stop> {
+    count(call, RangeKind::Lex)
+}
+
+pub(super) fn zremrangebyrank(call: &mut Call<'_>) -> Result<(), Stop> {
+    remove(call, RangeKind::Rank)
+}
+
+pub(super) fn zremrangebyscore(call: &mut Call<'_>) -> Result<(), Stop> {
+    remove(call, RangeKind::Score)
+}
+
+pub(super) fn zremrangebylex(call: &mut Call<'_>) -> Result<(), Stop> {
+    remove(call, RangeKind::Lex)
+}
