@@ -101,10 +101,12 @@ fn sort(call: &mut Call<'_>) -> Result<(), Stop> {
     let selected = sorted.iter().skip(options.offset).take(options.count.unwrap_or(usize::MAX));
     let copies = options.gets.max(1);
     let bytes: usize = selected.clone().map(|(_, label)| label.len() + Element::OVERHEAD_BYTES).sum();
-    if copies > 1 && bytes.saturating_mul(copies) > limits::SAMPLE_BYTES_MAX {
-        return Err(
-            format!("ERR the result would exceed {} MiB: use GET # once", limits::SAMPLE_BYTES_MAX >> 20).into()
-        );
+    if copies > 1 && bytes.saturating_mul(copies) > limits::REPEATING_REPLY_BYTES_MAX {
+        return Err(format!(
+            "ERR the result would exceed {} MiB: use GET # once",
+            limits::REPEATING_REPLY_BYTES_MAX >> 20
+        )
+        .into());
     }
     let result: Vec<_> = selected.flat_map(|(_, label)| std::iter::repeat_n(Element::bare(label), copies)).collect();
     if !options.stores {
