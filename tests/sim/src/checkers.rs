@@ -83,6 +83,8 @@ pub enum Promise {
     LastWriter,
     /// A cache takes every write within its memory limit, and returns no replaced value.
     Eviction,
+    /// Queues, counters in hashes and carts lose nothing, and repeat nothing.
+    Collections,
     /// An ordered index lists exactly the keys that exist.
     Ranges,
     /// The members' replication factors differ by at most one.
@@ -132,6 +134,7 @@ impl Promise {
             Promise::History => "the clients' history is legal",
             Promise::Status => "the status line is true",
             Promise::Eviction => "a cache keeps its limit, and returns no replaced value",
+            Promise::Collections => "a collection loses no element, and repeats none",
             Promise::TwoZones => "an acknowledged write is in two zones",
             Promise::Distance => "distance alone causes no hints and no errors",
             Promise::Demotion => "demotion refuses no command, and ends",

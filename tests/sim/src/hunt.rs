@@ -70,8 +70,8 @@ fn is_clean(seed: u64, options: &Options) -> bool {
     run(seed, &Options { mutation: None, store, ..options.clone() }).violation.is_none()
 }
 
-/// The bugs that need a keyspace, a cache or another replication factor. These settings would often hide the others.
-const OF_SETTINGS: [Mutation; 12] = [
+/// The bugs that need a keyspace, a cache, collections or another replication factor. These settings would often hide the others.
+const OF_SETTINGS: [Mutation; 21] = [
     Mutation::EarlyAckIsDurable,
     Mutation::AcceptAckedEarly,
     Mutation::LoserOnlyHidden,
@@ -84,6 +84,15 @@ const OF_SETTINGS: [Mutation; 12] = [
     Mutation::CopiesJump,
     Mutation::BuildMissesWrite,
     Mutation::BatchNotIndexed,
+    Mutation::RetryIgnoresReceipt,
+    Mutation::DoubtCountsAsApplied,
+    Mutation::CollectionWithoutPaxos,
+    Mutation::DeferredWriteReplaces,
+    Mutation::RemovalDropsUnseen,
+    Mutation::NewestVersionOnly,
+    Mutation::DeferredDeleteIsTombstone,
+    Mutation::WakeIsLost,
+    Mutation::TimeoutDuringPop,
 ];
 
 /// The options under which a bug can do harm: some need whole nodes, membership changes, or expiring values.

@@ -14,6 +14,7 @@
 
 mod cache;
 mod clients;
+mod collections;
 mod copies;
 mod cores;
 mod faults;
@@ -47,6 +48,7 @@ use crate::trace::Trace;
 use crate::{Options, Report, StoreKind};
 use cache::CacheClients;
 use clients::Clients;
+use collections::CollectionClients;
 use cores::{CoreId, Input};
 use faults::Faults;
 use machine::Machine;
@@ -113,6 +115,7 @@ struct World {
     wiretap: Wiretap,
     clients: Clients,
     cache: CacheClients,
+    collections: CollectionClients,
     probes: Probes,
     policies: Policies,
     ranges: Option<ranges::Ranges>,
@@ -151,6 +154,9 @@ impl World {
     fn new(seed: u64, options: &Options) -> Self {
         let mut shape = Shape { keeps_defaults: options.keeps_defaults, ..Shape::draw(seed, options.kinds) };
         if !shape.keeps_defaults {
+            shape = shape.maybe_collections(seed, options.kinds);
+        }
+        if !shape.keeps_defaults && !shape.has_collections {
             shape = shape.maybe_cache(seed, options.kinds).or_changing_copies(seed, options.kinds);
         }
         Self {
@@ -164,6 +170,7 @@ impl World {
             wiretap: Wiretap::default(),
             clients: Clients::new(seed, &shape),
             cache: CacheClients::default(),
+            collections: CollectionClients::default(),
             probes: Probes::default(),
             policies: Policies::new(seed, &shape),
             ranges: None,

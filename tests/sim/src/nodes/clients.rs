@@ -54,6 +54,8 @@ pub(super) enum Purpose {
     TrickleRead(usize),
     /// The operation of this number on a cache.
     Cache(usize),
+    /// The operation of this number on a collection.
+    Collection(usize),
 }
 
 struct Pending {
@@ -217,7 +219,7 @@ impl World {
     }
 
     pub(super) fn burst(&mut self) {
-        if !self.clients.active.contains(&self.now) || self.shape.is_cache {
+        if !self.clients.active.contains(&self.now) || self.shape.is_cache || self.shape.has_collections {
             return;
         }
         for client in 0..self.clients.all.len() {
@@ -365,6 +367,7 @@ impl World {
             }
             Purpose::Probe => {}
             Purpose::Cache(number) => self.on_cache_reply(number, reply),
+            Purpose::Collection(number) => self.on_collection_reply(number, reply),
             Purpose::Listing => self.on_listing(reply),
             Purpose::Trickle(number) => self.on_probe_reply(number, is_error),
             Purpose::TrickleRead(number) => self.on_probe_read(number, reply),

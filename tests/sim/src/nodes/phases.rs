@@ -31,6 +31,9 @@ impl World {
         if shape.is_cache {
             return self.run_cache();
         }
+        if shape.has_collections {
+            return self.run_collections();
+        }
         if shape.changes_copies && shape.uses_primary_quorums {
             self.require_primary_majorities()?;
         }

@@ -87,6 +87,7 @@ impl Policies {
             && !shape.is_standalone()
             && !shape.keeps_defaults
             && !shape.is_cache
+            && !shape.has_collections
             && !shape.changes_copies
             && !shape.checks_status;
         let families = [Family::Majorities, Family::WriteAll, Family::Lww, Family::Interval, Family::Any];

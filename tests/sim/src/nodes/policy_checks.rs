@@ -173,7 +173,7 @@ impl World {
     }
 
     /// Cuts a node off, and waits until both sides know.
-    fn split_off(&mut self, node: usize) -> Result<(), Violation> {
+    pub(super) fn split_off(&mut self, node: usize) -> Result<(), Violation> {
         self.tell(|| format!("FAULT n{node} is cut off, and both sides write"));
         self.policies.isolated = Some(node);
         self.renew_cut();

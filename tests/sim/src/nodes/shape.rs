@@ -143,6 +143,8 @@ pub(super) struct Shape {
     pub keeps_defaults: bool,
     /// The nodes are a cache: see `cache`.
     pub is_cache: bool,
+    /// The clients use collections.
+    pub has_collections: bool,
     /// One of [`LAST`].
     pub last_fault: Option<Kind>,
 }
@@ -212,6 +214,7 @@ impl Shape {
             checks_status: founders > 1 && random.one_in(10) && may_go_on,
             keeps_defaults: false,
             is_cache: false,
+            has_collections: false,
             last_fault: LAST
                 .into_iter()
                 .find(|kind| may_go_on && founders > 1 && allowed.has(*kind) && (has_only_last || random.one_in(16))),

@@ -48,6 +48,7 @@ tally! {
     probations = "peers put on probation",
     demotions = "nodes that demoted themselves",
     demotion_checks = "runs in which exact commands needed a demoted node",
+    collection_runs = "runs with collections",
     cache_runs = "runs of a cache",
     cache_hits = "reads of a cache that found a value",
     evictions = "keys evicted, by each replica",
