@@ -221,8 +221,10 @@ impl<'a> Draft<'a> {
             let expires_at_ms = old.map_or(default_expiry_ms, |old| old.expires_at_ms);
             self.change = Change::Set { value: NewValue::Collection(copy), expires_at_ms };
         }
-        let packed = if is_shared { self.source.pending_collection() } else { self.pending_collection() };
-        let packed = packed.expect("the collection was copied");
+        let packed = match &mut self.change {
+            Change::Set { value: NewValue::Collection(packed), .. } => packed,
+            _ => self.source.pending_collection().expect("the collection is shared"),
+        };
         if growth > 0 {
             value::set_only_removes(packed, false);
         }

@@ -111,6 +111,9 @@ pub(super) fn remove(call: &mut Call<'_>, of_type: CollectionType) -> Result<(),
     if labels.iter().any(|label| lookup.get(label).is_some()) {
         let mut map = call.edit(of_type, &[])?.by_label(labels.len());
         removed = labels.iter().filter(|label| map.remove(label)).count();
+        drop(map);
+        // An increment that follows in the same round starts from nothing.
+        call.scope.note_added(labels.iter().copied(), false);
     }
     call.reply.integer(removed)
 }

@@ -1,6 +1,6 @@
 //! Commands on a key of any type. A command on several keys runs here one key at a time.
 
-use annulus_object::value::TypedValue;
+use annulus_object::value::{self, TypedValue};
 
 use super::call::{Call, SYNTAX_ERROR, Stop};
 use super::data::parse_integer;
@@ -50,6 +50,12 @@ pub(super) static SAME_KEY_ROWS: &[Row] = rows! { Generic:
 
 pub(super) fn del(call: &mut Call<'_>) -> Result<(), Stop> {
     exists(call)?;
+    if call.scope.collections.additions.is_some()
+        && let Some(old) = call.key.stored()?.and_then(value::collection_of)
+    {
+        // An increment that follows in the same round starts from nothing.
+        call.scope.note_added(old.iter().map(|element| element.label), false);
+    }
     call.key.delete();
     Ok(())
 }

@@ -99,7 +99,7 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
         => data(range::zrangestore, Exact, "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
             "O(N) for N members", "Stores the members in a range.")
         .access(OW | UPDATE).several(Combine, Fixed);
-    "zrank" 3 (1 1 1) [READONLY FAST] "2.0.0"
+    "zrank" -3 (1 1 1) [READONLY FAST] "2.0.0"
         => data(members::zrank, Read, "key member", "O(N) for N members",
             "Returns the rank of a member, by ascending score.")
         .access(RO | ACCESS);
@@ -130,7 +130,7 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
         => data(range::zrevrangebyscore, Read, "key max min [WITHSCORES] [LIMIT offset count]",
             "O(log N + M) for M of N members", "Returns the members in a range of scores, in reverse order.")
         .access(RO | ACCESS).deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments");
-    "zrevrank" 3 (1 1 1) [READONLY FAST] "2.0.0"
+    "zrevrank" -3 (1 1 1) [READONLY FAST] "2.0.0"
         => data(members::zrevrank, Read, "key member", "O(N) for N members",
             "Returns the rank of a member, by descending score.")
         .access(RO | ACCESS);

@@ -69,9 +69,9 @@ impl Folded {
         }
         let expires_at_ms = if value::is_hidden(&value) { kept_until_ms(now_ms) } else { expires_at_ms };
         Receipts::of(object.collection(), object.highest()).append_to(&mut value);
-        // A fold changes the value, so no delete that has not seen the deferred writes may drop it as a copy (rule S17).
-        let birth = Dot::of_change(base.map_or(first, |base| base.made_by()).clock, now_ms);
         let dot = object.latest().expect("the object has a deferred write");
+        // A fold changes the value, so no delete that has not seen the deferred writes may drop it as a copy (rule S17).
+        let birth = Dot::of_change(base.map_or(first, |base| base.made_by()).clock, dot.clock.unix_ms());
         Self {
             version: Some(SiblingRef { expires_at_ms, value_dot: Some(birth), ..SiblingRef::tombstone(dot) }),
             value,
@@ -101,19 +101,22 @@ pub(super) fn defer(
     let (new, expires_at_ms) = match *change {
         Change::None => return None,
         Change::Delete if mutated(Mutation::DeferredDeleteIsTombstone) => return None,
+        // A tombstone would replace the deferred removals that have emptied the key.
+        Change::Delete if object.is_folded() && object.visible().is_none() => return Some(Change::None),
         Change::Delete => (Collection::empty(old?.of_type()), old_expiry_ms),
         Change::Expiry(expires_at_ms) => (old?, expires_at_ms),
         Change::Set { expires_at_ms, .. } => (change.collection()?, expires_at_ms),
     };
     let mut changes =
         OrMap::of(old.unwrap_or(Collection::empty(new.of_type()))).changes_to(new, additions, new_tag(core));
-    (changes.expires_at_ms, changes.sets_expiry) = (expires_at_ms, expires_at_ms != old_expiry_ms);
+    (changes.expires_at_ms, changes.sets_expiry) =
+        (expires_at_ms, expires_at_ms != old_expiry_ms || old.is_none() && object.is_folded());
     let removes = changes.counts().1 > 0;
     if removes {
         changes.required = object.deferred().map(|sibling| sibling.dot).collect();
     }
-    // The other side may extend the collection's expiry, and a removal has to last as long.
-    let expires_at_ms = if removes { 0 } else { expires_at_ms };
+    // The other side may extend the collection's expiry, and a removal or an earlier expiry has to last as long.
+    let expires_at_ms = if removes || changes.sets_expiry && object.shown().is_some() { 0 } else { expires_at_ms };
     Some(Change::Set { value: NewValue::Collection(changes.encode()), expires_at_ms })
 }
 

@@ -133,7 +133,7 @@ impl<D: Disk> Execution<D> {
             && !self.proposers.has(request.the_key().hash)
     }
 
-    fn start_replicated(
+    pub(super) fn start_replicated(
         &mut self,
         core: &mut Core,
         request: &Request<'_>,

@@ -95,7 +95,9 @@ impl Round {
 
     /// The reason why this round may not make a command's change, as an error reply.
     fn refusal(&self, core: &Core, request: &Request<'_>, object: &ReadObject<'_>, change: &Change) -> Option<Vec<u8>> {
-        let stored = object.visible().map(|_| object.collection().map(|old| old.of_type()));
+        // A key that deferred writes have emptied keeps its type until they are folded.
+        let typed = if object.is_folded() { object.shown() } else { object.visible() };
+        let stored = typed.map(|_| object.collection().map(|old| old.of_type()));
         let of_type = match change {
             Change::Expiry(_) => stored.flatten(),
             _ => change.collection().map(|new| new.of_type()),
@@ -109,7 +111,12 @@ impl Round {
             );
             return Some(error);
         }
-        let may_defer = self.merges() && of_type.is_mergeable() && stored.is_none_or(|stored| stored == Some(of_type));
+        // The stored collection would expire before the deferred write that extends it is folded.
+        let (Change::Expiry(new_ms) | Change::Set { expires_at_ms: new_ms, .. }) = *change else { return None };
+        let old_ms = object.visible().map_or(0, |old| old.expires_at_ms);
+        let extends = old_ms != 0 && !(1..=old_ms).contains(&new_ms);
+        let may_defer =
+            !extends && self.merges() && of_type.is_mergeable() && stored.is_none_or(|stored| stored == Some(of_type));
         (!self.is_paxos && !may_defer && !mutated(Mutation::CollectionWithoutPaxos))
             .then(|| failures::reply(Failure::NoReplicas))
     }
@@ -346,7 +353,7 @@ impl<D: Disk> Execution<D> {
             && let Some(deferred) = defer(core, &object, &change, &additions.unwrap_or_default())
         {
             round.sent = Sent::Deferred;
-            core.counts.add(Metric::WritesDeferred, 1);
+            core.counts.add(Metric::WritesDeferred, u64::from(deferred != Change::None));
             return (deferred, None);
         }
         (change, value_dot)

@@ -6,6 +6,7 @@
 //!
 //! Invariant: a reply is sent only when the writes that it depends on are durable, unless the key's policy says otherwise.
 
+use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::record::{Kind, RecordRef};
 use annulus_engine::{Commit, Disk, Durability, Engine, Found, Key, ReadPlan, Refusal};
 
@@ -15,11 +16,11 @@ use super::executor::{Blocked, run_handler};
 use super::key_queue::{Mode, Position, Waiting};
 use super::request::{Parked, Reply, ReplyTo, Request};
 use super::{Answers, Execution, Fetched, Reading};
-use crate::commands::Args;
 use crate::commands::call::{self, NotLoaded, Stop};
 use crate::commands::data::{self, Outcome, Version, version_of};
 use crate::commands::draft::{Change, Metadata, NewValue, Source, Value};
 use crate::commands::table::Access;
+use crate::commands::{Args, failures};
 use crate::shard::core::Core;
 
 /// A key in the engine.
@@ -33,7 +34,7 @@ pub(crate) struct EngineKey<'a, D: Disk> {
     is_pinned: bool,
     /// The commit that the reply depends on, while that is not durable.
     after: Option<Commit>,
-    /// Where the record is, after [`Stop::NotLoaded`].
+    /// Where the record is, after [`Stop::NotLoaded`]; `None` if it has a deferred write.
     plan: Option<ReadPlan>,
 }
 
@@ -57,7 +58,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
             Some(Err(error)) => return Err(format!("ERR reading the value failed: {error}").into()),
             Some(Ok(record)) if self.is_pinned => {
                 let is_shown = record.key() == self.key.bytes && record.is_shown(self.now_ms);
-                return Ok(is_shown.then(|| record.view()));
+                return without_deferred(is_shown.then(|| record.view()));
             }
             Some(Ok(record)) => Some(record),
         };
@@ -70,7 +71,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
             }
         };
         self.after = after;
-        Ok(record)
+        without_deferred(record)
     }
 
     /// The commit that a reply depends on, while that is not durable.
@@ -122,6 +123,16 @@ impl<'a, D: Disk> EngineKey<'a, D> {
         self.after = self.engine.put(self.key, value, expires_at_ms, self.now_ms).map_err(Unwritten::Refused)?.after;
         Ok(())
     }
+}
+
+/// Stops at a record with a deferred write, which a node that has left its cluster may have. Only a round folds it.
+#[inline]
+fn without_deferred(record: Option<RecordRef<'_>>) -> Result<Option<RecordRef<'_>>, Stop> {
+    let has_deferred = |record: &RecordRef<'_>| match record.kind() {
+        Kind::Siblings => record.siblings().any(|sibling| sibling.value.is_some_and(value::is_deferred)),
+        _ => value::is_deferred(record.body()),
+    };
+    if record.as_ref().is_some_and(has_deferred) { Err(Stop::NotLoaded) } else { Ok(record) }
 }
 
 impl<D: Disk> Source for EngineKey<'_, D> {
@@ -224,7 +235,9 @@ impl<D: Disk> Execution<D> {
             Err(Unwritten::Stopped(stop)) => {
                 if call::stopped(stop, out, reply_start).is_err() {
                     core.start_timing();
-                    let plan = key.plan.expect("a record that is not loaded is on the disk");
+                    let Some(plan) = key.plan else {
+                        return self.start_replicated(core, request, Position::First, to, out);
+                    };
                     return self.read_from_disk(&plan, request, to);
                 }
             }
@@ -263,7 +276,10 @@ impl<D: Disk> Execution<D> {
             core.start_timing();
             return answers.answer(core, command.to, |core, out| {
                 let reply = command.with(|request| self.run_standalone(core, request, Some(record), command.to, out));
-                reply.expect("a read that has its record needs no room")
+                reply.unwrap_or_else(|_| {
+                    failures::write(out, Failure::Busy);
+                    Reply::Ready
+                })
             });
         }
         let id = command.queue();
