@@ -66,6 +66,9 @@ pub static PAGES: &[Page] = pages! {
         "keyspace, policy, preset, prefix, last-writer-wins, lww, cart, session, catalogue, ledger, default ttl";
     "commands" "Which commands read and write keys, and what differs from Redis?"
         "redis, string, lock, counter, expiry, read-modify-write, compare-and-set";
+    "collections" "How do hashes, lists, sets, job queues and merged carts work in a cluster?"
+        "collection, hash, list, sorted set, bitmap, hyperloglog, job queue, blocking pop, receipt, deferred write, \
+         fold";
     "promises" "What does each command guarantee under concurrent writes, a network partition and a retry?"
         "guarantee, retry, split, idempotent";
     "ordering" "In which order do the commands of a pipeline take effect?"
@@ -83,7 +86,7 @@ pub static PAGES: &[Page] = pages! {
     "server-commands" "Which commands on connections, the server and the cluster are served?"
         "connection";
     "refused-commands" "Which Redis commands are refused, and what do I use instead?"
-        "refused, unsupported, hash, list, stream";
+        "refused, unsupported, stream";
     "errors" "Why did my SET answer `INDOUBT`? What do I do after another error?"
         "indoubt, in doubt";
     "configuration" "How do I configure a node? What do its exit codes mean?"
