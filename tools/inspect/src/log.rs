@@ -74,7 +74,7 @@ pub struct Scope {
     pub core: Option<u16>,
     /// Also keep intact records of damaged frames.
     pub rescue: bool,
-    /// Verify record checksums as well as frame checksums.
+    /// Verify record checksums and typed values as well as frame checksums.
     pub checked: bool,
 }
 

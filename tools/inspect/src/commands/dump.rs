@@ -16,6 +16,7 @@ use crate::finding::{Findings, Site};
 use crate::state::{Fate, Partition};
 use crate::store::{Store, record_of};
 use crate::text;
+use crate::typed;
 use crate::version::Version;
 
 /// Bytes of a value that are printed.
@@ -127,7 +128,7 @@ pub fn write_record(
             write_value_dot(record.siblings().next(), out)?;
             write_expiry(record.expires_at_ms(), out)?;
             write_end(record.single_ends_at_ms(), record.expires_at_ms(), out)?;
-            writeln!(out, "  value {}", text::excerpt(record.body(), value_bytes))
+            typed::write(record.body(), value_bytes, out)
         }
     }
 }
@@ -177,7 +178,7 @@ fn write_siblings(record: &RecordRef<'_>, value_bytes: usize, out: &mut dyn Writ
                 write_value_dot(Some(sibling), out)?;
                 write_expiry(sibling.expires_at_ms, out)?;
                 write_end(sibling.ends_at_ms, sibling.expires_at_ms, out)?;
-                writeln!(out, "  value {}", text::excerpt(value, value_bytes))?;
+                typed::write(value, value_bytes, out)?;
             }
         }
     }
@@ -205,7 +206,7 @@ pub fn record_json(site: &Site, record: &RecordRef<'_>, fate: Fate) -> Value {
         Kind::Tombstone => value["ends_at_ms"] = record.single_ends_at_ms().into(),
         Kind::Mark => {}
         Kind::Value => {
-            value["value"] = text::escape(record.body()).into();
+            typed::add_json(record.body(), &mut value);
             value["expires_at_ms"] = record.expires_at_ms().into();
             value["ends_at_ms"] = record.single_ends_at_ms().into();
             note_value_dot(record.siblings().next(), &mut value);
@@ -216,8 +217,11 @@ pub fn record_json(site: &Site, record: &RecordRef<'_>, fate: Fate) -> Value {
                     "dot": dot_json(sibling.dot),
                     "expires_at_ms": sibling.expires_at_ms,
                     "ends_at_ms": sibling.ends_at_ms,
-                    "value": sibling.value.map(text::escape),
+                    "value": null,
                 });
+                if let Some(stored) = sibling.value {
+                    typed::add_json(stored, &mut value);
+                }
                 note_value_dot(Some(sibling), &mut value);
                 value
             };

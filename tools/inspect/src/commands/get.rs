@@ -16,6 +16,7 @@ use crate::log::Scope;
 use crate::state::{Fate, Partition};
 use crate::store::{Store, Wanted, record_of};
 use crate::text;
+use crate::typed;
 use crate::version::Version;
 
 /// Maximum attempts to find a record in a log that changes concurrently.
@@ -98,7 +99,7 @@ fn find(
     Ok(None)
 }
 
-/// Prints the record. Returns whether it has an unexpired value.
+/// Prints the record. Returns whether it has an unexpired value other than an empty collection.
 fn print(
     store: &Store,
     partition: &Partition,
@@ -113,11 +114,11 @@ fn print(
             let what = "the key has several values: --raw writes one; leave it out, or use --json";
             return Err(Failure::Usage(what.to_owned()));
         }
-        out.write_all(record.body())?;
+        out.write_all(typed::raw(record.body()))?;
     } else if json {
         writeln!(out, "{}", record_json(&site, record, Fate::Current))?;
     } else {
         write_record(&site, record, Fate::Current, usize::MAX, out)?;
     }
-    Ok(record.is_shown(text::now_unix_ms()))
+    Ok(record.is_shown(text::now_unix_ms()) && !record.is_hidden())
 }

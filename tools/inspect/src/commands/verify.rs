@@ -19,6 +19,7 @@ use crate::partition_file::to_usize;
 use crate::run::{RunRef, kind_of, seen_by};
 use crate::state::{Fate, Partition};
 use crate::store::Store;
+use crate::typed;
 use crate::version::{Place, Seen, hashes_of};
 
 /// Counts of the items checked.
@@ -152,6 +153,7 @@ fn verify_footer(
             }
             Ok(record) => {
                 sound += 1;
+                typed::verify(&record, site, findings);
                 places.push((offset, record.total_bytes() as u64));
                 if let Some(what) = difference(run, &found, &record) {
                     findings.damage(site(), format!("the footer says another {what} than the record"));

@@ -213,6 +213,10 @@ impl<'a> Chain<'a> {
             findings.damage(site, format!("core {core} logs a record of a partition that is not its own"));
             return;
         }
+        if self.scope.checked {
+            let site = || Site::at(&self.segments[segment].path, offset as u64).of(partition).keys([record.hash()]);
+            crate::typed::verify(record, site, findings);
+        }
         let segment = u32::try_from(self.first + segment).expect("fewer segments than 2^32");
         self.log.records.add(partition, Version::of_record(record, Place::Log { segment, offset: offset as u64 }));
     }

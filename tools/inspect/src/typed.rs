@@ -1,0 +1,131 @@
+//! Typed values (see [`annulus_object::value`]) as text and as JSON, and their validation.
+//!
+//! Invariant: a string is shown as its client wrote it, and a value that does not parse is shown as it is stored.
+
+use std::io::{self, Write};
+
+use annulus_engine::RecordRef;
+use annulus_object::value::or_map::Changes;
+use annulus_object::value::{self, Collection, CollectionType, Element, TypedValue};
+use serde_json::{Value, json};
+
+use crate::finding::{Findings, Site};
+use crate::text;
+
+/// The contents of a stored value.
+enum Contents<'a> {
+    String(&'a [u8]),
+    Collection(Collection<'a>),
+    Deferred(Changes<'a>),
+    Unreadable,
+}
+
+impl<'a> Contents<'a> {
+    fn of(stored: &'a [u8]) -> Self {
+        match TypedValue::of(stored) {
+            TypedValue::String(string) => Self::String(string),
+            TypedValue::Collection(_) if value::is_deferred(stored) => {
+                Changes::of(stored).map_or(Self::Unreadable, Self::Deferred)
+            }
+            TypedValue::Collection(collection) if is_well_formed(collection) => Self::Collection(collection),
+            TypedValue::Collection(_) | TypedValue::Unknown => Self::Unreadable,
+        }
+    }
+}
+
+/// Whether packing the elements again gives the stored bytes. The parser checks only the total length.
+fn is_well_formed(collection: Collection<'_>) -> bool {
+    /// The marker, the type and the flags.
+    const PREFIX_BYTES: usize = 10;
+    let of_type = collection.of_type();
+    let lacks_score = |element: Element<'_>| of_type == CollectionType::SortedSet && element.value.is_empty();
+    // Overlapping elements could otherwise make the copy far larger than the value.
+    let bytes: usize = collection.iter().map(|element| element.label.len() + element.value.len()).sum();
+    bytes <= collection.packed().len()
+        && !collection.iter().any(lacks_score)
+        && value::pack(of_type, collection.iter())[PREFIX_BYTES..] == collection.packed()[PREFIX_BYTES..]
+}
+
+/// Reports a record with a typed value that does not parse.
+pub fn verify(record: &RecordRef<'_>, site: impl FnOnce() -> Site, findings: &mut Findings) {
+    let mut values = record.siblings().filter_map(|sibling| sibling.value);
+    if values.any(|stored| matches!(Contents::of(stored), Contents::Unreadable)) {
+        let key = text::key(record.key(), 200);
+        let what = format!("the typed value of {key} does not parse: it is malformed, or a newer version wrote it");
+        findings.damage(site(), what);
+    }
+}
+
+/// The client's string if the value is one, else the stored bytes.
+pub fn raw(stored: &[u8]) -> &[u8] {
+    if let TypedValue::String(string) = TypedValue::of(stored) { string } else { stored }
+}
+
+/// Prints a value, cut off after about `bytes_max` of its bytes.
+pub fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io::Result<()> {
+    match Contents::of(stored) {
+        Contents::String(string) => writeln!(out, "  value {}", text::excerpt(string, bytes_max)),
+        Contents::Unreadable => writeln!(out, "  typed value that does not parse {}", text::excerpt(stored, bytes_max)),
+        Contents::Deferred(changes) => {
+            let (name, (added, removed)) = (changes.of_type.name(), changes.counts());
+            writeln!(out, "  {name}, deferred write: adds {added} and removes {removed} element versions")
+        }
+        Contents::Collection(collection) if collection.is_empty() => {
+            writeln!(out, "  {}, empty: kept for its receipts, the key counts as absent", collection.of_type().name())
+        }
+        Contents::Collection(collection) => write_elements(collection, bytes_max, out),
+    }
+}
+
+fn write_elements(collection: Collection<'_>, bytes_max: usize, out: &mut dyn Write) -> io::Result<()> {
+    let (of_type, count) = (collection.of_type(), collection.len());
+    writeln!(out, "  {}, {count} element{}", of_type.name(), if count == 1 { "" } else { "s" })?;
+    let mut bytes_left = bytes_max;
+    for (position, element) in collection.iter().enumerate() {
+        if bytes_left == 0 {
+            return writeln!(out, "    … and {} more", count - position);
+        }
+        let label = text::excerpt(element.label, bytes_max);
+        match of_type {
+            CollectionType::List | CollectionType::Set => writeln!(out, "    {label}")?,
+            CollectionType::Hash => writeln!(out, "    {label} = {}", text::excerpt(element.value, bytes_max))?,
+            CollectionType::SortedSet => writeln!(out, "    {label} score {}", element.score())?,
+        }
+        bytes_left = bytes_left.saturating_sub((element.label.len() + element.value.len()).max(1));
+    }
+    Ok(())
+}
+
+/// Adds a value to the JSON object of its version. Objects are printed in the order of their field names, so the field
+/// `value_typed` comes last.
+pub fn add_json(stored: &[u8], version: &mut Value) {
+    let (string, typed) = match Contents::of(stored) {
+        Contents::String(string) => (Some(string), None),
+        Contents::Unreadable => (Some(stored), Some(json!({ "type": "unknown" }))),
+        Contents::Deferred(changes) => {
+            let (added, removed) = changes.counts();
+            let deferred = json!({ "added": added, "removed": removed });
+            (None, Some(json!({ "type": changes.of_type.name(), "deferred": deferred })))
+        }
+        Contents::Collection(collection) => (None, Some(collection_json(collection))),
+    };
+    version["value"] = string.map(text::escape).into();
+    if let Some(typed) = typed {
+        version["value_typed"] = typed;
+    }
+}
+
+fn collection_json(collection: Collection<'_>) -> Value {
+    let element_json = |element: Element<'_>| match collection.of_type() {
+        CollectionType::List | CollectionType::Set => json!(text::escape(element.label)),
+        CollectionType::Hash => json!([text::escape(element.label), text::escape(element.value)]),
+        // JSON has no number for an infinite score.
+        CollectionType::SortedSet => json!([text::escape(element.label), element.score().to_string()]),
+    };
+    json!({
+        "type": collection.of_type().name(),
+        "count": collection.len(),
+        "empty": collection.is_empty(),
+        "elements": collection.iter().map(element_json).collect::<Value>(),
+    })
+}
