@@ -15,6 +15,7 @@ mod dev;
 mod disk_full;
 mod durability;
 mod engine_crash;
+mod fixtures;
 mod keyspaces;
 mod loading;
 mod manual;

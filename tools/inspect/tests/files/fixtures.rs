@@ -2,16 +2,18 @@
 //! long as it writes that format. Format 2 is that of runs which hold siblings, format 3 that of a
 //! `node.meta` which knows of a cluster, format 4 that of runs with values that were touched after they were made, format 5 that of
 //! runs with versions that end, format 6 that of runs with keys of other databases than 0; all else is as in the one before.
+//! Fixture 7 has only typed values (record field 5, run format 6). `tests/node/fixtures.rs` starts a node on it.
 //!
 //! `ANNULUS_BLESS=1` writes the newest anew, which is a change of the format, and what is said of all.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::collections::every_type;
 use crate::support::*;
 use tempfile::TempDir;
 
-const FORMATS: [&str; 6] = ["format-1", "format-2", "format-3", "format-4", "format-5", "format-6"];
+const FORMATS: [&str; 7] = ["format-1", "format-2", "format-3", "format-4", "format-5", "format-6", "format-7"];
 const NEWEST: &str = FORMATS[FORMATS.len() - 1];
 
 const COMMANDS: [(&str, &[&str]); 3] = [
@@ -24,8 +26,8 @@ fn root(format: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures").join(format)
 }
 
-/// A directory with something of everything that there is to store.
-fn newest(data: &Path) {
+/// The directory of format 6. A store without typed values is still written in that format.
+fn strings(data: &Path) {
     standard(data);
     databases(data);
 }
@@ -39,7 +41,7 @@ fn files_of_every_format_are_read() {
             if root.exists() {
                 fs::remove_dir_all(&root).unwrap();
             }
-            newest(&root.join("data"));
+            every_type(&root.join("data"));
         }
         inspect_in(&root, &["verify", "data"]).expect(0).expect_text(&["sound"]);
         for (name, arguments) in COMMANDS {
@@ -55,12 +57,30 @@ fn files_of_every_format_are_read() {
 
 #[test]
 fn files_of_the_newest_format_are_written_as_ever() {
+    assert_written_as_committed(NEWEST, every_type);
+}
+
+#[test]
+fn files_without_typed_values_are_written_as_ever() {
+    assert_written_as_committed("format-6", strings);
+}
+
+fn assert_written_as_committed(format: &str, write: fn(&Path)) {
     let directory = TempDir::new().unwrap();
-    newest(directory.path());
+    write(directory.path());
     let names = |files: &[(PathBuf, Vec<u8>)]| files.iter().map(|(path, _)| path.clone()).collect::<Vec<_>>();
-    let (written, committed) = (contents(directory.path()), contents(&root(NEWEST).join("data")));
+    let (written, committed) = (contents(directory.path()), contents(&root(format).join("data")));
     assert_eq!(names(&written), names(&committed));
     for ((path, written), (_, committed)) in written.iter().zip(&committed) {
         assert!(written == committed, "{} is written otherwise than it was", path.display());
     }
+}
+
+/// A member of a three-node cluster flushed this file, so its collections have receipts. `cart:` had `preset cart`.
+#[test]
+fn a_partition_file_of_a_cluster_member_is_read() {
+    let root = root("format-7-member");
+    inspect_in(&root, &["verify", "partitions"]).expect(0).expect_text(&["sound", "8 records"]);
+    let answer = inspect_in(&root, &["dump", "--json", "--all", "partitions"]).expect(0);
+    assert_eq!(answer.text, fs::read_to_string(root.join("records.jsonl")).unwrap());
 }

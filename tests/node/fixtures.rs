@@ -1,0 +1,70 @@
+//! A node starts on the committed data directory `tests/fixtures/format-7`, and serves exactly its collections.
+
+use std::fs;
+use std::path::Path;
+
+use support::directory::{Directory, files_below};
+use support::node::Options;
+use support::resp::{Client, Reply};
+
+/// The keys with the first hash tag are in a partition file, and those with the second in the log.
+const TAGS: [&str; 2] = ["{file}", "{log}"];
+/// The names of the visible keys, and their types.
+const KEYS: [(&str, &str); 6] =
+    [("expiring", "set"), ("hash", "hash"), ("list", "list"), ("marked", "string"), ("set", "set"), ("zset", "zset")];
+/// A string that begins with the marker of typed values.
+const MARKED: &[u8] = b"\xfe\x61\xd3\x9a\x07\xc4\x5e\xb2\x03\x00text";
+
+fn copy_fixture(to: &Path) {
+    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/format-7/data");
+    for file in files_below(&from) {
+        let copy = to.join(file.strip_prefix(&from).expect("the file is in the fixture"));
+        fs::create_dir_all(copy.parent().expect("a file has a parent")).expect("the directory can be made");
+        fs::copy(&file, &copy).expect("the file can be copied");
+    }
+}
+
+fn strings(reply: &Reply) -> Vec<String> {
+    reply.items().iter().map(|item| String::from_utf8_lossy(item.bytes()).into_owned()).collect()
+}
+
+fn assert_contents(client: &mut Client, tag: &str) {
+    let mut ask = |command: &str| client.words(&command.replace('@', tag));
+    for (name, of_type) in KEYS {
+        assert_eq!(ask(&format!("TYPE @{name}")), Reply::Simple(of_type.into()), "{tag}{name}");
+        let expiry = if name == "expiring" { 4_102_444_800_000 } else { -1 };
+        assert_eq!(ask(&format!("PEXPIRETIME @{name}")).integer(), expiry, "{tag}{name}");
+    }
+    assert_eq!(strings(&ask("HGETALL @hash")), ["name", "ann", "age", "7"]);
+    assert_eq!(ask("HGET @hash age").bytes(), b"7");
+    assert_eq!(strings(&ask("SMEMBERS @set")), ["red", "green"]);
+    assert_eq!(strings(&ask("SMEMBERS @expiring")), ["red", "green"]);
+    assert_eq!(strings(&ask("LRANGE @list 0 -1")), ["a", "b", "a"]);
+    assert_eq!(strings(&ask("ZRANGE @zset 0 -1 WITHSCORES")), ["low", "-1.5", "high", "inf"]);
+    assert_eq!(ask("GET @marked").bytes(), MARKED);
+    assert_eq!(ask("EXISTS @emptied").integer(), 0);
+}
+
+#[test]
+fn a_node_serves_the_collections_of_the_fixture() {
+    let directory = Directory::new("fixture");
+    let (data, configuration) = (directory.path().join("data"), directory.path().join("annulus.toml"));
+    copy_fixture(&data);
+    fs::write(&configuration, "partitions = 8\n").expect("the configuration can be written");
+    let options = Options::new(&data).argument("--config").argument(&configuration.to_string_lossy());
+    let expected: Vec<String> = TAGS.iter().flat_map(|tag| KEYS.map(|(name, _)| format!("{tag}{name}"))).collect();
+    // The fixture has two cores, so the second start also moves the log's records to another layout.
+    for cores in [options.cores, 1] {
+        let mut node = options.clone().cores(cores).start();
+        let mut client = node.client();
+        let mut keys = strings(&client.words("KEYS *"));
+        keys.sort();
+        assert_eq!(keys, expected);
+        assert_eq!(client.words("DBSIZE").integer(), 12);
+        for tag in TAGS {
+            assert_contents(&mut client, tag);
+        }
+        drop(client);
+        node.stop();
+    }
+}
