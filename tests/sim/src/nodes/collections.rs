@@ -99,8 +99,10 @@ fn numbers(reply: &str) -> Vec<usize> {
 impl World {
     pub(super) fn run_collections(&mut self) -> Result<(), Violation> {
         let mut random = Random::new(self.seed, Consumer::Workload, 1);
-        self.script(0, "DYN.ADMIN KEYSPACE SET cart: preset cart")?;
-        self.wait_for_equal_keyspaces()?;
+        if !self.shape.is_standalone() {
+            self.script(0, "DYN.ADMIN KEYSPACE SET cart: preset cart")?;
+            self.wait_for_equal_keyspaces()?;
+        }
         self.clients.active = self.now..self.now + self.shape.duration;
         self.schedule_faults();
         while self.now < self.clients.active.end {
@@ -285,7 +287,7 @@ impl World {
         if popped.len() == nodes.len() { Ok(()) } else { broken(format!("blocked clients were not served: {pops:?}")) }
     }
 
-    /// Both sides of a network partition write the same carts.
+    /// Both sides of a network partition write the same carts, and pop from the same list.
     fn check_cart_conflicts(&mut self) -> Result<(), Violation> {
         // The commands of the minority and of the majority, on a set of 1 and 2, and the members afterwards.
         const CONFLICTS: [(&str, &str, &[usize]); 5] = [
@@ -298,6 +300,7 @@ impl World {
         for index in 0..CONFLICTS.len() {
             self.script(0, &format!("DYN.CONSISTENCY W 3; SADD cart:{index} 1 2"))?;
         }
+        self.script(0, "DYN.CONSISTENCY W 3; RPUSH cart:list 1")?;
         self.split_off(0)?;
         for (index, (minority, majority, _)) in CONFLICTS.iter().enumerate() {
             for (node, commands) in [(0, minority), (1, majority)] {
@@ -305,6 +308,10 @@ impl World {
                     self.script(node, &command.replace("$k", &format!("cart:{index}")))?;
                 }
             }
+        }
+        let pops = [self.try_script(0, "LPOP cart:list")?, self.script(1, "LPOP cart:list")?];
+        if pops.iter().all(|reply| numbers(reply) == [1]) {
+            return broken("both sides of a network partition popped the same element".to_owned());
         }
         self.policies.isolated = None;
         self.heal()?;

@@ -83,7 +83,7 @@ fn broken<T>(promise: Promise, text: String) -> Result<T, Violation> {
 
 impl World {
     /// Sends commands on a new connection that leaves the quorums to the keyspaces, and returns the last reply.
-    fn try_script(&mut self, node: usize, commands: &str) -> Result<String, Violation> {
+    pub(super) fn try_script(&mut self, node: usize, commands: &str) -> Result<String, Violation> {
         let (client, _) = self.add_visitor(node);
         let commands: Vec<&str> = ["DYN.CONSISTENCY PR 0 PW 0"].into_iter().chain(commands.split("; ")).collect();
         self.policies.replies.clear();
