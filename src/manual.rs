@@ -69,6 +69,7 @@ pub static PAGES: &[Page] = pages! {
     "collections" "How do hashes, lists, sets, job queues and merged carts work in a cluster?"
         "collection, hash, list, sorted set, bitmap, hyperloglog, job queue, blocking pop, receipt, deferred write, \
          fold";
+    "collection-commands" "Which commands act on hashes, lists, sets and sorted sets?" "field, member, score";
     "promises" "What does each command guarantee under concurrent writes, a network partition and a retry?"
         "guarantee, retry, split, idempotent";
     "ordering" "In which order do the commands of a pipeline take effect?"

@@ -52,7 +52,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply {
         begins: "OOM",
-        why: "the memory limit is reached, and the key is new",
+        why: "the memory limit is reached, and the key is new or its collection would grow",
         remedy: "delete keys, raise `memory-limit`, or add memory",
     },
     ErrorReply {
@@ -109,6 +109,17 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
         begins: "NOQUORUM",
         why: "too few nodes answered for R or W until the deadline, or this node coordinates no writes now",
         remedy: "check which nodes are down, or lower the quorum: `DYN.CONSISTENCY`",
+    },
+    ErrorReply { begins: "INVALIDOBJ", why: "a HyperLogLog's string was changed", remedy: "delete the key" },
+    ErrorReply {
+        begins: "WRONGTYPE",
+        why: "the key holds another type than the command needs. DYN.GET reads only strings",
+        remedy: "see its type with TYPE",
+    },
+    ErrorReply {
+        begins: "UNBLOCKED",
+        why: "CLIENT UNBLOCK with ERROR has ended a blocking pop",
+        remedy: "send the pop again if the client should go on",
     },
     ErrorReply {
         begins: "NOINDEX",

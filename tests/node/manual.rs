@@ -140,7 +140,7 @@ fn names_find_their_rows() {
     for (query, fact) in [
         ("incr", "Retry: Not safe"),
         ("client list", "open connections"),
-        ("HSET", "only strings"),
+        ("XADD", "streams are not stored"),
         ("noquorum", "too few nodes"),
         ("--write-quorum", "a majority of N"),
         ("GC horizon", "gc_grace_seconds"),

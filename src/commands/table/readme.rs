@@ -12,9 +12,8 @@ pub fn manual_tables() -> Vec<(&'static str, String)> {
     let rows = |name: &'static str| served_rows().filter(move |row| table_of(row) == name);
     let mut tables = vec![("commands", markdown()), ("refused-commands", refused()), ("promises", promises())];
     tables.extend(["server-commands", "admin-commands"].map(|name| (name, plain(rows(name)))));
-    tables.extend(
-        ["data-commands", "message-commands", "transaction-commands"].map(|name| (name, promising(rows(name)))),
-    );
+    let with_promises = ["data-commands", "collection-commands", "message-commands", "transaction-commands"];
+    tables.extend(with_promises.map(|name| (name, promising(rows(name)))));
     tables
 }
 
@@ -52,6 +51,7 @@ fn table_of(row: &Row) -> &'static str {
     match row.group {
         Group::Pubsub => "message-commands",
         Group::Transactions | Group::Scripting => "transaction-commands",
+        Group::Hash | Group::List | Group::Set | Group::SortedSet => "collection-commands",
         _ if row.name.starts_with("dyn.admin|") => "admin-commands",
         _ if row.promise.is_some() => "data-commands",
         _ => "server-commands",

@@ -157,6 +157,10 @@ impl Reader {
                 self.run(&words, &[]);
                 self.hurt.push((*node).to_owned());
             }
+            ["annulus", "dev", "split", one_side, ..] => {
+                self.run(&words, &[]);
+                self.hurt.extend(one_side.split(',').map(str::to_owned));
+            }
             ["annulus", "dev", "heal", node, ..] => {
                 self.run(&words, &[]);
                 self.hurt.retain(|hurt| hurt != node);
