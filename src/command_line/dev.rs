@@ -77,6 +77,13 @@ pub enum Request {
         /// The command, with the zone's number in place of a node's.
         command: Command,
     },
+    /// Split the network of a running one.
+    Split {
+        /// Its directory.
+        directory: PathBuf,
+        /// The nodes of the two sides.
+        sides: [Vec<usize>; 2],
+    },
 }
 
 /// Carries out a request, and prints its progress to standard output.
@@ -86,6 +93,16 @@ pub fn run(request: &Request) -> Result<(), DevError> {
         Request::RunInZones(options, zones) => supervisor::run(options, Some(zones)),
         Request::Tell { directory, command } => {
             control::tell(directory, Order { scope: Scope::Node, command: *command })
+        }
+        Request::Split { directory, sides: [one, other] } => {
+            if let Some(node) = one.iter().find(|node| other.contains(node)) {
+                return Err(DevError::Failed(format!("node {node} is on both sides")));
+            }
+            let mut links: Vec<_> =
+                one.iter().flat_map(|one| other.iter().map(|other| Command::Separate(*one, *other))).collect();
+            // A node that does not exist is refused before any link is cut.
+            links.sort_by_key(|link| std::cmp::Reverse(link.node()));
+            links.into_iter().try_for_each(|command| control::tell(directory, Order { scope: Scope::Node, command }))
         }
         Request::TellZone { directory, command } => {
             control::tell(directory, Order { scope: Scope::Zone, command: *command })

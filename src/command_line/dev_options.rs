@@ -61,6 +61,18 @@ enum Told {
         #[arg(long, value_enum, default_value = "both")]
         way: Direction,
     },
+    /// Cut the links between two groups of nodes; healing a node restores its links
+    Split {
+        /// The nodes of one side, as in 0,1
+        #[arg(value_name = "NODES", required = true, num_args = 1, action = clap::ArgAction::Set, value_delimiter = ',')]
+        one: Vec<usize>,
+        /// The nodes of the other side
+        #[arg(value_name = "NODES", required = true, num_args = 1, action = clap::ArgAction::Set, value_delimiter = ',')]
+        other: Vec<usize>,
+        /// Where the cluster was started
+        #[arg(long, value_name = "DIR", default_value = DIRECTORY)]
+        dir: PathBuf,
+    },
     /// Delay whatever a node sends to others or gets from them
     Slow {
         #[command(flatten)]
@@ -98,6 +110,7 @@ impl DevFlags {
             (Some(Told::Kill(which)), _) => which.tell(Command::Kill),
             (Some(Told::Pause(which)), _) => which.tell(Command::Pause),
             (Some(Told::Heal(which)), _) => which.tell(Command::Heal),
+            (Some(Told::Split { one, other, dir }), _) => Request::Split { directory: dir, sides: [one, other] },
             (Some(Told::Cut { which, way }), _) => which.tell(|number| Command::Cut(number, way)),
             (Some(Told::Slow { which, ms }), _) => {
                 which.tell(|number| Command::Slow(number, Duration::from_millis(ms)))
@@ -148,7 +161,15 @@ mod tests {
         assert_eq!(told("annulus dev cut 1 --way out"), "./annulus-dev cut 1 out");
         assert_eq!(told("annulus dev slow 1 --ms 20"), "./annulus-dev slow 1 20");
         assert_eq!(told("annulus dev heal 1"), "./annulus-dev heal 1");
-        for line in ["annulus dev kill", "annulus dev kill x", "annulus dev --nodes 3 kill 1", "annulus dev burn 1"] {
+        let split = Request::Split { directory: DIRECTORY.into(), sides: [vec![0, 1], vec![2, 3, 4]] };
+        assert_eq!(request("annulus dev split 0,1 2,3,4"), Ok(split));
+        for line in [
+            "annulus dev split 0,1",
+            "annulus dev kill",
+            "annulus dev kill x",
+            "annulus dev --nodes 3 kill 1",
+            "annulus dev burn 1",
+        ] {
             assert!(request(line).is_err(), "{line}");
         }
     }

@@ -30,6 +30,8 @@ pub enum Command {
     Slow(usize, Duration),
     /// Undoes all of these.
     Heal(usize),
+    /// The link between two nodes passes nothing, until either is healed.
+    Separate(usize, usize),
 }
 
 /// Whether a command's number is that of a node or of a zone.
@@ -55,6 +57,7 @@ impl Command {
     pub fn node(self) -> usize {
         match self {
             Self::Kill(node) | Self::Pause(node) | Self::Cut(node, _) | Self::Slow(node, _) | Self::Heal(node) => node,
+            Self::Separate(one, other) => one.max(other),
         }
     }
 }
@@ -77,6 +80,7 @@ impl fmt::Display for Command {
             Self::Cut(node, direction) => write!(out, "cut {node} {direction}"),
             Self::Slow(node, delay) => write!(out, "slow {node} {}", delay.as_millis()),
             Self::Heal(node) => write!(out, "heal {node}"),
+            Self::Separate(one, other) => write!(out, "split {one} {other}"),
         }
     }
 }
@@ -91,6 +95,7 @@ impl FromStr for Command {
             ["kill", number] => Ok(Self::Kill(node(number)?)),
             ["pause", number] => Ok(Self::Pause(node(number)?)),
             ["heal", number] => Ok(Self::Heal(node(number)?)),
+            ["split", one, other] => Ok(Self::Separate(node(one)?, node(other)?)),
             ["cut", number, way] => {
                 let direction =
                     clap::ValueEnum::from_str(way, false).map_err(|_| format!("`{way}` is not both, out or in"))?;
@@ -127,7 +132,13 @@ mod tests {
     #[test]
     fn commands_are_read_as_they_are_written() {
         let second = Duration::from_secs(1);
-        let mut all = vec![Command::Kill(0), Command::Pause(1), Command::Slow(2, second), Command::Heal(12)];
+        let mut all = vec![
+            Command::Kill(0),
+            Command::Pause(1),
+            Command::Slow(2, second),
+            Command::Heal(12),
+            Command::Separate(0, 2),
+        ];
         all.extend([Direction::Both, Direction::Out, Direction::In].map(|direction| Command::Cut(3, direction)));
         for command in all {
             assert_eq!(command.to_string().parse(), Ok(command));

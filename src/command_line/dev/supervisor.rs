@@ -174,7 +174,15 @@ impl Cluster {
                 self.relay()?.faults().of(scope, number).slow(delay);
                 self.note_link_fault(&nodes, order);
             }
+            Command::Separate(one, other) => {
+                let relay = self.relay()?;
+                relay.cut_link(one, other, true);
+                relay.cut_link(other, one, true);
+                [one, other].into_iter().for_each(|node| self.nodes[node].links.push(order));
+            }
             Command::Heal(number) => {
+                let is_healed = |link: &Order| matches!(link.command, Command::Separate(one, other) if nodes.contains(&one) || nodes.contains(&other));
+                self.nodes.iter_mut().for_each(|node| node.links.retain(|link| !is_healed(link)));
                 if let Some(relay) = &self.relay {
                     relay.faults().of(scope, number).heal();
                 }
