@@ -116,7 +116,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         Command::Auth => connection::auth(context, args),
         Command::Select => connection::select(context, args),
         Command::ClientList => client::list(context, args),
-        Command::ClientUnblock => return Answer::EveryCore(table::Gather::Sum),
+        Command::ClientUnblock => Answer::EveryCore(Gather::Sum),
         Command::ClientKill => client::kill(context, args),
         Command::ConfigSet => server::config_set(context, args),
         Command::ConfigResetStat | Command::SlowLogReset => Answer::EveryCore(Gather::AllOk),

@@ -100,7 +100,7 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
             "O(N) for N members", "Stores the members in a range.")
         .access(OW | UPDATE).several(Combine, Fixed);
     "zrank" -3 (1 1 1) [READONLY FAST] "2.0.0"
-        => data(members::zrank, Read, "key member", "O(N) for N members",
+        => data(members::zrank, Read, "key member [WITHSCORE]", "O(N) for N members",
             "Returns the rank of a member, by ascending score.")
         .access(RO | ACCESS);
     "zrem" -3 (1 1 1) [WRITE FAST] "1.2.0"
@@ -131,7 +131,7 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
             "O(log N + M) for M of N members", "Returns the members in a range of scores, in reverse order.")
         .access(RO | ACCESS).deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments");
     "zrevrank" -3 (1 1 1) [READONLY FAST] "2.0.0"
-        => data(members::zrevrank, Read, "key member", "O(N) for N members",
+        => data(members::zrevrank, Read, "key member [WITHSCORE]", "O(N) for N members",
             "Returns the rank of a member, by descending score.")
         .access(RO | ACCESS);
     "zscan" -3 (1 1 1) [READONLY] "2.8.0"

@@ -8,6 +8,7 @@ mod admin;
 mod cache;
 mod clients;
 mod cluster;
+mod collections;
 mod copies;
 mod databases;
 mod disk_reads;

@@ -90,7 +90,7 @@ const NOT_ASKED: [&str; 12] = [
 ];
 
 /// Commands whose arity 7.2 corrected.
-const ARITY_OF_7_2: [&str; 2] = ["command|getkeys", "command|getkeysandflags"];
+const ARITY_OF_7_2: [&str; 4] = ["command|getkeys", "command|getkeysandflags", "zrank", "zrevrank"];
 
 /// Served commands that a mirror older than 7.2 does not know.
 const SINCE_7_2: [&str; 4] = ["client|setinfo", "client|no-touch", "cluster|myshardid", "waitaof"];

@@ -15,6 +15,7 @@ macro_rules! refusals {
     };
 }
 
+// The hidden ones are of commands that are served now. They stay for programs written against release 0.1.0.
 refusals! {
     /// Commands that need a CASPaxos round, while a member is too old to be an acceptor.
     OLD_MEMBER: "a member of the cluster runs an older version, and could change the key in between";

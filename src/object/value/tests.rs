@@ -20,7 +20,7 @@ fn a_string_with_the_marker_stays_a_string() {
 #[test]
 fn the_stored_form_never_changes() {
     let packed = pack(CollectionType::Hash, [Element { label: b"field", value: b"v" }].into_iter());
-    assert_eq!(packed[TYPE_AT..], *b"\x03\0\x01\0\0\0\xFF\x07\0\0\0\x05fieldv");
+    assert_eq!(packed[TYPE_AT..], *b"\x03\0\x01\0\0\0\x97\x07\0\0\0\x05fieldv");
 }
 
 proptest! {

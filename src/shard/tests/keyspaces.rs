@@ -46,7 +46,7 @@ fn node_with(keyspaces: &[&str]) -> (Cluster, usize) {
 }
 
 /// Three nodes with these keyspaces, and a client of each.
-fn fleet_with(keyspaces: &[&str]) -> (Fleet, [(usize, usize); 3]) {
+pub(super) fn fleet_with(keyspaces: &[&str]) -> (Fleet, [(usize, usize); 3]) {
     let (mut fleet, mut map) = (Fleet::new(3, 1), Membership::default());
     for words in keyspaces {
         assert!(configure(&mut fleet.nodes[0], &mut map, &format!("SET {words}")).starts_with("prefix "), "{words}");

@@ -99,10 +99,11 @@ fn the_third_prefix_scan_builds_an_index_and_later_ones_read_no_record() {
     let before = disk_reads(&mut cluster);
     assert!(before > 0);
     assert_eq!(scan(&mut cluster, client, "MATCH a:1*2"), names);
-    assert!(scan(&mut cluster, client, "MATCH a:1*2 TYPE string COUNT 9999") == names);
     let keys = cluster.ask(client, "KEYS a:1*2").remove(0);
     assert!(keys.starts_with(&format!("*{}|", names.len())) && names.iter().all(|name| keys.contains(&bulk(name))));
     assert_eq!(disk_reads(&mut cluster), before);
+    // The index holds no types, so this scan reads the records.
+    assert!(scan(&mut cluster, client, "MATCH a:1*2 TYPE string COUNT 9999") == names);
     let shown = cluster.ask(client, "DYN.ADMIN KEYSPACES").remove(0);
     let row = "$6|prefix|$2|a:|$2|db|:0|$5|index|$4|auto|$5|state|$5|ready|$13|built_percent|:100|$4|keys|:500|";
     assert!(shown.contains(row), "{shown}");

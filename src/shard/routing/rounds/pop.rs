@@ -172,7 +172,8 @@ impl<D: Disk> Dispatch<'_, D> {
             let is_null = matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
             // A client that waits goes on waiting if the key gets another type.
             let is_empty = is_null || pop.is_blocked && reply.starts_with(b"-WRONGTYPE ");
-            if !is_empty && !(pop.unblock.is_some() && mutated(Mutation::TimeoutDuringPop)) {
+            let has_timed_out = pop.unblock.is_some() && mutated(Mutation::TimeoutDuringPop);
+            if !is_empty && !has_timed_out {
                 return self.end_pop(number, reply);
             }
             if pop.is_blocked {
