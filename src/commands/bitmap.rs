@@ -29,16 +29,16 @@ pub(super) static ROWS: &[Row] = rows! { Bitmap:
         .access(RO | ACCESS);
     "bitfield" -2 (1 1 1) [WRITE DENYOOM] "3.2.0"
         => data(bitfield::bitfield, Read,
-            "key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] SET encoding offset value \
-             | INCRBY encoding offset increment ...]",
+            "key [GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value \
+             | INCRBY encoding offset increment>] [operation [operation ...]]",
             "O(N) for N bytes of the value", "Reads and writes integers of any width within a value.")
         .options(&[(&["SET", "INCRBY"], Exact)]).access(RW | ACCESS | UPDATE | VARIABLE_FLAGS);
     "bitfield_ro" -2 (1 1 1) [READONLY FAST] "6.0.0"
-        => data(bitfield::bitfield_ro, Read, "key [GET encoding offset ...]", "O(N) for N fields",
-            "Reads integers of any width within a value.")
+        => data(bitfield::bitfield_ro, Read, "key [GET encoding offset [GET encoding offset ...]]",
+            "O(N) for N fields", "Reads integers of any width within a value.")
         .access(RO | ACCESS);
     "bitop" -4 (2 -1 1) [WRITE DENYOOM] "2.6.0"
-        => data(bitop, Exact, "AND | OR | XOR | NOT destkey key [key ...]", "O(N) for N bytes of the values",
+        => data(bitop, Exact, "<AND | OR | XOR | NOT> destkey key [key ...]", "O(N) for N bytes of the values",
             "Stores the result of a bitwise operation on values, and returns its length.")
         .access(OW | UPDATE).several(Combine, Fixed);
     "bitpos" -3 (1 1 1) [READONLY] "2.8.7"

@@ -14,7 +14,7 @@ use super::table::{Row, rows};
 
 pub(super) static ROWS: &[Row] = rows! { SortedSet:
     "bzmpop" -5 () [WRITE BLOCKING MOVABLEKEYS] "7.0.0"
-        => data(pop::zmpop, Exact, "timeout numkeys key [key ...] MIN | MAX [COUNT count]", "O(N) for N members",
+        => data(pop::zmpop, Exact, "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]", "O(N) for N members",
             "Pops members from the first sorted set that has any, or waits for one.")
         .access(RW | ACCESS | DELETE).several(FirstNonEmpty, Counted(2));
     "bzpopmax" -3 (1 -2 1) [WRITE BLOCKING FAST] "5.0.0"
@@ -49,7 +49,7 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
         .access(RW | ACCESS | UPDATE);
     "zinter" -3 () [READONLY MOVABLEKEYS] "6.2.0"
         => data(algebra::zinter, Read,
-            "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]",
+            "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
             "O(N log N) for N members of all keys", "Returns the intersection of sorted sets.")
         .access(RO | ACCESS).several(Combine, Counted(1));
     "zintercard" -3 () [READONLY MOVABLEKEYS] "7.0.0"
@@ -58,7 +58,7 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
         .access(RO | ACCESS).several(Combine, Counted(1));
     "zinterstore" -4 (1 1 1) [WRITE DENYOOM MOVABLEKEYS] "2.0.0"
         => data(algebra::zinter, Exact,
-            "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]",
+            "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
             "O(N log N) for N members of all keys", "Stores the intersection of sorted sets.")
         .access(OW | UPDATE).several(Combine, Counted(2));
     "zlexcount" 4 (1 1 1) [READONLY FAST] "2.8.9"
@@ -66,7 +66,7 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
             "Counts the members in a lexicographical range.")
         .access(RO | ACCESS);
     "zmpop" -4 () [WRITE MOVABLEKEYS] "7.0.0"
-        => data(pop::zmpop, Exact, "numkeys key [key ...] MIN | MAX [COUNT count]", "O(N) for N members",
+        => data(pop::zmpop, Exact, "numkeys key [key ...] <MIN | MAX> [COUNT count]", "O(N) for N members",
             "Pops members from the first sorted set that has any.")
         .access(RW | ACCESS | DELETE).several(FirstNonEmpty, Counted(1));
     "zmscore" -3 (1 1 1) [READONLY FAST] "6.2.0"
@@ -143,12 +143,12 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
         .access(RO | ACCESS);
     "zunion" -3 () [READONLY MOVABLEKEYS] "6.2.0"
         => data(algebra::zunion, Read,
-            "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]",
+            "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
             "O(N log N) for N members of all keys", "Returns the union of sorted sets.")
         .access(RO | ACCESS).several(Combine, Counted(1));
     "zunionstore" -4 (1 1 1) [WRITE DENYOOM MOVABLEKEYS] "2.0.0"
         => data(algebra::zunion, Exact,
-            "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]",
+            "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
             "O(N log N) for N members of all keys", "Stores the union of sorted sets.")
         .access(OW | UPDATE).several(Combine, Counted(2));
 };
