@@ -202,10 +202,12 @@ impl Reader {
         let filled = request.iter().map(|word| if *word == "<context>" { self.context.as_str() } else { word });
         let arguments: Vec<&[u8]> = filled.map(str::as_bytes).collect();
         let mut reply = Reply::Null;
-        // The test types faster than a person: nodes may not have found each other again, or built an index, yet.
+        // The test types faster than a person: nodes may not have found each other again, or built an index, yet. A
+        // write that is to be refused ends in doubt until its node has noticed the fault.
         wait_until("a quorum", || {
             reply = client.command(&arguments);
-            !["NOQUORUM …", "NOINDEX …"].contains(&&*written(&reply)) || expected == Some(&*written(&reply))
+            let early = if expected == Some("NOQUORUM …") { "INDOUBT …" } else { "NOQUORUM …" };
+            ![early, "NOINDEX …"].contains(&&*written(&reply)) || expected == Some(&*written(&reply))
         });
         if request[0].eq_ignore_ascii_case("dyn.get") {
             self.context = String::from_utf8_lossy(reply.items()[0].bytes()).into_owned();
