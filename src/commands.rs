@@ -25,6 +25,7 @@ pub mod error_replies;
 pub mod expiry;
 pub mod failures;
 mod fields;
+mod float;
 pub mod glob;
 mod hash;
 mod hyperloglog;

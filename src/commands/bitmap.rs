@@ -24,7 +24,7 @@ pub(super) static ROWS: &[Row] = rows! { Bitmap:
             "Sets one bit of a value, and returns the bit before.")
         .access(RW | ACCESS | UPDATE);
     "bitcount" -2 (1 1 1) [READONLY] "2.6.0"
-        => data(search::bitcount, Read, "key [start end [BYTE | BIT]]", "O(N) for N bytes of the value",
+        => data(search::bitcount, Read, "key [start [end [BYTE | BIT]]]", "O(N) for N bytes of the value",
             "Counts the bits of a value that are 1.")
         .access(RO | ACCESS);
     "bitfield" -2 (1 1 1) [WRITE DENYOOM] "3.2.0"

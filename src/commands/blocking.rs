@@ -1,12 +1,12 @@
 //! The arguments of blocking pops and of CLIENT UNBLOCK. A pop's handler never blocks: routing repeats it
 //! (`shard::routing::rounds::pop`).
 
-use super::Args;
 use super::call::{NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use super::data::parse_integer;
-use super::elements::{is, parse_float};
+use super::elements::is;
 use super::several_keys::KeyLayout;
 use super::table::{Command, Route, Row, flag, rows};
+use super::{Args, float};
 
 static SIGNAL: &[Row] = rows! { Connection:
     "pop-signal" 2 () [] "0.2.0" => served(Command::ClientUnblock, Route::Session, "", "", "");
@@ -32,7 +32,7 @@ pub(crate) fn parse_unblock(args: Args<'_>) -> Result<(u64, bool), &'static str>
 pub(crate) fn timeout_ms(row: &Row, args: Args<'_>) -> Result<Option<u64>, Stop> {
     let Some(several) = row.several_keys().filter(|_| row.has(flag::BLOCKING)) else { return Ok(None) };
     let text = args[if several.layout == KeyLayout::Fixed { args.len() - 1 } else { 1 }];
-    let seconds = parse_float(text).ok_or("ERR timeout is not a float or out of range")?;
+    let seconds = float::parse(text).ok_or("ERR timeout is not a float or out of range")?;
     match (seconds * 1000.0).ceil() {
         ..0.0 => Err("ERR timeout is negative".into()),
         ms if ms >= i64::MAX as f64 => Err("ERR timeout is out of range".into()),

@@ -44,12 +44,6 @@ pub(super) fn negatable(call: &Call<'_>, index: usize) -> Result<i64, Stop> {
     Ok(Some(call.integer(index)?).filter(|number| *number != i64::MIN).ok_or(NOT_NEGATABLE)?)
 }
 
-/// Parses a floating-point number, which may be infinite by name but not by overflow.
-pub(super) fn parse_float(text: &[u8]) -> Option<f64> {
-    let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    (number.is_finite() || number.is_infinite() && !text.iter().any(u8::is_ascii_digit)).then_some(number)
-}
-
 /// The positions from `start` to `stop`, both included. Negative ones count from the end.
 pub(super) fn positions(start: i64, stop: i64, length: usize) -> Range<usize> {
     let length = length as i64;

@@ -8,10 +8,10 @@ use super::call::{Call, ReplyWriter, Stop};
 use super::changes::NOT_A_FLOAT;
 use super::changes::decimal::Decimal;
 use super::data::parse_integer;
-use super::elements;
 use super::table::Access::{Exact, Merge, Read};
 use super::table::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use super::table::{self, Row, rows};
+use super::{elements, float};
 
 const WHOLE: &str = "O(N) for N bytes of the hash";
 const SEARCH: &str = "O(N) for N fields";
@@ -120,7 +120,7 @@ fn hincrby(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), Stop> {
-    let is_infinite = |text: &[u8]| elements::parse_float(text).is_some_and(f64::is_infinite);
+    let is_infinite = |text: &[u8]| float::parse(text).is_some_and(f64::is_infinite);
     let error = if is_infinite(call.args[3]) { "ERR value is NaN or Infinity" } else { NOT_A_FLOAT };
     let increment = Decimal::parse(call.args[3]).ok_or(error)?;
     let old = field(call)?;

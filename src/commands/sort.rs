@@ -122,7 +122,7 @@ fn ordered<'a>(source: Collection<'a>, options: &SortOptions) -> Result<Vec<(f64
     let is_numeric = !options.keeps_order && !options.is_alphabetic;
     let mut labels = Vec::with_capacity(source.len());
     for Element { label, .. } in source.iter() {
-        let number = if is_numeric && !label.is_empty() { score::parse(label.trim_ascii_start()) } else { Some(0.0) };
+        let number = if is_numeric { score::parse(label) } else { Some(0.0) };
         labels.push((number.ok_or("ERR One or more scores can't be converted into double")?, label));
     }
     if !options.keeps_order {

@@ -5,14 +5,12 @@ use std::ops::Range;
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 
 pub(super) fn bitcount(call: &mut Call<'_>) -> Result<(), Stop> {
-    let has_range = match call.args.len() {
-        2 => false,
-        4 | 5 => true,
-        _ => return Err(SYNTAX_ERROR.into()),
-    };
-    let start = if has_range { call.integer(2)? } else { 0 };
+    if call.args.len() > 5 {
+        return Err(SYNTAX_ERROR.into());
+    }
+    let start = if call.args.len() > 2 { call.integer(2)? } else { 0 };
     let unit_bits = unit_bits(call.args.get(4).copied())?;
-    let end = if has_range { call.integer(3)? } else { -1 };
+    let end = if call.args.len() > 3 { call.integer(3)? } else { -1 };
     let value = call.key.string()?.unwrap_or_default();
     let bits = bit_range(start, end, unit_bits, value.len());
     if bits.is_empty() || (start < 0 && end < start) {

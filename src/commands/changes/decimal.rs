@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use crate::commands::float;
+
 /// Decimal places that are kept exactly, as many as Redis shows.
 const PLACES: u32 = 17;
 const UNIT: i128 = 10_i128.pow(PLACES);
@@ -21,9 +23,12 @@ pub(crate) enum Decimal {
 impl Decimal {
     pub(crate) const ZERO: Self = Self::Exact(0);
 
-    /// Parses forms such as `3`, `-0.5`, `.5` and `5.0e3`.
+    /// Parses forms such as `3`, `-0.5`, `.5`, `5.0e3` and `0x1.8`.
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(text).ok()?;
+        if let Some(number) = float::parse_hexadecimal(text) {
+            return Self::parse(format!("{number:.places$}", places = PLACES as usize).as_bytes());
+        }
         // Rust also parses names such as `inf` and `NaN`, which cannot be added.
         let is_number = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E'));
         let rough: f64 = text.parse().ok().filter(|number: &f64| is_number && number.is_finite())?;
@@ -101,6 +106,7 @@ mod tests {
             ("0.1", "0.2", "0.3"),
             ("5.0e3", "2.0e2", "5200"),
             ("3", "-5", "-2"),
+            ("0x10", "-0x1.8p-1", "15.25"),
             ("1.5", "-1.5", "0"),
             ("-.25", "+.5", "0.25"),
             ("3000000.1", "0.2", "3000000.3"),
@@ -118,7 +124,7 @@ mod tests {
     #[test]
     fn what_is_no_number_is_refused() {
         for text in
-            ["", " 1", "1 ", "abc", "nan", "inf", "-infinity", "1e", "1e400", "0x10", "1,5", ".", "--1", "1.2.3"]
+            ["", " 1", "1 ", "abc", "nan", "inf", "-infinity", "1e", "1e400", "0x1p1024", "1,5", ".", "--1", "1.2.3"]
         {
             assert_eq!(Decimal::parse(text.as_bytes()), None, "{text:?}");
         }

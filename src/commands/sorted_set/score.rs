@@ -5,15 +5,15 @@ use annulus_net::resp::{Protocol, writer};
 use annulus_object::value::Element;
 
 use crate::commands::call::{ReplyWriter, Stop};
-use crate::commands::elements::{parse_float, write_pairs};
+use crate::commands::elements::write_pairs;
+use crate::commands::float;
 
 /// Integers up to this size are written with all their digits.
 const INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
 /// Parses a score, a weight or an element to sort. Overflow and underflow to zero are errors.
 pub(in crate::commands) fn parse(text: &[u8]) -> Option<f64> {
-    let mut mantissa = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
-    parse_float(text).filter(|number| *number != 0.0 || !mantissa.any(|byte| matches!(byte, b'1'..=b'9')))
+    float::parse(text).filter(|number| *number != 0.0 || float::is_zero(text))
 }
 
 /// Parses a bound of a range. As with C's `strtod`, blanks may lead and an empty text is zero.
@@ -21,7 +21,7 @@ pub(super) fn parse_lenient(text: &[u8]) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);
     }
-    std::str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok().filter(|number: &f64| !number.is_nan())
+    float::parse_saturating(text.trim_ascii_start())
 }
 
 /// The stored form of a score. Negative zero becomes zero, as in Redis' small sorted sets.
