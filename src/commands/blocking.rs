@@ -1,12 +1,20 @@
 //! The arguments of blocking pops and of CLIENT UNBLOCK. A pop's handler never blocks: routing repeats it
 //! (`shard::routing::rounds::pop`).
 
-use super::call::{NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
+use annulus_object::value::CollectionType;
+
+use super::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use super::data::parse_integer;
 use super::elements::is;
 use super::several_keys::KeyLayout;
-use super::table::{Command, Route, Row, flag, rows};
+use super::table::{self, Access, Command, Route, Row, flag, rows};
+use super::unit::Unit;
 use super::{Args, float};
+
+/// A command of units only. Its arguments are the number of clients that wait for the key, and a blocking pop.
+pub(super) static BEHIND_WAITERS: &[Row] = rows! { List:
+    "pop-behind-waiters" -3 () [WRITE] "1.2.0" => data(pop_behind_waiters, Access::Exact, "", "", "");
+};
 
 static SIGNAL: &[Row] = rows! { Connection:
     "pop-signal" 2 () [] "0.2.0" => served(Command::ClientUnblock, Route::Session, "", "", "");
@@ -38,4 +46,39 @@ pub(crate) fn timeout_ms(row: &Row, args: Args<'_>) -> Result<Option<u64>, Stop>
         ms if ms >= i64::MAX as f64 => Err("ERR timeout is out of range".into()),
         ms => Ok(Some(ms as u64)),
     }
+}
+
+/// The unit for a blocking pop's first attempt at a key. The key's core fills in the number of waiting clients.
+pub(crate) fn first_attempt(name: Vec<u8>, pop: Args<'_>) -> Unit {
+    let mut unit = Unit::new(name);
+    unit.push(&[&[BEHIND_WAITERS[0].name.as_bytes(), b"0"], pop].concat());
+    unit
+}
+
+/// The index of that number among the arguments of the unit.
+pub(crate) const WAITERS_AT: usize = 5;
+
+/// The row of the pop, if these are the arguments of a [`first_attempt`].
+pub(crate) fn pop_of_first_attempt(unit: Args<'_>) -> Option<&'static Row> {
+    match unit.get(WAITERS_AT - 1..)? {
+        [name, _, pop, ..] if *name == BEHIND_WAITERS[0].name.as_bytes() => table::resolve(pop, None).ok(),
+        _ => None,
+    }
+}
+
+fn pop_behind_waiters(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (waiters, pop) = call.args[1..].split_at(1);
+    let Ok(row) = table::resolve(pop[0], None) else { unreachable!("a unit has checked commands") };
+    call.scope.attached = waiters;
+    Ok(call.run_nested(row, pop)?)
+}
+
+/// The error of a first attempt that leaves all elements to the waiting clients. It never reaches a client.
+pub(crate) const RESERVED: &str = "ERR the elements are reserved for waiting clients";
+
+/// Whether a pop finds its key empty. A first attempt leaves one element for each waiting client.
+pub(super) fn finds_nothing(call: &mut Call<'_>, of_type: CollectionType) -> Result<bool, Stop> {
+    let waiters = call.scope.attached.first().and_then(|count| parse_integer(count)).unwrap_or(0);
+    let length = call.key.collection(of_type)?.len() as i64;
+    if (1..=waiters).contains(&length) { Err(RESERVED.into()) } else { Ok(length == 0) }
 }

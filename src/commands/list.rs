@@ -156,7 +156,7 @@ fn pop(call: &mut Call<'_>, end: End) -> Result<(), Stop> {
 /// Pops, and replies with the key's name too.
 fn pop_named(call: &mut Call<'_>, end: End, count: Option<usize>) -> Result<(), Stop> {
     blocking::timeout_ms(call.row, call.args)?;
-    if call.key.collection(List)?.is_empty() {
+    if blocking::finds_nothing(call, List)? {
         return call.reply.null_array();
     }
     call.reply.array(2)?;

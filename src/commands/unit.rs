@@ -13,6 +13,7 @@ use annulus_net::resp::{reader, writer};
 use smallvec::SmallVec;
 
 use super::Args;
+use super::blocking::BEHIND_WAITERS;
 use super::call::{Call, Stop};
 use super::data::{Version, parse_integer};
 use super::draft::Source;
@@ -120,7 +121,7 @@ impl<'a> Ran<'a> {
 }
 
 fn row_of(args: Args<'_>) -> &'static Row {
-    let internal = || ROWS.iter().find(|row| row.name.as_bytes() == args[0]);
+    let internal = || ROWS.iter().chain(BEHIND_WAITERS).find(|row| row.name.as_bytes() == args[0]);
     table::resolve(args[0], args.get(1).copied()).ok().or_else(internal).expect("a unit has checked commands")
 }
 

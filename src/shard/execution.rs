@@ -45,6 +45,7 @@ use annulus_replica_store::ReplicaStore;
 
 use super::core::{Core, Now};
 use super::slab::Slab;
+use crate::commands::blocking;
 use crate::commands::table::Route;
 use crate::limits;
 use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
@@ -236,7 +237,14 @@ impl<D: Disk> Execution<D> {
             return self.stall(request.park(to));
         }
         match request.key {
-            Some(_) => self.run_on_key(core, request, to, out),
+            Some(_) => match self.waiters.ahead_of(request) {
+                None => self.run_on_key(core, request, to, out),
+                Some(waiters) => {
+                    let (waiters, mut args) = (waiters.to_string(), request.args.to_vec());
+                    args[blocking::WAITERS_AT] = waiters.as_bytes();
+                    self.run_on_key(core, &Request { args: &args, ..*request }, to, out)
+                }
+            },
             None if request.row.route == Route::Range => {
                 self.list_range(core, request, out);
                 Reply::Ready

@@ -27,10 +27,10 @@ pub(super) fn bzpopmax(call: &mut Call<'_>) -> Result<(), Stop> {
 /// ZMPOP and BZMPOP.
 pub(super) fn zmpop(call: &mut Call<'_>) -> Result<(), Stop> {
     let (end, count) = multi_pop_options(call, ["MIN", "MAX"])?;
-    let count = count.min(call.key.collection(SortedSet)?.len());
-    if count == 0 {
+    if blocking::finds_nothing(call, SortedSet)? {
         return call.reply.null_array();
     }
+    let count = count.min(call.key.collection(SortedSet)?.len());
     call.reply.array(2)?;
     call.reply.bulk(call.key_name())?;
     call.reply.array(count)?;
@@ -57,7 +57,7 @@ fn pop(call: &mut Call<'_>, end: End) -> Result<(), Stop> {
 
 fn pop_with_key(call: &mut Call<'_>, end: End) -> Result<(), Stop> {
     blocking::timeout_ms(call.row, call.args)?;
-    if call.key.collection(SortedSet)?.is_empty() {
+    if blocking::finds_nothing(call, SortedSet)? {
         return call.reply.null_array();
     }
     call.reply.array(3)?;

@@ -1,9 +1,9 @@
 //! The clients of this node that wait for a key of this core to get elements, and the other nodes that watch one.
 //!
 //! A write of the key wakes its first waiter, which then tries its pop. When that waiter leaves, the next is woken. So
-//! the clients of a node are served in order, and an element wakes one of them. A node that is no replica of the key
-//! watches it at a replica. In a cluster the first waiter is also woken each second, so a lost message only delays
-//! (rule B1).
+//! the clients of a node are served in order, and an element wakes one of them. A new blocking pop leaves an element
+//! for each waiter. A node that is no replica of the key watches it at a replica. In a cluster the first waiter is also
+//! woken each second, so a lost message only delays (rule B1).
 //!
 //! Invariant: while a key has waiters, a change of it is followed by a wake-up.
 
@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, VecDeque};
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Key;
 
+use super::request::Request;
+use crate::commands::blocking;
+use crate::commands::table::{Command, Group};
 use crate::peers::core_inbox::PeerCore;
 
 /// How long a woken client holds back the next one.
@@ -80,6 +83,17 @@ impl Waiters {
     #[inline]
     pub(in crate::shard) fn has_due(&self) -> bool {
         !self.due.is_empty()
+    }
+
+    /// The number of clients that wait before the request, if it is the first attempt of a blocking pop.
+    #[inline]
+    pub(super) fn ahead_of(&self, request: &Request<'_>) -> Option<usize> {
+        if self.keys.is_empty() || request.row.command() != Some(Command::Exec) {
+            return None;
+        }
+        let key = self.keys.get(&request.the_key().hash)?;
+        let is_sorted = blocking::pop_of_first_attempt(request.args)?.group == Group::SortedSet;
+        Some(key.queues[usize::from(is_sorted)].waiters.len())
     }
 
     /// Observes a write that this core stores.

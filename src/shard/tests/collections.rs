@@ -53,6 +53,34 @@ fn blocked_clients_are_served_in_order_on_any_core() {
 }
 
 #[test]
+fn a_new_blocking_pop_does_not_overtake_a_blocked_client() {
+    for (pop, push, reply) in
+        [("BLPOP q 0", "RPUSH q", &["q", "a"][..]), ("BZPOPMIN q 0", "ZADD q 1", &["q", "a", "1"])]
+    {
+        for core in [0, 1] {
+            let mut node = Cluster::new(2, 1 << 20);
+            let [first, second] = [1 - core, core].map(|core| node.connect(core));
+            assert!(node.ask(first, pop).is_empty());
+            node.ask(second, &format!("{push} a; {pop}"));
+            assert_eq!(node.replies(first), [array(reply)], "{pop} on core {core}");
+            node.expect(first, &format!("{push} a"), &[":1|"]);
+            assert_eq!(node.replies(second).last(), Some(&array(reply)), "{pop} on core {core}");
+        }
+    }
+}
+
+#[test]
+fn a_pop_that_has_left_an_element_to_another_client_times_out() {
+    let mut node = Cluster::new(1, 1 << 20);
+    let [first, second, third] = [0; 3].map(|core| node.connect(core));
+    assert!(node.ask(first, "BLPOP q 0").is_empty() && node.ask(second, "BLPOP q 0").is_empty());
+    assert_eq!(node.ask(third, "RPUSH q a; BLPOP q 30"), [":1|"]);
+    node.now.steady_ns += 31_000_000_000;
+    node.settle();
+    assert_eq!([first, third].map(|client| node.replies(client)), [[array(&["q", "a"])], ["*-1|".into()]]);
+}
+
+#[test]
 fn a_blocked_client_times_out() {
     let mut node = Cluster::new(1, 1 << 20);
     let client = node.connect(0);

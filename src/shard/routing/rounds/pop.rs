@@ -7,6 +7,9 @@
 //!
 //! A waiting client holds no lock and no Paxos round (rule B1).
 //!
+//! The first attempt of a blocking pop leaves an element for each client that waits already. If it has left them all,
+//! the pop tries that key once more at its deadline, so it never times out without having seen the key empty.
+//!
 //! Invariant: a timeout, CLIENT UNBLOCK or a lost connection takes effect only between two attempts, and no attempt
 //! begins afterwards (rule B2). So a popped element always becomes the reply.
 
@@ -49,6 +52,10 @@ pub(super) struct Pop {
     /// The keys to try, by their index in `names`. The attempt in flight is of `trying`.
     untried: VecDeque<usize>,
     trying: Option<usize>,
+    /// The keys whose elements it has left to clients that waited before it.
+    reserved: Vec<usize>,
+    /// Its deadline has come, and it makes its last attempts at those keys.
+    has_expired: bool,
     /// On the steady clock; `None` for a command that does not block.
     deadline_us: Option<u64>,
     is_blocked: bool,
@@ -85,6 +92,9 @@ impl Pop {
         if let KeyLayout::Counted(at) = several.layout {
             args[usize::from(at)] = b"1";
         }
+        if self.deadline_us.is_some() && !self.is_blocked && several.usage == KeyUsage::FirstNonEmpty {
+            return blocking::first_attempt(name.clone(), &args);
+        }
         let mut unit = Unit::new(name.clone());
         unit.push(&args);
         unit
@@ -112,7 +122,7 @@ impl Routing {
     pub(in crate::shard) fn wake(&mut self, client: u64, name: &[u8]) {
         self.resume_pop(client, |pop| {
             let index = pop.names.iter().position(|other| other == name);
-            pop.untried.extend(index.filter(|index| !pop.untried.contains(index)));
+            pop.untried.extend(index.filter(|index| !pop.has_expired && !pop.untried.contains(index)));
         });
     }
 
@@ -126,7 +136,13 @@ impl Routing {
     pub(in crate::shard) fn expire_pops(&mut self, now_us: u64) {
         while self.blocked.next_deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
             let (_, client) = self.blocked.deadlines.pop_first().expect("it was just seen");
-            self.unblock(client, Unblock::Timeout);
+            self.resume_pop(client, |pop| {
+                if pop.reserved.is_empty() {
+                    pop.unblock = pop.unblock.or(Some(Unblock::Timeout));
+                }
+                pop.untried.extend(pop.reserved.drain(..));
+                pop.has_expired = true;
+            });
         }
     }
 
@@ -154,6 +170,8 @@ impl<D: Disk> Dispatch<'_, D> {
             names,
             untried,
             trying,
+            reserved: Vec::new(),
+            has_expired: false,
             deadline_us,
             is_blocked: false,
             is_busy: true,
@@ -170,8 +188,12 @@ impl<D: Disk> Dispatch<'_, D> {
         if let Some(tried) = pop.trying.take() {
             let reply = Ran::of(&replies[0]).last_reply();
             let is_null = matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
+            let is_reserved =
+                reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(blocking::RESERVED.as_bytes()));
+            pop.reserved.retain(|index| *index != tried);
+            pop.reserved.extend(is_reserved.then_some(tried));
             // A client that waits goes on waiting if the key gets another type.
-            let is_empty = is_null || pop.is_blocked && reply.starts_with(b"-WRONGTYPE ");
+            let is_empty = is_null || is_reserved || pop.is_blocked && reply.starts_with(b"-WRONGTYPE ");
             let has_timed_out = pop.unblock.is_some() && mutated(Mutation::TimeoutDuringPop);
             if !is_empty && !has_timed_out {
                 return self.end_pop(number, reply);
@@ -191,7 +213,9 @@ impl<D: Disk> Dispatch<'_, D> {
         if let Some(index) = pop.trying {
             return Next::Round(vec![pop.attempt(index)]);
         }
-        let Some(deadline_us) = pop.deadline_us else { return self.end_pop(number, &null) };
+        let Some(deadline_us) = pop.deadline_us.filter(|_| !pop.has_expired) else {
+            return self.end_pop(number, &null);
+        };
         pop.is_busy = false;
         if !std::mem::replace(&mut pop.is_blocked, true) {
             let (keys, client) = (0..pop.names.len(), &mut self.requester.client);
