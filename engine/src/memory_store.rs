@@ -104,13 +104,19 @@ impl MemoryStore {
     }
 
     /// Overwrites the record of `number` with one of `bytes`. Returns false and changes nothing if they differ in
-    /// allocation size.
+    /// allocation size. A collection changes its length with most writes, but seldom its allocation.
     #[inline]
     fn overwrite(&mut self, number: u64, fields: &RecordFields<'_>, bytes: usize) -> bool {
         if number & IN_CELL == 0 {
             let old = self.boxed.get_mut(number).expect("the index names records that are there");
-            let fits = old.len() == bytes;
+            let fits = allocation_bytes(old.len()) == allocation_bytes(bytes);
             if fits {
+                if old.len() != bytes {
+                    let mut resized = std::mem::take(old).into_vec();
+                    resized.reserve_exact(bytes.saturating_sub(resized.len()));
+                    resized.resize(bytes, 0);
+                    *old = resized.into_boxed_slice();
+                }
                 record::encode_in_memory(fields, old);
             }
             return fits;
